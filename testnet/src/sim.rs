@@ -63,7 +63,13 @@ mod tests {
     }
 
     /// Seeds that broke a rule: number of jobs, faults, and what went wrong.
-    const FOUND: [(u64, Option<usize>, &str, &str); 8] = [
+    const FOUND: [(u64, Option<usize>, &str, &str); 9] = [
+        (
+            379_583_180,
+            Some(3),
+            "power,freeze,split,oneway,reset,lossy,gossiploss,stubborn,leave,cancel,olddisk,clone",
+            "the rules did not know that a machine had become a holder before it was cloned",
+        ),
         (
             424_242_607,
             Some(2),

@@ -61,6 +61,8 @@ pub(crate) enum Fact<'a> {
     Gone { task: TaskId, outcome: &'a Outcome, io: ProcessIo },
     /// A holder has stored that a job has ended. The others may not know it yet.
     Held { record: &'a JobRecord },
+    /// A machine has stored its part of a job's register. It may have replaced another holder.
+    Holds { machine: usize, job: JobId },
     /// A home offers a task of a job on so many nodes. Each of its tasks is a job of its own.
     Joined { job: JobId, gang: JobId, nodes: usize },
     /// A home is told how a task has ended. `all`: its user was attached all the time.

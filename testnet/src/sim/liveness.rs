@@ -26,9 +26,18 @@ const RETURN_WITHIN: Duration = Duration::from_secs(90);
 /// acknowledged, the node asks again only with its next reminder.
 const PROBE_WITHIN: Duration = REMIND_EVERY.saturating_add(Duration::from_secs(10));
 
+/// For how long a record may have fewer holders than it could, if all nodes reach each other.
+const HOLDERS_WITHIN: Duration = Duration::from_secs(60);
+
 impl World {
     /// Returns the first reason why the mesh has not recovered yet.
     pub(crate) fn unrest(&self) -> Result<(), String> {
+        self.agreement()?;
+        self.jobs_at_rest()
+    }
+
+    /// Checks that all nodes are there, and have the same controller and the same directory.
+    fn agreement(&self) -> Result<(), String> {
         let mut leads: Vec<(usize, Leadership)> = Vec::new();
         let mut digests = Vec::new();
         let present = self.present().count();
@@ -59,7 +68,7 @@ impl World {
         if let Some(pair) = digests.windows(2).find(|pair| pair[0].1 != pair[1].1) {
             return Err(format!("directories differ: {pair:?}"));
         }
-        self.jobs_at_rest()
+        Ok(())
     }
 
     /// Checks that all jobs have ended, except stranded ones, and that all GPUs are free.
@@ -258,9 +267,25 @@ impl World {
         (wait > 0).then(|| self.now + Duration::from_millis(wait))
     }
 
+    /// Checks that lost holders are replaced in time, counted from when the nodes agree again.
+    fn check_holders(&mut self, few_since: &mut Option<Instant>) {
+        let homes = || self.present().filter_map(|(_, machine)| machine.node.as_ref());
+        let few = homes().find_map(|home| self.with_few_holders(home));
+        match (few, *few_since) {
+            (None, _) => *few_since = None,
+            (Some(_), None) => *few_since = self.agreement().is_ok().then_some(self.now),
+            (Some(what), Some(since)) if self.now.since(since) > HOLDERS_WITHIN => {
+                self.checks.fail("holders_are_replaced", what);
+            }
+            _ => {}
+        }
+    }
+
     fn wait_for_rest(&mut self, within: Duration, rule: &'static str) -> bool {
         let mut until = self.now + within;
+        let mut few_since = None;
         while let Err(what) = self.unrest() {
+            self.check_holders(&mut few_since);
             until = self.last_begin().map_or(until, |begin| until.max(begin + within));
             if self.now >= until {
                 self.checks.fail(rule, format!("after {within:?}: {what}"));

@@ -1,5 +1,6 @@
 //! Machines that do not know all that was done in their name: another one has the same identity, or
-//! they were started from an old disk. A job can run twice if its home or its node is one of them.
+//! they were started from an old disk. A job can run twice if its node is one of them, or a holder
+//! of its record: that one can then be a part of two majorities.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,9 @@ use super::Fact;
 pub(super) struct StaleMachines {
     machines: BTreeSet<usize>,
     /// The machines that can be the home of each job.
-    homes: BTreeMap<JobId, Vec<usize>>,
+    homes: BTreeMap<JobId, BTreeSet<usize>>,
+    /// The job that each batch, or each task on several nodes, is a part of.
+    wholes: BTreeMap<JobId, JobId>,
     /// Tasks whose outcomes were deleted, and where.
     given_up: BTreeSet<(usize, TaskId)>,
     /// Those of them that their machine has forgotten since.
@@ -24,20 +27,19 @@ impl StaleMachines {
         match fact {
             Fact::Copied { original, copy } => self.machines.extend([*original, *copy]),
             Fact::OldDisk { machine } => _ = self.machines.insert(*machine),
-            Fact::Cut { job, batch } => {
-                let homes = self.homes.get(&batch.array).cloned().unwrap_or_default();
-                self.homes.insert(*job, homes);
-            }
-            Fact::Joined { job, gang, .. } => {
-                let homes = self.homes.get(gang).cloned().unwrap_or_default();
-                self.homes.insert(*job, homes);
+            Fact::Cut { job, batch } => _ = self.wholes.insert(*job, batch.array),
+            Fact::Joined { job, gang, .. } => _ = self.wholes.insert(*job, *gang),
+            Fact::Holds { machine, job } => {
+                _ = self.homes.entry(*job).or_default().insert(*machine);
             }
             Fact::GivenUp { machine, task } => _ = self.given_up.insert((*machine, *task)),
             Fact::Boots { machine } => {
                 let here = self.given_up.iter().filter(|(at, _)| at == machine);
                 self.forgotten.extend(here.map(|(_, task)| *task));
             }
-            Fact::Submitted { homes, job, .. } => _ = self.homes.insert(*job, homes.to_vec()),
+            Fact::Submitted { homes, job, .. } => {
+                self.homes.entry(*job).or_default().extend(*homes);
+            }
             _ => {}
         }
     }
@@ -54,6 +56,7 @@ impl StaleMachines {
 
     /// Whether a home of a job is one of them.
     pub(super) fn include_home(&self, job: JobId) -> bool {
-        self.homes.get(&job).into_iter().flatten().any(|home| self.machines.contains(home))
+        let whole = self.wholes.get(&job).unwrap_or(&job);
+        self.homes.get(whole).into_iter().flatten().any(|home| self.machines.contains(home))
     }
 }

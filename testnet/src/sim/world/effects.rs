@@ -233,6 +233,7 @@ impl World {
                 Write::Forget(job) => self.checks.see(&Fact::Forgotten { machine, job }),
                 Write::Term(term) => self.input(machine, Input::TermStored(term)),
                 Write::Register(job, register, to, answer) => {
+                    self.checks.see(&Fact::Holds { machine, job });
                     let replica = register.replica().filter(|replica| replica.ended);
                     if let Some(record) = replica.and_then(record) {
                         self.checks.see(&Fact::Held { record: &record });
