@@ -4,28 +4,23 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{OpenOptionsExt as _, lchown, symlink};
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::thread::available_parallelism;
+use std::sync::Arc;
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, lstat, utimensat};
-use serde_bytes::ByteBuf;
+use rustix::fs::{AtFlags, Timespec, Timestamps, statat, utimensat};
 use tokio::sync::oneshot;
 
+use super::map_parallel;
 use super::stamp::{FileTime, changed};
 use super::store::{Folders, Store};
 use crate::clock;
-use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
 use crate::runtime::{
     Account, Copied, Copies, FOLDER, NUMBERS, Project, Space, Spare, take_spare_copy,
 };
-
-/// Most threads that copy the files of one task, and how many files are worth a thread.
-const COPY_THREADS: usize = 8;
-const COPIED_MIN: usize = 256;
 
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;
@@ -37,6 +32,14 @@ const CLONE_MIN: u64 = 1024 * 1024;
 /// The inode number of a copy, when it was last changed, and whether its modification time has the
 /// index of its entry.
 type Made = ((u64, FileTime), bool);
+
+/// What a thread that copies files uses again.
+#[derive(Default)]
+struct Copier {
+    buffer: Vec<u8>,
+    /// The folder of the last file, and its path. The system finds a name faster than a long path.
+    folder: Option<(Vec<u8>, OwnedFd)>,
+}
 
 /// Why files cannot be copied.
 #[derive(Debug, thiserror::Error)]
@@ -59,8 +62,8 @@ impl Store {
     pub(crate) async fn copy(
         &self,
         files: &JobFiles,
-        manifest: Manifest,
-        carried: Option<(FileHash, Manifest)>,
+        manifest: Arc<Manifest>,
+        carried: Option<(FileHash, Arc<Manifest>)>,
         task: String,
         owner: CopyOwner,
     ) -> Result<Project, CopyError> {
@@ -71,12 +74,11 @@ impl Store {
             let folder = folders.root.join("ready").join(task);
             // Left by an earlier attempt to copy.
             let _ = fs::remove_dir_all(&folder);
-            let earlier = carried.as_ref().map(|(_, manifest)| manifest);
+            let earlier = carried.as_ref().map(|(_, manifest)| &**manifest);
             let copied = folders.copy(&manifest, earlier, &folder, &owner);
             if let Err(CopyError::Missing { is_carried, .. }) = copied {
-                // A manifest is here only if all its contents are.
                 let damaged = carried.filter(|_| is_carried).map_or(hash, |(carried, _)| carried);
-                fs::remove_file(folders.at(damaged))?;
+                folders.remove_manifest(damaged)?;
             }
             if copied.is_err() || asked.is_closed() {
                 let _ = fs::remove_dir_all(&folder);
@@ -156,10 +158,10 @@ impl Folders {
         // Folders that are taken from the last task, with all that is in them.
         let mut taken = HashSet::new();
         for (Entry { path, kind }, copied) in manifest.entries.iter().zip(copied) {
-            let at = to.join(OsStr::from_bytes(path));
             if *kind != Kind::Folder {
                 continue;
             }
+            let at = to.join(OsStr::from_bytes(path));
             let is_in_taken = taken.contains(split(path).0);
             if is_in_taken || copied.is_some_and(|copied| owner.take_spare(copied, &at)) {
                 taken.insert(path.as_slice());
@@ -169,31 +171,24 @@ impl Folders {
                 fs::create_dir(&at)?;
             }
         }
-        let threads = available_parallelism().map_or(1, |threads| threads.get().min(COPY_THREADS));
-        let each = manifest.entries.len().div_ceil(threads).max(COPIED_MIN);
-        let copy = |part: usize, entries: &[Entry]| {
-            let mut buffer = vec![0; PIECE];
-            let numbers = time.tv_nsec + (part * each) as i64..;
-            let copies = numbers.zip(entries).map(|(tv_nsec, entry)| {
-                let time = Timespec { tv_nsec, ..time };
-                if !taken.contains(split(&entry.path).0) {
-                    self.copy_entry(entry, to, owner, &mut buffer)?;
-                }
-                finish_entry(entry, to, time)
-            });
-            copies.collect::<Result<Vec<_>, CopyError>>()
-        };
-        std::thread::scope(|scope| {
-            let copy = &copy;
-            let mut parts = manifest.entries.chunks(each).enumerate();
-            let first = parts.next();
-            let others: Vec<_> =
-                parts.map(|(part, entries)| scope.spawn(move || copy(part, entries))).collect();
-            let mut copied = first.map_or(Ok(Vec::new()), |(part, entries)| copy(part, entries))?;
-            for other in others {
-                copied.extend(other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+        map_parallel(&manifest.entries, |Copier { buffer, folder }, index, entry| {
+            let parent = split(&entry.path).0;
+            if !taken.contains(parent) {
+                buffer.resize(PIECE, 0);
+                self.copy_entry(entry, to, owner, buffer)?;
             }
-            Ok(copied)
+            let (_, open) = match folder {
+                Some(known) if known.0 == parent => known,
+                _ => folder.insert((
+                    parent.into(),
+                    File::open(to.join(OsStr::from_bytes(parent)))?.into(),
+                )),
+            };
+            Ok(finish_entry(
+                entry,
+                open,
+                Timespec { tv_nsec: time.tv_nsec + index as i64, ..time },
+            )?)
         })
     }
 
@@ -269,18 +264,18 @@ fn make_way(manifest: &Manifest, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets the modification time of a copy.
+/// Sets the modification time of a copy in this folder.
 fn finish_entry(
     Entry { path, kind }: &Entry,
-    to: &Path,
+    folder: &OwnedFd,
     time: Timespec,
-) -> Result<Made, CopyError> {
-    let at = to.join(OsStr::from_bytes(path));
+) -> io::Result<Made> {
+    let name = split(path).1;
     if *kind != Kind::Folder {
         let times = Timestamps { last_access: time, last_modification: time };
-        utimensat(CWD, &at, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from)?;
+        utimensat(folder, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
     }
-    let found = lstat(&at).map_err(io::Error::from)?;
+    let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
     let is_numbered = *kind == Kind::Folder || found.st_mtime_nsec as i64 == time.tv_nsec;
     Ok((changed(&found), is_numbered))
 }
@@ -288,16 +283,20 @@ fn finish_entry(
 /// What each entry of a manifest is when it is copied; `None` for links and empty folders.
 fn copied(manifest: &Manifest) -> Vec<Option<Copied>> {
     // What is in each folder. A folder comes after that.
-    let mut inside: HashMap<&[u8], blake3::Hasher> = HashMap::new();
+    let mut inside: HashMap<&[u8], Vec<u8>> = HashMap::new();
     let mut copied: Vec<Option<Copied>> = Vec::with_capacity(manifest.entries.len());
     for Entry { path, kind } in manifest.entries.iter().rev() {
-        let folder = inside.remove(path.as_slice());
-        let folder = folder.map(|inside| (FileHash(inside.finalize().into()), FOLDER));
+        let folder = (*kind == Kind::Folder).then(|| inside.remove(path.as_slice())).flatten();
+        let folder = folder.map(|inside| (super::hash(&inside), FOLDER));
         let entry = copied_as(kind).or(folder);
         let (parent, name) = split(path);
         let link = if let Kind::Link(target) = kind { target.as_slice() } else { b"" };
-        let described = cbor::encode(&(ByteBuf::from(name), entry, ByteBuf::from(link)));
-        inside.entry(parent).or_default().update(&described);
+        let (content, mode) = entry.unwrap_or((FileHash([0; 32]), 0));
+        let described = inside.entry(parent).or_default();
+        // Names and links have no NUL bytes.
+        for part in [name, b"\0", link, b"\0", &content.0, &mode.to_le_bytes()] {
+            described.extend_from_slice(part);
+        }
         copied.push(entry);
     }
     copied.reverse();

@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
+use std::sync::Arc;
 
 use super::copy::CopyError;
 use super::store::{Folders, Store};
@@ -21,7 +22,7 @@ impl Store {
     pub(crate) async fn link(
         &self,
         hash: FileHash,
-        manifest: Manifest,
+        manifest: Arc<Manifest>,
         to: &DataFolder,
         task: &str,
     ) -> Result<(), CopyError> {
@@ -42,8 +43,7 @@ impl Store {
                 linked = Ok(());
             }
             if let Err(CopyError::Missing { .. }) = linked {
-                // A manifest is here only if all its contents are.
-                fs::remove_file(folders.at(hash))?;
+                folders.remove_manifest(hash)?;
             }
             Ok(linked)
         };

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
 
 use super::incoming::Target;
+use super::recent::Recent;
 use super::sender::{Sender, Senders};
 use super::serve::Serve;
 use super::{hash, hash_file};
@@ -87,6 +88,7 @@ pub(super) struct Folders {
     unsaved: Arc<Mutex<HashSet<FileHash>>>,
     /// Bytes of all contents, or more. To count them takes longer than to send a small change.
     pub(super) size: Arc<AtomicU64>,
+    pub(super) recent: Recent,
 }
 
 impl Store {
@@ -107,6 +109,7 @@ impl Store {
                 root: root.into(),
                 next: Arc::default(),
                 sender: None,
+                recent: Recent::default(),
                 unsaved: Arc::default(),
                 // They were not counted yet.
                 size: Arc::new(AtomicU64::new(u64::MAX / 2)),
@@ -148,8 +151,15 @@ impl Store {
     }
 
     /// Decodes a manifest that was checked when it was stored. A long one takes about a second.
-    pub(crate) async fn decode(&self, bytes: Arc<[u8]>) -> io::Result<Manifest> {
-        self.disk.run(move || cbor::decode(&bytes).map_err(io::Error::other)).await
+    pub(crate) async fn decode(
+        &self,
+        hash: FileHash,
+        bytes: Arc<[u8]>,
+    ) -> io::Result<Arc<Manifest>> {
+        if let Some(known) = self.folders.recent.find(|it| it == hash) {
+            return Ok(known);
+        }
+        self.disk.run(move || cbor::decode(&bytes).map(Arc::new).map_err(io::Error::other)).await
     }
 
     /// A manifest whose contents are all here. Reading it counts as using them.
@@ -178,6 +188,7 @@ impl Store {
         if let Some(sender) = &self.folders.sender {
             sender.add(manifest, &decoded);
         }
+        self.folders.recent.add(manifest, Arc::clone(&decoded));
         let (store, arriving) = (self.clone(), Arc::clone(&decoded));
         tokio::spawn(async move {
             let folders = store.folders.clone();
@@ -208,13 +219,13 @@ impl Store {
     }
 
     /// Serves a manifest whose contents are here.
-    pub(crate) fn serve(&self, bytes: Arc<[u8]>, manifest: Manifest) -> Serve {
+    pub(crate) fn serve(&self, bytes: Arc<[u8]>, manifest: Arc<Manifest>) -> Serve {
         let folders = self.folders.clone();
         let open = move |entry: &Entry| match entry.kind.content() {
             Some((content, _)) => folders.open(content),
             None => Err(io::ErrorKind::InvalidInput.into()),
         };
-        let (manifest, disk) = (Arc::new(manifest), self.disk.clone());
+        let disk = self.disk.clone();
         Serve { bytes, manifest, open: Arc::new(open), disk }
     }
 
@@ -232,7 +243,10 @@ impl Target for Folders {
     /// Each content once.
     fn missing(&mut self, manifest: &Manifest) -> io::Result<Vec<u32>> {
         let mut known = BTreeSet::new();
-        let contents = (0..).zip(&manifest.entries);
+        let is_usable = |hash| self.sender.as_ref().is_none_or(|it| it.has_sent(hash));
+        let before =
+            self.recent.find(is_usable).filter(|it| self.has_first(it)).unwrap_or_default();
+        let contents = manifest.changed_since(&before);
         let contents = contents.filter_map(|(index, entry)| Some((index, entry.kind.content()?)));
         let is_here = |content, size| {
             self.sender.as_ref().is_none_or(|sender| sender.has(content)) && self.has(content, size)
@@ -331,6 +345,18 @@ impl Folders {
         fs::metadata(self.content(content)).is_ok_and(|found| found.len() == size)
     }
 
+    /// Whether the first content of a manifest is here. Somebody may have emptied the store.
+    fn has_first(&self, manifest: &Manifest) -> bool {
+        let first = manifest.entries.iter().find_map(|entry| entry.kind.content());
+        first.is_some_and(|(content, size)| self.has(content, size))
+    }
+
+    /// Removes a manifest that lacks a content: one is here only if all its contents are.
+    pub(super) fn remove_manifest(&self, manifest: FileHash) -> io::Result<()> {
+        self.recent.clear();
+        fs::remove_file(self.at(manifest))
+    }
+
     pub(super) fn remove(&self, content: FileHash) -> io::Result<()> {
         self.unsaved.lock().remove(&content);
         fs::remove_file(self.content(content))
@@ -346,7 +372,7 @@ impl Folders {
         let read = self.open(content).and_then(hash_file);
         if !read.is_ok_and(|(hash, _)| hash == content) {
             tracing::warn!(%content, "a stored file is damaged");
-            let _ = fs::remove_file(self.at(manifest));
+            let _ = self.remove_manifest(manifest);
             fs::remove_file(self.content(content))?;
         }
         Ok(())

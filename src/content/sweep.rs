@@ -35,11 +35,12 @@ impl Store {
     pub(crate) async fn sweep(&self, needed: BTreeSet<FileHash>) -> io::Result<()> {
         let (folders, max) = (self.folders.clone(), self.max);
         let _alone = self.removing.write().await;
-        let arriving: Vec<_> = self.arriving.lock().iter().filter_map(Weak::upgrade).collect();
+        let arriving = Arc::clone(&self.arriving);
+        let arriving = move || arriving.lock().iter().filter_map(Weak::upgrade).collect();
         let sweep = move || {
             let max =
                 max.map_or_else(|| Ok(Space::of(&folders.root)?.size / 10), io::Result::Ok)?;
-            folders.sweep(&needed, &arriving, max, clock::wall())
+            folders.sweep(&needed, arriving, max, clock::wall())
         };
         self.disk.run(sweep).await
     }
@@ -49,7 +50,7 @@ impl Folders {
     pub(super) fn sweep(
         &self,
         needed: &BTreeSet<FileHash>,
-        arriving: &[Arc<Manifest>],
+        arriving: impl FnOnce() -> Vec<Arc<Manifest>>,
         max: u64,
         now: WallTime,
     ) -> io::Result<()> {
@@ -70,6 +71,9 @@ impl Folders {
         if bytes <= max {
             return Ok(());
         }
+        // First, or they would count as arriving.
+        self.recent.clear();
+        let arriving = arriving();
         let recent = WallTime(now.0.saturating_sub(RECENT.as_millis() as u64));
         let mut manifests = files(&self.root.join("manifests"))?;
         // Those that are needed come first, then the latest.

@@ -81,7 +81,7 @@ fn place() -> Place {
 async fn copy(store: &Store, hash: FileHash, serve: &Serve) -> Result<PathBuf, CopyError> {
     let files = JobFiles { manifest: hash, folder: Vec::new().into() };
     Ok(store
-        .copy(&files, Manifest::clone(&serve.manifest), None, "task".into(), CopyOwner::default())
+        .copy(&files, Arc::clone(&serve.manifest), None, "task".into(), CopyOwner::default())
         .await?
         .folder)
 }
@@ -449,7 +449,7 @@ async fn what_was_not_used_for_the_longest_time_is_removed() {
     }
     let now = crate::model::time::WallTime(1_700_000_000_000 + 10 * 3_600_000);
     let sweep = |max| {
-        folders.sweep(&BTreeSet::from([hashes[1]]), &[], max, now).unwrap();
+        folders.sweep(&BTreeSet::from([hashes[1]]), Vec::new, max, now).unwrap();
         let is_here =
             |hash: &FileHash| folders.root.join("manifests").join(hash.to_string()).exists();
         hashes.iter().map(is_here).collect::<Vec<_>>()

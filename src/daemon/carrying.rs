@@ -104,7 +104,7 @@ async fn check(store: &Store, manifest: FileHash, wanted: &Wanted) -> Result<(),
     let selection = Selection::new(&wanted.patterns).map_err(io::Error::other)?;
     let bytes = store.manifest(manifest).await?;
     let bytes = bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-    Ok(selection.check(&store.decode(bytes).await?)?)
+    Ok(selection.check(&*store.decode(manifest, bytes).await?)?)
 }
 
 #[cfg(test)]

@@ -174,7 +174,7 @@ impl Files {
         home: NodeId,
         home_name: &str,
         starting: &Starting,
-    ) -> Result<Option<(FileHash, Manifest)>, Refusal> {
+    ) -> Result<Option<(FileHash, Arc<Manifest>)>, Refusal> {
         while let Some((hash, first)) = earlier.last().cloned() {
             let manifest = self.manifest(first, hash, home, home_name, starting).await;
             if let Some(manifest) = unless_gone(manifest, earlier.len() > 1, starting)? {
@@ -193,7 +193,7 @@ impl Files {
         home: NodeId,
         home_name: &str,
         starting: &Starting,
-    ) -> Result<Manifest, Refusal> {
+    ) -> Result<Arc<Manifest>, Refusal> {
         // This node may have become the home just now.
         if home == self.me && timeout(GONE_AFTER, self.jobs.arrived(hash)).await.is_err() {
             return Err(refuse("its files have not arrived at its new home yet", true));
@@ -205,7 +205,7 @@ impl Files {
         };
         loop {
             match store.manifest(hash).await {
-                Ok(Some(bytes)) => return store.decode(bytes).await.map_err(failed),
+                Ok(Some(bytes)) => return store.decode(hash, bytes).await.map_err(failed),
                 Ok(None) if home == self.me => {
                     let why = "its files are not here any more: submit it again";
                     return Err(refuse(why, false));
@@ -328,7 +328,7 @@ impl Files {
         (hash, bytes): (FileHash, Arc<[u8]>),
         ends: &mut Ends,
     ) -> Result<bool, StreamError> {
-        let manifest = self.store.decode(Arc::clone(&bytes)).await?;
+        let manifest = self.store.decode(hash, Arc::clone(&bytes)).await?;
         let serve = self.store.serve(bytes, manifest);
         let damaged = loop {
             match serve.next(ends).await? {
@@ -374,10 +374,10 @@ fn earlier(task: TaskId, carried: Option<&Carried>) -> Vec<(FileHash, ToSource)>
 /// The results of the attempt before. Without them the job would begin again, and replace them with
 /// older ones. So that happens only if they will never come, and its user hears of it.
 fn unless_gone(
-    carried: Result<Manifest, Refusal>,
+    carried: Result<Arc<Manifest>, Refusal>,
     has_older: bool,
     starting: &Starting,
-) -> Result<Option<Manifest>, Refusal> {
+) -> Result<Option<Arc<Manifest>>, Refusal> {
     match carried {
         Ok(manifest) => Ok(Some(manifest)),
         Err(Refusal::CannotStart { why, elsewhere: false }) => {

@@ -30,7 +30,8 @@ pub struct FileHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl fmt::Display for FileHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        let (halves, _) = self.0.as_chunks();
+        halves.iter().try_for_each(|half| write!(f, "{:032x}", u128::from_be_bytes(*half)))
     }
 }
 
@@ -189,7 +190,7 @@ impl Manifest {
             return Err(ManifestError::TooMany(self.entries.len()));
         }
         let (mut folders, mut before) = (BTreeSet::new(), None);
-        let mut bytes = 0_u64;
+        let (mut bytes, mut folder) = (0_u64, &b""[..]);
         for Entry { path, kind } in &self.entries {
             let path = path.as_slice();
             if path.len() > PATH_MAX || !path.split(|byte| *byte == b'/').all(is_name) {
@@ -199,7 +200,8 @@ impl Manifest {
                 return Err(ManifestError::Order(shown(path)));
             }
             let (parent, _) = split(path);
-            if !parent.is_empty() && !folders.contains(parent) {
+            let is_another = std::mem::replace(&mut folder, parent) != parent;
+            if is_another && !parent.is_empty() && !folders.contains(parent) {
                 return Err(ManifestError::NoFolder(shown(path)));
             }
             match kind {
@@ -220,6 +222,15 @@ impl Manifest {
     pub fn find(&self, path: &[u8]) -> Option<&Entry> {
         let found = self.entries.binary_search_by(|entry| entry.path.as_slice().cmp(path));
         self.entries.get(found.ok()?)
+    }
+
+    /// The entries that another manifest does not have like this, with their indexes.
+    pub fn changed_since<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (u32, &'a Entry)> {
+        let mut others = other.entries.iter().peekable();
+        (0..).zip(&self.entries).filter(move |(_, entry)| {
+            while others.next_if(|other| other.path < entry.path).is_some() {}
+            others.next_if_eq(entry).is_none()
+        })
     }
 
     /// Whether this is the topmost folder or one in the manifest.

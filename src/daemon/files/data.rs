@@ -1,5 +1,7 @@
 //! Gives tasks the data that they read: one folder for all tasks of a user on this node.
 
+use std::sync::Arc;
+
 use super::download::download;
 use super::{Files, REPAIRS_MAX, disk_error, refuse};
 use crate::content::CopyError;
@@ -130,11 +132,12 @@ fn or_elsewhere(refusal: Refusal) -> Refusal {
 /// Checks that the files of a job have an empty folder for its data. If tasks are not isolated,
 /// nothing can be mounted there, and it becomes a link to the data.
 pub(super) fn make_places(
-    manifest: &mut Manifest,
+    manifest: &mut Arc<Manifest>,
     data: &[SharedData],
     is_isolated: bool,
 ) -> Result<(), Refusal> {
     for data in data {
+        let manifest = Arc::make_mut(manifest);
         let find = |entry: &Entry| entry.path.cmp(&data.at);
         if data.at == INSTALLER.as_bytes()
             && let Err(at) = manifest.entries.binary_search_by(find)

@@ -1,21 +1,23 @@
 //! Lists the files of a project, and what is left out.
 
 use std::collections::BTreeSet;
-use std::fs::{self, Metadata};
+use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use serde::{Deserialize, Serialize};
-
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::cli::exit::Failure;
-use crate::model::files::{ENTRIES_MAX, portable_link};
+use crate::content::map_parallel;
+use crate::model::files::{ENTRIES_MAX, join, portable_link};
 
 /// Files and folders that are looked at to find out how large those that are left out are.
 const MEASURED_MAX: usize = 20_000;
+
+/// The files of so many folders are looked at together. Each of these folders stays open until then.
+const OPEN_MAX: usize = 64;
 
 /// What a project consists of.
 #[derive(Debug, Default)]
@@ -41,7 +43,7 @@ pub(super) enum What {
 }
 
 /// A file with the same stamp has the same content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) size: u64,
     pub(super) inode: u64,
@@ -69,6 +71,17 @@ impl Scan {
     /// Bytes of all files.
     pub(super) fn bytes(&self) -> u64 {
         self.found.iter().filter_map(|found| Some(found.stamp()?.size)).sum()
+    }
+
+    /// Adds these files, with their paths in the project, if they are still there.
+    fn add_files(&mut self, files: Vec<(Vec<u8>, DirEntry)>) -> Result<(), Failure> {
+        let found = map_parallel(&files, |(), _, (_, entry)| match entry.metadata() {
+            Ok(found) => Ok(Some(What::file(&found))),
+            Err(error) => unless_gone(&entry.path(), Err(error)),
+        })?;
+        let found = files.into_iter().zip(found);
+        self.found.extend(found.filter_map(|((path, _), what)| Some(Found { path, what: what? })));
+        Ok(())
     }
 
     /// Adds an empty folder for each of these paths, and the folders that it is in.
@@ -143,14 +156,16 @@ fn list(root: &Path, data: &[&Path], is_project: bool) -> Result<Scan, Failure> 
     let mut scan = Scan::default();
     // The last part is why all that is in a folder is left out, except for data.
     let mut folders = vec![(root.to_owned(), rules, None)];
+    let (mut files, mut listed) = (Vec::new(), 0);
     while let Some((folder, rules, above)) = folders.pop() {
         let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let Some(entries) = unless_gone(&folder, entries)? else { continue };
         let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
         let rules = Rules::in_folder(&rules, &folder, has(OWN), is_project && has(GIT));
+        let inside = folder.strip_prefix(root).unwrap_or(&folder).as_os_str().as_bytes();
         for entry in entries {
             let at = entry.path();
-            let path = at.strip_prefix(root).unwrap_or(&at).as_os_str().as_bytes().to_vec();
+            let path = join(inside, entry.file_name().as_bytes());
             let Some(kind) = unless_gone(&at, entry.file_type())? else { continue };
             let mut leave_out = |why: String| {
                 let end = if kind.is_dir() { "/" } else { "" };
@@ -184,29 +199,37 @@ fn list(root: &Path, data: &[&Path], is_project: bool) -> Result<Scan, Failure> 
                 };
                 What::Link(portable)
             } else if kind.is_file() {
-                let Some(found) = unless_gone(&at, entry.metadata())? else { continue };
-                What::file(&found)
+                files.push((path, entry));
+                continue;
             } else {
                 leave_out("not a file".into());
                 continue;
             };
             scan.found.push(Found { path, what });
         }
-        if scan.found.len() > ENTRIES_MAX {
-            let told = format!("{} has more than {ENTRIES_MAX} files", root.display());
-            let hint = match is_project {
-                true => format!("leave some out with {OWN}, or send none with --no-upload"),
-                false => "pack them into fewer files, for example with tar".into(),
-            };
-            return Err(Failure::usage(told).hint(hint));
+        listed += 1;
+        if listed % OPEN_MAX == 0 {
+            scan.add_files(std::mem::take(&mut files))?;
+        }
+        if scan.found.len() + files.len() > ENTRIES_MAX {
+            return Err(too_many(root, is_project));
         }
     }
+    scan.add_files(files)?;
     scan.found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     Ok(scan)
 }
 
+fn too_many(root: &Path, is_project: bool) -> Failure {
+    let told = format!("{} has more than {ENTRIES_MAX} files", root.display());
+    Failure::usage(told).hint(match is_project {
+        true => format!("leave some out with {OWN}, or send none with --no-upload"),
+        false => "pack them into fewer files, for example with tar".into(),
+    })
+}
+
 /// `None` if a file was removed after its folder was listed.
-fn unless_gone<T>(path: &Path, read: io::Result<T>) -> Result<Option<T>, Failure> {
+pub(super) fn unless_gone<T>(path: &Path, read: io::Result<T>) -> Result<Option<T>, Failure> {
     match read {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -214,7 +237,7 @@ fn unless_gone<T>(path: &Path, read: io::Result<T>) -> Result<Option<T>, Failure
     }
 }
 
-pub(super) fn unreadable(path: &Path, error: &io::Error) -> Failure {
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
     let told = format!("cannot read {}: {error}", path.display());
     Failure::usage(told).hint(format!("leave it out: add it to {OWN}"))
 }

@@ -1,0 +1,61 @@
+//! Does the same work for many files on several threads.
+
+use std::panic::resume_unwind;
+use std::thread::{available_parallelism, scope};
+
+use parking_lot::Mutex;
+
+/// Most threads for one call.
+const THREADS_MAX: usize = 8;
+
+/// Items that a thread takes at once. Starting a thread takes as long as some small files.
+const PART: usize = 64;
+
+/// Calls `work` with each item and its index, and returns the results in their order. Each thread
+/// has a state of its own, such as a buffer. After an error, no further part is begun. Blocks.
+pub(crate) fn map_parallel<T: Sync, S: Default, R: Send, E: Send>(
+    items: &[T],
+    work: impl Fn(&mut S, usize, &T) -> Result<R, E> + Sync,
+) -> Result<Vec<R>, E> {
+    let parts = Mutex::new(Some((0..).step_by(PART).zip(items.chunks(PART))));
+    let next = || parts.lock().as_mut()?.next();
+    let run = || {
+        let (mut state, mut done) = (S::default(), Vec::new());
+        while let Some((first, part)) = next() {
+            let results = (first..).zip(part).map(|(index, item)| work(&mut state, index, item));
+            let results: Result<Vec<R>, E> = results.collect();
+            done.push((first, results.inspect_err(|_| *parts.lock() = None)?));
+        }
+        Ok(done)
+    };
+    let threads = match items.len() / PART {
+        0 | 1 => 1,
+        parts => available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX).min(parts)),
+    };
+    scope(|scope| {
+        let others: Vec<_> = (1..threads).map(|_| scope.spawn(run)).collect();
+        let mut done = run()?;
+        for other in others {
+            done.extend(other.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+        }
+        done.sort_unstable_by_key(|(first, _)| *first);
+        Ok(done.into_iter().flat_map(|(_, results)| results).collect())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_keep_their_order_and_no_error_is_lost() {
+        let items: Vec<usize> = (0..10 * PART + 1).collect();
+        let fail_at = |bad| {
+            map_parallel(&items, |(), index, item| if *item == bad { Err(bad) } else { Ok(index) })
+        };
+        assert_eq!(fail_at(usize::MAX).as_ref(), Ok(&items));
+        for bad in [0, PART, 10 * PART] {
+            assert_eq!(fail_at(bad), Err(bad));
+        }
+    }
+}
