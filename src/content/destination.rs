@@ -188,10 +188,10 @@ impl Destination {
             check_room(incoming.left, room).map(|()| incoming)
         };
         let incoming = while_wanted(reader, disk.run(prepare)).await??;
-        let (entries, skip) = incoming.request();
-        if !entries.is_empty() {
-            writer.message(&ToSource::Contents { entries, skip }).await?;
-            let received = receive(reader, &mut Some(incoming), disk, &Default::default()).await;
+        if let Some((request, bytes)) = incoming.request(|_| false) {
+            writer.message(&request).await?;
+            let received =
+                receive(reader, bytes, &mut Some(incoming), disk, &Default::default()).await;
             received.map_err(|error| match error {
                 // It was there a moment ago: a program is writing it.
                 FetchError::Refused(why) => FetchError::Unreadable(why),

@@ -11,6 +11,7 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::chunks::{Earlier, receive_changes};
 use super::incoming::{Incoming, Target, WriteError};
 use super::selection::Unwanted;
 use super::serve::FRAMES;
@@ -64,12 +65,23 @@ pub(crate) struct Fetch {
     /// Bytes that have not arrived yet.
     left: watch::Sender<u64>,
     is_durable: bool,
+    /// Whether to ask only for the changed parts of large files. That tells the other end about their
+    /// earlier versions, so it must be their sender. On one machine it saves no time.
+    pub(crate) wants_changes: bool,
 }
 
 impl Fetch {
     pub(crate) fn new(store: Store, hash: FileHash) -> Self {
         let left = watch::Sender::default();
-        Self { store, hash, manifest: None, incoming: None, left, is_durable: false }
+        Self {
+            store,
+            hash,
+            manifest: None,
+            incoming: None,
+            left,
+            is_durable: false,
+            wants_changes: false,
+        }
     }
 
     /// Tells the other end that the files have arrived only when they would survive a loss of
@@ -106,7 +118,8 @@ impl Fetch {
         fetched
     }
 
-    async fn fetch(&mut self, (reader, writer): &mut Ends) -> Result<(), FetchError> {
+    async fn fetch(&mut self, ends: &mut Ends) -> Result<(), FetchError> {
+        let (reader, writer) = ends;
         if self.manifest.is_none() {
             let _stays = self.store.removing.read().await;
             if self.store.manifest(self.hash).await?.is_some() {
@@ -136,29 +149,66 @@ impl Fetch {
             self.store.keep_contents(&incoming.manifest);
             self.incoming = Some(incoming);
         }
-        let (entries, skip) = self.incoming.as_ref().map(Incoming::request).unwrap_or_default();
-        if !entries.is_empty() {
-            writer.message(&ToSource::Contents { entries, skip }).await?;
-            receive(reader, &mut self.incoming, &self.store.disk, &self.left).await?;
-        }
+        self.fetch_contents(&manifest, ends).await?;
         self.incoming = None;
         self.store.add(self.hash, (bytes, manifest)).await;
         Ok(())
     }
+
+    async fn fetch_contents(
+        &mut self,
+        manifest: &Manifest,
+        ends: &mut Ends,
+    ) -> Result<(), FetchError> {
+        let Self { store: Store { folders, disk, .. }, incoming, left, wants_changes, .. } = self;
+        let before = |index: u32| {
+            let sender = folders.sender.as_ref().filter(|_| *wants_changes)?;
+            sender.earlier(manifest.entries.get(index as usize)?)
+        };
+        while let Some(missing) = incoming
+            && let Some((index, ..)) = missing.next()
+        {
+            left.send_replace(missing.left);
+            if let Some(content) = before(index) {
+                let folders = folders.clone();
+                // It may have been removed.
+                if let Ok(earlier) = disk.run(move || Earlier::read(folders.open(content)?)).await {
+                    receive_changes(ends, Arc::new(earlier), incoming, disk, left).await?;
+                    continue;
+                }
+            }
+            if let Some((request, bytes)) = missing.request(|index| before(index).is_some()) {
+                ends.1.message(&request).await?;
+                receive(&mut ends.0, bytes, incoming, disk, left).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Receives the contents that were asked for. `incoming` is kept if the connection is lost.
+/// Receives the contents that were asked for, which have so many bytes. `incoming` is kept if the
+/// connection is lost.
 pub(super) async fn receive<T: Target>(
     reader: &mut Reader,
+    bytes: u64,
     incoming: &mut Option<Incoming<T>>,
     disk: &Lane,
     tell: &watch::Sender<u64>,
 ) -> Result<(), FetchError> {
-    let mut left = incoming.as_ref().map_or(0, |incoming| incoming.left);
-    tell.send_replace(left);
-    if answer(reader).await? != left {
+    if answer(reader).await? != bytes {
         return Err(StreamError::from(ProtocolError("files of another size")).into());
     }
+    receive_part(reader, bytes, incoming, disk, tell).await
+}
+
+/// Receives so many bytes, which were announced.
+pub(super) async fn receive_part<T: Target>(
+    reader: &mut Reader,
+    mut left: u64,
+    incoming: &mut Option<Incoming<T>>,
+    disk: &Lane,
+    tell: &watch::Sender<u64>,
+) -> Result<(), FetchError> {
     // Without any bytes, contents that are empty are completed.
     let mut pieces = vec![Bytes::new()];
     loop {
@@ -174,7 +224,7 @@ pub(super) async fn receive<T: Target>(
 }
 
 /// Writes bytes that have arrived. After an error, `incoming` is gone.
-async fn write<T: Target>(
+pub(super) async fn write<T: Target>(
     incoming: &mut Option<Incoming<T>>,
     pieces: Vec<Bytes>,
     disk: &Lane,
@@ -207,7 +257,7 @@ async fn next_pieces(
             Ok(bytes) => {
                 // More bytes than were announced are an error when they are written.
                 *left = left.saturating_sub(bytes.len() as u64);
-                tell.send_replace(*left);
+                tell.send_modify(|all| *all = all.saturating_sub(bytes.len() as u64));
                 pieces.push(bytes);
             }
             Err(lost) => return (pieces, Err(lost)),
@@ -264,6 +314,7 @@ async fn answer(reader: &mut Reader) -> Result<u64, FetchError> {
     match in_time(reader.message()).await? {
         ToFetcher::Sending(bytes) => Ok(bytes),
         ToFetcher::Refused { why } => Err(FetchError::Refused(why)),
+        _ => Err(StreamError::from(ProtocolError("another answer")).into()),
     }
 }
 

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 
 use crate::model::files::{Entry, FileHash, Manifest};
+use crate::model::transfer::ToSource;
 
 /// Where contents are written. All methods block.
 pub(super) trait Target: Send + 'static {
@@ -65,16 +66,26 @@ impl<T: Target> Incoming<T> {
         Ok(incoming)
     }
 
-    /// What to ask for: ranges of entries, and how many bytes of the first one are here.
-    pub(super) fn request(&self) -> (Vec<(u32, u32)>, u64) {
-        let mut ranges: Vec<(u32, u32)> = Vec::new();
-        for index in &self.missing {
+    /// The next entry that is missing, how many of its bytes are here, and how many are not.
+    pub(super) fn next(&self) -> Option<(u32, u64, u64)> {
+        let index = *self.missing.front()?;
+        let written = self.current.as_ref().map_or(0, |current| current.written);
+        Some((index, written, self.content(index).1 - written))
+    }
+
+    /// Asks for the next entry that is missing, and those after it up to one that is `special`. Also
+    /// returns how many bytes that are. `None` if nothing is missing.
+    pub(super) fn request(&self, is_special: impl Fn(u32) -> bool) -> Option<(ToSource, u64)> {
+        let (first, skip, mut bytes) = self.next()?;
+        let mut ranges: Vec<(u32, u32)> = vec![(first, 1)];
+        for index in self.missing.iter().skip(1).take_while(|index| !is_special(**index)) {
+            bytes = bytes.saturating_add(self.content(*index).1);
             match ranges.last_mut() {
                 Some((first, count)) if *first + *count == *index => *count += 1,
                 _ => ranges.push((*index, 1)),
             }
         }
-        (ranges, self.current.as_ref().map_or(0, |current| current.written))
+        Some((ToSource::Contents { entries: ranges, skip, known: Vec::new() }, bytes))
     }
 
     /// Writes the next bytes. Without any, completes contents that are empty.

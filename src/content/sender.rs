@@ -4,7 +4,7 @@
 //! the job comes from. Otherwise others could get it if they know its hash, and find out whether it
 //! is here.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,12 +12,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::chunks::LARGE;
 use crate::model::cbor;
-use crate::model::files::{ENTRIES_MAX, FileHash, Manifest};
+use crate::model::files::{ENTRIES_MAX, Entry, FileHash, Manifest};
 
 /// Most contents that are remembered for a user. If there are more, all but the latest ones have to
 /// be sent again.
 const CONTENTS_MAX: usize = 2 * ENTRIES_MAX;
+
+/// The same for the paths of large files.
+const LARGE_MAX: usize = 20_000;
 
 /// Most manifests that are remembered: a job is submitted soon after its files were sent.
 const MANIFESTS_MAX: usize = 1_000;
@@ -61,6 +65,8 @@ struct Sent {
     /// The latest ones last.
     manifests: VecDeque<FileHash>,
     contents: HashSet<FileHash>,
+    /// The latest content of each large file, by the hash of its path.
+    large: HashMap<FileHash, FileHash>,
 }
 
 impl Sender {
@@ -90,6 +96,12 @@ impl Sender {
         self.sent.lock().contents.contains(&content)
     }
 
+    /// What this user has sent last with the path of this entry, if both are large files.
+    pub(super) fn earlier(&self, entry: &Entry) -> Option<FileHash> {
+        let (path, _) = large(entry)?;
+        self.sent.lock().large.get(&path).copied()
+    }
+
     /// This user has sent a content. If the rest does not arrive, it need not be sent again.
     pub(super) fn add_content(&self, content: FileHash) {
         let mut sent = self.sent.lock();
@@ -107,6 +119,10 @@ impl Sender {
         }
         let contents = manifest.entries.iter().filter_map(|entry| entry.kind.content());
         sent.contents.extend(contents.map(|(content, _)| content));
+        if sent.large.len() > LARGE_MAX {
+            sent.large.clear();
+        }
+        sent.large.extend(manifest.entries.iter().filter_map(large).take(LARGE_MAX));
         sent.manifests.retain(|known| *known != hash);
         if sent.manifests.len() >= MANIFESTS_MAX {
             sent.manifests.pop_front();
@@ -124,4 +140,10 @@ impl Sender {
         // If this is not complete after a crash, the files are sent again.
         fs::write(&self.path, cbor::encode(&latest))
     }
+}
+
+/// The hashes of the path and of the content of an entry, if it is a large file.
+fn large(entry: &Entry) -> Option<(FileHash, FileHash)> {
+    let (content, _) = entry.kind.content().filter(|(_, size)| *size >= LARGE)?;
+    Some((super::hash(&entry.path), content))
 }

@@ -1,7 +1,7 @@
 //! The end of a transfer that has files: sends a manifest and the contents that the other end asks
 //! for.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -56,6 +56,8 @@ pub(crate) struct Contents {
     /// The bytes to send.
     pub(crate) bytes: u64,
     skip: u64,
+    /// The chunks that the other end has of the only entry.
+    known: HashSet<u64>,
 }
 
 impl fmt::Debug for Serve {
@@ -70,21 +72,13 @@ impl Serve {
         loop {
             let request = timeout(IDLE_MAX, reader.message()).await;
             match request.map_err(|_| ProtocolError("no request for an hour"))?? {
-                ToSource::Manifest(_) => {
-                    writer.message(&ToFetcher::Sending(self.bytes.len() as u64)).await?;
-                    let mut sent = 0;
-                    for piece in self.bytes.chunks(PIECE) {
-                        let mut buffer = writer.take_buffer();
-                        buffer.resize(HEADROOM, 0);
-                        buffer.extend_from_slice(piece);
-                        writer.put_data(None, sent, buffer);
-                        writer.send().await?;
-                        sent += piece.len() as u64;
-                    }
-                    flush(writer).await?;
-                }
-                ToSource::Contents { entries, skip } => {
-                    return Ok(Request::Contents(self.wanted(&entries, skip)?));
+                ToSource::Manifest(_) => send_bytes(&self.bytes, writer).await?,
+                ToSource::Contents { entries, skip, known } => {
+                    let known = known.into_iter().collect();
+                    return Ok(Request::Contents(Contents {
+                        known,
+                        ..self.wanted(&entries, skip)?
+                    }));
                 }
                 ToSource::Changed(index) => return Ok(Request::Changed(index)),
                 ToSource::Done => return Ok(Request::Done),
@@ -127,9 +121,14 @@ impl Serve {
     /// Sends contents. If a file cannot be read any more, tells both ends which one.
     pub(crate) async fn send(
         &self,
-        Contents { entries, bytes, skip }: Contents,
+        Contents { entries, bytes, skip, known }: Contents,
         (_, writer): &mut Ends,
     ) -> Result<Result<(), Unreadable>, StreamError> {
+        if let [index] = entries[..]
+            && !known.is_empty()
+        {
+            return self.send_changes((index, skip, bytes), &known, writer).await;
+        }
         writer.message(&ToFetcher::Sending(bytes)).await?;
         let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
         let (entries, left) = (entries.into(), bytes);
@@ -138,9 +137,7 @@ impl Serve {
         let mut sent = 0;
         while !full.is_empty() {
             if let Err(error) = filled {
-                let why = error.to_string();
-                writer.message(&ToFetcher::Refused { why }).await?;
-                return Ok(Err(error));
+                return error.send(writer).await;
             }
             let empty = writer.take_buffer();
             writer.put_data(None, sent, full);
@@ -167,6 +164,19 @@ impl Serve {
     }
 }
 
+/// Announces bytes that are in memory, and sends them.
+pub(super) async fn send_bytes(bytes: &[u8], writer: &mut Writer) -> Result<(), StreamError> {
+    writer.message(&ToFetcher::Sending(bytes.len() as u64)).await?;
+    for (sent, piece) in (0..).step_by(PIECE).zip(bytes.chunks(PIECE)) {
+        let mut buffer = writer.take_buffer();
+        buffer.resize(HEADROOM, 0);
+        buffer.extend_from_slice(piece);
+        writer.put_data(None, sent, buffer);
+        writer.send().await?;
+    }
+    flush(writer).await
+}
+
 async fn flush(writer: &mut Writer) -> Result<(), StreamError> {
     writer.flush();
     writer.send().await
@@ -180,6 +190,17 @@ pub(crate) struct Unreadable {
     pub(crate) index: u32,
     path: String,
     error: io::Error,
+}
+
+impl Unreadable {
+    pub(super) fn new(manifest: &Manifest, index: u32, error: io::Error) -> Self {
+        Self { index, path: manifest.shown(index), error }
+    }
+
+    /// Tells the other end.
+    pub(super) async fn send(self, writer: &mut Writer) -> Result<Result<(), Self>, StreamError> {
+        writer.message(&ToFetcher::Refused { why: self.to_string() }).await.map(|()| Err(self))
+    }
 }
 
 /// Reads contents one after the other, as if they were one file.
@@ -250,6 +271,6 @@ impl Outgoing {
     }
 
     fn unreadable(&self, index: u32, error: io::Error) -> Unreadable {
-        Unreadable { index, path: self.manifest.shown(index), error }
+        Unreadable::new(&self.manifest, index, error)
     }
 }

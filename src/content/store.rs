@@ -83,7 +83,7 @@ pub(super) struct Folders {
     /// Numbers the files in `new/`.
     next: Arc<AtomicU64>,
     /// If set, what was not sent from there counts as missing.
-    sender: Option<Sender>,
+    pub(super) sender: Option<Sender>,
     /// Contents that may not survive a loss of power, also those of transfers that were given up.
     unsaved: Arc<Mutex<HashSet<FileHash>>>,
     /// Bytes of all contents, or more. To count them takes longer than to send a small change.

@@ -1,5 +1,7 @@
 //! Transfers between two stores in one process.
 
+mod chunks;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::ErrorKind::TimedOut;
@@ -218,7 +220,10 @@ async fn an_end_that_takes_nothing_any_more_is_given_up() {
     let (near, far) = pipe();
     let (mut near, mut far) = (split(near), split(stream(far)));
     near.1.message(&ToSource::Manifest(hash)).await.unwrap();
-    near.1.message(&ToSource::Contents { entries: vec![(0, 1)], skip: 0 }).await.unwrap();
+    near.1
+        .message(&ToSource::Contents { entries: vec![(0, 1)], skip: 0, known: Vec::new() })
+        .await
+        .unwrap();
     let Ok(Request::Contents(contents)) = serve.next(&mut far).await else { panic!() };
     let stopped = serve.send(contents, &mut far).await;
     assert!(matches!(stopped, Err(StreamError::Io(error)) if error.kind() == TimedOut));

@@ -240,6 +240,7 @@ impl Files {
         home: NodeId,
     ) -> Result<(), FetchError> {
         let left = fetch.left();
+        fetch.wants_changes = true;
         let mut before = (0, clock::now());
         loop {
             let fetched = self.fetch_from(home, first.clone(), fetch).await;

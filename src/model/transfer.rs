@@ -42,6 +42,10 @@ pub enum ToSource {
         entries: Vec<(u32, u32)>,
         /// How many bytes of the first one have arrived before.
         skip: u64,
+        /// Names the chunks of an earlier version, if only one entry is wanted. The answer may then come
+        /// in several parts, and [`ToFetcher::Known`] replaces those that are among these chunks.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        known: Vec<u64>,
     },
     /// The content of this entry does not match its hash.
     Changed(u32),
@@ -59,6 +63,8 @@ pub enum ToSource {
 pub enum ToFetcher {
     /// So many bytes follow.
     Sending(u64),
+    /// The next bytes are those of the chunk with this name.
+    Known(u64),
     /// The files are not here, or not for the sender.
     Refused {
         /// Why, for the user.

@@ -102,6 +102,7 @@ impl Files {
         let mut fetch = Fetch::new(store, manifest);
         for tries in 0..TRIES {
             for node in nodes.iter().filter(|node| **node != self.me) {
+                fetch.wants_changes = *node == home;
                 match self.fetch_from(*node, first.clone(), &mut fetch).await {
                     Ok(()) => return true,
                     Err(error) => tracing::debug!(%job, ?node, %error, "cannot get files"),

@@ -1,0 +1,143 @@
+//! Sends only the changed parts of a large file, as rsync does.
+//!
+//! Both ends cut their version into chunks at places that depend on the content (FastCDC, Xia et
+//! al., 2020), so an insertion changes only the chunks around it. The end that needs the file names
+//! its chunks, and the other one sends the rest. The result is compared with its hash like any
+//! content, so a wrong chunk is never stored.
+
+use std::collections::{HashMap, HashSet};
+use std::fs::File;
+use std::io::{self, Read, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use fastcdc::v2020::{ChunkData, StreamCDC};
+use tokio::sync::watch;
+
+use super::fetch::{FetchError, in_time, receive_part, write};
+use super::hash;
+use super::incoming::Incoming;
+use super::serve::{Serve, Unreadable, send_bytes};
+use super::store::Folders;
+use crate::model::stream::ProtocolError;
+use crate::model::transfer::{ToFetcher, ToSource};
+use crate::runtime::Lane;
+use crate::wire::stream::{Ends, StreamError, Writer};
+
+/// Smaller files are sent as a whole: each of the others needs a request of its own.
+pub(super) const LARGE: u64 = 4 * 1024 * 1024;
+
+/// Bytes of a chunk. Ends that use different sizes have no chunks in common.
+const CHUNK_MIN: usize = 128 * 1024;
+const CHUNK_AVERAGE: usize = 512 * 1024;
+const CHUNK_MAX: usize = 2 * 1024 * 1024;
+
+/// Most chunks that are named, about 60 GB. The rest of a larger file is always sent.
+const KNOWN_MAX: usize = 100_000;
+
+/// The chunks of a file, with their names.
+fn chunks(file: impl Read) -> impl Iterator<Item = io::Result<(u64, ChunkData)>> {
+    StreamCDC::new(file, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX).map(|chunk| {
+        let chunk = chunk?;
+        let name = hash(&chunk.data).0.first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
+        Ok((name, chunk))
+    })
+}
+
+/// An earlier version of a file that is needed. All methods block.
+pub(super) struct Earlier {
+    file: File,
+    /// Where each chunk begins, and its length.
+    chunks: HashMap<u64, (u64, usize)>,
+}
+
+impl Earlier {
+    pub(super) fn read(file: File) -> io::Result<Self> {
+        let place = |(name, chunk): (u64, ChunkData)| (name, (chunk.offset, chunk.length));
+        let chunks =
+            chunks(&file).take(KNOWN_MAX).map(|it| it.map(place)).collect::<io::Result<_>>()?;
+        Ok(Self { file, chunks })
+    }
+
+    fn bytes(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        self.file.read_exact_at(&mut bytes, offset).map(|()| bytes)
+    }
+}
+
+/// Gets the next missing content, without what it has in common with an earlier version.
+pub(super) async fn receive_changes(
+    (reader, writer): &mut Ends,
+    earlier: Arc<Earlier>,
+    incoming: &mut Option<Incoming<Folders>>,
+    disk: &Lane,
+    tell: &watch::Sender<u64>,
+) -> Result<(), FetchError> {
+    let Some((index, skip, mut left)) = incoming.as_ref().and_then(Incoming::next) else {
+        return Ok(());
+    };
+    let known = earlier.chunks.keys().copied().collect();
+    writer.message(&ToSource::Contents { entries: vec![(index, 1)], skip, known }).await?;
+    while left > 0 {
+        // With small parts, the other end could keep its place for ever.
+        let sizes = left.min(CHUNK_MIN as u64)..=left;
+        let wrong = || StreamError::from(ProtocolError("a wrong part of a file"));
+        left -= match in_time(reader.message()).await? {
+            ToFetcher::Sending(len) if sizes.contains(&len) => {
+                receive_part(reader, len, incoming, disk, tell).await?;
+                len
+            }
+            ToFetcher::Known(name) => {
+                let chunk = earlier.chunks.get(&name).filter(|it| sizes.contains(&(it.1 as u64)));
+                let (&(offset, len), earlier) = (chunk.ok_or_else(wrong)?, Arc::clone(&earlier));
+                let bytes = disk.run(move || earlier.bytes(offset, len)).await?;
+                write(incoming, vec![bytes.into()], disk).await?;
+                tell.send_modify(|left| *left = left.saturating_sub(len as u64));
+                len as u64
+            }
+            ToFetcher::Refused { why } => return Err(FetchError::Refused(why)),
+            _ => return Err(wrong().into()),
+        };
+    }
+    Ok(())
+}
+
+impl Serve {
+    /// Sends so many bytes of a file, after the first `skip`, but of `known` chunks only the names.
+    pub(super) async fn send_changes(
+        &self,
+        (index, skip, mut left): (u32, u64, u64),
+        known: &HashSet<u64>,
+        writer: &mut Writer,
+    ) -> Result<Result<(), Unreadable>, StreamError> {
+        let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
+        let begin = move || {
+            let mut file =
+                open(manifest.entries.get(index as usize).ok_or(io::ErrorKind::NotFound)?)?;
+            if file.metadata()?.len() < skip + left {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            file.seek(SeekFrom::Start(skip))?;
+            Ok(chunks(file.take(left)))
+        };
+        let mut rest = self.disk.run(begin).await;
+        while left > 0 {
+            let read = move || {
+                let mut rest = rest?;
+                Ok((rest.next().ok_or(io::ErrorKind::UnexpectedEof)??, rest))
+            };
+            let ((name, chunk), others) = match self.disk.run(read).await {
+                Ok(read) => read,
+                Err(error) => {
+                    return Unreadable::new(&self.manifest, index, error).send(writer).await;
+                }
+            };
+            (rest, left) = (Ok(others), left - chunk.length as u64);
+            match known.contains(&name) {
+                true => writer.message(&ToFetcher::Known(name)).await?,
+                false => send_bytes(&chunk.data, writer).await?,
+            }
+        }
+        Ok(Ok(()))
+    }
+}
