@@ -86,6 +86,8 @@ impl Serve {
                 ToSource::ForJob(_)
                 | ToSource::ForTask(_)
                 | ToSource::DataForTask(..)
+                | ToSource::PermitForTask(..)
+                | ToSource::Permitted(_)
                 | ToSource::CarriedForJob(_)
                 | ToSource::CarriedForTask(_)
                 | ToSource::CarriedBeforeForTask(_)

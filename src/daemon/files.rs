@@ -4,6 +4,7 @@ mod answer;
 mod data;
 mod download;
 mod hold;
+mod peers;
 
 use std::io;
 use std::sync::Arc;
@@ -24,8 +25,9 @@ use crate::config::Config;
 use crate::content::{self, CopyError, CopyOwner, Fetch, FetchError, Store};
 use crate::model::files::{FileHash, JobFiles, Manifest};
 use crate::model::grant::Refusal;
-use crate::model::id::{JobId, NodeId};
+use crate::model::id::NodeId;
 use crate::model::results::Carried;
+use crate::model::signed::Key;
 use crate::model::stream::ProtocolError;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
@@ -62,6 +64,7 @@ const USER_THREADS: usize = 2;
 pub(crate) struct Files {
     pub(crate) store: Store,
     pub(crate) me: NodeId,
+    key: Arc<Key>,
     pub(crate) net: net::Handle,
     pub(crate) links: watch::Receiver<Links>,
     pub(crate) inbox: Inbox,
@@ -93,7 +96,7 @@ impl Files {
     /// Opens the store in the state folder, and keeps it within its limit.
     pub(crate) fn open(
         config: &Config,
-        me: NodeId,
+        key: &Key,
         net: &net::Handle,
         links: &watch::Receiver<Links>,
         inbox: &Inbox,
@@ -104,7 +107,8 @@ impl Files {
         let (net, links, inbox) = (net.clone(), links.clone(), inbox.clone());
         let files = Self {
             store,
-            me,
+            me: key.id(),
+            key: Arc::new(key.clone()),
             net,
             links,
             inbox,
@@ -232,13 +236,19 @@ impl Files {
         }
     }
 
-    /// Gets files from a task's home. Continues where it was if the connection is lost.
+    /// Gets files from a task's home, or data from others that have it. Continues where it was if the
+    /// connection is lost.
     async fn fetch(
         &self,
         fetch: &mut Fetch,
         first: &ToSource,
         home: NodeId,
     ) -> Result<(), FetchError> {
+        if let ToSource::DataForTask(task, data) = *first
+            && self.fetch_from_peers(fetch, (task, data), home).await
+        {
+            return Ok(());
+        }
         let left = fetch.left();
         fetch.wants_changes = true;
         let mut before = (0, clock::now());
@@ -263,11 +273,16 @@ impl Files {
         first: ToSource,
         fetch: &mut Fetch,
     ) -> Result<(), FetchError> {
+        fetch.run(&mut self.connect(node, &first).await?).await
+    }
+
+    /// Opens a stream for files, and sends its first message.
+    async fn connect(&self, node: NodeId, first: &ToSource) -> Result<Ends, FetchError> {
         match links::open(&self.net, &self.links, node, FILES).await {
             Ok(stream) => {
                 let mut ends = split(content::stream(stream));
-                ends.1.message(&first).await?;
-                fetch.run(&mut ends).await
+                ends.1.message(first).await?;
+                Ok(ends)
             }
             Err(error @ NetError::Unsupported) => Err(FetchError::Refused(error.to_string())),
             Err(error) => Err(StreamError::from(io::Error::other(error)).into()),
@@ -289,6 +304,10 @@ impl Files {
             ToSource::CarriedBeforeForTask(task) => (task.job, Some(task), Which::CarriedBefore),
             ToSource::CarriedForJob(job) => (job, None, Which::Carried),
             ToSource::Carry { job, manifest } => return self.take(from, job, manifest, ends).await,
+            ToSource::PermitForTask(task, data) => {
+                return ends.1.message(&self.permit(from, task, data).await).await;
+            }
+            ToSource::Permitted(permit) => return self.serve_permitted(from, &permit, ends).await,
             _ => return Err(ProtocolError("no job").into()),
         };
         let is_new = task.is_none() && which == Which::Sent;
@@ -316,7 +335,7 @@ impl Files {
             };
             return ends.1.message(&ToFetcher::Refused { why: why.into() }).await;
         };
-        if self.send(job, (hash, bytes), ends).await? {
+        if self.send((hash, bytes), ends).await? {
             sending.iter().for_each(Sending::done);
         }
         Ok(())
@@ -325,7 +344,6 @@ impl Files {
     /// Sends what the other end of a stream lacks of these files. Returns whether it has all then.
     async fn send(
         &self,
-        job: JobId,
         (hash, bytes): (FileHash, Arc<[u8]>),
         ends: &mut Ends,
     ) -> Result<bool, StreamError> {
@@ -335,14 +353,14 @@ impl Files {
             match serve.next(ends).await? {
                 content::Request::Contents(contents) => {
                     if let Err(error) = serve.send(contents, ends).await? {
-                        tracing::warn!(%job, %error, "the files of a job are damaged");
+                        tracing::warn!(%hash, %error, "the files of a job are damaged");
                         break error.index;
                     }
                 }
                 content::Request::Changed(index) => break index,
                 content::Request::Done => return Ok(true),
                 content::Request::Failed(why) => {
-                    tracing::debug!(%job, why, "a node cannot store the files of a job");
+                    tracing::debug!(%hash, why, "a node cannot store the files of a job");
                     return Ok(false);
                 }
             }

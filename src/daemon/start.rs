@@ -109,7 +109,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (net, events) = network(&config, &member, Arc::clone(&policy))?;
     let (inbox, requests) = Inbox::new();
     let (links_in, links) = watch::channel(Links::default());
-    let job_files = Files::open(&config, me, &net, &links, &inbox)?;
+    let job_files = Files::open(&config, &member.key, &net, &links, &inbox)?;
     let (launcher, isolation) = launcher(&config, me, &name, &inbox, (job_files, gpus)).await?;
     tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
     let executor = Executor { launcher: Arc::clone(&launcher) };

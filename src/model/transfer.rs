@@ -4,8 +4,22 @@ use serde::{Deserialize, Serialize};
 
 use super::files::FileHash;
 use super::folder::FolderOf;
-use super::id::JobId;
+use super::id::{JobId, NodeId};
+use super::signed::{Signable, Signed};
 use super::task::TaskId;
+
+/// A home allows a node to get data from others to which the home has sent it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// Names the manifest of the data.
+    pub manifest: FileHash,
+    /// The node that may get it.
+    pub node: NodeId,
+}
+
+impl Signable for Permit {
+    const CONTEXT: &'static [u8] = b"gpuvine/permit/1\0";
+}
 
 /// From a node that fetches files to one that has them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +36,10 @@ pub enum ToSource {
     CarriedBeforeForTask(TaskId),
     /// First message: like [`Self::ForTask`], the data with this manifest that the task reads.
     DataForTask(TaskId, FileHash),
+    /// First message: may the sender get that data from others? [`ToFetcher::Permit`] answers.
+    PermitForTask(TaskId, FileHash),
+    /// First message, to one of those others: the data of this permit.
+    Permitted(Signed<Permit>),
     /// First message, from the home of a job whose record the other node stores: get these results
     /// from me. The other node then asks for them.
     Carry {
@@ -65,6 +83,8 @@ pub enum ToFetcher {
     Sending(u64),
     /// The next bytes are those of the chunk with this name.
     Known(u64),
+    /// See [`ToSource::PermitForTask`].
+    Permit(Signed<Permit>),
     /// The files are not here, or not for the sender.
     Refused {
         /// Why, for the user.

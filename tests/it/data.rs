@@ -226,3 +226,30 @@ async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
     assert_eq!(code(&output), 1, "{told}");
     mesh.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_node_gets_data_from_another_one_that_has_it() {
+    let mesh = mesh(&[("laptop", "none"), ("alpha", "none"), ("beta", "none")]).await;
+    let laptop = &mesh.nodes[0];
+    let root = project(&mesh, "project", &[("set/x", "12345")]);
+    for node in ["alpha", "beta"] {
+        let output =
+            run(laptop, &root, &["--node", node, "--data", "set", "--", "cat", "set/x"]).await;
+        assert_eq!(text(&output.stdout), "12345", "{output:?}");
+        if node == "alpha" {
+            // The laptop cannot send it a second time.
+            let stored = crate::files::files_in(&laptop.dir.join("files/contents"));
+            stored.iter().for_each(|file| std::fs::write(file, "wrong").unwrap());
+            // A later report of alpha has the data, too.
+            mesh.nodes[1].output(&["drain"]).await.unwrap();
+            let knows = |view: &View| {
+                view.nodes
+                    .iter()
+                    .any(|it| it.state != gpuvine::api::NodeStatus::Serving)
+                    .then_some(())
+            };
+            mesh.nodes[2].until("beta has that report", knows).await.unwrap();
+        }
+    }
+    mesh.stop().await.unwrap();
+}

@@ -27,7 +27,7 @@ pub(crate) async fn run(node: &Node, folder: &Path, line: &[&str]) -> Output {
 }
 
 /// All files in a folder below it.
-fn files_in(folder: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_in(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

@@ -2,17 +2,15 @@
 
 use super::Files;
 use crate::clock;
-use crate::content::{self, Fetch};
+use crate::content::{Fetch, FetchError};
 use crate::core::jobs::replicas::HeldFiles;
 use crate::daemon::inbox::{Request, Which};
-use crate::daemon::links;
 use crate::model::backoff::Backoff;
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
-use crate::wire::FILES;
-use crate::wire::stream::{Ends, StreamError, split};
+use crate::wire::stream::{Ends, StreamError};
 
 /// When to ask the nodes with the files of a job again.
 const TRY_AGAIN: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
@@ -55,12 +53,10 @@ impl Files {
         node: NodeId,
         job: JobId,
         manifest: FileHash,
-    ) -> Result<bool, StreamError> {
+    ) -> Result<bool, FetchError> {
         let Some(bytes) = self.store.manifest(manifest).await? else { return Ok(false) };
-        let stream = links::open(&self.net, &self.links, node, FILES).await;
-        let mut ends = split(content::stream(stream.map_err(std::io::Error::other)?));
-        ends.1.message(&ToSource::Carry { job, manifest }).await?;
-        self.send(job, (manifest, bytes), &mut ends).await
+        let mut ends = self.connect(node, &ToSource::Carry { job, manifest }).await?;
+        Ok(self.send((manifest, bytes), &mut ends).await?)
     }
 
     /// Takes results from the home of a job whose record this node stores.

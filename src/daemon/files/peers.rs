@@ -1,0 +1,157 @@
+//! Nodes get data from each other, so that a laptop has to send it only once.
+//!
+//! The home of the job signs a [`Permit`]. Another node accepts that only for files that it has got
+//! from the same home, so nobody gets anything that the home could not have sent itself.
+
+use tokio::time::timeout;
+
+use super::Files;
+use crate::content::{Fetch, Store, in_time};
+use crate::core::policy::{Action, Principal, Rights};
+use crate::daemon::inbox::{Request, Which};
+use crate::model::files::FileHash;
+use crate::model::id::NodeId;
+use crate::model::signed::Signed;
+use crate::model::task::TaskId;
+use crate::model::time::Duration;
+use crate::model::transfer::{Permit, ToFetcher, ToSource};
+use crate::wire::stream::{Ends, StreamError};
+
+/// Most nodes that are asked before the home.
+const ASKED_MAX: usize = 3;
+
+/// A node that does not begin within this time, or then sends fewer bytes in it, is far away or
+/// busy. The home may be faster.
+const TRIAL: Duration = Duration::from_secs(5);
+const TRIAL_BYTES: u64 = 25_000_000;
+
+impl Files {
+    /// Gets the data of a task from nodes that report it. Returns whether all of it is here then.
+    pub(super) async fn fetch_from_peers(
+        &self,
+        fetch: &mut Fetch,
+        (task, data): (TaskId, FileHash),
+        home: NodeId,
+    ) -> bool {
+        let mut peers = self.nodes_with(data).await;
+        peers.retain(|node| *node != home);
+        if peers.is_empty() {
+            return false;
+        }
+        let Some(permit) = self.ask_permit(home, task, data).await else { return false };
+        // Different nodes ask different ones first.
+        peers.sort_by_key(|node| (*node < self.me, *node));
+        for node in peers.into_iter().take(ASKED_MAX) {
+            let mut left = fetch.left();
+            let is_fast = async {
+                timeout(TRIAL, left.changed()).await.ok()?.ok()?;
+                let goal = left.borrow().saturating_sub(TRIAL_BYTES);
+                timeout(TRIAL, left.wait_for(|left| *left <= goal)).await.ok().map(drop)
+            };
+            // If the transfer is dropped, at most the file that is arriving begins again.
+            tokio::select! {
+                fetched = self.fetch_from(node, ToSource::Permitted(permit.clone()), fetch) => match fetched {
+                    Ok(()) => return true,
+                    Err(error) => tracing::debug!(%task, ?node, %error, "cannot get data"),
+                },
+                None = is_fast => tracing::debug!(%task, ?node, "a node sends data too slowly"),
+            }
+        }
+        false
+    }
+
+    /// The nodes with a link that report this data.
+    async fn nodes_with(&self, data: FileHash) -> Vec<NodeId> {
+        let Some(mesh) = self.inbox.ask(Request::Snapshot).await else { return Vec::new() };
+        let has_data = |node: &NodeId| {
+            let reported = mesh.nodes.get(node).and_then(|node| node.report().data.as_ref());
+            reported.is_some_and(|all| all.contains(&data.into()))
+        };
+        self.links.borrow().open.iter().copied().filter(has_data).collect()
+    }
+
+    async fn ask_permit(
+        &self,
+        home: NodeId,
+        task: TaskId,
+        data: FileHash,
+    ) -> Option<Signed<Permit>> {
+        let mut ends = self.connect(home, &ToSource::PermitForTask(task, data)).await.ok()?;
+        match in_time(ends.0.message()).await {
+            Ok(ToFetcher::Permit(permit)) => Some(permit),
+            _ => None,
+        }
+    }
+
+    /// Answers a node that asks for a permit.
+    pub(super) async fn permit(&self, from: NodeId, task: TaskId, data: FileHash) -> ToFetcher {
+        let (job, task, which) = (task.job, Some(task), Which::Data(data));
+        match self
+            .inbox
+            .ask(|reply| Request::FilesOf { job, task, which, from, reply })
+            .await
+            .flatten()
+        {
+            Some(manifest) => ToFetcher::Permit(self.key.sign(Permit { manifest, node: from })),
+            None => refused(),
+        }
+    }
+
+    /// Serves a node that has a permit.
+    pub(super) async fn serve_permitted(
+        &self,
+        from: NodeId,
+        permit: &Signed<Permit>,
+        ends: &mut Ends,
+    ) -> Result<(), StreamError> {
+        match permitted(&self.store, from, permit).await {
+            Some(bytes) => self.send((permit.value().manifest, bytes), ends).await.map(drop),
+            None => ends.1.message(&refused()).await,
+        }
+    }
+}
+
+/// The manifest that a permit names, if this node may get it.
+async fn permitted(
+    store: &Store,
+    from: NodeId,
+    permit: &Signed<Permit>,
+) -> Option<std::sync::Arc<[u8]>> {
+    let Permit { manifest, node } = *permit.value();
+    Principal::Peer(from, Rights::NONE).check(Action::FetchFiles { needed_by: &[node] }).ok()?;
+    store.of_node(permit.signer()).await.ok()?.manifest(manifest).await.ok()?
+}
+
+fn refused() -> ToFetcher {
+    ToFetcher::Refused { why: "the data is not here, or not for this node".into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::content::hash;
+    use crate::model::cbor;
+    use crate::model::files::Manifest;
+    use crate::model::signed::Key;
+    use crate::wire::stream::{pipe, split};
+
+    #[tokio::test]
+    async fn a_permit_counts_only_for_its_node_and_for_what_its_signer_has_sent() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().into(), None).unwrap();
+        let [home, node, thief] = [1, 2, 3].map(|seed| Key::from_seed(&[seed; 32]));
+        let serve = store.serve(cbor::encode(&Manifest::default()).into(), Default::default());
+        let (manifest, (near, far)) = (hash(&serve.bytes), pipe());
+        let mut fetch = Fetch::new(store.of_node(home.id()).await.unwrap(), manifest);
+        let (mut near, mut far) = (split(near), split(far));
+        tokio::join!(fetch.run(&mut near), serve.next(&mut far)).0.unwrap();
+        for (signer, named, from, gets) in [
+            (&home, &node, &node, true),
+            (&home, &node, &thief, false),
+            (&thief, &thief, &thief, false),
+        ] {
+            let permit = signer.sign(Permit { manifest, node: named.id() });
+            assert_eq!(permitted(&store, from.id(), &permit).await.is_some(), gets);
+        }
+    }
+}
