@@ -215,6 +215,10 @@ pub struct JobView {
     /// When and why its node removed its output and files.
     #[serde(default)]
     pub files_removed: Option<String>,
+    /// For an element of an array that has started: names its task. Elements of one task share
+    /// their files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<String>,
     /// Where its results are, if it is detached and its user wants them on this machine.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "if_known")]
     pub results: Option<DeliveryState>,

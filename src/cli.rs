@@ -222,7 +222,8 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Cp(args) => wait(copy::run(args, &globals.client()?, printer)),
         // Begins before there are other threads.
         Command::Deliver(args) => {
-            match run::deliver::begin().and_then(|delivery| Ok((delivery, globals.client()?))) {
+            match run::deliver::begin(&args).and_then(|delivery| Ok((delivery, globals.client()?)))
+            {
                 Ok((delivery, client)) => wait(run::deliver::run(args, delivery, &client, printer)),
                 Err(failure) => run::deliver::tell(&failure, printer),
             }

@@ -2,6 +2,7 @@
 
 mod data;
 pub(super) mod deliver;
+mod detached;
 mod git;
 mod image;
 pub(super) mod input;
@@ -29,9 +30,9 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use data_encoding::BASE64;
-use humantime::format_duration;
 use tokio::time::timeout;
 
+use self::detached::{accepted, tell_accepted};
 use self::output_files::{OutputFiles, OutputOptions};
 use self::processes::{Processes, Shares};
 use self::project::Project;
@@ -43,11 +44,10 @@ use self::upload::Upload;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
-use super::notice::Notice;
 use super::output::Printer;
 use super::{terminal, when};
 use crate::api::client::Client;
-use crate::api::{ApiError, ExpectedEnd, JobStatus, JobView, Submit, SubmitAfter, messages};
+use crate::api::{ExpectedEnd, Submit, SubmitAfter};
 use crate::model::array::Array;
 use crate::model::contact::ContactLimit;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
@@ -58,7 +58,7 @@ use crate::model::memory_size;
 use crate::model::request::PRIORITY_MAX;
 use crate::model::task::{Image, Warning};
 use crate::model::text::printable;
-use crate::model::time::{Duration, WallTime};
+use crate::model::time::WallTime;
 use crate::signals::Signals;
 
 /// The command of a job whose script comes from standard input.
@@ -319,29 +319,6 @@ pub(crate) async fn run(
     exit
 }
 
-/// Submits a detached job.
-async fn accepted(
-    submit: &Submit,
-    client: &Client,
-    printer: &Printer,
-    quiet: bool,
-) -> Result<JobView, Failure> {
-    let notice = Notice::new(printer, quiet);
-    let send = async |client: &Client| client.submit(submit).await;
-    let accepted = session::when_ready(notice, async || client.until_answered(send).await);
-    let what = match submit.data.is_empty() {
-        true => "copying the files to another node, so that the job no longer needs this machine",
-        false => "copying the files to another node",
-    };
-    let mut notice = Notice::new(printer, quiet || submit.files.is_none());
-    let job = notice.during(|| what.into(), accepted).await?;
-    if job.state == JobStatus::Rejected {
-        let told = messages::with_reason(&messages::job_state(&job), &job);
-        return Err(ApiError::new("rejected", told).into());
-    }
-    Ok(job)
-}
-
 /// Replaces the names of the jobs that have to end first by their ids.
 async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<(), Failure> {
     for after in &mut submit.after {
@@ -353,40 +330,6 @@ async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<(), Failur
         after.job = job.id;
     }
     Ok(())
-}
-
-/// Tells the user that a detached job was accepted, and when it starts. `first` is the first index
-/// of an array.
-fn tell_accepted(submit: &Submit, job: &JobView, first: Option<u32>, printer: &Printer) {
-    let limit = submit.time_limit.map(|limit| Duration::from_secs(limit.secs));
-    let limit = limit.map(|limit| format!("; time limit {}", format_duration(limit)));
-    let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));
-    let held = submit.held.then(|| format!("; held until `gpuvine release {}`", job.id));
-    let options: String = held.into_iter().chain(begin).chain(limit).collect();
-    let told = format!("job {} accepted{options}", job.id);
-    let output = match first {
-        Some(index) => format!("one output: gpuvine logs -f {}.{index}", job.id),
-        None => format!("its output: gpuvine logs -f {}", job.id),
-    };
-    printer.message(&format!("{told}; to see {output}"));
-    if let Some(results) = &submit.results {
-        let named = printable(&results.named.join(", "));
-        printer.message(&format!("its results come here when it has ended: {named}"));
-    }
-    if submit.data.iter().any(|data| data.address.is_none()) {
-        printer
-            .message("keep this machine running until the job has started: it gets its data here");
-    } else if job.files_only_here {
-        printer.message(
-            "keep this machine running until the job has started: no other node could get \
-             its files",
-        );
-    } else if job.record_only_here {
-        printer.message(
-            "keep this machine running until the job has started: only meshes of three or more \
-             nodes keep copies of jobs",
-        );
-    }
 }
 
 /// The request to the daemon.

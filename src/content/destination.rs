@@ -5,6 +5,7 @@
 //! nothing is written outside of the folder.
 
 mod links;
+mod own;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -21,6 +22,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
+use self::own::Own;
 use super::collect::WhileWanted;
 use super::fetch::{FetchError, manifest, receive, while_wanted};
 use super::hash_file;
@@ -48,6 +50,8 @@ pub(crate) struct Destination {
     owner: Option<(u32, u32)>,
     /// Protects files that were changed here.
     guard: Option<Guard>,
+    /// Whether the next manifest has all files that the job has.
+    is_complete: bool,
     /// If set, the present files are compared only while somebody has this.
     wanted: Option<Weak<()>>,
     state: Arc<Mutex<State>>,
@@ -59,16 +63,17 @@ pub(crate) struct Guard {
     /// Files that were changed at this time or later are not replaced.
     pub(crate) since: FileTime,
     pub(crate) suffix: String,
+    /// The attempt of the job from which the files come.
+    pub(crate) attempt: u64,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// The sizes of the files that have arrived.
     arrived: BTreeMap<Vec<u8>, u64>,
-    /// Those of them that were written beside others, which had changed here.
-    beside: BTreeSet<Vec<u8>>,
-    /// The files that were written here, as they were then.
-    own: BTreeMap<Vec<u8>, (u64, FileTime)>,
+    /// The files that were written here with a guard, and where that is stored.
+    own: BTreeMap<Vec<u8>, Own>,
+    journal: Option<File>,
     /// Links that were not created, and why.
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
@@ -89,7 +94,16 @@ pub(crate) struct Receipt {
 impl Destination {
     pub(crate) fn new(top: OwnedFd, selection: Selection) -> Self {
         let (top, selection, state) = (top.into(), selection.into(), Arc::default());
-        Self { top, selection, renamed: None, owner: None, guard: None, wanted: None, state }
+        Self {
+            top,
+            selection,
+            renamed: None,
+            owner: None,
+            guard: None,
+            is_complete: false,
+            wanted: None,
+            state,
+        }
     }
 
     /// Gives the only file or folder that arrives another name.
@@ -107,16 +121,24 @@ impl Destination {
         Self { guard: Some(guard), ..self }
     }
 
+    /// Says whether the next manifest has all files that the job has, so that others were deleted.
+    pub(crate) fn complete(self, is_complete: bool) -> Self {
+        Self { is_complete, ..self }
+    }
+
     /// What has arrived since the last call. A file counts once, however often it has arrived.
     pub(crate) fn take_receipt(&self) -> Receipt {
         let mut state = self.state.lock();
         let arrived = std::mem::take(&mut state.arrived);
-        let beside = std::mem::take(&mut state.beside);
         let refused = std::mem::take(&mut state.refused).into_iter().take(BESIDE_MAX);
+        let is_beside = |(here, own): &(&Vec<u8>, &Own)| {
+            own.path != **here && arrived.contains_key(own.path.as_slice())
+        };
+        let beside = state.own.iter().filter(is_beside);
         Receipt {
             files: arrived.len(),
             bytes: arrived.values().sum(),
-            beside: beside.iter().take(BESIDE_MAX).map(|path| printable_bytes(path)).collect(),
+            beside: beside.take(BESIDE_MAX).map(|(path, _)| printable_bytes(path)).collect(),
             refused: refused.map(|(path, why)| (path.into(), why.to_owned())).collect(),
         }
     }
@@ -199,7 +221,9 @@ impl Destination {
             })?;
         }
         let this = self.clone();
-        Ok(disk.run(move || this.link_all(&manifest)).await?)
+        Ok(disk
+            .run(move || this.link_all(&manifest).map(|()| this.remove_deleted(&manifest)))
+            .await?)
     }
 
     /// The path of an entry here.
@@ -302,13 +326,14 @@ impl Destination {
     /// no file. `None` if it is here under such a name.
     fn free_name(&self, folder: &OwnedFd, path: &[u8], kind: &Kind) -> Option<Vec<u8>> {
         let (above, name) = split(path);
-        let Some(Guard { since, suffix }) = &self.guard else { return Some(name.to_vec()) };
+        let Some(Guard { since, suffix, .. }) = &self.guard else { return Some(name.to_vec()) };
         let mut free = name.to_vec();
         for number in 2.. {
             let Ok(found) = statat(folder, free.as_slice(), AtFlags::SYMLINK_NOFOLLOW) else {
                 break;
             };
-            let is_own = self.state.lock().own.get(&join(above, &free)) == Some(&changed(&found));
+            let is_own = self.state.lock().own.get(&join(above, &free)).map(|own| own.stamp)
+                == Some(changed(&found));
             if !is_special(&found) && (is_own || changed(&found).1 < *since) {
                 break;
             }
@@ -350,7 +375,7 @@ impl Destination {
 
     /// Gives a new file or link its name.
     fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], kind: &Kind) -> io::Result<()> {
-        let (above, own_name) = split(path);
+        let above = split(path).0;
         let size = kind.content().map_or(0, |(_, size)| size);
         let Some(name) = self.free_name(folder, path, kind) else {
             // Another delivery has brought it meanwhile.
@@ -360,12 +385,9 @@ impl Destination {
         };
         renameat(folder, new, folder, name.as_slice())?;
         let (mut state, all) = (self.state.lock(), join(above, &name));
-        if self.guard.is_some() {
-            let found = statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW)?;
-            state.own.insert(all.clone(), changed(&found));
-        }
-        if name != own_name {
-            state.beside.insert(all);
+        if let Some(Guard { attempt, .. }) = self.guard {
+            let stamp = changed(&statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW)?);
+            state.set_own(&all, Some(Own { path: path.to_vec().into(), stamp, size, attempt }));
         }
         state.arrived.insert(path.to_vec(), size);
         Ok(())
@@ -533,7 +555,7 @@ mod tests {
         };
         fs::write(to("b"), "mine").unwrap();
         fs::write(to("same"), "same").unwrap();
-        let guard = Guard { since, suffix: "job-812".into() };
+        let guard = Guard { since, suffix: "job-812".into(), attempt: 1 };
         let all = destination(&place.to, &[""]).guard(guard);
         send(&all_of(&place.from), &all).await.unwrap();
         let receipt = all.take_receipt();
@@ -567,7 +589,7 @@ mod tests {
         fs::create_dir(place.to.join("runs")).unwrap();
         fs::write(place.to.join("runs/.gpuvine-job-812-1-0"), "half").unwrap();
         fs::write(place.to.join("runs/.gpuvine-job-8-1-0"), "of another job").unwrap();
-        let guard = Guard { since: (0, 0), suffix: "job-812".into() };
+        let guard = Guard { since: (0, 0), suffix: "job-812".into(), attempt: 1 };
         let mut to = destination(&place.to, &["runs"]).guard(guard);
         let kind = Kind::File { hash: hash(b"new"), size: 3, executable: false, private: false };
         let entry = Entry { path: b"runs/a".to_vec().into(), kind };
@@ -730,7 +752,7 @@ mod tests {
         let refused = send(&all_of(&place.from), &copied()).await.unwrap_err().to_string();
         assert!(refused.contains("cannot write a: there is a device"), "{refused}");
         // Results of a job never fail for that.
-        let guard = Guard { since: (i64::MAX, 0), suffix: "job-812".into() };
+        let guard = Guard { since: (i64::MAX, 0), suffix: "job-812".into(), attempt: 1 };
         send(&all_of(&place.from), &copied().guard(guard)).await.unwrap();
         assert_eq!(read(place.to.join("a.job-812")), "new");
         assert!(fs::read(place.to.join("a")).is_err() && read(place.to.join("other")) == "mine");

@@ -1,4 +1,4 @@
-//! Brings the results of detached jobs to their users when the jobs have ended.
+//! Brings the results of detached jobs to their users, while the jobs run and when they have ended.
 //!
 //! The daemon only remembers who wants which files. It never writes into the folders of users: it
 //! starts this program again, which becomes the user first (`cli/run/deliver.rs`). That is repeated
@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Arc, Weak};
@@ -17,12 +18,13 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::inbox::{Inbox, Request};
-use crate::api::{ApiError, DELIVER};
+use crate::api::{ApiError, DELIVER, JobStatus};
 use crate::clock;
 use crate::config::Paths;
+use crate::core::node::snapshot::JobSnapshot;
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
-use crate::model::results::{Delivery, DeliveryState, Results, Wanted};
+use crate::model::results::{Delivery, DeliveryState, Results, Wanted, pause_after};
 use crate::model::time::Duration;
 use crate::runtime::Places;
 use crate::store::{Store, StoreWrite};
@@ -40,6 +42,9 @@ const DELIVERED_WITHIN: Duration = Duration::from_hours(24);
 /// When to try again, and how often: for about a week, as long as nodes keep files by default.
 const TRY_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const TRIES: u32 = 7 * 24 * 60;
+
+/// The folder with a file for each job that lists the results that have arrived so far.
+const JOURNALS: &str = "received";
 
 /// Most bytes that are read of what the program says.
 const TOLD_MAX: u64 = 4096;
@@ -62,6 +67,8 @@ struct Shared {
     /// This program.
     program: PathBuf,
     places: Places,
+    /// The same for jobs that are running, so that they do not delay the others.
+    early: Places,
 }
 
 impl Deliveries {
@@ -77,7 +84,9 @@ impl Deliveries {
         let open: Vec<JobId> = open.map(|(job, _)| *job).collect();
         let known = Mutex::new(known.into_iter().collect());
         let (store, places) = (Arc::downgrade(store), Places::new(AT_ONCE));
-        let this = Self(Arc::new(Shared { known, inbox, store, paths, program, places }));
+        let early = Places::new(AT_ONCE);
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(paths.dir.join(JOURNALS))?;
+        let this = Self(Arc::new(Shared { known, inbox, store, paths, program, places, early }));
         for job in open {
             tokio::spawn(this.clone().follow(job));
         }
@@ -165,8 +174,14 @@ impl Deliveries {
             let (root, named) = (PathBuf::new(), Vec::new());
             delivery.results = Results { root, named, wanted: Wanted::default(), since: (0, 0) };
             let delivery = delivery.clone();
-            self.write(job, Some(delivery), None::<fn()>);
+            // Not earlier: the next daemon would need it.
+            let journal = self.journal(job);
+            self.write(job, Some(delivery), Some(move || _ = std::fs::remove_file(journal)));
         }
+    }
+
+    fn journal(&self, job: JobId) -> PathBuf {
+        self.0.paths.dir.join(JOURNALS).join(job.to_string())
     }
 
     /// Waits for the end of a job, and brings its results.
@@ -177,7 +192,7 @@ impl Deliveries {
             let place = self.0.places.part(&uid.to_string(), AT_ONCE_EACH).take().await;
             let Some(delivery) = self.find(job) else { return };
             // The program is killed if it takes too long.
-            let state = match timeout(DELIVERED_WITHIN, self.deliver(job, &delivery)).await {
+            let state = match timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, false)).await {
                 Ok(Ok(state)) => state,
                 Ok(Err(error)) => DeliveryState::Late(error.to_string()),
                 Err(_) => DeliveryState::Late("they did not arrive within a day".into()),
@@ -196,24 +211,46 @@ impl Deliveries {
         self.set(job, DeliveryState::Failed(why));
     }
 
-    /// Waits until a job has ended, as far as this node knows. Another one may be its home.
+    /// Brings results until a job has ended, as far as this node knows. Another one may be its home.
     async fn ended(&self, job: JobId) {
-        loop {
+        let mut pause = pause_after(0, Duration::ZERO);
+        for tries in 1.. {
             let prefix = job.to_string();
             let found = self.0.inbox.ask(|reply| Request::Job { prefix, reply }).await;
             let Some(Ok(mut found)) = found else { return };
-            // Fails if the job gets another home. Then it is not found, or comes back.
-            if found.changes.wait_for(|job| job.state.is_ended()).await.is_ok() {
-                return;
-            }
+            let Some(delivery) = self.find(job) else { return };
+            let mut changes = found.changes.clone();
+            let turn = async {
+                let runs =
+                    |job: &JobSnapshot| job.state == JobStatus::Running && job.array.is_none();
+                changes.wait_for(runs).await.ok()?;
+                clock::sleep_until(Some(clock::now() + pause)).await;
+                Some(self.0.early.part(&delivery.uid.to_string(), AT_ONCE_EACH).take().await)
+            };
+            let ended = async { found.changes.wait_for(|job| job.state.is_ended()).await.is_ok() };
+            let _place = tokio::select! {
+                // Otherwise the job has another home. Then it is not found, or comes back.
+                has_ended = ended => if has_ended { return } else { continue },
+                Some(place) = turn => place,
+            };
+            let asked = clock::now();
+            // Whatever is missing comes after the end.
+            let _ = timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, true)).await;
+            pause = pause_after(tries, clock::now().since(asked));
         }
     }
 
     /// Starts the program that fetches results, and waits for it.
-    async fn deliver(&self, job: JobId, delivery: &Delivery) -> io::Result<DeliveryState> {
+    async fn deliver(
+        &self,
+        job: JobId,
+        delivery: &Delivery,
+        is_early: bool,
+    ) -> io::Result<DeliveryState> {
         let Paths { dir, socket, .. } = &self.0.paths;
         let mut program = Command::new(&self.0.program);
         program.arg("--dir").arg(dir).arg("--socket").arg(socket).arg(DELIVER);
+        program.arg("--journal").arg(self.journal(job)).args(is_early.then_some("--early"));
         program.arg(job.to_string()).env_clear().current_dir("/").kill_on_drop(true);
         program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut program = program.spawn()?;

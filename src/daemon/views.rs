@@ -278,6 +278,7 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         detached: job.detached,
         files_removed: None,
         results: None,
+        batch: job.element.and(node).filter(|_| job.gang.is_none()).map(|_| job.task.to_string()),
         files_only_here: false,
         record_only_here: false,
         array: job.array.as_ref().map(array),

@@ -5,9 +5,25 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::backoff::Backoff;
 use super::cbor::is_default;
 use super::files::FileHash;
-use super::time::WallTime;
+use super::time::{Duration, WallTime};
+
+/// When to get new results while the job runs.
+const GET_AGAIN: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+
+/// Reading all results takes at most one part in so many of the node's time.
+const SHARE: u32 = 20;
+
+/// The time that it took may include a night in which the laptop was asleep.
+const PAUSE_MAX: Duration = Duration::from_hours(1);
+
+/// How long to wait after the results of a running job were fetched so often, if the last time has
+/// taken so long.
+pub fn pause_after(tries: u32, taken: Duration) -> Duration {
+    GET_AGAIN.wait(tries).max((taken * SHARE).min(PAUSE_MAX))
+}
 
 /// Which files of a task a client wants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

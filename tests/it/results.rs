@@ -288,9 +288,6 @@ async fn the_files_of_each_element_of_an_array_can_be_copied() {
         let refused = gpuvine(alpha, &folder, &line).await;
         assert!(text(&refused.stderr).contains("it uses / on its node"), "{refused:?}");
     }
-    let line = ["run", "--array", "1-2", "--out", "out", "--", "true"];
-    let refused = gpuvine(alpha, &folder, &line).await;
-    assert!(text(&refused.stderr).contains("--out does not work with --array"), "{refused:?}");
     mesh.stop().await.unwrap();
 }
 
@@ -423,5 +420,65 @@ async fn a_training_on_several_nodes_starts_again_on_others_with_its_checkpoints
     let why = text(&gpuvine(laptop, &root, &["why", "train"]).await.stdout);
     let expected = format!("after attempt 1 on {}: lost: its node did not answer", first.node_name);
     assert!(why.contains(&expected), "{why}");
+    mesh.stop().await.unwrap();
+}
+
+/// Waits until a file has this text. No event tells that.
+async fn arrived(path: PathBuf, text: &str) {
+    let mut look = tokio::time::interval(std::time::Duration::from_millis(50));
+    let arrived = async {
+        while read(path.clone()) != text {
+            look.tick().await;
+        }
+    };
+    tokio::time::timeout(testnet::live::mesh::PATIENCE, arrived).await.expect(text);
+}
+
+#[tokio::test]
+async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
+    let mut mesh = mesh(&[("alpha", "none"), ("laptop", "none")]).await;
+    let root = project(&mesh, &[("a.txt", "")]);
+    let go_on = Fifo::new(mesh.root().join("go-on"));
+    let script =
+        "mkdir -p new/1; for file in 1/model.pt edited kept log z; do echo 1 > new/$file; done
+        mv new runs; read go < $0; cd runs; rm -r 1 kept; echo 2 | tee edited log";
+    let line = ["run", "-d", "-G0", "--node", "alpha", "--name", "llama", "--out", "runs", "--"];
+    let line = [&line[..], &["sh", "-c", script, go_on.path.to_str().unwrap()]].concat();
+    let (laptop, runs) = (mesh.node("laptop").unwrap(), root.join("runs"));
+    assert_eq!(code(&gpuvine(laptop, &root, &line).await), 0);
+    arrived(runs.join("z"), "1\n").await;
+    // The next daemon knows which files are those of the job.
+    laptop.kill().await.unwrap();
+    laptop.start(None).await.unwrap();
+    for mine in ["edited", "kept"] {
+        fs::write(runs.join(mine), "mine").unwrap();
+    }
+    fs::write(&go_on.path, "go\n").unwrap();
+    let told = text(&gpuvine(laptop, &root, &["wait", "llama"]).await.stdout);
+    assert!(told.contains("received 3 files") && told.contains("kept your runs/edited"), "{told}");
+    assert_eq!(["edited", "kept", "log"].map(|it| read(runs.join(it))), ["mine", "mine", "2\n"]);
+    assert_eq!(fs::read_dir(&runs).unwrap().count(), 5, "the deleted checkpoint is gone");
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_results_of_all_elements_of_an_array_arrive() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
+    let (alpha, root) = (&mesh.nodes[0], project(&mesh, &[("a.txt", "")]));
+    let script =
+        "mkdir -p runs; echo $SLURM_ARRAY_TASK_ID | tee -a runs/all runs/$SLURM_ARRAY_TASK_ID";
+    let line =
+        ["run", "--array", "1-30", "--name", "sweep", "--out", "runs", "--", "sh", "-c", script];
+    assert_eq!(code(&gpuvine(alpha, &root, &line).await), 0);
+    let waited = gpuvine(alpha, &root, &["wait", "sweep"]).await;
+    assert!(
+        code(&waited) == 0 && text(&waited.stdout).contains("runs/all was already there"),
+        "{waited:?}"
+    );
+    // No task has replaced the file of another one.
+    let all: String = crate::files::files_in(&root.join("runs")).into_iter().map(read).collect();
+    for index in (1..=30).map(|index| index.to_string()) {
+        assert_eq!(all.lines().filter(|line| *line == index).count(), 2, "{index}");
+    }
     mesh.stop().await.unwrap();
 }

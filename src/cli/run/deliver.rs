@@ -3,20 +3,27 @@
 //!
 //! If the daemon runs as root, the program becomes the user before it does anything else.
 
+use std::collections::BTreeSet;
 use std::ffi::CString;
+use std::fs::File;
 use std::io::Read as _;
+use std::path::PathBuf;
 
 use nix::unistd::{Gid, Uid, User, initgroups, setgid, setuid};
 use rustix::fs::Mode;
 
 use super::results::{Arriving, Received};
-use crate::api::ApiError;
 use crate::api::client::Client;
+use crate::api::{ApiError, JobStatus, JobView};
+use crate::cli::copy::received;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
+use crate::content::Receipt;
+use crate::model::array::Array;
 use crate::model::files::Manifest;
-use crate::model::results::Delivery;
+use crate::model::results::{Delivery, Results};
+use crate::model::text::printable;
 
 /// The exit code if files were left out.
 const PARTIAL: u8 = 4;
@@ -24,15 +31,27 @@ const PARTIAL: u8 = 4;
 /// Most bytes of a delivery.
 const DELIVERY_MAX: u64 = 8 * 1024 * 1024;
 
+/// Most notes about the elements of an array.
+const NOTES_MAX: usize = 5;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The id of the job
     job: String,
+    /// The file that lists what has arrived before
+    #[arg(long)]
+    journal: Option<PathBuf>,
+    /// Only get what the running job has written so far
+    #[arg(long)]
+    early: bool,
 }
 
 /// Reads from the daemon what is wanted, and becomes its user. To be called before there are other
 /// threads.
-pub(in crate::cli) fn begin() -> Result<Delivery, Failure> {
+pub(in crate::cli) fn begin(args: &Args) -> Result<(Delivery, Option<File>), Failure> {
+    // The user may not open it. The results can arrive without it, also if that disk is full.
+    let open = |path| File::options().read(true).append(true).create(true).open(path).ok();
+    let journal = args.journal.as_ref().and_then(open);
     let mut order = Vec::new();
     std::io::stdin().take(DELIVERY_MAX).read_to_end(&mut order)?;
     let delivery: Delivery = serde_json::from_slice(&order).map_err(std::io::Error::other)?;
@@ -43,7 +62,7 @@ pub(in crate::cli) fn begin() -> Result<Delivery, Failure> {
     })?;
     // Files are readable for others, as on most machines.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
-    Ok(delivery)
+    Ok((delivery, journal))
 }
 
 fn become_user(uid: u32) -> std::io::Result<()> {
@@ -67,11 +86,11 @@ fn become_user(uid: u32) -> std::io::Result<()> {
 /// job has not ended.
 pub(in crate::cli) async fn run(
     args: Args,
-    delivery: Delivery,
+    (delivery, journal): (Delivery, Option<File>),
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    match deliver(&args.job, &delivery, client, printer).await {
+    match deliver(&args, &delivery.results, journal, client, printer).await {
         Ok(End::NotYet) => Ok(Exit::Failed),
         // The daemon does not try again.
         Ok(End::Arrived(told, is_all)) => {
@@ -104,26 +123,83 @@ pub(in crate::cli) fn tell(failure: &Failure, printer: &Printer) -> Result<Exit,
 }
 
 async fn deliver(
-    job: &str,
-    Delivery { results, .. }: &Delivery,
+    args: &Args,
+    results: &Results,
+    journal: Option<File>,
     client: &Client,
     printer: &Printer,
 ) -> Result<End, Failure> {
-    let (home, job) = client.find(job).await?;
-    if !job.state.is_ended() {
+    let (home, job) = client.find(&args.job).await?;
+    if job.state.is_ended() == args.early || args.early && journal.is_none() {
         return Ok(End::NotYet);
     }
-    if job.node.is_none() {
+    if job.node.is_none() && job.array.is_none() {
         return Ok(End::Arrived("no results: the job never ran".into(), true));
     }
     if let Some(why) = &job.files_removed {
         return Ok(End::Gone(format!("the results are gone: {why}")));
     }
     let arriving = Arriving::new(results.clone(), &Manifest::default())?;
+    journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
+    if args.early {
+        return arriving.fetch(&job, &home).await.map(|_| End::NotYet);
+    }
     let mut notice = Notice::new(printer, true);
-    let Received { summary, notes, is_all } = arriving.receive(&job, &home, &mut notice).await?;
+    let Received { summary, notes, is_all, .. } =
+        match job.array.as_ref().and_then(|it| it.spec.parse().ok()) {
+            Some(array) => receive_elements((&job, &array), results, &home, &mut notice).await?,
+            None => arriving.receive(&job, &home, &mut notice).await?,
+        };
     arriving.sync()?;
     let all: Vec<String> =
         [format!("{summary} in {}", results.root.display())].into_iter().chain(notes).collect();
     Ok(End::Arrived(all.join("; "), is_all))
+}
+
+/// Gets the results of each task of an array. None replaces those of another one. If a node fails,
+/// those of the others arrive first.
+async fn receive_elements(
+    (job, array): (&JobView, &Array),
+    results: &Results,
+    home: &Client,
+    notice: &mut Notice<'_>,
+) -> Result<Received, Failure> {
+    let (mut receipt, mut notes, mut is_all) = (Receipt::default(), Vec::new(), true);
+    let (mut tasks, mut failed, mut failure) = (BTreeSet::new(), BTreeSet::new(), None);
+    for index in (0..).map_while(|position| array.indexes.get(position)) {
+        let element = home.job(&format!("{}.{index}", job.id)).await?;
+        if element.batch.as_ref().is_some_and(|task| !tasks.insert(task.clone()))
+            || failed.contains(&element.node)
+        {
+            continue;
+        }
+        let gone = match element.batch {
+            None if matches!(element.state, JobStatus::Cancelled | JobStatus::Rejected) => continue,
+            None => Some("it is not known any more where it ran"),
+            Some(_) => element.files_removed.as_deref(),
+        };
+        if let Some(why) = gone {
+            is_all = false;
+            notes.insert(0, format!("those of {} are gone: {why}", element.id));
+        } else {
+            let arriving = Arriving::new(results.clone(), &Manifest::default())?;
+            match arriving.receive(&element, home, notice).await {
+                Ok(more) => {
+                    receipt.files += more.receipt.files;
+                    receipt.bytes += more.receipt.bytes;
+                    is_all &= more.is_all;
+                    notes.extend(more.notes);
+                }
+                Err(error) => {
+                    failed.insert(element.node);
+                    failure = Some(error);
+                }
+            }
+        }
+        if notes.len() > NOTES_MAX {
+            notes.splice(NOTES_MAX.., ["and more".to_owned()]);
+        }
+    }
+    let summary = format!("{}: {}", received(&receipt), printable(&results.named.join(", ")));
+    failure.map_or(Ok(Received { summary, receipt, notes, is_all }), Err)
 }

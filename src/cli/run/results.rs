@@ -18,19 +18,12 @@ use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
 use crate::cli::task_files::{LeftOut, TaskFiles};
 use crate::clock;
-use crate::content::{Destination, Guard, Selection, file_time};
-use crate::model::backoff::Backoff;
+use crate::content::{Destination, Guard, Receipt, Selection, file_time};
 use crate::model::files::Manifest;
 use crate::model::folder::resolve;
-use crate::model::results::Wanted;
+use crate::model::id::split_element;
+use crate::model::results::{Wanted, pause_after};
 use crate::model::text::printable;
-use crate::model::time::Duration;
-
-/// When to get new results while the job runs.
-const GET_AGAIN: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
-
-/// Reading all results takes at most one part in so many of the node's time.
-const SHARE: u32 = 20;
 
 /// The results of one job on their way to its user.
 pub(super) struct Arriving {
@@ -44,6 +37,8 @@ pub(super) struct Arriving {
 pub(super) struct Received {
     /// How much has arrived, and where it is.
     pub(super) summary: String,
+    /// The same in numbers.
+    pub(super) receipt: Receipt,
     /// What the user has to know in any case.
     pub(super) notes: Vec<String>,
     /// Whether no file was left out.
@@ -64,11 +59,6 @@ pub(super) fn wanted(
     if args.chdir.is_some() {
         let told = "--out: with --chdir, the files of the job stay in that directory of the node";
         return Err(Failure::usage(told).hint("leave out one of the two"));
-    }
-    if args.array.is_some() {
-        let told = "--out does not work with --array: its elements run on several nodes";
-        let hint = "get the files of each element after its end: gpuvine cp JOB.INDEX:PATH .";
-        return Err(Failure::usage(told).hint(hint));
     }
     let root = match project {
         Some(project) => project.root.clone(),
@@ -105,9 +95,18 @@ impl Arriving {
         Ok(Self { destination: Destination::new(root.into(), selection), results, unsent })
     }
 
+    /// Continues what earlier processes with this journal have begun.
+    pub(super) fn continue_with(&self, journal: File) -> Result<(), Failure> {
+        Ok(self.destination.continue_with(journal)?)
+    }
+
     /// Gets what is new.
-    async fn fetch(&self, job: &JobView, client: &Client) -> Result<(bool, LeftOut), Failure> {
-        let guard = Guard { since: self.results.since, suffix: format!("job-{}", job.number) };
+    pub(super) async fn fetch(
+        &self,
+        job: &JobView,
+        client: &Client,
+    ) -> Result<(bool, LeftOut), Failure> {
+        let guard = Guard { since: self.results.since, suffix: suffix(job), attempt: job.attempt };
         let destination = self.destination.clone().guard(guard);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
         TaskFiles::new(client, &job.id).get(&wanted, &destination).await
@@ -136,13 +135,18 @@ impl Arriving {
             true => format!("{}: {named}", received(&receipt)),
             false => format!("no results: the job has not changed anything in {named}"),
         };
-        let suffix = format!(".job-{}", job.number);
+        let suffix = format!(".{}", suffix(job));
         let beside = receipt.beside.iter().map(|path| {
             let yours = path.rsplit_once(&suffix).map_or(path.as_str(), |(yours, _)| yours);
-            format!("kept your {yours}, which has changed meanwhile; that of the job is {path}")
+            match job.batch {
+                Some(_) => format!("{yours} was already there; that of {} is {path}", job.id),
+                None => format!(
+                    "kept your {yours}, which has changed meanwhile; that of the job is {path}"
+                ),
+            }
         });
         let notes = not_copied(&left_out).chain(beside).collect();
-        Ok(Received { summary, notes, is_all: left_out.is_empty() })
+        Ok(Received { summary, receipt, notes, is_all: left_out.is_empty() })
     }
 
     /// Returns when the results that have arrived are on disk.
@@ -169,7 +173,7 @@ impl Arriving {
             // Whatever is missing comes after the end.
             let _ = self.fetch(&job, client).await;
             let now = clock::now();
-            let pause = GET_AGAIN.wait(tries).max(now.since(asked) * SHARE);
+            let pause = pause_after(tries, now.since(asked));
             clock::sleep_until(Some(now + pause)).await;
         }
     }
@@ -185,7 +189,7 @@ impl Arriving {
     ) -> Exit {
         let mut notice = Notice::new(printer, quiet);
         let is_all = match self.receive(job, client, &mut notice).await {
-            Ok(Received { summary, notes, is_all }) => {
+            Ok(Received { summary, notes, is_all, .. }) => {
                 let summary = (!quiet).then_some(summary);
                 summary.iter().chain(&notes).for_each(|told| printer.message(told));
                 is_all
@@ -206,6 +210,12 @@ impl Arriving {
         // Missing results must not look like success.
         if !is_all && exit == Exit::Task(0) { Exit::Failed } else { exit }
     }
+}
+
+/// What is added to the name of a result if that is taken.
+fn suffix(job: &JobView) -> String {
+    let index = split_element(&job.id).map(|(_, index)| format!(".{index}"));
+    format!("job-{}{}", job.number, index.unwrap_or_default())
 }
 
 /// The paths for results that are here, but not among the files of the job: git ignores them. It

@@ -12,7 +12,7 @@ async fn counted(fetch: &mut Fetch, serve: &Serve, most: usize) -> (Result<(), F
     let count = Arc::new(parking_lot::Mutex::new(0));
     let ((read, write), counter) = (tokio::io::split(near), Arc::clone(&count));
     let read = tokio_util::io::InspectReader::new(read.take(most as u64), move |bytes| {
-        *counter.lock() += bytes.len()
+        *counter.lock() += bytes.len();
     });
     let get = async { fetch.run(&mut split(Box::new(tokio::io::join(read, write)))).await };
     let (fetched, _) = tokio::join!(get, answer(serve, split(far)));

@@ -197,7 +197,7 @@ pub(super) fn check_results(Results { root, wanted, named, .. }: &Results) -> Re
 pub(super) fn carried(draft: &Draft, results: Option<&Results>) -> Option<Carried> {
     let may_leave = match &draft.gang {
         Some(gang) => gang.leaves_lost_nodes,
-        None => draft.command.contact_limit.is_some(),
+        None => draft.command.contact_limit.is_some() && draft.array.is_none(),
     };
     let results = results.filter(|_| may_leave && draft.command.files.is_some())?;
     Some(Carried { wanted: results.wanted.clone(), latest: None, before: None })

@@ -1,0 +1,70 @@
+//! Submits a detached job, and tells its user what happens next.
+
+use humantime::format_duration;
+
+use super::session;
+use crate::api::client::Client;
+use crate::api::{ApiError, JobStatus, JobView, Submit, messages};
+use crate::cli::exit::Failure;
+use crate::cli::notice::Notice;
+use crate::cli::output::Printer;
+use crate::model::text::printable;
+use crate::model::time::Duration;
+
+/// Submits a detached job.
+pub(super) async fn accepted(
+    submit: &Submit,
+    client: &Client,
+    printer: &Printer,
+    quiet: bool,
+) -> Result<JobView, Failure> {
+    let notice = Notice::new(printer, quiet);
+    let send = async |client: &Client| client.submit(submit).await;
+    let accepted = session::when_ready(notice, async || client.until_answered(send).await);
+    let what = match submit.data.is_empty() {
+        true => "copying the files to another node, so that the job no longer needs this machine",
+        false => "copying the files to another node",
+    };
+    let mut notice = Notice::new(printer, quiet || submit.files.is_none());
+    let job = notice.during(|| what.into(), accepted).await?;
+    if job.state == JobStatus::Rejected {
+        let told = messages::with_reason(&messages::job_state(&job), &job);
+        return Err(ApiError::new("rejected", told).into());
+    }
+    Ok(job)
+}
+
+/// Tells the user that a detached job was accepted, and when it starts. `first` is the first index
+/// of an array.
+pub(super) fn tell_accepted(submit: &Submit, job: &JobView, first: Option<u32>, printer: &Printer) {
+    let limit = submit.time_limit.map(|limit| Duration::from_secs(limit.secs));
+    let limit = limit.map(|limit| format!("; time limit {}", format_duration(limit)));
+    let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));
+    let held = submit.held.then(|| format!("; held until `gpuvine release {}`", job.id));
+    let options: String = held.into_iter().chain(begin).chain(limit).collect();
+    let told = format!("job {} accepted{options}", job.id);
+    let output = match first {
+        Some(index) => format!("one output: gpuvine logs -f {}.{index}", job.id),
+        None => format!("its output: gpuvine logs -f {}", job.id),
+    };
+    printer.message(&format!("{told}; to see {output}"));
+    if let Some(results) = &submit.results {
+        let named = printable(&results.named.join(", "));
+        let when = if first.is_some() { "when it has ended" } else { "by themselves" };
+        printer.message(&format!("its results come here {when}: {named}"));
+    }
+    if submit.data.iter().any(|data| data.address.is_none()) {
+        printer
+            .message("keep this machine running until the job has started: it gets its data here");
+    } else if job.files_only_here {
+        printer.message(
+            "keep this machine running until the job has started: no other node could get \
+             its files",
+        );
+    } else if job.record_only_here {
+        printer.message(
+            "keep this machine running until the job has started: copies of a job need three \
+             nodes that are yours, or that were invited without --user",
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! The results that a job has written here. It may replace and remove them, unless its user has
+//! changed them since.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+
+use rustix::fs::{AtFlags, statat, unlinkat};
+use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes};
+
+use super::{Destination, State};
+use crate::content::stamp::{FileTime, changed};
+use crate::model::cbor;
+use crate::model::files::{Manifest, split};
+
+/// One of these files, as it was written.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Own {
+    /// Its path in the job. It may have another name here.
+    pub(super) path: ByteBuf,
+    pub(super) stamp: (u64, FileTime),
+    pub(super) size: u64,
+    pub(super) attempt: u64,
+}
+
+impl State {
+    /// The file with this path here was written, or is not one of the job any more.
+    pub(super) fn set_own(&mut self, here: &[u8], own: Option<Own>) {
+        if let Some(journal) = &mut self.journal {
+            // Without the entry, the next version gets another name, and nothing is lost.
+            let _ = journal.write_all(&cbor::encode(&(Bytes::new(here), &own)));
+        }
+        if let Some(own) = own {
+            self.arrived.insert(own.path.to_vec(), own.size);
+            self.own.insert(here.into(), own);
+        } else if let Some(gone) = self.own.remove(here) {
+            self.arrived.remove(gone.path.as_slice());
+        }
+    }
+}
+
+impl Destination {
+    /// Continues where another process has stopped that had this journal, and adds to it. The file
+    /// must be open for appending. Blocks while that process is still there.
+    pub(crate) fn continue_with(&self, mut journal: File) -> io::Result<()> {
+        journal.lock()?;
+        let mut bytes = Vec::new();
+        journal.read_to_end(&mut bytes)?;
+        let (mut state, mut rest) = (self.state.lock(), bytes.as_slice());
+        while let Ok((here, own)) = cbor::next::<(ByteBuf, _)>(&mut rest) {
+            state.set_own(&here, own);
+        }
+        let entry = |(here, own): (&Vec<u8>, _)| cbor::encode(&(Bytes::new(here), own));
+        let latest: Vec<u8> = state.own.iter().flat_map(entry).collect();
+        // Without entries that were replaced, or one that is not complete.
+        if latest.len() != bytes.len() {
+            journal.set_len(0)?;
+            journal.write_all(&latest)?;
+        }
+        state.journal = Some(journal);
+        Ok(())
+    }
+
+    /// Removes the files that this attempt has sent before and has deleted since. Otherwise a job
+    /// that keeps its last three checkpoints would fill the disk with all of them.
+    pub(super) fn remove_deleted(&self, manifest: &Manifest) {
+        let Some(guard) = self.guard.as_ref().filter(|_| self.is_complete) else { return };
+        let mut state = self.state.lock();
+        let is_deleted =
+            |own: &Own| own.attempt == guard.attempt && manifest.find(&own.path).is_none();
+        let deleted = state.own.iter().filter(|(_, own)| is_deleted(own));
+        let deleted: Vec<_> = deleted.map(|(here, own)| (here.clone(), own.stamp)).collect();
+        for (here, stamp) in deleted {
+            // What cannot be removed stays, such as a folder with other files.
+            let _ = self.remove(&here, stamp, manifest);
+            state.set_own(&here, None);
+        }
+    }
+
+    /// Removes a file unless it was changed, and the folders above it that are empty then.
+    fn remove(&self, path: &[u8], stamp: (u64, FileTime), manifest: &Manifest) -> io::Result<()> {
+        let (mut above, mut name) = split(path);
+        let folder = self.folder(above, false)?;
+        if changed(&statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?) == stamp {
+            unlinkat(&folder, name, AtFlags::empty())?;
+        }
+        while !manifest.has_folder(above) && !self.selection.names(above) {
+            (above, name) = split(above);
+            unlinkat(self.folder(above, false)?, name, AtFlags::REMOVEDIR)?;
+        }
+        Ok(())
+    }
+}
