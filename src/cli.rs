@@ -231,7 +231,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Drain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Exec(args) => wait(exec::exec(args, &globals.client()?)),
         Command::Expel(args) => wait(expel::run(args, globals, &globals.client()?, printer)),
-        Command::Forward(args) => wait(forward::run(args, &globals.client()?, printer)),
+        Command::Forward(args) => wait(forward::run(args, globals, &globals.client()?, printer)),
         Command::Gpus(args) => wait(gpus::run(args, &globals.client()?, printer)),
         Command::Hold(args) => wait(hold::hold(args, &globals.client()?, printer)),
         Command::Hostnames(args) => wait(hostnames::run(args, globals, printer)),

@@ -2,7 +2,9 @@
 
 use std::io::IsTerminal;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use clap::Arg;
 
@@ -91,6 +93,20 @@ impl Globals {
         let dir = self.paths()?.dir;
         let socket = std::path::absolute(client.socket())?;
         Ok((socket.parent() == Some(&dir)).then_some(dir))
+    }
+
+    /// A subcommand that continues after this one, with the same daemon.
+    pub(crate) fn in_background(
+        &self,
+        client: &Client,
+        name: &str,
+    ) -> Result<std::process::Command, Failure> {
+        let mut command = std::process::Command::new(std::env::current_exe()?);
+        command.arg("--socket").arg(client.socket()).arg("--dir").arg(self.paths()?.dir);
+        // A process group of its own: it gets no signal when the terminal is closed.
+        command.args([name, "--background"]).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        Ok(command)
     }
 
     /// A client of the user's own daemon. Falls back to the machine's daemon if the user's own does

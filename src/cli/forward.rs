@@ -3,6 +3,8 @@
 //! Each connection is a stream of its own to the job. So a lost link ends only the connections that
 //! were open then, and later ones wait until it is back.
 
+mod background;
+
 use std::fmt::{self, Display, Formatter};
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -11,13 +13,15 @@ use std::str::FromStr;
 use futures::StreamExt as _;
 use futures::future::{select_all, try_join_all};
 use futures::stream::FuturesUnordered;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 
+pub(super) use self::background::start as in_background;
+use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::notice::{Notice, TRY_AGAIN};
 use super::output::Printer;
-use crate::api::client::{Client, ClientError};
+use crate::api::client::{Attached, Client, ClientError};
 use crate::api::{ApiError, ENDED, NOT_RUNNING, PORT_CLOSED, messages};
 use crate::clock;
 use crate::model::time::Duration;
@@ -39,6 +43,12 @@ pub(crate) struct Args {
     /// A port on localhost in the job; 9000:8888 makes it port 9000 here
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
     ports: Vec<Ports>,
+    /// Return at once; the ports are forwarded in the background until the job has ended
+    #[arg(short, long)]
+    detach: bool,
+    /// This is the process that does that
+    #[arg(long, hide = true)]
+    background: bool,
 }
 
 /// A port here and one in the job.
@@ -46,15 +56,6 @@ pub(crate) struct Args {
 pub(super) struct Ports {
     local: u16,
     remote: u16,
-}
-
-impl Ports {
-    /// Why `gpuvine run` does not forward them for a detached job.
-    pub(super) fn need_this_command(self) -> Failure {
-        let hint = format!("submit the job without -p, then run: gpuvine forward JOB {self}");
-        let message = "a detached job continues without this command, which -p needs";
-        Failure::usage(message).hint(hint)
-    }
 }
 
 impl FromStr for Ports {
@@ -80,15 +81,46 @@ impl Display for Ports {
 }
 
 /// What `--json` prints for each port.
-#[derive(Serialize)]
-struct Forwarded {
+#[derive(Serialize, Deserialize)]
+pub(super) struct Forwarded {
     url: String,
     job: String,
     port: u16,
 }
 
-pub(super) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+impl Forwarded {
+    fn new(job: &str, Ports { local, remote }: Ports) -> Self {
+        Self { url: format!("http://localhost:{local}"), job: job.into(), port: remote }
+    }
+
+    /// Prints it; as a message if standard output is for something else.
+    pub(super) fn print(&self, printer: &Printer, is_message: bool) -> Result<(), Failure> {
+        match is_message {
+            true => {
+                printer.message(&format!("{} leads to port {} in the job", self.url, self.port))
+            }
+            false => _ = printer.value(self, |it| it.url.clone())?,
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn run(
+    args: Args,
+    globals: &Globals,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
     let job = client.find(&args.job).await?.1.id;
+    if args.background {
+        return background::serve(&job, &args.ports, globals, client, printer).await;
+    }
+    if args.detach {
+        for forwarded in in_background(&job, &args.ports, globals, client)? {
+            forwarded.print(printer, false)?;
+        }
+        return Ok(Exit::Done);
+    }
     let forward = |ports| forward(client.clone(), job.clone(), ports, *printer, false);
     try_join_all(args.ports.into_iter().map(forward)).await?;
     let (_, job) = client.find(&job).await?;
@@ -135,33 +167,34 @@ async fn forward_attempt(
     if port != local {
         printer.message(&format!("port {local} is in use on this machine; using {port} instead"));
     }
-    let url = format!("http://localhost:{port}");
-    match is_attached {
-        true => printer.message(&format!("{url} leads to port {remote} in the job")),
-        false => {
-            let forwarded = Forwarded { url, job: job.to_owned(), port: remote };
-            printer.value(&forwarded, |it| it.url.clone())?;
-        }
-    }
+    Forwarded::new(job, Ports { local: port, remote }).print(&printer, is_attached)?;
+    let connect = async |home: &Client, job: &str| home.access(job, Some(remote)).await;
+    Ok(pass_on(&listeners, (client, job), &connect, ended(client, job, node)).await)
+}
+
+/// Joins each connection to these listeners with a stream to the job, until `ended` returns.
+async fn pass_on<T>(
+    listeners: &[TcpListener],
+    (client, job): (&Client, &str),
+    connect: &impl AsyncFn(&Client, &str) -> Result<Attached, ClientError>,
+    ended: impl Future<Output = T>,
+) -> T {
     let mut connections = FuturesUnordered::new();
-    let ended = ended(client, job, node);
     tokio::pin!(ended);
     loop {
         tokio::select! {
-            user = accept(&listeners),
+            user = accept(listeners),
                 if !listeners.is_empty() && connections.len() < CONNECTIONS_MAX =>
             {
                 connections.push(async {
                     // Without a stream, the user sees that the connection is closed.
-                    let connect =
-                        async |home: &Client, job: &str| home.access(job, Some(remote)).await;
                     if let Ok(Some(stream)) = reach(client, job, false, connect).await {
                         join(user, stream).await;
                     }
                 });
             }
             Some(()) = connections.next() => {}
-            continues = &mut ended => return Ok(continues),
+            end = &mut ended => return end,
         }
     }
 }

@@ -32,7 +32,7 @@ use bytesize::ByteSize;
 use data_encoding::BASE64;
 use tokio::time::timeout;
 
-use self::detached::{accepted, tell_accepted};
+use self::detached::{accepted, follow, tell_accepted};
 use self::output_files::{OutputFiles, OutputOptions};
 use self::processes::{Processes, Shares};
 use self::project::Project;
@@ -229,7 +229,7 @@ pub(crate) struct Args {
     pub(super) tty: bool,
     /// Make a port on localhost in the job available on this machine; 9000:8888 makes it port 9000
     /// here; can be repeated
-    #[arg(short, long, value_name = "[LOCAL:]PORT")]
+    #[arg(short, long, conflicts_with = "array", value_name = "[LOCAL:]PORT")]
     port: Vec<Ports>,
     #[command(flatten)]
     only_in_slurm: OnlyInSlurm,
@@ -254,9 +254,6 @@ pub(crate) async fn run(
     let files = args.files.clone();
     let first = args.array.as_ref().and_then(|array| array.indexes.get(0));
     args.detach |= first.is_some();
-    if let Some(ports) = args.port.first().filter(|_| args.detach) {
-        return Err(ports.need_this_command());
-    }
     slurm::tell_ignored(&mut args, printer);
     files.check()?;
     let project = Project::find(&args)?;
@@ -293,16 +290,10 @@ pub(crate) async fn run(
             // An earlier daemon does not know this request.
             let _ = client.keep_revision(&job.id, &revision).await;
         }
-        if files.is_some()
-            && let Err(failure) = files.follow(&job.id, globals, client)
-        {
-            // The job is accepted nevertheless.
-            let hint = format!("to write its output: gpuvine attach --output FILE {}", job.id);
-            printer.error(&failure.hint(hint));
-        }
         if !quiet {
             tell_accepted(&submit, &job, first, printer);
         }
+        follow(&job.id, &files, &ports, globals, client, printer)?;
         return printer.value(&job, |job| job.id.clone());
     }
     let files = OutputFiles::new(files, false);

@@ -294,9 +294,6 @@ async fn the_port_of_another_job_is_not_taken_for_that_of_the_own_one() {
 #[tokio::test]
 async fn a_port_of_a_job_is_reached_through_the_mesh_and_after_a_lost_link() {
     let mut mesh: Mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
-    let detached = ["submit", "-p", "9000:8888", "--", "true"];
-    let refused = gpuvine(&mesh.nodes[0], &detached, b"").await;
-    assert!(code(&refused) == 2 && text(&refused.stderr).contains("forward JOB 9000:8888"));
     let job = sleeper(&mesh.nodes[0], &[]).await;
     // All nodes of the test are one machine, so this test can be the server in the job. The port
     // opens only after it was asked for.
@@ -317,6 +314,32 @@ async fn a_port_of_a_job_is_reached_through_the_mesh_and_after_a_lost_link() {
 
     mesh.nodes[0].output(&["cancel", &job]).await.unwrap();
     assert!(timeout(PATIENCE, forward.wait()).await.unwrap().unwrap().success());
+    server.abort();
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_port_of_a_detached_job_is_forwarded_until_its_end() {
+    let mut mesh: Mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let (server, laptop) = (tokio::spawn(serve(listener)), &mut mesh.nodes[0]);
+    let output = gpuvine(laptop, &["submit", "-p", &port, "--", "sleep", "600"], b"").await;
+    let (job, told) = (text(&output.stdout), text(&output.stderr));
+    let (_, url) = told.split_once("http://localhost:").expect(&told);
+    let local: u16 = url.split(' ').next().unwrap().parse().unwrap();
+    laptop.output(&["exec", job.trim(), "--", "true"]).await.unwrap();
+    assert_eq!(ask(local, b"ab").await, b"ba");
+    laptop.kill().await.unwrap();
+    laptop.start(None).await.unwrap();
+    assert_eq!(ask(local, b"ab").await, b"ba", "after a restart");
+    laptop.output(&["cancel", job.trim()]).await.unwrap();
+    let closed = async {
+        while let Ok(mut stream) = TcpStream::connect((Ipv4Addr::LOCALHOST, local)).await {
+            let _ = stream.read(&mut [0]).await;
+        }
+    };
+    timeout(PATIENCE, closed).await.unwrap();
     server.abort();
     mesh.stop().await.unwrap();
 }

@@ -2,10 +2,13 @@
 
 use humantime::format_duration;
 
+use super::output_files::OutputOptions;
 use super::session;
 use crate::api::client::Client;
 use crate::api::{ApiError, JobStatus, JobView, Submit, messages};
+use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
+use crate::cli::forward::{self, Ports};
 use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
 use crate::model::text::printable;
@@ -32,6 +35,31 @@ pub(super) async fn accepted(
         return Err(ApiError::new("rejected", told).into());
     }
     Ok(job)
+}
+
+/// Starts what writes the output of a job to files, and forwards its ports. If that fails, the job
+/// is accepted nevertheless.
+pub(super) fn follow(
+    job: &str,
+    files: &OutputOptions,
+    ports: &[Ports],
+    globals: &Globals,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    if files.is_some()
+        && let Err(failure) = files.follow(job, globals, client)
+    {
+        let hint = format!("to write its output: gpuvine attach --output FILE {job}");
+        printer.error(&failure.hint(hint));
+    }
+    if !ports.is_empty() {
+        match forward::in_background(job, ports, globals, client) {
+            Ok(all) => all.iter().try_for_each(|forwarded| forwarded.print(printer, true))?,
+            Err(failure) => printer.error(&failure),
+        }
+    }
+    Ok(())
 }
 
 /// Tells the user that a detached job was accepted, and when it starts. `first` is the first index

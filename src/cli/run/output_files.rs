@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -69,15 +67,11 @@ impl OutputOptions {
         globals: &Globals,
         client: &Client,
     ) -> Result<(), Failure> {
-        let mut follower = Command::new(std::env::current_exe()?);
-        follower.arg("--socket").arg(client.socket()).arg("--dir").arg(globals.paths()?.dir);
-        follower.args(["attach", "--background"]);
+        let mut follower = globals.in_background(client, "attach")?;
         for (option, file) in [("output", &self.output), ("error", &self.error)] {
             follower.args(file.as_ref().map(|file| format!("--{option}={file}")));
         }
-        // A process group of its own: it gets no signal when the terminal is closed.
-        let follower = follower.arg(job).process_group(0);
-        follower.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        follower.arg(job).spawn()?;
         Ok(())
     }
 }
