@@ -70,21 +70,14 @@ async fn serve(place: Option<Place>) -> Result<(), StreamError> {
             Ok(())
         }
         ToTask::Ssh { key } => {
-            let program = match (&place, ssh::program()) {
-                (Place::Here(_), Some(program)) => program,
-                (Place::Here(_), None) => {
-                    return writer.message(&ToUser::Failed(ssh::MISSING.into())).await;
-                }
-                (Place::Container(..), _) => {
-                    let why = "ssh does not lead into containers: use `gpuvine shell`";
-                    return writer.message(&ToUser::Failed(why.into())).await;
-                }
+            let Some(program) = ssh::program() else {
+                return writer.message(&ToUser::Failed(ssh::MISSING.into())).await;
             };
             writer.message(&ToUser::Ready).await?;
             // The user has waited for this, so nothing was read that is meant for the server.
             drop((reader, writer));
             stream.set_nonblocking(false)?;
-            Ok(ssh::serve(place.command(program.as_os_str()), &key, &stream.into())?)
+            Ok(ssh::serve(program, &place, &key, &stream.into())?)
         }
         ToTask::Resize(_) | ToTask::InputEnd => {
             Err(ProtocolError("a process must be told first what to do").into())

@@ -12,6 +12,10 @@ use std::process::Command;
 const OF_PACKAGES: [&str; 5] =
     ["PATH", "VIRTUAL_ENV", "UV_PROJECT_ENVIRONMENT", "UV_CACHE_DIR", "UV_PYTHON_INSTALL_DIR"];
 
+/// The namespaces that a container may have, and the options of `nsenter` for them.
+const NAMESPACES: [(&str, &str); 5] =
+    [("user", "--user"), ("mnt", "--mount"), ("pid", "--pid"), ("ipc", "--ipc"), ("uts", "--uts")];
+
 /// Marks the processes of a task.
 const MARK: &str = "GPUVINE_TASK";
 
@@ -47,13 +51,13 @@ impl Place {
             Self::Container(process, variables) => {
                 let mut command = Command::new("/usr/bin/nsenter");
                 command.arg("--target").arg(process.to_string());
-                let users = |process: &str| fs::read_link(format!("/proc/{process}/ns/user")).ok();
-                if users("self") != users(&process.to_string()) {
+                for (kind, option) in NAMESPACES {
+                    let of =
+                        |process: &str| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok();
                     // It is an error to enter the same one again.
-                    command.arg("--user");
+                    command.args((of("self") != of(&process.to_string())).then_some(option));
                 }
-                command.args(["--mount", "--pid", "--ipc", "--uts", "--root", "--wd"]);
-                command.args(["--preserve-credentials", "--"]).arg(program);
+                command.args(["--root", "--wd", "--preserve-credentials", "--"]).arg(program);
                 command.env_clear().envs(variables.iter().cloned());
                 command
             }

@@ -4,7 +4,7 @@
 //! each time, and accepts only the key that came with the request. Its files exist only in memory.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{File, Permissions};
 use std::io::{self, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -15,6 +15,7 @@ use std::process::{Command, Stdio};
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
+use super::place::Place;
 use super::ssh_key;
 
 /// Where systems keep it. It must be started by its whole path.
@@ -26,13 +27,29 @@ pub(super) const MISSING: &str = "the node that runs the job has no SSH server: 
                                   install one with `sudo apt install openssh-server`; `gpuvine \
                                   shell` works without it";
 
+/// Images have no SSH server. So that of the node runs, and only sessions enter the container.
+/// SFTP stays outside, where the files of the job have the same paths.
+const SFTP: &str = r#"case $SSH_ORIGINAL_COMMAND in internal-sftp*)
+    PATH=/usr/lib/openssh:/usr/libexec/openssh:/usr/lib/ssh:/usr/libexec/ssh:/usr/libexec
+    exec sftp-server ;;
+esac
+"#;
+
+/// Runs the command of a session in a container, or a shell.
+const SESSION: &str = r#"export SHELL="$(command -v bash || echo /bin/sh)"
+[ "$SSH_ORIGINAL_COMMAND" ] && exec "$SHELL" -c "$SSH_ORIGINAL_COMMAND"; exec "$SHELL""#;
+
+/// Variables that name files of a container.
+const OF_CONTAINER: [&str; 6] =
+    ["HOME", "PATH", "ENV", "BASH_ENV", "LD_LIBRARY_PATH", "LD_PRELOAD"];
+
 /// The server's program, if it is installed.
 pub(super) fn program() -> Option<&'static Path> {
     SERVERS.iter().map(Path::new).find(|path| path.is_file())
 }
 
 /// Serves one connection with this server. `key` is the line of `authorized_keys` for the user.
-pub(super) fn serve(mut server: Command, key: &str, stream: &OwnedFd) -> io::Result<()> {
+pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) -> io::Result<()> {
     let key = file("authorized", key.lines().next().unwrap_or_default().as_bytes())?;
     let host_key = file("host", ssh_key::private(&rand::random()).as_bytes())?;
     let mut config = format!(
@@ -43,15 +60,36 @@ pub(super) fn serve(mut server: Command, key: &str, stream: &OwnedFd) -> io::Res
         path(&key).display()
     )
     .into_bytes();
-    let own = std::env::vars_os();
-    let more = server.get_envs().filter_map(|(name, value)| Some((name.into(), value?.into())));
-    config.extend_from_slice(&variables(own.chain(more).collect()));
+    let (all, _script) = match place {
+        Place::Here(more) => (std::env::vars_os().chain(more.iter().cloned()).collect(), None),
+        Place::Container(_, inside) => {
+            let mut all: BTreeMap<_, _> = inside.iter().cloned().collect();
+            let script = file("enter", &enter(place, &mut all)?)?;
+            writeln!(config, "ForceCommand exec /bin/sh {}", path(&script).display())?;
+            (all, Some(script))
+        }
+    };
+    config.extend_from_slice(&variables(all));
+    let mut server = Command::new(program);
     let config = file("config", &config)?;
     // Libraries of the job may not suit the server.
     server.env_clear().arg("-i").arg("-f").arg(path(&config));
     server.stdin(stream.try_clone()?).stdout(stream.try_clone()?).stderr(Stdio::null());
     // The files exist until the server has ended.
     server.status().map(drop)
+}
+
+/// A script with which a session enters a container. It sets those of these variables that would
+/// mislead the shell before it, which runs on the node.
+fn enter(place: &Place, variables: &mut BTreeMap<OsString, OsString>) -> io::Result<Vec<u8>> {
+    let late = variables.extract_if(.., |name, _| OF_CONTAINER.iter().any(|it| name == it));
+    let late: Vec<_> =
+        late.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat()).collect();
+    let mut shell = place.command("/bin/sh".as_ref());
+    shell.args(["-c", SESSION]);
+    let shell = [shell.get_program()].into_iter().chain(shell.get_args()).map(OsStr::as_bytes);
+    let line = shlex::bytes::try_join(late.iter().map(Vec::as_slice).chain(shell));
+    Ok([SFTP.as_bytes(), b"exec /usr/bin/env ", &line.map_err(io::Error::other)?].concat())
 }
 
 /// A file in memory that the server can open while this process lives.

@@ -10,6 +10,8 @@ use testnet::live::mesh::{Mesh, Node};
 use testnet::live::task::process;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
+use crate::isolation::each_kind;
+use crate::ssh::{Client, is_missing};
 use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, on_all_nodes, skipped, text};
 
 /// Creates an image with busybox in the current folder.
@@ -203,27 +205,43 @@ async fn a_job_can_be_cancelled_while_its_container_starts() {
 
 #[tokio::test]
 async fn a_command_joins_the_container_of_a_running_job() {
-    let mesh = mesh(&[("alpha", "none")]).await;
+    each_kind(join_container).await;
+}
+
+async fn join_container(mesh: &Mesh) {
     let alpha = &mesh.nodes[0];
-    let Some(root) = project(&mesh) else { return };
-    let script = "echo; exec /bin/sleep 600";
-    for options in [Some(Default::default()), only_apptainer(&mesh)].into_iter().flatten() {
+    let Some(root) = project(mesh) else { return };
+    let home = tempfile::tempdir().unwrap();
+    fs::set_permissions(&home, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+    let ssh = Client::new(alpha, home.path()).await;
+    let script = "echo $LD_LIBRARY_PATH; exec /bin/sleep 600";
+    for options in [Some(Default::default()), only_apptainer(mesh)].into_iter().flatten() {
         let options = options.iter().map(String::as_str).filter(|it| !it.is_empty());
-        let line = ["run", "-q", "-G0", "--name", "llama"].into_iter().chain(options);
+        let line = ["run", "-q", "-G0", "--name", "llama", "-eLD_LIBRARY_PATH=/mine"]
+            .into_iter()
+            .chain(options);
         let line = line.chain(OPTION).chain(["--", "/bin/sh", "-c", script]);
         let mut run = alpha.gpuvine(&line.collect::<Vec<_>>());
         run.current_dir(&root).stdin(Stdio::null()).stdout(Stdio::piped());
         let mut run = run.spawn().unwrap();
         let mut said = BufReader::new(run.stdout.take().unwrap()).lines();
-        said.next_line().await.unwrap();
-        let look = "PATH=/bin; cat /secret; echo $IN_IMAGE; id -u; ls; touch /new made; exit 7";
-        let output = gpuvine(alpha, &["exec", "llama", "--", "/bin/sh", "-c", look], b"").await;
-        let expected = "of the imageyes\n0\nimage.tar\n".to_owned();
-        assert_eq!((code(&output), text(&output.stdout)), (7, expected), "{output:?}");
+        assert!(said.next_line().await.unwrap().unwrap().starts_with("/mine"));
+        let look = "PATH=/bin; cat /secret; echo $IN_IMAGE; ls image*; touch /new made && exit 7";
+        let mut outputs =
+            vec![gpuvine(alpha, &["exec", "llama", "--", "/bin/sh", "-c", look], b"").await];
+        if !["ssh", "sftp", "sshd"].into_iter().any(is_missing) {
+            outputs.push(ssh.run("ssh", &["llama.gpuvine", look], b"").await);
+            outputs.push(ssh.run("ssh", &["-T", "llama.gpuvine"], look.as_bytes()).await);
+            let listed = ssh.run("sftp", &["-b-", "llama.gpuvine"], b"ls\n").await;
+            assert!(text(&listed.stdout).contains("made"), "{listed:?}");
+        }
+        for output in outputs {
+            let expected = "of the imageyes\nimage.tar\n".to_owned();
+            assert_eq!((code(&output), text(&output.stdout)), (7, expected), "{output:?}");
+        }
         assert_eq!(code(&gpuvine(alpha, &["cancel", "llama"], b"").await), 0);
         run.wait().await.unwrap();
     }
-    mesh.stop().await.unwrap();
 }
 
 /// The supervisor of a task, which one of its processes belongs to.

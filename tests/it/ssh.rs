@@ -16,12 +16,12 @@ use crate::isolation::each_kind;
 use crate::support::{call, code, noise, skipped, text};
 
 /// The programs of OpenSSH, set up by `gpuvine ssh-config`.
-struct Client {
+pub(crate) struct Client {
     config: PathBuf,
 }
 
 impl Client {
-    async fn new(node: &Node, home: &Path) -> Self {
+    pub(crate) async fn new(node: &Node, home: &Path) -> Self {
         let mut install = node.gpuvine(&["ssh-config", "--install"]);
         let installed = call(install.env("HOME", home), b"").await.unwrap();
         assert_eq!(code(&installed), 0, "{installed:?}");
@@ -36,12 +36,12 @@ impl Client {
         command
     }
 
-    async fn run(&self, program: &str, arguments: &[&str], input: &[u8]) -> Output {
+    pub(crate) async fn run(&self, program: &str, arguments: &[&str], input: &[u8]) -> Output {
         call(&mut self.command(program, arguments), input).await.unwrap()
     }
 }
 
-fn is_missing(program: &str) -> bool {
+pub(crate) fn is_missing(program: &str) -> bool {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let mut folders = std::env::split_paths(&folders).chain([PathBuf::from("/usr/sbin")]);
     let is_missing = !folders.any(|folder| folder.join(program).exists());

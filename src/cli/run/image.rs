@@ -42,6 +42,11 @@ const ENGINES: [(&str, &str); 2] = [
 
 /// The image of a job as data, if only this machine has it.
 pub(super) async fn find(args: &Args, printer: &Printer) -> Result<Option<Data>, Failure> {
+    if args.chdir.is_some() && args.image.as_ref().is_some_and(|name| name.starts_with(LOCAL)) {
+        let told =
+            Failure::usage("with --chdir nothing is sent, so the node cannot get your image");
+        return Err(told.hint("leave out --chdir, or push the image to a registry"));
+    }
     let image = args.image.clone().filter(|name| !name.starts_with('-') && args.chdir.is_none());
     let Some(name) = image else { return Ok(None) };
     let named = format!("image {}", printable(&name));

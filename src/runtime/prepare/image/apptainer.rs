@@ -61,6 +61,9 @@ pub(super) fn enter(
     {
         command.env("APPTAINERENV_PATH", path);
     }
+    // Apptainer would drop it. It adds the libraries of the GPUs itself.
+    command
+        .envs(std::env::var_os("LD_LIBRARY_PATH").map(|it| ("APPTAINERENV_LD_LIBRARY_PATH", it)));
     // So commands that join the job find it, as with podman.
     command.env("APPTAINERENV_container", "apptainer").arg(image).args(line);
     Ok(command)

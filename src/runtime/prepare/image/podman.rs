@@ -260,3 +260,18 @@ fn become_root((uid, gid): (u32, u32)) -> io::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_gets_its_gpus_by_their_names_in_cdi() {
+        let container = r#"{"engine": "podman", "image": {"name": "x"}, "unset": [],
+            "gpus": ["GPU-a", "MIG-b"], "work": "/", "ids": [1, 1]}"#;
+        let mut podman = Command::new("podman");
+        add_options(&Container::read(container.as_ref()).unwrap(), &mut podman).unwrap();
+        let devices = podman.get_args().filter_map(|it| it.to_str()?.strip_prefix("--device="));
+        assert_eq!(devices.collect::<Vec<_>>(), ["nvidia.com/gpu=GPU-a", "nvidia.com/gpu=MIG-b"]);
+    }
+}
