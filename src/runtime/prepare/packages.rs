@@ -87,6 +87,11 @@ pub(super) fn install(
         }
     }
     place.share()?;
+    if std::env::var_os("GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty())
+        && let Some(why) = cuda::check_installed(&environment)
+    {
+        return Err(PrepareError::Node { what: "use its GPUs for this job".into(), why });
+    }
     if array.is_some() {
         // `uv run` would install the project of this element for all.
         variables.push(("UV_NO_SYNC", "1".into()));
