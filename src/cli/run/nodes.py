@@ -200,7 +200,7 @@ def first(script):
 
 # The other nodes.
 
-# The commands that are running, and whether they were told to end.
+# The commands that are running, and when they were told to end, if they were.
 running = {}
 # Where the next one comes from.
 idle = []
@@ -281,7 +281,7 @@ def run(stream, command, changes, folder, copied):
         report(0, 127)
         return
     running[process] = False
-    start(follow, stream, process)
+    start(follow, stream, process, int(variables.get("SRUN_KILL_WAIT") or 30))
     sources = [(1, process.stdout), (2, process.stderr)]
     copies = [start(copy, *source) for source in sources if source[1]]
     code = process.wait()
@@ -298,7 +298,7 @@ def run(stream, command, changes, folder, copied):
     report(0, code if code >= 0 else 128 - code)
 
 
-def follow(stream, process):
+def follow(stream, process, kill_wait):
     """Passes signals on. Only the first node decides about them, so that each comes once."""
     with contextlib.suppress(OSError):
         for number in iter(lambda: stream.read(1), b""):
@@ -307,13 +307,15 @@ def follow(stream, process):
     if process in running:
         running[process] or kill(process, signal.SIGTERM)
         with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(30)
+            since = running.get(process) or time.monotonic()
+            process.wait(since + kill_wait - time.monotonic())
         kill(process, signal.SIGKILL)
 
 
 def kill(process, number):
     if process.poll() is None:
-        running[process] = running.get(process) or number in [signal.SIGINT, signal.SIGTERM]
+        if number in [signal.SIGINT, signal.SIGTERM]:
+            running[process] = running.get(process) or time.monotonic()
         os.killpg(process.pid, number)
 
 

@@ -223,16 +223,29 @@ reset='env --default-signal=INT,QUIT'
 $reset true 2>/dev/null || reset=''
 # Each process has a file with its number until it has ended. In the same folder are the exit code of
 # the first that fails, and `end` when all were told to end: what starts then ends at once.
-folder=${TMPDIR:-/tmp}/srun.$$
+# Jobs may remove `$TMPDIR/*`. And with `:` in the place of `true`, a missing folder would end the shell.
+folder=${TMPDIR:-/tmp}/.srun.$$
+# Sends a signal ($1) to all processes, except those in $2.
 send() {
     for number in $(cat "$folder"/process.* 2>/dev/null); do
-        case " $told " in *" $number "*) ;; *) kill -s "$1" "$number" 2>/dev/null ;; esac
+        case " $2 " in *" $number "*) ;; *) kill -s "$1" "$number" 2>/dev/null ;; esac
     done
+}
+# As in Slurm, they have 30 seconds.
+end_others() {
+    rm -f "$file"
+    send TERM
+    left=$((${SRUN_KILL_WAIT:-30} * 10))
+    while [ "$left" != 0 ] && set -- "$folder"/process.* && [ -e "$1" ]; do
+        sleep 0.1
+        left=$((left - 1))
+    done
+    send KILL
 }
 run() {
     # The process gets signals, too. How it ends is the result.
     trap : HUP INT USR1 USR2
-    trap ': >"$folder/end"' TERM
+    trap 'true >"$folder/end"' TERM
     file=$folder/process.$1
     [ "$1" = "${1#node}" ] && number "$1"
     shift
@@ -241,7 +254,7 @@ run() {
     if [ "$code" != 0 ]; then
         (set -C && echo "$code" >"$folder/code") 2>/dev/null
         # The others may save their work, so they get one signal only.
-        [ "$end_all" = 1 ] && (set -C && : >"$folder/end") 2>/dev/null && send TERM
+        [ "$end_all" = 1 ] && (set -C && true >"$folder/end") 2>/dev/null && end_others
     fi
     rm -f "$file"
     exit "$code"
@@ -259,20 +272,19 @@ watch() {
 }
 pass_on() {
     interrupted=1
-    case $1 in INT | TERM) : >"$folder/end" ;; esac
-    told=$(echo $(cat "$folder"/process.* 2>/dev/null))
+    case $1 in INT | TERM) true >"$folder/end" ;; esac
+    # Not in variables: the next signal calls this again meanwhile.
+    set -- "$1" "$(echo $(cat "$folder"/process.* 2>/dev/null))" "${watched:-$$}"
     sleep 0.2
-    if is_running "${watched:-$$}"; then
-        told=''
+    if is_running "$3"; then
+        send "$1"
     else
-        watch
+        [ "$3" != "$watched" ] || watch
         # Those that were just starting may have missed it.
-        [ -e "$folder/end" ] || return
+        [ ! -e "$folder/end" ] || send "$1" "$2"
     fi
-    send "$1"
-    told=''
 }
-started='' watched='' told='' local=0 code=0
+started='' watched='' local=0 code=0
 if [ "$others$tasks" != 1 ]; then
     rm -rf "$folder" && mkdir "$folder" || exit
     trap 'rm -rf "$folder"; kill -s KILL "$watched" 2>/dev/null' EXIT

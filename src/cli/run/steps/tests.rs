@@ -151,6 +151,19 @@ fn the_first_failure_ends_the_step_on_all_nodes() {
     assert_eq!(run(goes_on), (Some(5), vec!["done".to_owned()]));
 }
 
+/// Also after the job has emptied its folder for temporary files.
+#[test]
+fn a_process_that_ignores_the_end_of_its_step_is_killed() {
+    for rank in [0, 1] {
+        let script = format!(
+            "SRUN_KILL_WAIT=1 srun sh -c 'if [ $RANK = {rank} ]; then until [ -e $RAY_TMPDIR.ready ]; \
+             do sleep 0.01; done; rm -rf $TMPDIR/srun*; exit 5; fi; trap \"\" TERM; \
+             touch $RAY_TMPDIR.ready; for i in $(seq 60); do sleep 1; done; echo survived'"
+        );
+        assert_eq!(run(&script), (Some(5), Vec::new()));
+    }
+}
+
 /// Connects the second node with the first one, until the network fails.
 fn forward(to: u16) -> (u16, Arc<Mutex<Vec<TcpStream>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
