@@ -19,6 +19,9 @@ pub(crate) use self::mask::Mask;
 pub(crate) use self::nvml::Nvml;
 pub(crate) use self::simulated::Simulated;
 
+/// Why a GPU is broken that the daemon may not open.
+pub(crate) const DENIED: &str = "no permission to use it";
+
 /// The result of one read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reading {

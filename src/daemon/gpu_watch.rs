@@ -13,21 +13,24 @@ use crate::model::outbox::Outbox;
 use crate::model::task::Outcome;
 use crate::model::time::Duration;
 
+/// A driver that is loaded again creates new files with the same paths, which are not hidden.
+const HIDE_EVERY: Duration = Duration::from_secs(5);
+
 /// Runs until the daemon stops. `idle_limit` is how long the GPUs of a task may do nothing.
 pub(super) async fn run(launcher: Arc<Launcher>, idle_limit: Option<Duration>) {
     let mut watch = GpuWatch::new(idle_limit.filter(|limit| !limit.is_zero()));
     let mut readings = launcher.gpus.readings();
-    let mut known = BTreeSet::new();
+    let (mut known, mut hidden) = (BTreeSet::new(), clock::now());
     while readings.changed().await.is_ok() {
         let files = readings.borrow().files();
-        if files != known {
+        if files != known || clock::now().since(hidden) >= HIDE_EVERY {
             // Otherwise running tasks could use GPUs that have just appeared.
             for local in launcher.table.running() {
                 if let Some(control) = &local.control {
                     control.hide_gpus().await;
                 }
             }
-            known = files;
+            (known, hidden) = (files, clock::now());
         }
         let (began, gpus) = readings.borrow_and_update().conditions();
         let mut tasks = launcher.table.running();

@@ -29,7 +29,7 @@ use crate::config::Config;
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::executor::ledger;
 use crate::core::node::Input;
-use crate::gpu::{Device, Inventory, Reading, Simulated};
+use crate::gpu::{DENIED, Device, Inventory, Reading, Simulated};
 use crate::model::id::{GpuUuid, LeaseSeq};
 use crate::model::report::{GPUS_MAX, Gpu, GpuHealth};
 use crate::model::stream::GpuFigures;
@@ -166,7 +166,7 @@ impl Gpus {
         let latest = self.read_again().await;
         let conditions = latest.unwrap_or_else(|| self.latest.borrow().clone()).conditions;
         let mut found = gpus.iter().filter_map(|gpu| conditions.get(gpu));
-        found.find(|gpu| gpu.fault.is_some()).cloned()
+        found.find(|gpu| gpu.fault.is_some() || gpu.is_denied).cloned()
     }
 
     /// The device files of these GPUs; `None` if some are unknown.
@@ -341,7 +341,8 @@ fn see(reading: Reading, ignored: &Ignored) -> Seen {
             GpuHealth::Broken(why) if device.has_fault => Some(why.clone()),
             _ => None,
         };
-        let condition = Condition { index, utilization: device.utilization, fault };
+        let is_denied = matches!(&device.health, GpuHealth::Broken(why) if why == DENIED);
+        let condition = Condition { index, utilization: device.utilization, fault, is_denied };
         seen.conditions.insert(uuid.clone(), condition);
         let pids = processes.iter().filter_map(|process| process.pid);
         seen.users.extend(pids.filter_map(|pid| Some((pid, user_of(pid)?))));

@@ -83,6 +83,9 @@ impl Amd {
             Some(_) => GpuHealth::Usable,
             None => GpuHealth::Broken("its driver does not report its memory".into()),
         };
+        let sensors = fs::read_dir(card.join("hwmon")).ok().and_then(|mut all| all.next()?.ok());
+        let sensor = |name| number::<u32>(&sensors.as_ref()?.path().join(name));
+        let microwatts = sensor("power1_average").or_else(|| sensor("power1_input"));
         Device {
             uuid: GpuUuid(uuid),
             parent: None,
@@ -103,6 +106,8 @@ impl Amd {
                 pci_address: Some(pci_address),
                 numa_node: number(&card.join("numa_node")),
                 compute_capability: Some(architecture),
+                temperature: sensor("temp1_input").map(|millidegrees| millidegrees / 1_000),
+                power_watts: microwatts.map(|microwatts| microwatts / 1_000_000),
                 ..GpuDetails::default()
             },
         }
@@ -193,6 +198,8 @@ mod tests {
             ("sys/class/drm/renderD128/device/mem_info_vram_used", "1073741824"),
             ("sys/class/drm/renderD128/device/gpu_busy_percent", "7"),
             ("sys/class/drm/renderD129/device/mem_info_vram_total", "25753026560"),
+            ("sys/class/drm/renderD128/device/hwmon/hwmon3/temp1_input", "61000"),
+            ("sys/class/drm/renderD128/device/hwmon/hwmon3/power1_input", "290000000"),
             ("sys/class/drm/renderD129/device/device", "0x744c"),
             ("sys/class/drm/renderD129/device/revision", "0xc8"),
             ("usr/share/libdrm/amdgpu.ids", "# list\n1.0.0\n744C,\tC8,\tAMD Radeon RX 7900 XTX"),
@@ -207,6 +214,10 @@ mod tests {
         assert_eq!((gpus[0].memory_free_bytes, gpus[0].utilization), (Some(63 << 30), Some(7)));
         let used = Process { pid: Some(99), memory_bytes: Some(1 << 20), graphics: false };
         assert_eq!(gpus[0].processes, [used]);
+        assert_eq!(
+            (gpus[0].details.temperature, gpus[0].details.power_watts),
+            (Some(61), Some(290))
+        );
         let masked = Amd::new(root.path(), Mask::new(Some("1"))).read().gpus;
         assert_eq!(masked, gpus[1..]);
     }

@@ -148,7 +148,7 @@ fn reason(error: &NvmlError) -> String {
     match error {
         NvmlError::GpuLost => "lost: it no longer responds to its driver".to_owned(),
         NvmlError::ResetRequired => "needs a reset".to_owned(),
-        NvmlError::NoPermission => "no permission to use it".to_owned(),
+        NvmlError::NoPermission => super::DENIED.to_owned(),
         other => other.to_string(),
     }
 }

@@ -277,3 +277,17 @@ async fn a_job_whose_gpus_are_idle_is_warned_and_then_ended() {
     assert_eq!(output.status.code(), Some(124));
     mesh.stop().await.unwrap();
 }
+
+/// nvidia-container-toolkit#48: `systemctl daemon-reload` takes the right to use devices away.
+#[tokio::test]
+async fn lost_rights_to_a_gpu_are_no_mistake_of_the_user() {
+    let (mesh, driver) = mesh(&Scenario::new([Gpu::new("GPU-a")]), &program()).await;
+    let alpha = &mesh.nodes[0];
+    let mut task = alpha.gpuvine(&["run", "--", "sh", "-c", "read x; exit 3"]);
+    let task = task.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    until(alpha, "it is leased", |gpus| states(gpus) == [GpuStatus::Leased]).await;
+    driver.play(&Scenario::new([Gpu::new("GPU-a").failing("*", code::NO_PERMISSION)])).unwrap();
+    let told = text(&task.wait_with_output().await.unwrap().stderr);
+    assert!(told.contains("GPU 0 of alpha was lost: it may not be opened any more"), "{told}");
+    mesh.stop().await.unwrap();
+}

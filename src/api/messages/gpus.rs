@@ -18,7 +18,7 @@ pub fn excess(used: u64, share: u64) -> String {
 
 /// For example `GPU 3 of beta was lost: it has fallen off the bus (XID 79)`.
 pub fn lost_gpu(node: &str, gpu: &Condition) -> String {
-    let why = gpu.fault.as_deref().unwrap_or_default();
+    let why = gpu.fault.as_deref().unwrap_or("may not be opened any more");
     let why = why.strip_prefix("lost: ").map_or_else(|| format!("it {why}"), str::to_owned);
     format!("GPU {} of {node} was lost: {why}", gpu.index)
 }
@@ -32,7 +32,7 @@ fn shared(gpu: &Gpu) -> Option<String> {
         let tasks = count(u32::try_from(shares.len()).unwrap_or(u32::MAX), "task");
         // The report of another node may say anything.
         let used = shares.iter().fold(0, |sum: u64, share| sum.saturating_add(*share));
-        told.push(format!("{} of {} shared by {tasks}", gib(used), gib(all)));
+        told.push(format!("{} of {} shared by {tasks}, not enforced", gib(used), gib(all)));
     }
     if gpu.lease.is_some() && gpu.foreign_bytes > 0 {
         // Also true for a process that has become a job.
