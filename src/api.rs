@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
-pub use self::client::Revision;
+pub use self::client::{Explained, ExplainedNode, Revision};
 pub use self::codes::{
     AMBIGUOUS_JOB, ENDED, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY, NOT_RUNNING,
     NOT_STORED, PORT_CLOSED, STOPPING,
@@ -32,6 +32,7 @@ pub use crate::model::command_line::CommandLine;
 use crate::model::contact::ContactLimit;
 pub use crate::model::data::SubmitData;
 use crate::model::filter::Filter;
+use crate::model::gpu_spec::GpuSpec;
 use crate::model::machine_need::MachineNeed;
 pub use crate::model::results::{DeliveryState, Results};
 use crate::model::task::{Image, TimeLimit};
@@ -382,6 +383,14 @@ pub struct Submit {
     /// Where it is submitted. A parameter of the request: earlier daemons refuse unknown fields.
     #[serde(skip)]
     pub directory: Option<String>,
+}
+
+impl Submit {
+    /// Its GPUs, as `--gpus` names them.
+    pub fn gpu_spec(&self) -> GpuSpec {
+        let (model, memory_bytes) = (self.gpu_model.clone(), self.gpu_memory_bytes);
+        GpuSpec { model, memory_bytes, count: self.gpus, most: self.gpus_most }
+    }
 }
 
 /// The files of a new job.

@@ -1,6 +1,7 @@
 //! Client of the local API.
 
 mod access;
+mod explain;
 mod homes;
 mod output;
 mod revision;
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
+pub use self::explain::{Explained, ExplainedNode};
 pub(crate) use self::homes::keep_one_of_each;
 pub use self::output::{OutputReader, Wanted};
 pub use self::revision::Revision;

@@ -10,7 +10,7 @@ mod why;
 pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
-pub use self::why::{closeness, explanation};
+pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;
 use super::{DeliveryState, JobView};
 use crate::core::node::snapshot::{JobReason, JobSnapshot, JobStatus, NodeRef, NodeRefusal};

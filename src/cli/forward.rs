@@ -97,7 +97,7 @@ impl Forwarded {
     pub(super) fn print(&self, printer: &Printer, is_message: bool) -> Result<(), Failure> {
         match is_message {
             true => {
-                printer.message(&format!("{} leads to port {} in the job", self.url, self.port))
+                printer.message(&format!("{} leads to port {} in the job", self.url, self.port));
             }
             false => _ = printer.value(self, |it| it.url.clone())?,
         }

@@ -3,6 +3,7 @@
 mod data;
 pub(super) mod deliver;
 mod detached;
+mod explain;
 mod git;
 mod image;
 pub(super) mod input;
@@ -233,6 +234,9 @@ pub(crate) struct Args {
     port: Vec<Ports>,
     #[command(flatten)]
     only_in_slurm: OnlyInSlurm,
+    /// Submit nothing: say which node and GPUs the job would get now if no others waited, and why
+    #[arg(long)]
+    explain: bool,
     /// Do not print where the job runs
     #[arg(short, long)]
     quiet: bool,
@@ -250,7 +254,7 @@ pub(crate) async fn run(
     if args.tty {
         terminal::require("--tty")?;
     }
-    let (quiet, has_labels) = (args.quiet, args.label);
+    let (quiet, has_labels, explains) = (args.quiet, args.label, args.explain);
     let files = args.files.clone();
     let first = args.array.as_ref().and_then(|array| array.indexes.get(0));
     args.detach |= first.is_some();
@@ -280,6 +284,9 @@ pub(crate) async fn run(
     submit.packages = packages.map(|list| packages::announce(&list, printer, quiet));
     if submit.packages.is_some() && submit.files.is_some() {
         submit.installer = upload.send_installer().await;
+    }
+    if explains {
+        return explain::run(&Submit { results, ..submit }, client, printer).await;
     }
     if submit.detached {
         submit.results = results;

@@ -94,7 +94,7 @@ fn text(Shown { job, revision }: &Shown) -> Vec<String> {
 }
 
 /// A word as a shell reads it. `shlex` would also quote `=`.
-fn quoted(word: &str) -> Cow<'_, str> {
+pub(super) fn quoted(word: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=.,:/@%+".contains(&byte);
     match !word.is_empty() && word.bytes().all(is_plain) {
         true => word.into(),

@@ -387,9 +387,8 @@ impl EventLoop {
                     self.order(job, Order::Resume(from, input));
                 }
             }
-            Request::Snapshot(reply) => {
-                drop(reply.send(self.member_filter.snapshot(&self.node, now)));
-            }
+            Request::Need { need, node, reply } => drop(reply.send(self.need(need, node))),
+            Request::Snapshot(to) => drop(to.send(self.member_filter.snapshot(&self.node, now))),
             Request::Status(reply) => {
                 if let Some(status) = self.status(now) {
                     drop(reply.send(status));

@@ -222,6 +222,7 @@ fn router(api: Api) -> Router {
         .route("/v1/changes", get(mesh::changes))
         .route("/v1/drain", post(drain::drain))
         .route("/v1/expel", post(mesh::expel))
+        .route("/v1/explain", post(why::explain))
         .route("/v1/files/{manifest}", post(files::receive))
         .route("/v1/gpus", get(mesh::gpus))
         .route("/v1/jobs", get(jobs::list).post(jobs::submit))

@@ -88,6 +88,8 @@ pub(crate) enum Request {
     Status(oneshot::Sender<Status>),
     /// Answered when all earlier changes would survive a loss of power.
     Stored(oneshot::Sender<()>),
+    /// Finds the nodes that a user has named in a need, or beside it.
+    Need { need: Need, node: Option<String>, reply: oneshot::Sender<Result<Need, ApiError>> },
     /// A user submits a job.
     Submit { draft: Box<Draft>, reply: oneshot::Sender<Result<Submitted, ApiError>> },
     /// A home asks what happened to its task. If there was never a lease, the ledger refuses one

@@ -45,6 +45,10 @@ impl FromStr for GpuSpec {
         let mut at = 0;
         for part in text.split(':') {
             let (is_first, is_last) = (at == 0, at + part.len() == text.len());
+            let wrong = |why: &str| match is_first && is_last {
+                true => wrong(why),
+                false => wrong(&format!("character {}: {why}", text[..at].chars().count() + 1)),
+            };
             let size = memory_size::parse(part).ok();
             let (least, most) = part.split_once("..").unwrap_or((part, part));
             let is_number =
@@ -150,22 +154,22 @@ mod tests {
         for (text, why) in [
             ("all", "for all GPUs of a node, use --exclusive"),
             ("4-8", "`4-8` is not a number of GPUs; for a range, write 4..8"),
-            ("a100:8..2", "the range must go from low to high: 2..8"),
+            ("a100:8..2", "character 6: the range must go from low to high: 2..8"),
             ("0..2", "a range starts with at least one GPU: 1..2"),
             ("99999999999", "99999999999 is too large"),
-            ("mps:2", "to share GPUs, use --share with --gpu-mem"),
+            ("mps:2", "character 1: to share GPUs, use --share with --gpu-mem"),
         ] {
             assert_eq!(told(text), why, "{text}");
         }
         for (text, why) in [
             ("", "a number, a model or a size is missing"),
-            ("a100:", "a number, a model or a size is missing"),
-            ("a100:0.5", "`0.5` is not a number of GPUs"),
-            ("2..8:a100", "`2..8` is not a number of GPUs"),
+            ("a100:", "character 6: a number, a model or a size is missing"),
+            ("a100:0.5", "character 6: `0.5` is not a number of GPUs"),
+            ("2..8:a100", "character 1: `2..8` is not a number of GPUs"),
             ("2..", "`2..` is not a number of GPUs"),
             ("40GB..80GB", "`40GB..80GB` is not a number of GPUs"),
             ("-1", "`-1` is not a number of GPUs"),
-            ("a100:v100:2", "`v100` is not a number of GPUs"),
+            ("a100:v100:2", "character 6: `v100` is not a number of GPUs"),
             ("a100:1,v100:1", "a job gets GPUs of one kind"),
         ] {
             assert_eq!(told(text), format!("{why}; {EXAMPLES}"), "{text}");

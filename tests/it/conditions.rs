@@ -85,3 +85,29 @@ async fn a_job_gets_gpus_that_are_close_to_each_other_or_a_whole_node() {
     assert!(shown.contains("--exclusive") && shown.contains("3 (NVIDIA"), "{shown}");
     mesh.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn explain_names_the_node_that_a_job_then_gets() {
+    let nodes = [
+        ("large", "sim:4xA100-80G"),
+        ("roomy", "sim:2xA100-80G"),
+        ("tight", "sim:2xA100-40G"),
+        ("laptop", "none"),
+    ];
+    let mesh = crate::support::mesh(&nodes).await;
+    let (laptop, line) = (&mesh.nodes[3], ["--gres=gpu:a100:2", "--", "printenv", "GPUVINE_NODE"]);
+    let output = gpuvine(laptop, &[&["run", "--explain"][..], &line].concat(), b"").await;
+    assert!(text(&output.stderr).contains(" --gpus=a100:2 -- printenv"), "{output:?}");
+    let expected = [
+        "NODE    CHOSEN  GPUS  WHY",
+        "tight   yes     0,1   the best fit",
+        "roomy   no      0,1   more GPU memory would stay unused",
+        "large   no      0,1   it has more free GPUs, which are kept for larger jobs",
+        "laptop  no      -     it does not have 2 GPUs of model a100",
+    ];
+    assert_eq!(text(&output.stdout).lines().collect::<Vec<_>>(), expected);
+    assert_eq!(laptop.client().jobs(true).await.unwrap(), []);
+    let output = gpuvine(laptop, &[&["run"][..], &line].concat(), b"").await;
+    assert_eq!(text(&output.stdout), "tight\n");
+    mesh.stop().await.unwrap();
+}

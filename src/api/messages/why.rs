@@ -7,8 +7,9 @@ use super::{
 use crate::core::node::snapshot::{
     Candidate, Candidates, Holder, JobReason, JobSnapshot, JobStatus, NodeStatus,
 };
-use crate::core::scheduler::placement::Closeness;
+use crate::core::scheduler::placement::{Choice, Closeness};
 use crate::model::machine_need::MachineNeed;
+use crate::model::request::Need;
 use crate::model::task::Outcome;
 
 /// Why a job waits, or since when it is in its state. `candidates` are the nodes that could run it.
@@ -113,6 +114,32 @@ fn holder(holder: &Holder) -> String {
     };
     let until = ends_by.map(|at| format!(" until {at} at the latest")).unwrap_or_default();
     format!("job {job} ({name}) of {owner} {does}{until}")
+}
+
+/// Why a new job would get a node, or not. `node` describes it.
+pub fn choice(choice: Choice, wanted: &Need, mut node: Candidate) -> String {
+    match choice {
+        Choice::Chosen => "the best fit",
+        Choice::TooFewNodes => "it fits, but too few other nodes do now",
+        Choice::Equal => "as good; the id of the node decides",
+        Choice::MoreMemory => "more GPU memory would stay unused",
+        Choice::LessPacked if wanted.shared => "its free GPUs are kept for jobs that do not share",
+        Choice::LessPacked if wanted.gpus == 0 => "it already runs more jobs without GPUs",
+        Choice::LessPacked => "it has more free GPUs, which are kept for larger jobs",
+        Choice::NoNvLink => "NVLink does not join its free GPUs",
+        Choice::FewerGpus => "fewer GPUs are free",
+        Choice::LacksData => "it would have to get the data first",
+        Choice::NotNow => {
+            node.other_holders = node.holders.len().saturating_sub(1);
+            node.holders.truncate(1);
+            return candidate(&node);
+        }
+        Choice::Never if wanted.node.is_some_and(|it| it != node.node.id) => {
+            "--node names another one"
+        }
+        Choice::Never => return format!("it does not have {}", need(wanted)),
+    }
+    .into()
 }
 
 /// Why a running job has got its GPUs and not others.

@@ -69,7 +69,10 @@ pub(super) fn tell_accepted(submit: &Submit, job: &JobView, first: Option<u32>, 
     let limit = limit.map(|limit| format!("; time limit {}", format_duration(limit)));
     let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));
     let held = submit.held.then(|| format!("; held until `gpuvine release {}`", job.id));
-    let options: String = held.into_iter().chain(begin).chain(limit).collect();
+    let is_plain = submit.gpu_model.is_none() && submit.gpu_memory_bytes.is_none();
+    let shared = if submit.shared { " --share, not enforced except on MIG slices" } else { "" };
+    let gpus = (!is_plain).then(|| format!(" for --gpus {}{shared}", submit.gpu_spec()));
+    let options: String = gpus.into_iter().chain(held).chain(begin).chain(limit).collect();
     let told = format!("job {} accepted{options}", job.id);
     let output = match first {
         Some(index) => format!("one output: gpuvine logs -f {}.{index}", job.id),

@@ -21,6 +21,7 @@
 //! matching, and neither granted nor reserved.
 
 mod closeness;
+mod explain;
 mod filter;
 mod gang;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::closeness::{Closeness, closeness};
 use self::closeness::{choose, misses_nvlink};
+pub use self::explain::{Choice, explain};
 use self::filter::is_true;
 pub use self::gang::{count_able_nodes, count_nodes, feasible_on, place_on_each};
 use crate::model::card::card_memory;

@@ -16,6 +16,7 @@ use crate::daemon::inbox::{CancelOnDrop, Draft, Submitted};
 use crate::model::filter::{Comparison, Filter, FilterError, Text};
 use crate::model::id::{JobId, NodeId};
 use crate::model::report::{NodeState, Report};
+use crate::model::request::Need;
 use crate::model::time::Duration;
 
 /// For this long after its start, a node may not know the whole mesh yet: admission takes a second
@@ -47,9 +48,7 @@ impl EventLoop {
         if let Some(why) = self.diagnostics.not_admitted() {
             return Err(self.too_early(why));
         }
-        let mut need = draft.need;
-        need.node = draft.node.as_deref().map(|name| self.member(name)).transpose()?;
-        need.filter = need.filter.map(|filter| self.checked(filter)).transpose()?;
+        let need = self.need(draft.need, draft.node)?;
         let (id, secret) =
             known.map_or_else(|| self.new_id(), |secret| (JobId::from_secret(secret), secret));
         let holders = match draft.attachment {
@@ -95,6 +94,13 @@ impl EventLoop {
         let found = self.watch(id).ok_or_else(|| not_taken_on("the job was not accepted"))?;
         let user = CancelOnDrop::new(id, self.inbox.clone());
         Ok(Submitted { changes: found.changes, user, sharing, stored_alone })
+    }
+
+    /// Finds the nodes that a user has named in a need, or beside it.
+    pub(super) fn need(&self, mut need: Need, node: Option<String>) -> Result<Need, ApiError> {
+        need.node = node.map(|name| self.member(&name)).transpose()?;
+        need.filter = need.filter.map(|filter| self.checked(filter)).transpose()?;
+        Ok(need)
     }
 
     /// Refuses a job if its user has too many.

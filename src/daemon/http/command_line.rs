@@ -6,7 +6,6 @@ use data_encoding::BASE64;
 use crate::api::Submit;
 use crate::core::jobs::ExpectedEnd;
 use crate::model::command_line::CommandLine;
-use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
@@ -19,8 +18,6 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     let flag = |name: &str, is_set: bool| is_set.then(|| format!("--{name}"));
     let contact = submit.contact_limit.map(|limit| format!("node-loss:{}", time(limit.0)));
     let image = submit.image.as_ref();
-    let (model, memory_bytes) = (submit.gpu_model.clone(), submit.gpu_memory_bytes);
-    let gpus = GpuSpec { model, memory_bytes, count: submit.gpus, most: submit.gpus_most };
     let priority = (submit.priority != 0).then(|| submit.priority.to_string());
     let machine = submit.machine;
     let options = [
@@ -29,7 +26,7 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
         option("nodes", submit.nodes.map(|nodes| nodes.to_string())),
         processes(submit),
         flag("keep-going", submit.keep_going),
-        option("gpus", Some(gpus.to_string())),
+        option("gpus", Some(submit.gpu_spec().to_string())),
         option("node", submit.node.clone()),
         option("where", submit.filter.as_ref().map(ToString::to_string)),
         flag("exclusive", submit.exclusive),

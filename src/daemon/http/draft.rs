@@ -38,6 +38,12 @@ const IMAGE_MAX: usize = 1024;
 /// The signals that have a name on Linux.
 const SIGNALS: RangeInclusive<i32> = 1..=31;
 
+/// Reads the body of a request.
+pub(super) fn parse(body: &[u8]) -> Result<Submit, ApiError> {
+    serde_json::from_slice(body)
+        .map_err(|error| ApiError::new("bad_request", format!("invalid job submission: {error}")))
+}
+
 /// Checks a submission and converts it for the core.
 pub(super) fn draft(
     submit: Submit,

@@ -14,9 +14,7 @@ use super::attach::{Pieces, Upgrade, Watch};
 use super::draft::{carried, check_results, draft};
 use super::viewer::viewer;
 use super::{Api, Parameters, Peer, User, stopping};
-use crate::api::{
-    ApiError, JobReason, JobView, NO_SUCH_JOB, NOT_STORED, Submit, SubmitAfter, messages,
-};
+use crate::api::{ApiError, JobReason, JobView, NO_SUCH_JOB, NOT_STORED, SubmitAfter, messages};
 use crate::core::jobs::{AFTER_MAX, After, Input};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
 use crate::core::policy::{Action, Realm};
@@ -314,9 +312,7 @@ pub(super) async fn submit(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     api.check(&peer.user, Action::Submit)?;
-    let mut submit: Submit = serde_json::from_slice(&body).map_err(|error| {
-        ApiError::new("bad_request", format!("invalid job submission: {error}"))
-    })?;
+    let mut submit = super::draft::parse(&body)?;
     submit.directory = Some(directory).filter(|directory| !directory.is_empty());
     let owner = match api.streams.own.user() {
         Some(user) => user,

@@ -1,12 +1,16 @@
-//! Requests to explain the state of a job.
+//! Requests to explain the state of a job, or where a new one would run.
 
 use axum::Json;
+use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Path, State};
 
+use super::draft::{draft, parse};
 use super::jobs::find;
 use super::{Api, Peer};
-use crate::api::{ApiError, Why, messages};
+use crate::api::{ApiError, Explained, ExplainedNode, Why, messages};
 use crate::core::node::snapshot::JobStatus;
+use crate::core::policy::Action;
+use crate::core::scheduler::placement::{self, Choice, closeness};
 use crate::daemon::inbox::Request;
 use crate::daemon::views;
 
@@ -27,4 +31,32 @@ pub(super) async fn why(
         why = format!("{why}; {}", messages::closeness(closeness));
     }
     Ok(Json(Why { why, job: views::job(&job), candidates }))
+}
+
+pub(super) async fn explain(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    body: Bytes,
+) -> Result<Json<Explained>, ApiError> {
+    api.check(&peer.user, Action::Submit)?;
+    let draft = draft(parse(&body)?, Vec::new(), String::new(), None)?;
+    let (need, node) = (draft.need, draft.node);
+    let need = api.ask(|reply| Request::Need { need, node, reply }).await??;
+    let mesh = api.ask(Request::Snapshot).await?;
+    let living = mesh.nodes.values().filter(|node| node.state.is_alive() && node.may_run_tasks);
+    let fleet: Vec<_> = living.map(|node| node.report()).collect();
+    let all = placement::explain(&need, draft.gang.map_or(1, |gang| gang.nodes as usize), &fleet);
+    let nodes = all.into_iter().filter_map(|(report, gpus, choice)| {
+        let mut why =
+            messages::choice(choice, &need, mesh.nodes.get(&report.node)?.candidate(&need));
+        why.extend(closeness(&gpus).map(|it| format!("; {}", messages::closeness(it))));
+        let gpus = gpus.iter().map(|gpu| gpu.index).collect();
+        Some(ExplainedNode {
+            name: report.name.clone(),
+            chosen: choice == Choice::Chosen,
+            gpus,
+            why,
+        })
+    });
+    Ok(Json(Explained { command_line: draft.command_line, nodes: nodes.collect() }))
 }

@@ -135,7 +135,7 @@ impl Snapshot {
 
 impl NodeSnapshot {
     /// Describes this node to a job with this need. Lists all holders.
-    fn candidate(&self, need: &Need) -> Candidate {
+    pub fn candidate(&self, need: &Need) -> Candidate {
         let mut candidate = Candidate {
             node: NodeRef::of(self.report()),
             state: self.state,
