@@ -12,23 +12,17 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use fastcdc::v2020::{ChunkData, StreamCDC};
-use tokio::sync::watch;
 
-use super::fetch::{FetchError, in_time, receive_part, write};
 use super::hash;
-use super::incoming::Incoming;
 use super::serve::{Serve, Unreadable, send_bytes};
-use super::store::Folders;
-use crate::model::stream::ProtocolError;
-use crate::model::transfer::{ToFetcher, ToSource};
-use crate::runtime::Lane;
-use crate::wire::stream::{Ends, StreamError, Writer};
+use crate::model::transfer::ToFetcher;
+use crate::wire::stream::{StreamError, Writer};
 
 /// Smaller files are sent as a whole: each of the others needs a request of its own.
 pub(super) const LARGE: u64 = 4 * 1024 * 1024;
 
 /// Bytes of a chunk. Ends that use different sizes have no chunks in common.
-const CHUNK_MIN: usize = 128 * 1024;
+pub(super) const CHUNK_MIN: usize = 128 * 1024;
 const CHUNK_AVERAGE: usize = 512 * 1024;
 const CHUNK_MAX: usize = 2 * 1024 * 1024;
 
@@ -48,7 +42,7 @@ fn chunks(file: impl Read) -> impl Iterator<Item = io::Result<(u64, ChunkData)>>
 pub(super) struct Earlier {
     file: File,
     /// Where each chunk begins, and its length.
-    chunks: HashMap<u64, (u64, usize)>,
+    pub(super) chunks: HashMap<u64, (u64, usize)>,
 }
 
 impl Earlier {
@@ -59,47 +53,10 @@ impl Earlier {
         Ok(Self { file, chunks })
     }
 
-    fn bytes(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    pub(super) fn bytes(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
         self.file.read_exact_at(&mut bytes, offset).map(|()| bytes)
     }
-}
-
-/// Gets the next missing content, without what it has in common with an earlier version.
-pub(super) async fn receive_changes(
-    (reader, writer): &mut Ends,
-    earlier: Arc<Earlier>,
-    incoming: &mut Option<Incoming<Folders>>,
-    disk: &Lane,
-    tell: &watch::Sender<u64>,
-) -> Result<(), FetchError> {
-    let Some((index, skip, mut left)) = incoming.as_ref().and_then(Incoming::next) else {
-        return Ok(());
-    };
-    let known = earlier.chunks.keys().copied().collect();
-    writer.message(&ToSource::Contents { entries: vec![(index, 1)], skip, known }).await?;
-    while left > 0 {
-        // With small parts, the other end could keep its place for ever.
-        let sizes = left.min(CHUNK_MIN as u64)..=left;
-        let wrong = || StreamError::from(ProtocolError("a wrong part of a file"));
-        left -= match in_time(reader.message()).await? {
-            ToFetcher::Sending(len) if sizes.contains(&len) => {
-                receive_part(reader, len, incoming, disk, tell).await?;
-                len
-            }
-            ToFetcher::Known(name) => {
-                let chunk = earlier.chunks.get(&name).filter(|it| sizes.contains(&(it.1 as u64)));
-                let (&(offset, len), earlier) = (chunk.ok_or_else(wrong)?, Arc::clone(&earlier));
-                let bytes = disk.run(move || earlier.bytes(offset, len)).await?;
-                write(incoming, vec![bytes.into()], disk).await?;
-                tell.send_modify(|left| *left = left.saturating_sub(len as u64));
-                len as u64
-            }
-            ToFetcher::Refused { why } => return Err(FetchError::Refused(why)),
-            _ => return Err(wrong().into()),
-        };
-    }
-    Ok(())
 }
 
 impl Serve {

@@ -1,6 +1,8 @@
 //! The end of a transfer that needs files: asks for a manifest and for the contents that are
 //! missing here.
 
+mod changes;
+
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -11,7 +13,8 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::chunks::{Earlier, receive_changes};
+use self::changes::receive_changes;
+use super::chunks::Earlier;
 use super::incoming::{Incoming, Target, WriteError};
 use super::selection::Unwanted;
 use super::serve::FRAMES;
@@ -65,8 +68,8 @@ pub(crate) struct Fetch {
     /// Bytes that have not arrived yet.
     left: watch::Sender<u64>,
     is_durable: bool,
-    /// Whether to ask only for the changed parts of large files. That tells the other end about their
-    /// earlier versions, so it must be their sender. On one machine it saves no time.
+    /// Whether to ask only for the changed parts of large files. That tells the other end about
+    /// their earlier versions, so it must be their sender. On one machine it saves no time.
     pub(crate) wants_changes: bool,
 }
 
@@ -202,7 +205,7 @@ pub(super) async fn receive<T: Target>(
 }
 
 /// Receives so many bytes, which were announced.
-pub(super) async fn receive_part<T: Target>(
+async fn receive_part<T: Target>(
     reader: &mut Reader,
     mut left: u64,
     incoming: &mut Option<Incoming<T>>,
@@ -224,7 +227,7 @@ pub(super) async fn receive_part<T: Target>(
 }
 
 /// Writes bytes that have arrived. After an error, `incoming` is gone.
-pub(super) async fn write<T: Target>(
+async fn write<T: Target>(
     incoming: &mut Option<Incoming<T>>,
     pieces: Vec<Bytes>,
     disk: &Lane,

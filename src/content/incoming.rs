@@ -73,8 +73,8 @@ impl<T: Target> Incoming<T> {
         Some((index, written, self.content(index).1 - written))
     }
 
-    /// Asks for the next entry that is missing, and those after it up to one that is `special`. Also
-    /// returns how many bytes that are. `None` if nothing is missing.
+    /// Asks for the next entry that is missing, and those after it up to one that is `special`.
+    /// Also returns how many bytes that are. `None` if nothing is missing.
     pub(super) fn request(&self, is_special: impl Fn(u32) -> bool) -> Option<(ToSource, u64)> {
         let (first, skip, mut bytes) = self.next()?;
         let mut ranges: Vec<(u32, u32)> = vec![(first, 1)];

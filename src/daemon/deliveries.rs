@@ -211,7 +211,8 @@ impl Deliveries {
         self.set(job, DeliveryState::Failed(why));
     }
 
-    /// Brings results until a job has ended, as far as this node knows. Another one may be its home.
+    /// Brings results until a job has ended, as far as this node knows. Another one may be its
+    /// home.
     async fn ended(&self, job: JobId) {
         let mut pause = pause_after(0, Duration::ZERO);
         for tries in 1.. {

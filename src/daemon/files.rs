@@ -236,8 +236,8 @@ impl Files {
         }
     }
 
-    /// Gets files from a task's home, or data from others that have it. Continues where it was if the
-    /// connection is lost.
+    /// Gets files from a task's home, or data from others that have it. Continues where it was if
+    /// the connection is lost.
     async fn fetch(
         &self,
         fetch: &mut Fetch,

@@ -60,8 +60,9 @@ pub enum ToSource {
         entries: Vec<(u32, u32)>,
         /// How many bytes of the first one have arrived before.
         skip: u64,
-        /// Names the chunks of an earlier version, if only one entry is wanted. The answer may then come
-        /// in several parts, and [`ToFetcher::Known`] replaces those that are among these chunks.
+        /// Names the chunks of an earlier version, if only one entry is wanted. The answer may then
+        /// come in several parts, and [`ToFetcher::Known`] replaces those that are among these
+        /// chunks.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         known: Vec<u64>,
     },

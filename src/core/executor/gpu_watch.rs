@@ -30,7 +30,8 @@ pub struct Condition {
     pub utilization: Option<u8>,
     /// Why programs cannot use it any more.
     pub fault: Option<String>,
-    /// Whether the right to open it is gone. That ends no task: one that has opened it can continue.
+    /// Whether the right to open it is gone. That ends no task: one that has opened it can
+    /// continue.
     pub is_denied: bool,
 }
 

@@ -3,6 +3,8 @@
 //! The home of the job signs a [`Permit`]. Another node accepts that only for files that it has got
 //! from the same home, so nobody gets anything that the home could not have sent itself.
 
+use tokio::sync::watch;
+use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::Files;
@@ -20,10 +22,12 @@ use crate::wire::stream::{Ends, StreamError};
 /// Most nodes that are asked before the home.
 const ASKED_MAX: usize = 3;
 
-/// A node that does not begin within this time, or then sends fewer bytes in it, is far away or
-/// busy. The home may be faster.
-const TRIAL: Duration = Duration::from_secs(5);
-const TRIAL_BYTES: u64 = 25_000_000;
+/// A node that sends fewer bytes in a second is far away or busy. The home may be faster.
+const RATE_MIN: u64 = 5_000_000;
+
+/// Over how many seconds that is measured: at first, and when there is more to lose.
+const FIRST_SECS: u64 = 5;
+const LATER_SECS: u64 = 60;
 
 impl Files {
     /// Gets the data of a task from nodes that report it. Returns whether all of it is here then.
@@ -42,19 +46,15 @@ impl Files {
         // Different nodes ask different ones first.
         peers.sort_by_key(|node| (*node < self.me, *node));
         for node in peers.into_iter().take(ASKED_MAX) {
-            let mut left = fetch.left();
-            let is_fast = async {
-                timeout(TRIAL, left.changed()).await.ok()?.ok()?;
-                let goal = left.borrow().saturating_sub(TRIAL_BYTES);
-                timeout(TRIAL, left.wait_for(|left| *left <= goal)).await.ok().map(drop)
-            };
+            let slow = until_slow(fetch.left());
+            let fetched = self.fetch_from(node, ToSource::Permitted(permit.clone()), fetch);
             // If the transfer is dropped, at most the file that is arriving begins again.
             tokio::select! {
-                fetched = self.fetch_from(node, ToSource::Permitted(permit.clone()), fetch) => match fetched {
+                fetched = fetched => match fetched {
                     Ok(()) => return true,
                     Err(error) => tracing::debug!(%task, ?node, %error, "cannot get data"),
                 },
-                None = is_fast => tracing::debug!(%task, ?node, "a node sends data too slowly"),
+                _ = slow => tracing::debug!(%task, ?node, "a node sends data too slowly"),
             }
         }
         false
@@ -111,6 +111,18 @@ impl Files {
     }
 }
 
+/// Returns if a transfer does not begin, or becomes too slow. `left` are its missing bytes.
+async fn until_slow(mut left: watch::Receiver<u64>) -> Result<(), Elapsed> {
+    let mut secs = FIRST_SECS;
+    let _ = timeout(Duration::from_secs(secs), left.changed()).await?;
+    while *left.borrow() > 0 && left.has_changed().is_ok() {
+        let goal = left.borrow().saturating_sub(secs * RATE_MIN);
+        drop(timeout(Duration::from_secs(secs), left.wait_for(|left| *left <= goal)).await?);
+        secs = LATER_SECS;
+    }
+    std::future::pending().await
+}
+
 /// The manifest that a permit names, if this node may get it.
 async fn permitted(
     store: &Store,
@@ -152,6 +164,19 @@ mod tests {
         ] {
             let permit = signer.sign(Permit { manifest, node: named.id() });
             assert_eq!(permitted(&store, from.id(), &permit).await.is_some(), gets);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_becomes_slow_is_given_up() {
+        for (last, is_slow) in [(1 << 30, true), (0, false)] {
+            let left = watch::Sender::new(0);
+            let slow = tokio::spawn(timeout(Duration::from_hours(1), until_slow(left.subscribe())));
+            for bytes in [3 << 30, 2 << 30, last] {
+                left.send_replace(bytes);
+                tokio::time::advance(Duration::from_secs(1)).await;
+            }
+            assert_eq!(slow.await.unwrap().is_ok(), is_slow);
         }
     }
 }

@@ -16,7 +16,8 @@ use crate::model::files::{ENTRIES_MAX, join, portable_link};
 /// Files and folders that are looked at to find out how large those that are left out are.
 const MEASURED_MAX: usize = 20_000;
 
-/// The files of so many folders are looked at together. Each of these folders stays open until then.
+/// The files of so many folders are looked at together. Each of these folders stays open until
+/// then.
 const OPEN_MAX: usize = 64;
 
 /// What a project consists of.
