@@ -217,7 +217,7 @@ pub struct JobView {
     #[serde(default)]
     pub files_removed: Option<String>,
     /// For an element of an array that has started: names its task. Elements of one task share
-    /// their files.
+    /// the copy of their project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch: Option<String>,
     /// Where its results are, if it is detached and its user wants them on this machine.

@@ -48,7 +48,7 @@ use super::forward::Ports;
 use super::output::Printer;
 use super::{terminal, when};
 use crate::api::client::Client;
-use crate::api::{ExpectedEnd, Submit, SubmitAfter};
+use crate::api::{ExpectedEnd, Results, Submit, SubmitAfter};
 use crate::model::array::Array;
 use crate::model::contact::ContactLimit;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
@@ -289,7 +289,7 @@ pub(crate) async fn run(
         return explain::run(&Submit { results, ..submit }, client, printer).await;
     }
     if submit.detached {
-        submit.results = results;
+        submit.results = results.map(|it| Results { has_project: submit.files.is_some(), ..it });
         let accepted = accepted(&submit, client, printer, quiet);
         let (job, revision) = tokio::join!(accepted, revision::find(repository.as_deref()));
         let job = job?;

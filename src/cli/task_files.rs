@@ -63,7 +63,7 @@ impl<'a> TaskFiles<'a> {
         let get = async |ends: &mut Ends| {
             let (manifest, left_out) = ask(wanted, ends).await?;
             if let Some(manifest) = manifest {
-                to.clone().complete(left_out.is_empty()).fetch(manifest, ends, &self.disk).await?;
+                to.fetch(manifest, ends, &self.disk).await?;
             }
             Ok((manifest.is_some(), left_out))
         };

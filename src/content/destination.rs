@@ -50,8 +50,6 @@ pub(crate) struct Destination {
     owner: Option<(u32, u32)>,
     /// Protects files that were changed here.
     guard: Option<Guard>,
-    /// Whether the next manifest has all files that the job has.
-    is_complete: bool,
     /// If set, the present files are compared only while somebody has this.
     wanted: Option<Weak<()>>,
     state: Arc<Mutex<State>>,
@@ -65,6 +63,8 @@ pub(crate) struct Guard {
     pub(crate) suffix: String,
     /// The attempt of the job from which the files come.
     pub(crate) attempt: u64,
+    /// Whether a later transfer follows. Only that one reads files again that have arrived before.
+    pub(crate) is_early: bool,
 }
 
 #[derive(Debug, Default)]
@@ -74,6 +74,8 @@ struct State {
     /// The files that were written here with a guard, and where that is stored.
     own: BTreeMap<Vec<u8>, Own>,
     journal: Option<File>,
+    /// The files of the last transfer.
+    latest: Arc<Manifest>,
     /// Links that were not created, and why.
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
@@ -94,16 +96,7 @@ pub(crate) struct Receipt {
 impl Destination {
     pub(crate) fn new(top: OwnedFd, selection: Selection) -> Self {
         let (top, selection, state) = (top.into(), selection.into(), Arc::default());
-        Self {
-            top,
-            selection,
-            renamed: None,
-            owner: None,
-            guard: None,
-            is_complete: false,
-            wanted: None,
-            state,
-        }
+        Self { top, selection, renamed: None, owner: None, guard: None, wanted: None, state }
     }
 
     /// Gives the only file or folder that arrives another name.
@@ -119,11 +112,6 @@ impl Destination {
     /// Protects files that are changed here.
     pub(crate) fn guard(self, guard: Guard) -> Self {
         Self { guard: Some(guard), ..self }
-    }
-
-    /// Says whether the next manifest has all files that the job has, so that others were deleted.
-    pub(crate) fn complete(self, is_complete: bool) -> Self {
-        Self { is_complete, ..self }
     }
 
     /// What has arrived since the last call. A file counts once, however often it has arrived.
@@ -220,10 +208,9 @@ impl Destination {
                 error => error,
             })?;
         }
+        self.state.lock().latest = Arc::clone(&manifest);
         let this = self.clone();
-        Ok(disk
-            .run(move || this.link_all(&manifest).map(|()| this.remove_deleted(&manifest)))
-            .await?)
+        Ok(disk.run(move || this.link_all(&manifest)).await?)
     }
 
     /// The path of an entry here.
@@ -383,11 +370,22 @@ impl Destination {
             self.state.lock().arrived.insert(path.to_vec(), size);
             return Ok(());
         };
+        let existed = statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW).is_ok();
         renameat(folder, new, folder, name.as_slice())?;
         let (mut state, all) = (self.state.lock(), join(above, &name));
         if let Some(Guard { attempt, .. }) = self.guard {
             let stamp = changed(&statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW)?);
-            state.set_own(&all, Some(Own { path: path.to_vec().into(), stamp, size, attempt }));
+            let has_replaced = existed && state.own.get(&all).is_none_or(|own| own.has_replaced);
+            state.set_own(
+                &all,
+                Some(Own {
+                    path: path.to_vec().into(),
+                    stamp,
+                    kind: kind.clone(),
+                    attempt,
+                    has_replaced,
+                }),
+            );
         }
         state.arrived.insert(path.to_vec(), size);
         Ok(())
@@ -401,7 +399,7 @@ impl Target for Destination {
     fn missing(&mut self, manifest: &Manifest) -> io::Result<Vec<u32>> {
         let mut missing = Vec::new();
         for (index, Entry { path, kind }) in (0..).zip(&manifest.entries) {
-            if *kind == Kind::Folder {
+            if *kind == Kind::Folder || self.has_arrived_before(path, kind) {
                 continue;
             }
             let path = self.local(path);
@@ -555,7 +553,7 @@ mod tests {
         };
         fs::write(to("b"), "mine").unwrap();
         fs::write(to("same"), "same").unwrap();
-        let guard = Guard { since, suffix: "job-812".into(), attempt: 1 };
+        let guard = Guard { since, suffix: "job-812".into(), attempt: 1, is_early: false };
         let all = destination(&place.to, &[""]).guard(guard);
         send(&all_of(&place.from), &all).await.unwrap();
         let receipt = all.take_receipt();
@@ -589,7 +587,7 @@ mod tests {
         fs::create_dir(place.to.join("runs")).unwrap();
         fs::write(place.to.join("runs/.gpuvine-job-812-1-0"), "half").unwrap();
         fs::write(place.to.join("runs/.gpuvine-job-8-1-0"), "of another job").unwrap();
-        let guard = Guard { since: (0, 0), suffix: "job-812".into(), attempt: 1 };
+        let guard = Guard { since: (0, 0), suffix: "job-812".into(), attempt: 1, is_early: false };
         let mut to = destination(&place.to, &["runs"]).guard(guard);
         let kind = Kind::File { hash: hash(b"new"), size: 3, executable: false, private: false };
         let entry = Entry { path: b"runs/a".to_vec().into(), kind };
@@ -752,7 +750,8 @@ mod tests {
         let refused = send(&all_of(&place.from), &copied()).await.unwrap_err().to_string();
         assert!(refused.contains("cannot write a: there is a device"), "{refused}");
         // Results of a job never fail for that.
-        let guard = Guard { since: (i64::MAX, 0), suffix: "job-812".into(), attempt: 1 };
+        let guard =
+            Guard { since: (i64::MAX, 0), suffix: "job-812".into(), attempt: 1, is_early: false };
         send(&all_of(&place.from), &copied().guard(guard)).await.unwrap();
         assert_eq!(read(place.to.join("a.job-812")), "new");
         assert!(fs::read(place.to.join("a")).is_err() && read(place.to.join("other")) == "mine");

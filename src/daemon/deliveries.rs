@@ -24,7 +24,7 @@ use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
-use crate::model::results::{Delivery, DeliveryState, Results, Wanted, pause_after};
+use crate::model::results::{Delivery, DeliveryState, Results, pause_after};
 use crate::model::time::Duration;
 use crate::runtime::Places;
 use crate::store::{Store, StoreWrite};
@@ -171,8 +171,7 @@ impl Deliveries {
         delivery.at = clock::wall();
         if delivery.state.is_final() {
             // Nobody needs to know any more what was wanted.
-            let (root, named) = (PathBuf::new(), Vec::new());
-            delivery.results = Results { root, named, wanted: Wanted::default(), since: (0, 0) };
+            delivery.results = Results::default();
             let delivery = delivery.clone();
             // Not earlier: the next daemon would need it.
             let journal = self.journal(job);
@@ -288,8 +287,7 @@ mod tests {
         let paths = Paths { socket: dir.join("socket"), dir };
         let job = JobId::from_bits(7);
         let uid = rustix::process::geteuid().as_raw();
-        let (root, wanted) = (PathBuf::new(), Wanted::default());
-        let results = Results { root, wanted, named: Vec::new(), since: (0, 0) };
+        let results = Results::default();
         let state = DeliveryState::Arrived("received 1 file".into());
         let at = clock::wall();
         let arrived = Delivery { uid, results: results.clone(), state, at };

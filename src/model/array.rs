@@ -13,6 +13,9 @@ use super::exit_status::ExitStatus;
 use super::id::JobId;
 use super::time::Duration;
 
+/// Most ended batches of which the record of an array says where they ran.
+pub const PLACES_MAX: usize = 2_000;
+
 /// Most elements of an array.
 pub const ELEMENTS_MAX: u64 = 1_000_000;
 

@@ -56,7 +56,7 @@ pub struct Carried {
 }
 
 /// Which files of a job its user wants, and where they go.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Results {
     /// The folder on the user's machine that corresponds to the topmost one of the job.
     pub root: PathBuf,
@@ -67,6 +67,9 @@ pub struct Results {
     /// When the job was submitted, in seconds and nanoseconds by the clock of the file system.
     /// Files that were changed later are not replaced.
     pub since: (i64, i64),
+    /// Whether files were sent with the job. Only then do elements of an array share folders.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_project: bool,
 }
 
 /// What a node remembers about the results of a detached job.

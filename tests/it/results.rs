@@ -437,11 +437,11 @@ async fn arrived(path: PathBuf, text: &str) {
 #[tokio::test]
 async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     let mut mesh = mesh(&[("alpha", "none"), ("laptop", "none")]).await;
-    let root = project(&mesh, &[("a.txt", "")]);
+    let root = project(&mesh, &[("runs/old", "")]);
     let go_on = Fifo::new(mesh.root().join("go-on"));
     let script =
-        "mkdir -p new/1; for file in 1/model.pt edited kept log z; do echo 1 > new/$file; done
-        mv new runs; read go < $0; cd runs; rm -r 1 kept; echo 2 | tee edited log";
+        "mkdir -p new/1; for file in 1/model.pt edited kept log old z; do echo 1 > new/$file; done
+        rm -r runs; mv new runs; read go < $0; cd runs; rm -r 1 kept old; echo 2 | tee edited log";
     let line = ["run", "-d", "-G0", "--node", "alpha", "--name", "llama", "--out", "runs", "--"];
     let line = [&line[..], &["sh", "-c", script, go_on.path.to_str().unwrap()]].concat();
     let (laptop, runs) = (mesh.node("laptop").unwrap(), root.join("runs"));
@@ -455,9 +455,9 @@ async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     }
     fs::write(&go_on.path, "go\n").unwrap();
     let told = text(&gpuvine(laptop, &root, &["wait", "llama"]).await.stdout);
-    assert!(told.contains("received 3 files") && told.contains("kept your runs/edited"), "{told}");
+    assert!(told.contains("received 4 files") && told.contains("kept your runs/edited"), "{told}");
     assert_eq!(["edited", "kept", "log"].map(|it| read(runs.join(it))), ["mine", "mine", "2\n"]);
-    assert_eq!(fs::read_dir(&runs).unwrap().count(), 5, "the deleted checkpoint is gone");
+    assert_eq!(fs::read_dir(&runs).unwrap().count(), 6, "the deleted checkpoint is gone");
     mesh.stop().await.unwrap();
 }
 
@@ -480,5 +480,11 @@ async fn the_results_of_all_elements_of_an_array_arrive() {
     for index in (1..=30).map(|index| index.to_string()) {
         assert_eq!(all.lines().filter(|line| *line == index).count(), 2, "{index}");
     }
+    // Without a project, each element has a folder of its own.
+    let line = ["run", "--array", "1-30", "-Jbare", "--no-upload", "--out", "*.csv", "--"];
+    gpuvine(alpha, &root, &[&line[..], &["sh", "-c", "touch $SLURM_ARRAY_TASK_ID.csv"]].concat())
+        .await;
+    let told = text(&gpuvine(alpha, &root, &["wait", "bare"]).await.stdout);
+    assert!(told.contains("received 30 files"), "{told}");
     mesh.stop().await.unwrap();
 }

@@ -3,7 +3,8 @@
 //!
 //! If the daemon runs as root, the program becomes the user before it does anything else.
 
-use std::collections::BTreeSet;
+mod elements;
+
 use std::ffi::CString;
 use std::fs::File;
 use std::io::Read as _;
@@ -13,26 +14,19 @@ use nix::unistd::{Gid, Uid, User, initgroups, setgid, setuid};
 use rustix::fs::Mode;
 
 use super::results::{Arriving, Received};
+use crate::api::ApiError;
 use crate::api::client::Client;
-use crate::api::{ApiError, JobStatus, JobView};
-use crate::cli::copy::received;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
-use crate::content::Receipt;
-use crate::model::array::Array;
 use crate::model::files::Manifest;
 use crate::model::results::{Delivery, Results};
-use crate::model::text::printable;
 
 /// The exit code if files were left out.
 const PARTIAL: u8 = 4;
 
 /// Most bytes of a delivery.
 const DELIVERY_MAX: u64 = 8 * 1024 * 1024;
-
-/// Most notes about the elements of an array.
-const NOTES_MAX: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -140,66 +134,19 @@ async fn deliver(
         return Ok(End::Gone(format!("the results are gone: {why}")));
     }
     let arriving = Arriving::new(results.clone(), &Manifest::default())?;
-    journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
-    if args.early {
-        return arriving.fetch(&job, &home).await.map(|_| End::NotYet);
-    }
     let mut notice = Notice::new(printer, true);
-    let Received { summary, notes, is_all, .. } =
-        match job.array.as_ref().and_then(|it| it.spec.parse().ok()) {
-            Some(array) => receive_elements((&job, &array), results, &home, &mut notice).await?,
-            None => arriving.receive(&job, &home, &mut notice).await?,
-        };
+    let array = job.array.as_ref().and_then(|it| it.spec.parse().ok());
+    let Received { summary, notes, is_all, .. } = if let Some(array) = array {
+        elements::receive((&job, &array), results, journal, &home, &mut notice).await?
+    } else {
+        journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
+        if args.early {
+            return arriving.fetch(&job, &home).await.map(|_| End::NotYet);
+        }
+        arriving.receive(&job, &home, &mut notice).await?
+    };
     arriving.sync()?;
     let all: Vec<String> =
         [format!("{summary} in {}", results.root.display())].into_iter().chain(notes).collect();
     Ok(End::Arrived(all.join("; "), is_all))
-}
-
-/// Gets the results of each task of an array. None replaces those of another one. If a node fails,
-/// those of the others arrive first.
-async fn receive_elements(
-    (job, array): (&JobView, &Array),
-    results: &Results,
-    home: &Client,
-    notice: &mut Notice<'_>,
-) -> Result<Received, Failure> {
-    let (mut receipt, mut notes, mut is_all) = (Receipt::default(), Vec::new(), true);
-    let (mut tasks, mut failed, mut failure) = (BTreeSet::new(), BTreeSet::new(), None);
-    for index in (0..).map_while(|position| array.indexes.get(position)) {
-        let element = home.job(&format!("{}.{index}", job.id)).await?;
-        if element.batch.as_ref().is_some_and(|task| !tasks.insert(task.clone()))
-            || failed.contains(&element.node)
-        {
-            continue;
-        }
-        let gone = match element.batch {
-            None if matches!(element.state, JobStatus::Cancelled | JobStatus::Rejected) => continue,
-            None => Some("it is not known any more where it ran"),
-            Some(_) => element.files_removed.as_deref(),
-        };
-        if let Some(why) = gone {
-            is_all = false;
-            notes.insert(0, format!("those of {} are gone: {why}", element.id));
-        } else {
-            let arriving = Arriving::new(results.clone(), &Manifest::default())?;
-            match arriving.receive(&element, home, notice).await {
-                Ok(more) => {
-                    receipt.files += more.receipt.files;
-                    receipt.bytes += more.receipt.bytes;
-                    is_all &= more.is_all;
-                    notes.extend(more.notes);
-                }
-                Err(error) => {
-                    failed.insert(element.node);
-                    failure = Some(error);
-                }
-            }
-        }
-        if notes.len() > NOTES_MAX {
-            notes.splice(NOTES_MAX.., ["and more".to_owned()]);
-        }
-    }
-    let summary = format!("{}: {}", received(&receipt), printable(&results.named.join(", ")));
-    failure.map_or(Ok(Received { summary, receipt, notes, is_all }), Err)
 }

@@ -19,11 +19,13 @@ use crate::cli::output::Printer;
 use crate::cli::task_files::{LeftOut, TaskFiles};
 use crate::clock;
 use crate::content::{Destination, Guard, Receipt, Selection, file_time};
+use crate::model::array::PLACES_MAX;
 use crate::model::files::Manifest;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
 use crate::model::results::{Wanted, pause_after};
 use crate::model::text::printable;
+use crate::runtime::Lane;
 
 /// The results of one job on their way to its user.
 pub(super) struct Arriving {
@@ -60,6 +62,10 @@ pub(super) fn wanted(
         let told = "--out: with --chdir, the files of the job stay in that directory of the node";
         return Err(Failure::usage(told).hint("leave out one of the two"));
     }
+    if args.array.as_ref().is_some_and(|array| array.indexes.len() as usize > PLACES_MAX) {
+        let told = format!("--out: an array remembers the nodes of only {PLACES_MAX} elements");
+        return Err(Failure::usage(told).hint("submit several smaller arrays"));
+    }
     let root = match project {
         Some(project) => project.root.clone(),
         None => std::env::current_dir()?,
@@ -80,7 +86,7 @@ pub(super) fn wanted(
     let since = File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
     let up = vec![".."; folder.components().count()].join("/");
     let wanted = Wanted { folder: ByteBuf::from(up), patterns, changed: true, bytes_max: u64::MAX };
-    Ok(Some(Results { root, wanted, named: named.clone(), since }))
+    Ok(Some(Results { root, wanted, named: named.clone(), since, has_project: false }))
 }
 
 impl Arriving {
@@ -100,16 +106,31 @@ impl Arriving {
         Ok(self.destination.continue_with(journal)?)
     }
 
-    /// Gets what is new.
+    /// Gets what is new, and removes what the job has deleted. Otherwise one that keeps its last
+    /// three checkpoints would fill the disk with all of them.
     pub(super) async fn fetch(
         &self,
         job: &JobView,
         client: &Client,
     ) -> Result<(bool, LeftOut), Failure> {
-        let guard = Guard { since: self.results.since, suffix: suffix(job), attempt: job.attempt };
+        let (since, attempt, is_early) = (self.results.since, job.attempt, !job.state.is_ended());
+        let guard = Guard { since, suffix: suffix(job), attempt, is_early };
         let destination = self.destination.clone().guard(guard);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
-        TaskFiles::new(client, &job.id).get(&wanted, &destination).await
+        let files = TaskFiles::new(client, &job.id);
+        let is_all = |(has_some, left_out): &(bool, LeftOut)| *has_some && left_out.is_empty();
+        let got = files.get(&wanted, &destination).await?;
+        let deleted = destination.deleted(attempt);
+        // A running job may just have been renaming them, or may have started again without them.
+        let is_certain = async {
+            files.get(&wanted, &destination).await.is_ok_and(|again| is_all(&again))
+                && client.job(&job.id).await.is_ok_and(|now| now.attempt == attempt)
+        };
+        if !deleted.is_empty() && is_all(&got) && (!is_early || is_certain.await) {
+            let (deleted, here) = (&deleted & &destination.deleted(attempt), destination.clone());
+            Lane::new(1).run(move || here.remove_all(&deleted)).await?;
+        }
+        Ok(got)
     }
 
     /// Gets the results of a job that has ended.
@@ -171,7 +192,9 @@ impl Arriving {
         for tries in 0.. {
             let asked = clock::now();
             // Whatever is missing comes after the end.
-            let _ = self.fetch(&job, client).await;
+            if let Ok(job) = client.job(&job.id).await {
+                let _ = self.fetch(&job, client).await;
+            }
             let now = clock::now();
             let pause = pause_after(tries, now.since(asked));
             clock::sleep_until(Some(now + pause)).await;

@@ -1,6 +1,7 @@
 //! The results that a job has written here. It may replace and remove them, unless its user has
 //! changed them since.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 
@@ -11,7 +12,7 @@ use serde_bytes::{ByteBuf, Bytes};
 use super::{Destination, State};
 use crate::content::stamp::{FileTime, changed};
 use crate::model::cbor;
-use crate::model::files::{Manifest, split};
+use crate::model::files::{Kind, Manifest, split};
 
 /// One of these files, as it was written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -19,7 +20,9 @@ pub(super) struct Own {
     /// Its path in the job. It may have another name here.
     pub(super) path: ByteBuf,
     pub(super) stamp: (u64, FileTime),
-    pub(super) size: u64,
+    pub(super) kind: Kind,
+    /// Whether the user had a file with this name. Then it is never removed.
+    pub(super) has_replaced: bool,
     pub(super) attempt: u64,
 }
 
@@ -31,7 +34,7 @@ impl State {
             let _ = journal.write_all(&cbor::encode(&(Bytes::new(here), &own)));
         }
         if let Some(own) = own {
-            self.arrived.insert(own.path.to_vec(), own.size);
+            self.arrived.insert(own.path.to_vec(), own.kind.content().map_or(0, |(_, size)| size));
             self.own.insert(here.into(), own);
         } else if let Some(gone) = self.own.remove(here) {
             self.arrived.remove(gone.path.as_slice());
@@ -61,20 +64,31 @@ impl Destination {
         Ok(())
     }
 
-    /// Removes the files that this attempt has sent before and has deleted since. Otherwise a job
-    /// that keeps its last three checkpoints would fill the disk with all of them.
-    pub(super) fn remove_deleted(&self, manifest: &Manifest) {
-        let Some(guard) = self.guard.as_ref().filter(|_| self.is_complete) else { return };
+    /// Whether an early transfer can skip this file without reading it.
+    pub(super) fn has_arrived_before(&self, path: &[u8], kind: &Kind) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.is_early)
+            && self.state.lock().own.get(path).is_some_and(|own| own.kind == *kind)
+    }
+
+    /// The files that this attempt has created here, and that the last transfer did not have.
+    pub(crate) fn deleted(&self, attempt: u64) -> BTreeSet<Vec<u8>> {
+        let state = self.state.lock();
+        let is_deleted = |own: &Own| {
+            own.attempt == attempt && !own.has_replaced && state.latest.find(&own.path).is_none()
+        };
+        state.own.iter().filter(|(_, own)| is_deleted(own)).map(|(here, _)| here.clone()).collect()
+    }
+
+    /// Removes some of these, once the newer ones are on the disk. Blocks.
+    pub(crate) fn remove_all(&self, deleted: &BTreeSet<Vec<u8>>) -> io::Result<()> {
+        self.sync()?;
         let mut state = self.state.lock();
-        let is_deleted =
-            |own: &Own| own.attempt == guard.attempt && manifest.find(&own.path).is_none();
-        let deleted = state.own.iter().filter(|(_, own)| is_deleted(own));
-        let deleted: Vec<_> = deleted.map(|(here, own)| (here.clone(), own.stamp)).collect();
-        for (here, stamp) in deleted {
+        for here in deleted {
             // What cannot be removed stays, such as a folder with other files.
-            let _ = self.remove(&here, stamp, manifest);
-            state.set_own(&here, None);
+            let _ = state.own.get(here).map(|own| self.remove(here, own.stamp, &state.latest));
+            state.set_own(here, None);
         }
+        Ok(())
     }
 
     /// Removes a file unless it was changed, and the folders above it that are empty then.

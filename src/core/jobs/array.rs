@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::batch::BatchRecord;
 use super::{JobRecord, Rejection};
+use crate::model::array::PLACES_MAX;
 use crate::model::array::Tries;
 use crate::model::cbor::is_default;
 use crate::model::exit_status::ExitStatus;
@@ -26,9 +27,6 @@ const RUNS_MAX: usize = 2_000;
 /// About how many elements can be in batches or wait to run again, if they may start again. The
 /// record needs an entry for each that has failed. To stay within this limit, batches get smaller.
 const RETRIED_MAX: u32 = 2_000;
-
-/// Most ended batches of which the record says where they ran.
-const PLACES_MAX: usize = 2_000;
 
 /// Bits of a batch's id that count the batches of its array.
 const NUMBER_BITS: u32 = 24;

@@ -379,7 +379,7 @@ mod tests {
     fn the_results_that_a_node_remembers_are_limited() {
         let check = |patterns: Vec<String>| {
             let (named, wanted) = (patterns.clone(), Wanted { patterns, ..Wanted::default() });
-            let results = Results { root: "/home/ada".into(), wanted, named, since: (0, 0) };
+            let results = Results { root: "/home/ada".into(), wanted, named, ..Results::default() };
             check_results(&results).map_err(|error| error.code)
         };
         assert_eq!(check(vec!["runs/*.pt".into(); PATTERNS_MAX]), Ok(()));
