@@ -36,12 +36,8 @@ esac
 "#;
 
 /// Runs the command of a session in a container, or a shell.
-const SESSION: &str = r#"export SHELL="$(command -v bash || echo /bin/sh)"
+const SESSION: &str = r#"exec 9<&-; export SHELL="$(command -v bash || echo /bin/sh)"
 [ "$SSH_ORIGINAL_COMMAND" ] && exec "$SHELL" -c "$SSH_ORIGINAL_COMMAND"; exec "$SHELL""#;
-
-/// Variables that name files of a container.
-const OF_CONTAINER: [&str; 6] =
-    ["HOME", "PATH", "ENV", "BASH_ENV", "LD_LIBRARY_PATH", "LD_PRELOAD"];
 
 /// The server's program, if it is installed.
 pub(super) fn program() -> Option<&'static Path> {
@@ -60,16 +56,18 @@ pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) 
         path(&key).display()
     )
     .into_bytes();
-    let (all, _script) = match place {
-        Place::Here(more) => (std::env::vars_os().chain(more.iter().cloned()).collect(), None),
-        Place::Container(_, inside) => {
-            let mut all: BTreeMap<_, _> = inside.iter().cloned().collect();
-            let script = file("enter", &enter(place, &mut all)?)?;
-            writeln!(config, "ForceCommand exec /bin/sh {}", path(&script).display())?;
-            (all, Some(script))
+    let mut scripts = Vec::new();
+    match place {
+        Place::Here(more) => {
+            config.extend(variables(std::env::vars_os().chain(more.iter().cloned()).collect()))
         }
-    };
-    config.extend_from_slice(&variables(all));
+        Place::Container(_, variables) => {
+            let inner = file("session", &session(variables))?;
+            let outer = file("enter", &enter(place, &inner))?;
+            writeln!(config, "ForceCommand exec /bin/sh {}", path(&outer).display())?;
+            scripts.extend([inner, outer]);
+        }
+    }
     let mut server = Command::new(program);
     let config = file("config", &config)?;
     // Libraries of the job may not suit the server.
@@ -79,17 +77,30 @@ pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) 
     server.status().map(drop)
 }
 
-/// A script with which a session enters a container. It sets those of these variables that would
-/// mislead the shell before it, which runs on the node.
-fn enter(place: &Place, variables: &mut BTreeMap<OsString, OsString>) -> io::Result<Vec<u8>> {
-    let late = variables.extract_if(.., |name, _| OF_CONTAINER.iter().any(|it| name == it));
-    let late: Vec<_> =
-        late.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat()).collect();
-    let mut shell = place.command("/bin/sh".as_ref());
-    shell.args(["-c", SESSION]);
-    let shell = [shell.get_program()].into_iter().chain(shell.get_args()).map(OsStr::as_bytes);
-    let line = shlex::bytes::try_join(late.iter().map(Vec::as_slice).chain(shell));
-    Ok([SFTP.as_bytes(), b"exec /usr/bin/env ", &line.map_err(io::Error::other)?].concat())
+/// A script that enters a container, and runs another one there.
+fn enter(place: &Place, script: &File) -> Vec<u8> {
+    let shell = place.command("/bin/sh".as_ref());
+    // None of these words needs quotes.
+    let words: Vec<_> = [shell.get_program()].into_iter().chain(shell.get_args()).collect();
+    let (line, script) = (words.join(OsStr::new(" ")), path(script));
+    format!("{SFTP}exec {} /proc/self/fd/9 9<{}", line.display(), script.display()).into()
+}
+
+/// The script in the container. Only it has the variables of the image: programs of the node could
+/// load code that they name.
+fn session(variables: &[(OsString, OsString)]) -> Vec<u8> {
+    let export = |(name, value): &(OsString, OsString)| {
+        let variable = [name.as_bytes(), b"=", value.as_bytes()].concat();
+        // With `command`, a name that the shell does not allow does not end it.
+        Some([b"command export 2>&- ", &*shlex::bytes::try_quote(&variable).ok()?, b"\n"].concat())
+    };
+    variables
+        .iter()
+        .filter(|(name, _)| name != "TERM")
+        .filter_map(export)
+        .flatten()
+        .chain(SESSION.bytes())
+        .collect()
 }
 
 /// A file in memory that the server can open while this process lives.
