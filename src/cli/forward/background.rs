@@ -16,9 +16,13 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::cli::run::session::{FOLLOW_AGAIN, FOLLOWED_FOR};
 use crate::clock;
+use crate::model::time::Duration;
 
 /// Added to the port here if the job may run on this machine: it needs that port itself then.
 const OFFSET: u16 = 10_000;
+
+/// For how long the daemon may not know the job: it may have a new home that is out of reach.
+const UNKNOWN_MAX: Duration = Duration::from_mins(10);
 
 /// Starts that process, and returns when it listens.
 pub(in crate::cli) fn start(
@@ -74,7 +78,8 @@ async fn ended(job: &str, globals: &Globals, client: &Client) -> Result<Exit, Fa
             Ok(_) => answered = clock::now(),
             Err(error) => {
                 let is_gone = folder.as_ref().is_some_and(|folder| !folder.exists());
-                if is_gone || clock::now().since(answered) > FOLLOWED_FOR {
+                let limit = if error.is_temporary() { FOLLOWED_FOR } else { UNKNOWN_MAX };
+                if is_gone || clock::now().since(answered) > limit {
                     return Err(error.into());
                 }
                 clock::sleep_until(Some(clock::now() + FOLLOW_AGAIN)).await;
