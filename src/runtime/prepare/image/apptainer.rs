@@ -53,6 +53,8 @@ pub(super) fn enter(
     // Tasks of root have fewer privileges than Apptainer would ask for.
     command.args(["exec", "--no-privs", "--writable-tmpfs", "--home"]).arg(&container.work);
     command.arg("--bind").arg(&folder).arg("--pwd").arg(&folder);
+    // Without FUSE, the image cannot be mounted, and is unpacked.
+    command.args(File::options().write(true).open("/dev/fuse").is_err().then_some("--unsquash"));
     // It sees the device files that the task sees: those of its own GPUs.
     let drivers = [(NVIDIA, "--nv"), (AMD, "--rocm")].into_iter();
     command.args(drivers.filter(|(file, _)| Path::new(file).exists()).map(|(_, option)| option));
