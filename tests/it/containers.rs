@@ -215,7 +215,11 @@ async fn join_container(mesh: &Mesh) {
     fs::set_permissions(&home, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
     let ssh = Client::new(alpha, home.path()).await;
     let script = "echo $LD_LIBRARY_PATH; exec /bin/sleep 600";
-    for options in [Some(Default::default()), only_apptainer(mesh)].into_iter().flatten() {
+    // Apptainer needs an account with a name.
+    let has_name = gpuvine(alpha, &["run", "-G0", "--", "whoami"], b"").await.status.success();
+    for options in
+        [Some(Default::default()), only_apptainer(mesh).filter(|_| has_name)].into_iter().flatten()
+    {
         let options = options.iter().map(String::as_str).filter(|it| !it.is_empty());
         let line = ["run", "-q", "-G0", "--name", "llama", "-eLD_LIBRARY_PATH=/mine"]
             .into_iter()
