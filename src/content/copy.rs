@@ -172,9 +172,9 @@ impl Folders {
             }
         }
         map_parallel(&manifest.entries, |Copier { buffer, folder }, index, entry| {
+            buffer.resize(PIECE, 0);
             let parent = split(&entry.path).0;
             if !taken.contains(parent) {
-                buffer.resize(PIECE, 0);
                 self.copy_entry(entry, to, owner, buffer)?;
             }
             let (_, open) = match folder {
@@ -184,11 +184,15 @@ impl Folders {
                     File::open(to.join(OsStr::from_bytes(parent)))?.into(),
                 )),
             };
-            Ok(finish_entry(
-                entry,
-                open,
-                Timespec { tv_nsec: time.tv_nsec + index as i64, ..time },
-            )?)
+            let time = Timespec { tv_nsec: time.tv_nsec + index as i64, ..time };
+            let (made, size) = finish_entry(entry, open, time)?;
+            if entry.kind.content().is_none_or(|content| content.1 == size) {
+                return Ok(made);
+            }
+            // A spare copy was damaged.
+            fs::remove_file(to.join(OsStr::from_bytes(&entry.path)))?;
+            self.copy_entry(entry, to, &CopyOwner { spare: None, ..owner.clone() }, buffer)?;
+            Ok(finish_entry(entry, open, time)?.0)
         })
     }
 
@@ -264,12 +268,12 @@ fn make_way(manifest: &Manifest, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets the modification time of a copy in this folder.
+/// Sets the modification time of a copy in this folder. Also returns its size.
 fn finish_entry(
     Entry { path, kind }: &Entry,
     folder: &OwnedFd,
     time: Timespec,
-) -> io::Result<Made> {
+) -> io::Result<(Made, u64)> {
     let name = split(path).1;
     if *kind != Kind::Folder {
         let times = Timestamps { last_access: time, last_modification: time };
@@ -277,7 +281,7 @@ fn finish_entry(
     }
     let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
     let is_numbered = *kind == Kind::Folder || found.st_mtime_nsec as i64 == time.tv_nsec;
-    Ok((changed(&found), is_numbered))
+    Ok(((changed(&found), is_numbered), found.st_size.cast_unsigned()))
 }
 
 /// What each entry of a manifest is when it is copied; `None` for links and empty folders.

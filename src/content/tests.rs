@@ -465,3 +465,17 @@ async fn what_was_not_used_for_the_longest_time_is_removed() {
     assert!(folders.open(hash(&[2; 999])).is_ok());
     assert!(folders.open(hash(b"common")).is_err());
 }
+
+#[tokio::test]
+async fn a_spare_copy_of_another_size_is_not_used() {
+    let Place { store, root, source } = &place();
+    let (manifest, serve) = files(source, &[b"whole"]);
+    transfer(&mut Fetch::new(store.clone(), manifest), &serve).await.0.unwrap();
+    let spare = source.join(format!("latest/{}.600", hash(b"whole")));
+    fs::create_dir(source.join("latest")).unwrap();
+    fs::write(&spare, "wh").unwrap();
+    let (to, owner) =
+        (root.path().join("copy"), CopyOwner { spare: Some(source.clone()), account: None });
+    store.folders.copy(&serve.manifest, None, &to, &owner).unwrap();
+    assert!(!spare.exists() && fs::read(to.join("000")).unwrap() == b"whole");
+}
