@@ -397,6 +397,7 @@ impl Target for Destination {
     type New = (OwnedFd, Vec<u8>, Vec<u8>);
 
     fn missing(&mut self, manifest: &Manifest) -> io::Result<Vec<u32>> {
+        self.make_way(manifest);
         let mut missing = Vec::new();
         for (index, Entry { path, kind }) in (0..).zip(&manifest.entries) {
             if *kind == Kind::Folder || self.has_arrived_before(path, kind) {
@@ -408,7 +409,11 @@ impl Target for Destination {
                 self.check_replaced(&folder, &path, kind)?;
                 self.sweep(&folder, above);
                 let free = self.free_name(&folder, &path, kind);
-                if free.is_none_or(|name| self.has(&folder, &name, kind)) {
+                if free.as_ref().is_none_or(|name| self.has(&folder, name, kind)) {
+                    self.protect(
+                        &folder,
+                        &free.map_or_else(|| path.clone(), |name| join(above, &name)),
+                    );
                     continue;
                 }
             }
@@ -449,6 +454,11 @@ impl Target for Destination {
             self.discard(new);
             explained
         })
+    }
+
+    /// A database may change all the time. It comes at the end.
+    fn skips_changed(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.is_early)
     }
 
     fn discard(&mut self, (folder, new, _): Self::New) {

@@ -22,6 +22,11 @@ pub(super) trait Target: Send + 'static {
     /// Puts a complete content in its place.
     fn keep(&mut self, entry: &Entry, file: File, new: Self::New) -> io::Result<()>;
 
+    /// Whether to continue without a file that has changed while it was sent.
+    fn skips_changed(&self) -> bool {
+        false
+    }
+
     /// Removes a file that will never be complete.
     fn discard(&mut self, new: Self::New);
 }
@@ -114,11 +119,14 @@ impl<T: Target> Incoming<T> {
                 self.current = Some(current);
                 return Ok(());
             }
-            if FileHash(current.hasher.finalize().into()) != content {
+            if FileHash(current.hasher.finalize().into()) == content {
+                self.target.keep(entry, current.file, current.new)?;
+            } else {
                 self.target.discard(current.new);
-                return Err(WriteError::Changed(index));
+                if !self.target.skips_changed() {
+                    return Err(WriteError::Changed(index));
+                }
             }
-            self.target.keep(entry, current.file, current.new)?;
             self.missing.pop_front();
         }
         match bytes {

@@ -488,3 +488,25 @@ async fn the_results_of_all_elements_of_an_array_arrive() {
     assert!(told.contains("received 30 files"), "{told}");
     mesh.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn early_results_stand_in_the_way_of_no_others() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let (alpha, root) = (&mesh.nodes[0], project(&mesh, &[("a.txt", "")]));
+    let go_on = Fifo::new(mesh.root().join("go-on"));
+    let script = "mkdir -p new/folder; cd new; echo 1 | tee file folder/x old same z
+        ln -s /etc/passwd link; while :; do echo $((i += 1)) 1<> db; done &
+        mv ../new ../runs; read go < $0; kill $!
+        rm -r file folder old same; mkdir file; echo 2 | tee file/x folder";
+    let line = ["run", "-G0", "--out", "runs", "-dJllama", "--", "sh", "-c", script];
+    gpuvine(alpha, &root, &[&line[..], &[go_on.path.to_str().unwrap()]].concat()).await;
+    arrived(root.join("runs/z"), "1\n").await;
+    let same = ["--no-upload", "--", "sh", "-c", "mkdir runs; echo 1 > runs/same"];
+    assert_eq!(code(&gpuvine(alpha, &root, &[&line[..4], &same].concat()).await), 0);
+    fs::write(&go_on.path, "go\n").unwrap();
+    let waited = gpuvine(alpha, &root, &["wait", "llama"]).await;
+    let found = ["file/x", "folder", "same"].map(|it| read(root.join("runs").join(it)));
+    assert_eq!(found, ["2\n", "2\n", "1\n"], "{waited:?}");
+    assert!(!root.join("runs/old").exists());
+    mesh.stop().await.unwrap();
+}

@@ -1,5 +1,6 @@
 //! `--out`: the files that a job has created or changed come back.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::future::pending;
 use std::os::unix::ffi::OsStrExt as _;
@@ -118,17 +119,22 @@ impl Arriving {
         let destination = self.destination.clone().guard(guard);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
         let files = TaskFiles::new(client, &job.id);
-        let is_all = |(has_some, left_out): &(bool, LeftOut)| *has_some && left_out.is_empty();
-        let got = files.get(&wanted, &destination).await?;
-        let deleted = destination.deleted(attempt);
-        // A running job may just have been renaming them, or may have started again without them.
-        let is_certain = async {
-            files.get(&wanted, &destination).await.is_ok_and(|again| is_all(&again))
-                && client.job(&job.id).await.is_ok_and(|now| now.attempt == attempt)
+        let missing = |(has_some, left_out): &(bool, LeftOut)| match has_some {
+            true => destination.deleted(attempt, left_out),
+            // The node may have lost them.
+            false => BTreeSet::new(),
         };
-        if !deleted.is_empty() && is_all(&got) && (!is_early || is_certain.await) {
-            let (deleted, here) = (&deleted & &destination.deleted(attempt), destination.clone());
-            Lane::new(1).run(move || here.remove_all(&deleted)).await?;
+        let got = files.get(&wanted, &destination).await?;
+        let mut deleted = missing(&got);
+        if is_early && !deleted.is_empty() {
+            // The job may just have been renaming them, or may have started again without them.
+            deleted = &deleted & &missing(&files.get(&wanted, &destination).await?);
+            if client.job(&job.id).await?.attempt != attempt {
+                deleted.clear();
+            }
+        }
+        if !deleted.is_empty() {
+            Lane::new(1).run(move || destination.remove_all(&deleted)).await?;
         }
         Ok(got)
     }

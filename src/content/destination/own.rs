@@ -4,12 +4,15 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use rustix::fs::{AtFlags, statat, unlinkat};
+use rustix::fs::{AtFlags, chownat, statat, unlinkat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::{Destination, State};
+use crate::content::collect::LEFT_OUT_MAX;
 use crate::content::stamp::{FileTime, changed};
 use crate::model::cbor;
 use crate::model::files::{Kind, Manifest, split};
@@ -70,25 +73,63 @@ impl Destination {
             && self.state.lock().own.get(path).is_some_and(|own| own.kind == *kind)
     }
 
-    /// The files that this attempt has created here, and that the last transfer did not have.
-    pub(crate) fn deleted(&self, attempt: u64) -> BTreeSet<Vec<u8>> {
-        let state = self.state.lock();
-        let is_deleted = |own: &Own| {
-            own.attempt == attempt && !own.has_replaced && state.latest.find(&own.path).is_none()
+    /// Marks a result that was already here as changed, so that the job that has brought it does
+    /// not remove it.
+    pub(super) fn protect(&self, folder: &OwnedFd, here: &[u8]) {
+        if self.guard.as_ref().is_some_and(|guard| !guard.is_early)
+            && !self.state.lock().own.contains_key(here)
+        {
+            // This sets only the time of the last change.
+            let _ = chownat(folder, split(here).1, None, None, AtFlags::SYMLINK_NOFOLLOW);
+        }
+    }
+
+    /// Removes own files that have become folders, or whose folders have become files.
+    pub(super) fn make_way(&self, manifest: &Manifest) {
+        let is_file = |path: &[u8]| manifest.find(path).is_some_and(|it| it.kind != Kind::Folder);
+        let is_in_the_way = |own: &Own| {
+            let mut ends = (0..own.path.len()).filter(|at| own.path[*at] == b'/');
+            manifest.has_folder(&own.path) || ends.any(|end| is_file(&own.path[..end]))
         };
-        state.own.iter().filter(|(_, own)| is_deleted(own)).map(|(here, _)| here.clone()).collect()
+        self.remove_each(&self.created(is_in_the_way), manifest);
+    }
+
+    /// Some of the files that the job has created here.
+    fn created(&self, is_meant: impl Fn(&Own) -> bool) -> BTreeSet<Vec<u8>> {
+        let state = self.state.lock();
+        let meant = state.own.iter().filter(|(_, own)| !own.has_replaced && is_meant(own));
+        meant.map(|(here, _)| here.clone()).collect()
+    }
+
+    /// The files that this attempt has created here, and that the last transfer has neither had nor
+    /// left out.
+    pub(crate) fn deleted(
+        &self,
+        attempt: u64,
+        left_out: &[(ByteBuf, String)],
+    ) -> BTreeSet<Vec<u8>> {
+        let latest = Arc::clone(&self.state.lock().latest);
+        let may_exist = |path: &[u8]| {
+            latest.find(path).is_some()
+                || left_out.len() >= LEFT_OUT_MAX
+                || left_out.iter().any(|(other, _)| path.starts_with(other))
+        };
+        self.created(|own| own.attempt == attempt && !may_exist(&own.path))
     }
 
     /// Removes some of these, once the newer ones are on the disk. Blocks.
     pub(crate) fn remove_all(&self, deleted: &BTreeSet<Vec<u8>>) -> io::Result<()> {
-        self.sync()?;
+        let latest = Arc::clone(&self.state.lock().latest);
+        self.sync().map(|()| self.remove_each(deleted, &latest))
+    }
+
+    fn remove_each(&self, files: &BTreeSet<Vec<u8>>, manifest: &Manifest) {
         let mut state = self.state.lock();
-        for here in deleted {
+        for here in files {
             // What cannot be removed stays, such as a folder with other files.
-            let _ = state.own.get(here).map(|own| self.remove(here, own.stamp, &state.latest));
+            let _ = state.own.get(here).map(|own| self.remove(here, own.stamp, manifest));
             state.set_own(here, None);
         }
-        Ok(())
     }
 
     /// Removes a file unless it was changed, and the folders above it that are empty then.
