@@ -231,16 +231,23 @@ send() {
         case " $2 " in *" $number "*) ;; *) kill -s "$1" "$number" 2>/dev/null ;; esac
     done
 }
+# Those of these processes that run, and all that they have started.
+with_children() {
+    for parent; do
+        is_running "$parent" && echo "$parent" &&
+            with_children $(cat "/proc/$parent"/task/*/children 2>/dev/null)
+    done
+}
 # As in Slurm, they have 30 seconds.
 end_others() {
-    rm -f "$file"
-    send TERM
+    rest=$(with_children $(cat "$folder"/process.* 2>/dev/null))
+    kill -s TERM $rest 2>/dev/null
     left=$((${SRUN_KILL_WAIT:-30} * 10))
-    while [ "$left" != 0 ] && set -- "$folder"/process.* && [ -e "$1" ]; do
+    while [ "$rest" ] && [ "$left" != 0 ]; do
         sleep 0.1
-        left=$((left - 1))
+        left=$((left - 1)) rest=$(for it in $rest; do is_running "$it" && echo "$it"; done)
     done
-    send KILL
+    kill -s KILL $(with_children $rest) 2>/dev/null
 }
 run() {
     # The process gets signals, too. How it ends is the result.

@@ -158,7 +158,7 @@ fn a_process_that_ignores_the_end_of_its_step_is_killed() {
         let script = format!(
             "SRUN_KILL_WAIT=1 srun sh -c 'if [ $RANK = {rank} ]; then until [ -e $RAY_TMPDIR.ready ]; \
              do sleep 0.01; done; rm -rf $TMPDIR/srun*; exit 5; fi; trap \"\" TERM; \
-             touch $RAY_TMPDIR.ready; for i in $(seq 60); do sleep 1; done; echo survived'"
+             touch $RAY_TMPDIR.ready; (sleep 60; echo survived); true'"
         );
         assert_eq!(run(&script), (Some(5), Vec::new()));
     }
