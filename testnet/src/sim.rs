@@ -63,7 +63,14 @@ mod tests {
     }
 
     /// Seeds that broke a rule: number of jobs, faults, and what went wrong.
-    const FOUND: [(u64, Option<usize>, &str, &str); 9] = [
+    const FOUND: [(u64, Option<usize>, &str, &str); 10] = [
+        (
+            1_225_002_055,
+            None,
+            "kill,suspend,split,oneway,isolate,reset,slow,gossiploss,drift,slowdisk,stubborn,torn,\
+             vanish,liar",
+            "a rule took a task for failed that had succeeded just before it was killed",
+        ),
         (
             379_583_180,
             Some(3),

@@ -31,7 +31,13 @@ struct Gang {
     attempt: Attempt,
     started: BTreeSet<JobId>,
     alive: BTreeSet<TaskId>,
-    has_failed: bool,
+    failed: BTreeSet<TaskId>,
+}
+
+impl Gang {
+    fn is_whole(&self) -> bool {
+        self.failed.is_empty() && self.started.len() >= self.nodes
+    }
 }
 
 impl Rule {
@@ -41,10 +47,14 @@ impl Rule {
         let gang = self.jobs.get_mut(job).filter(|gang| gang.attempt == task.attempt);
         let Some(gang) = gang else { return };
         gang.alive.remove(&task);
-        gang.has_failed |= has_failed;
-        if gang.alive.is_empty() {
+        // One that was cut off while its machine was suspended may succeed before it is killed.
+        match has_failed {
+            true => gang.failed.insert(task),
+            false => gang.failed.remove(&task),
+        };
+        if gang.alive.is_empty() || gang.is_whole() {
             self.halves.remove(job);
-        } else if gang.has_failed {
+        } else {
             self.halves.entry(*job).or_insert(self.now);
         }
     }
@@ -73,7 +83,7 @@ impl Invariant for Rule {
                 }
                 gang.started.insert(task.job);
                 gang.alive.insert(*task);
-                if gang.has_failed || gang.started.len() < gang.nodes {
+                if !gang.is_whole() {
                     self.halves.entry(*job).or_insert(self.now);
                 } else {
                     self.halves.remove(job);
