@@ -111,7 +111,11 @@ pub(super) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    let job = client.find(&args.job).await?.1.id;
+    let (_, job) = client.find(&args.job).await?;
+    if args.detach && job.state.is_ended() {
+        return Err(ApiError::new(ENDED, messages::job_state(&job)).into());
+    }
+    let job = job.id;
     if args.background {
         return background::serve(&job, &args.ports, globals, client, printer).await;
     }

@@ -340,6 +340,7 @@ async fn the_port_of_a_detached_job_is_forwarded_until_its_end() {
         }
     };
     timeout(PATIENCE, closed).await.unwrap();
+    assert_eq!(code(&gpuvine(laptop, &["forward", "-d", job.trim(), &port], b"").await), 1);
     server.abort();
     mesh.stop().await.unwrap();
 }
