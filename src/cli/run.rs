@@ -277,6 +277,9 @@ pub(crate) async fn run(
         packages::on_node(deps.as_deref(), project.is_some() || args.chdir.is_some())?;
     let mut submit = submit(args)?;
     find_awaited(&mut submit, client).await?;
+    if explains {
+        return explain::run(Submit { results, ..submit }, &data, client, printer).await;
+    }
     let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
     if let Some(project) = project.filter(|_| submit.image.is_none()) {
         packages = packages::of_project(deps.as_deref(), &project, &sent, &command)?;
@@ -284,9 +287,6 @@ pub(crate) async fn run(
     submit.packages = packages.map(|list| packages::announce(&list, printer, quiet));
     if submit.packages.is_some() && submit.files.is_some() {
         submit.installer = upload.send_installer().await;
-    }
-    if explains {
-        return explain::run(&Submit { results, ..submit }, client, printer).await;
     }
     if submit.detached {
         submit.results = results.map(|it| Results { has_project: submit.files.is_some(), ..it });

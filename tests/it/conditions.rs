@@ -99,15 +99,20 @@ async fn explain_names_the_node_that_a_job_then_gets() {
     let output = gpuvine(laptop, &[&["run", "--explain"][..], &line].concat(), b"").await;
     assert!(text(&output.stderr).contains(" --gpus=a100:2 -- printenv"), "{output:?}");
     let expected = [
-        "NODE    CHOSEN  GPUS  WHY",
-        "tight   yes     0,1   the best fit",
-        "roomy   no      0,1   more GPU memory would stay unused",
-        "large   no      0,1   it has more free GPUs, which are kept for larger jobs",
-        "laptop  no      -     it does not have 2 GPUs of model a100",
+        "NODE    CHOSEN  GPU  WHY",
+        "tight   yes     0,1  the best fit",
+        "roomy   no      0,1  more GPU memory would stay unused",
+        "large   no      0,1  it has more free GPUs, which are kept for larger jobs",
+        "laptop  no      -    it does not have 2 GPUs of model a100",
     ];
     assert_eq!(text(&output.stdout).lines().collect::<Vec<_>>(), expected);
     assert_eq!(laptop.client().jobs(true).await.unwrap(), []);
     let output = gpuvine(laptop, &[&["run"][..], &line].concat(), b"").await;
     assert_eq!(text(&output.stdout), "tight\n");
+    assert_eq!(code(&gpuvine(laptop, &["run", "--explain", "-G5", "true"], b"").await), 1);
+    let root = crate::files::project(&mesh, "project", &[("set/x", "1")]);
+    crate::files::run(laptop, &root, &["--node", "laptop", "--data", "set", "true"]).await;
+    let output = crate::files::run(laptop, &root, &["--explain", "--data", "set", "true"]).await;
+    assert_eq!(text(&output.stdout).matches("get the data first").count(), 3, "{output:?}");
     mesh.stop().await.unwrap();
 }

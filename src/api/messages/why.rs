@@ -120,8 +120,8 @@ fn holder(holder: &Holder) -> String {
 pub fn choice(choice: Choice, wanted: &Need, mut node: Candidate) -> String {
     match choice {
         Choice::Chosen => "the best fit",
-        Choice::TooFewNodes => "it fits, but too few other nodes do now",
-        Choice::Equal => "as good; the id of the node decides",
+        Choice::TooFewNodes => "it fits, but too few other nodes do",
+        Choice::Equal => "just as good, but its id is higher",
         Choice::MoreMemory => "more GPU memory would stay unused",
         Choice::LessPacked if wanted.shared => "its free GPUs are kept for jobs that do not share",
         Choice::LessPacked if wanted.gpus == 0 => "it already runs more jobs without GPUs",

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 
-use super::project::{LeftOut, Project, Scan, only_file, only_places, scan_data};
+use super::project::{LeftOut, Project, Scan, hashed, only_file, only_places, scan_data};
 use super::upload::{End, TRIES, Upload, not_sent, receipt};
 use crate::api::{Submit, SubmitData, SubmitFiles};
 use crate::cli::exit::Failure;
 use crate::content::hash;
+use crate::model::cbor;
 use crate::model::data::name_at;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::task::IMAGE_FOLDER;
@@ -40,6 +41,16 @@ impl Data {
     /// A folder of this machine.
     pub(super) const fn new(named: String, from: PathBuf, at: PathBuf) -> Self {
         Self { named, from: Source::Folder(from), at }
+    }
+
+    /// How a submission would name it. Reads the files, but sends nothing.
+    pub(super) fn describe(&self) -> Result<SubmitData, Failure> {
+        let (manifest, address) = match &self.from {
+            Source::Folder(from) => (hash(&cbor::encode(&hashed(from, scan_data(from)?)?)), None),
+            Source::Address(address) => (hash(address.as_bytes()), Some(address.clone())),
+        };
+        let path = BASE64.encode(self.at.as_os_str().as_bytes());
+        Ok(SubmitData { manifest: manifest.to_string(), address, path, named: self.named.clone() })
     }
 }
 
@@ -148,7 +159,7 @@ impl Upload<'_> {
     /// Sends what the job reads, and tells the user where it finds that.
     async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Failure> {
         let mut submitted = Vec::new();
-        for Data { named, from, at } in data {
+        for one @ Data { named, from, at } in data {
             let path = BASE64.encode(at.as_os_str().as_bytes());
             let from = match from {
                 Source::Folder(from) => from,
@@ -158,9 +169,7 @@ impl Upload<'_> {
                         let at = printable(&at.to_string_lossy());
                         self.printer.message(&format!("{named} is {at} in the job"));
                     }
-                    let manifest = hash(address.as_bytes()).to_string();
-                    let (address, named) = (Some(address.clone()), named.clone());
-                    submitted.push(SubmitData { manifest, address, path, named });
+                    submitted.push(one.describe()?);
                     continue;
                 }
             };

@@ -81,7 +81,7 @@ pub(super) fn tell_accepted(submit: &Submit, job: &JobView, first: Option<u32>, 
     printer.message(&format!("{told}; to see {output}"));
     if let Some(results) = &submit.results {
         let named = printable(&results.named.join(", "));
-        let when = if first.is_some() { "when it has ended" } else { "by themselves" };
+        let when = if first.is_some() { "when it has ended" } else { "while it runs" };
         printer.message(&format!("its results come here {when}: {named}"));
     }
     if submit.data.iter().any(|data| data.address.is_none()) {
