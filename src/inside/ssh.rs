@@ -59,7 +59,7 @@ pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) 
     let mut scripts = Vec::new();
     match place {
         Place::Here(more) => {
-            config.extend(variables(std::env::vars_os().chain(more.iter().cloned()).collect()))
+            config.extend(variables(std::env::vars_os().chain(more.iter().cloned()).collect()));
         }
         Place::Container(_, variables) => {
             let inner = file("session", &session(variables))?;
