@@ -154,6 +154,8 @@ pub enum Input {
         /// The task.
         task: TaskId,
     },
+    /// The answer to this task's node has waited long for the holders of the job's record.
+    NotConfirmed(TaskId),
     /// The node has the task, but has to do this first, in words for the user.
     Preparing(TaskId, String),
     /// A job from before the daemon's restart, or one that ended while another node was its home.
@@ -332,6 +334,7 @@ impl Jobs {
             Input::NodeDown(node) => self.on_node_down(node),
             Input::NodeExpelled(node) => _ = self.expelled.insert(node),
             Input::NodeUp(node) => self.on_node_up(node, now, out),
+            Input::NotConfirmed(task) => self.on_not_confirmed(task, now, at, out),
             Input::NotOffered { task } => self.on_not_offered(task, now, at, out),
             Input::Preparing(task, what) => self.on_preparing(task, what, out),
             Input::Recall(record) => self.on_recall(*record, now, at, out),

@@ -69,6 +69,9 @@ const REPEAT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_
 /// How often a write is repeated before its offer is given up. Its GPUs are reserved meanwhile.
 const OFFER_TRIES: u32 = 4;
 
+/// The same for the permission to start, about a minute.
+const CONFIRM_TRIES: u32 = 8;
+
 /// How often the end of a job is sent to a holder that does not answer.
 const ENDED_TRIES: u32 = 8;
 
@@ -387,6 +390,14 @@ impl Replicas {
             if let Some(entry) = self.entries.get_mut(&job).filter(|it| it.tries >= OFFER_TRIES) {
                 for task in entry.take_offers() {
                     out.push(Effect::Tell(JobInput::NotOffered { task }));
+                }
+                let later = entry.next.iter().flat_map(|(_, waiting)| waiting);
+                for effect in entry.current.iter().chain(later) {
+                    if let JobEffect::HomeConfirmed { task, .. } = effect
+                        && entry.tries >= CONFIRM_TRIES
+                    {
+                        out.push(Effect::Tell(JobInput::NotConfirmed(*task)));
+                    }
                 }
             }
             self.send(job, now, out);

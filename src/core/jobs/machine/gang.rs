@@ -229,6 +229,22 @@ impl Jobs {
         true
     }
 
+    /// A task that waits for others keeps its GPUs as long as its stream is open. So that is closed
+    /// while this home cannot allow the start. Later it asks whether the task has started.
+    pub(super) fn on_not_confirmed(
+        &mut self,
+        task: TaskId,
+        now: Instant,
+        at: WallTime,
+        out: &mut Outbox<Effect>,
+    ) {
+        let Some(Entry { record, .. }) = self.entry(task) else { return };
+        if record.spec.gang.is_some() && matches!(record.state, JobState::Starting { .. }) {
+            out.push(Effect::Abandon { task });
+            self.on_stream_lost(task, now, at, out);
+        }
+    }
+
     /// One node cannot connect to that of another task. Returns the grant of the node to avoid: the
     /// other one, unless this one has already said the same of a third.
     fn unconnected(&mut self, job: JobId, from: Grant, rank: u32) -> Grant {

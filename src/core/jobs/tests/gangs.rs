@@ -438,3 +438,14 @@ fn all_leave_a_node_that_cannot_install_what_they_need() {
     home.handle(Input::Ended { task: task(2), outcome: FAILED, at: AT });
     assert!(home.state().is_ended());
 }
+
+/// Before the fix, their GPUs stayed in use until most holders of the record were back.
+#[test]
+fn tasks_give_their_gpus_back_if_their_start_cannot_be_stored() {
+    let mut home = waiting(false);
+    let [waits, runs] = start_but(&mut home, 1);
+    assert_eq!(home.handle(Input::NotConfirmed(runs)), []);
+    assert!(home.handle(Input::NotConfirmed(waits)).contains(&Effect::Abandon { task: waits }));
+    let later = home.pass(Duration::from_secs(1));
+    assert!(later.contains(&Effect::Attach { task: waits, node: node(8) }), "{later:?}");
+}
