@@ -45,11 +45,7 @@ impl Node {
         self.replicas.handle(input, turn.now, &mut effects);
         for effect in effects.drain() {
             match effect {
-                replicas::Effect::Choose(job, holders) => {
-                    let has_files = self.replicas.files(job).is_some();
-                    let holders = self.holders(job, holders, has_files);
-                    self.tell_replicas(replicas::Input::Holders(job, holders), turn);
-                }
+                replicas::Effect::Choose(job, kept) => self.choose_holders(job, kept, turn),
                 replicas::Effect::Forget(job) => turn.out.push(Effect::ForgetRegister(job)),
                 replicas::Effect::Job(effect) => self.perform(effect, turn),
                 replicas::Effect::Send(to, job, message) => {
@@ -60,6 +56,25 @@ impl Node {
                 }
                 replicas::Effect::Tell(input) => self.tell_jobs(input, turn),
             }
+        }
+    }
+
+    /// Adds holders to those that a job keeps. A change cannot be taken back, and needs a majority
+    /// of the new ones. Nodes that are only thought to be alive must not be that majority: the job
+    /// would wait for them, perhaps for ever.
+    fn choose_holders(&mut self, job: JobId, kept: Vec<NodeId>, turn: &mut Turn<'_>) {
+        let known = kept.len();
+        let holders = self.holders(job, kept, self.replicas.files(job).is_some());
+        let new = holders.iter().copied().skip(known);
+        let unlinked: Vec<NodeId> =
+            new.filter(|node| !self.neighbours.links().contains_key(node)).collect();
+        if 2 * unlinked.len() < holders.len() {
+            self.tell_replicas(replicas::Input::Holders(job, holders), turn);
+            return;
+        }
+        // This is called again when one of them has a link, or is found to be dead.
+        for node in unlinked {
+            self.tell_neighbours(neighbours::Input::RequestLink(node), turn);
         }
     }
 

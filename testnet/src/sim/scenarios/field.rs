@@ -43,6 +43,7 @@ pub(super) const ALL: &[Scenario] = &[
     (LOST_NODE_OF_ELEMENT, &[0, 1, 1, 0], |story| lost_node(story, 1)),
     (LOST_BEFORE_START, &[0, 1, 1, 0], lost_before_start),
     ("a minute after a node is lost, three others store the job", &[1, 0, 0, 0, 0], lost_holders),
+    ("a record does not move to nodes that have just died", &[1, 0, 0], dead_holders),
     ("a GPU with an unkillable process is not reused", &[0, 2], stuck),
     ("two jobs that want the same nodes never keep half of them each", &[1, 1, 1], two_on_all),
 ];
@@ -101,6 +102,23 @@ fn lost_holders(story: &mut Story) {
     }
     (1..3).for_each(|lost| story.world.start(lost));
     story.until("it has ended", |world| has_ended(world, 0, job));
+}
+
+fn dead_holders(story: &mut Story) {
+    (1..3).for_each(|other| story.world.kill(other));
+    story.world.run(secs(60));
+    let temper = Temper { runs: secs(60), detached: true, ..Temper::default() };
+    let job = story.submit(0, need(1), temper);
+    story.world.run(secs(20));
+    (1..3).for_each(|other| story.world.start(other));
+    // Until just before the home looks for holders.
+    story.world.run(Duration::from_millis(4_800));
+    (1..3).for_each(|other| story.world.kill(other));
+    story.world.run(secs(60));
+    story.expect("its end is stored", |world| {
+        has_ended(world, 0, job) && node(world, 0).is_some_and(|it| !it.replicas().is_writing(job))
+    });
+    (1..3).for_each(|other| story.world.start(other));
 }
 
 fn two_on_all(story: &mut Story) {
