@@ -14,6 +14,8 @@ pub(crate) enum Sabotage {
     StartUnasked,
     /// Disks lose synced records of jobs.
     ForgetJobs,
+    /// Holders store nothing any more after a machine has vanished.
+    IdleHolders,
     /// Held jobs are released, although their users did not ask for that.
     ForgetHolds,
     /// Disks lose terms that were stored.
@@ -124,6 +126,16 @@ mod tests {
     #[test]
     fn a_job_that_is_lost_from_the_disk_is_seen() {
         caught(Sabotage::ForgetJobs, "jobs_survive", "kill,power");
+    }
+
+    #[test]
+    fn a_holder_that_is_not_replaced_is_seen() {
+        caught_from(12, Sabotage::IdleHolders, "holders_are_replaced", "vanish");
+    }
+
+    #[test]
+    fn a_job_that_runs_on_only_some_of_its_nodes_is_seen() {
+        caught_in(field::LOST_HALF, Sabotage::IgnoreContact, "gangs_run_together");
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub(crate) const LOST_NODE: &str = "a job leaves a lost node if its user allows 
 pub(crate) const LOST_NODE_OF_ELEMENT: &str = "an element of an array does so, too";
 
 pub(crate) const LOST_BEFORE_START: &str = "a job leaves a node that is lost before its start";
+pub(crate) const LOST_HALF: &str = "a job on two nodes ends if one is lost, also if it is the home";
 
 pub(super) const ALL: &[Scenario] = &[
     ("a lost GPU does not affect the others of its node", &[0, 4], one_gpu_lost),
@@ -41,6 +42,7 @@ pub(super) const ALL: &[Scenario] = &[
     ("a killed home finds its job again", &[1, 1, 0], killed_home),
     (LOST_NODE, &[0, 1, 1, 0], |story| lost_node(story, 0)),
     (LOST_NODE_OF_ELEMENT, &[0, 1, 1, 0], |story| lost_node(story, 1)),
+    (LOST_HALF, &[1, 1], lost_half),
     (LOST_BEFORE_START, &[0, 1, 1, 0], lost_before_start),
     ("a minute after a node is lost, three others store the job", &[1, 0, 0, 0, 0], lost_holders),
     ("a record does not move to nodes that have just died", &[1, 0, 0], dead_holders),
@@ -119,6 +121,17 @@ fn dead_holders(story: &mut Story) {
         has_ended(world, 0, job) && node(world, 0).is_some_and(|it| !it.replicas().is_writing(job))
     });
     (1..3).for_each(|other| story.world.start(other));
+}
+
+fn lost_half(story: &mut Story) {
+    let contact_limit = Some(ContactLimit(20));
+    let temper = Temper { runs: secs(600), nodes: 2, contact_limit, ..Temper::default() };
+    story.submit(0, need(1), temper);
+    let runs = |world: &World, machine: usize| world.machines[machine].running().next().is_some();
+    story.until("both tasks run", |world| runs(world, 0) && runs(world, 1));
+    story.world.remove(0);
+    story.world.run(secs(180));
+    story.expect("the other task has ended", |world| !runs(world, 1));
 }
 
 fn two_on_all(story: &mut Story) {

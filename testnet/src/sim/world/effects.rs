@@ -60,6 +60,9 @@ impl World {
                 }
             }
             Effect::StoreIncarnation(number) => self.store(machine, Write::Incarnation(number)),
+            Effect::StoreRegister(..)
+                if self.sabotage == Some(Sabotage::IdleHolders)
+                    && self.present().count() < self.machines.len() => {}
             Effect::StoreRegister(job, register, to, answer) => {
                 self.store(machine, Write::Register(job, register, to, answer));
             }
