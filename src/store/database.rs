@@ -20,6 +20,10 @@ use crate::model::time::WallTime;
 /// else is read. Raise it when the previous version could not read what this one writes.
 const FORMAT: u64 = 1;
 
+/// Size of the page cache in bytes. Everything is read only once, at the start. Without a limit,
+/// redb keeps up to 1 GiB of it.
+const CACHE: usize = 4 * 1024 * 1024;
+
 const DELIVERIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("deliveries");
 const FACTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("facts");
 const JOBS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("jobs");
@@ -85,7 +89,7 @@ impl Database {
 
     /// Also returns whether the file is sound.
     fn try_open(path: &Path) -> Result<(Self, Loaded, bool), StoreError> {
-        let mut database = match redb::Database::create(path) {
+        let mut database = match builder().create(path) {
             Ok(database) => database,
             Err(DatabaseError::DatabaseAlreadyOpen) => {
                 let folder = path.parent().unwrap_or(path);
@@ -100,7 +104,7 @@ impl Database {
         let is_sound = matches!(database.check_integrity(), Ok(true));
         if !is_sound {
             drop(database);
-            database = redb::Database::open(path).map_err(|source| StoreError::Database {
+            database = builder().open(path).map_err(|source| StoreError::Database {
                 path: path.to_owned(),
                 source: source.into(),
             })?;
@@ -128,7 +132,7 @@ impl Database {
     ) -> Result<(), StoreError> {
         let database = match self.database.take() {
             Some(database) => Ok(database),
-            None => redb::Database::open(&self.path).map_err(redb::Error::from),
+            None => builder().open(&self.path).map_err(redb::Error::from),
         };
         let written = database.and_then(|database| {
             try_write(&database, changes, incarnation, term)?;
@@ -162,6 +166,12 @@ impl Loaded {
         let facts = facts.chain([StoreWrite::Expelled(self.expelled.clone())]);
         jobs.chain(registers).chain(deliveries).chain(peers).chain(tickets).chain(facts).collect()
     }
+}
+
+fn builder() -> redb::Builder {
+    let mut builder = redb::Builder::new();
+    builder.set_cache_size(CACHE);
+    builder
 }
 
 /// Reads everything. The inner `Err` is the format of a newer version.
