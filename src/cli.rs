@@ -45,7 +45,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand};
+use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Subcommand};
 
 use self::args::Globals;
 use self::exit::{Exit, Failure};
@@ -169,10 +169,19 @@ fn explain_numbers(text: &str) -> String {
         .replace("number too large to fit in target type", "the number is too large")
 }
 
+/// Parses a valid `gpuvine run` without the other subcommands. `clap` would copy the global options
+/// to each of them, which takes longer than the parsing.
+fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
+    let run = clap::Command::new("run").defer(run::Args::augment_args);
+    let all = Globals::augment_args(clap::Command::new("gpuvine")).mut_args(args::from_environment);
+    all.subcommand(run).subcommand_required(true).try_get_matches_from(arguments).ok()
+}
+
 /// Parses the command line and runs the subcommand. `arguments` start with the program's name.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    let mut matches = Cli::command().try_get_matches_from(&arguments);
+    let mut matches =
+        parse_run(&arguments).map_or_else(|| Cli::command().try_get_matches_from(&arguments), Ok);
     // As with `sbatch`, the script may come from standard input.
     if matches.as_ref().is_err_and(|error| error.kind() == ErrorKind::MissingRequiredArgument)
         && arguments.iter().any(|word| word == "submit")
@@ -262,6 +271,11 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
 }
 
 /// Runs a command that talks to the daemon.
+///
+/// The future is copied a few times, and each new page of the stack delays the start. So `run`
+/// boxes the large parts that it rarely needs, and the futures of other commands stay out of its
+/// frame.
+#[inline(never)]
 fn wait(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     // A single thread starts faster than a pool.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -3,6 +3,8 @@
 //! Timers use `CLOCK_BOOTTIME`, which includes the time that the machine was suspended. Systems
 //! without it (macOS) use the monotonic clock. Wall-clock time is only for people and expiry dates.
 
+use std::sync::OnceLock;
+
 use std::os::fd::OwnedFd;
 
 use crate::model::time::{Duration, Instant, WallTime};
@@ -28,8 +30,13 @@ pub fn wall() -> WallTime {
 /// Identifies the machine's current boot. Where the system has no boot id (macOS), every start of
 /// the program counts as a new boot.
 pub fn boot() -> String {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    id.map_or_else(|_| std::process::id().to_string(), |id| id.trim().to_owned())
+    static ID: OnceLock<String> = OnceLock::new();
+    if ID.get().is_none()
+        && let Ok(id) = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
+    {
+        ID.get_or_init(|| id.trim().to_owned());
+    }
+    ID.get().cloned().unwrap_or_else(|| std::process::id().to_string())
 }
 
 /// Waits until `deadline`, or forever if there is none.

@@ -142,7 +142,7 @@ pub(super) async fn forward(
     is_attached: bool,
 ) -> Result<(), Failure> {
     // After a restart on another node, somebody else may have the port there.
-    while forward_attempt(&client, &job, ports, printer, is_attached).await? {}
+    while Box::pin(forward_attempt(&client, &job, ports, printer, is_attached)).await? {}
     Ok(())
 }
 

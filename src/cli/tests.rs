@@ -156,3 +156,16 @@ fn only_the_header_is_coloured_and_only_when_asked() {
     assert_eq!(printer(Color::Always).table(&["X"], rows()), "\x1b[1mX\x1b[0m\na");
     assert_eq!(printer(Color::Never).table(&["X"], rows()), "X\na");
 }
+
+#[test]
+fn run_means_the_same_without_the_other_subcommands() {
+    let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+    let meaning = |matches| format!("{:?}", Cli::from_arg_matches(&matches).unwrap());
+    for line in ["gpuvine run a.py --json", "gpuvine --dir run -v run --json -G 2 -- true -v"] {
+        let all = Cli::command().try_get_matches_from(words(line)).unwrap();
+        assert_eq!(meaning(parse_run(&words(line)).unwrap()), meaning(all));
+    }
+    for line in ["gpuvine", "gpuvine run", "gpuvine run --help", "gpuvine --dir run logs run"] {
+        assert!(parse_run(&words(line)).is_none(), "{line}");
+    }
+}

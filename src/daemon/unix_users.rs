@@ -4,6 +4,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::sync::OnceLock;
 
 use nix::unistd::{Uid, User};
 use serde_bytes::ByteBuf;
@@ -15,11 +16,21 @@ use crate::runtime::environment::Variable;
 /// Limits parallel lookups: each one blocks a thread while a directory server does not answer.
 static LOOKUPS: Semaphore = Semaphore::const_new(4);
 
+/// The name of the daemon's own user, who submits most jobs. An account with processes is not
+/// renamed.
+static OWN_NAME: OnceLock<String> = OnceLock::new();
+
 /// The name of a user, or the id itself if there is no name.
 pub(super) async fn name_of(uid: u32) -> String {
+    let own = (uid == rustix::process::geteuid().as_raw()).then_some(&OWN_NAME);
+    if let Some(name) = own.and_then(OnceLock::get) {
+        return name.clone();
+    }
     let _permit = LOOKUPS.acquire().await;
     let found = tokio::task::spawn_blocking(move || user(uid)).await;
-    found.ok().flatten().map_or_else(|| uid.to_string(), |user| clip(&user.name))
+    let Ok(Some(user)) = found else { return uid.to_string() };
+    let name = || clip(&user.name);
+    own.map_or_else(name, |own| own.get_or_init(name).clone())
 }
 
 /// The environment variables that tasks inherit from the daemon's own account.
@@ -52,6 +63,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_has_the_name_that_the_system_knows_or_a_number() {
+        let own = rustix::process::geteuid().as_raw();
+        assert_eq!(name_of(own).await, name_of(own).await);
         assert_eq!(name_of(0).await, "root");
         assert_eq!(name_of(4_000_000_000).await, "4000000000");
         assert!(account().iter().any(|(name, _)| name == b"HOME"));

@@ -29,7 +29,7 @@ pub(super) async fn accepted(
         false => "copying the files to another node",
     };
     let mut notice = Notice::new(printer, quiet || submit.files.is_none());
-    let job = notice.during(|| what.into(), accepted).await?;
+    let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
     if job.state == JobStatus::Rejected {
         let told = messages::with_reason(&messages::job_state(&job), &job);
         return Err(ApiError::new("rejected", told).into());

@@ -149,7 +149,7 @@ impl Arriving {
         let Results { named, .. } = &self.results;
         let node = job.node_name.as_deref().unwrap_or("its node");
         let what = || format!("getting the results from {node}");
-        let got = notice.during(what, self.fetch(job, client)).await;
+        let got = notice.during(what, Box::pin(self.fetch(job, client))).await;
         let (has_some, mut left_out) = got.map_err(|failure| {
             let told = format!("the results are still on {node}: {}", failure.error.message);
             let first = named.first().map(String::as_str).unwrap_or_default();
@@ -199,7 +199,7 @@ impl Arriving {
             let asked = clock::now();
             // Whatever is missing comes after the end.
             if let Ok(job) = client.job(&job.id).await {
-                let _ = self.fetch(&job, client).await;
+                let _ = Box::pin(self.fetch(&job, client)).await;
             }
             let now = clock::now();
             let pause = pause_after(tries, now.since(asked));
