@@ -172,6 +172,9 @@ fn explain_numbers(text: &str) -> String {
 /// Parses a valid `gpuvine run` without the other subcommands. `clap` would copy the global options
 /// to each of them, which takes longer than the parsing.
 fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
+    if !arguments.iter().any(|word| word == "run") {
+        return None;
+    }
     let run = clap::Command::new("run").defer(run::Args::augment_args);
     let all = Globals::augment_args(clap::Command::new("gpuvine")).mut_args(args::from_environment);
     all.subcommand(run).subcommand_required(true).try_get_matches_from(arguments).ok()

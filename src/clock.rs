@@ -3,9 +3,8 @@
 //! Timers use `CLOCK_BOOTTIME`, which includes the time that the machine was suspended. Systems
 //! without it (macOS) use the monotonic clock. Wall-clock time is only for people and expiry dates.
 
-use std::sync::OnceLock;
-
 use std::os::fd::OwnedFd;
+use std::sync::OnceLock;
 
 use crate::model::time::{Duration, Instant, WallTime};
 
