@@ -374,3 +374,24 @@ async fn a_job_of_another_machine_does_not_belong_to_an_account_with_the_name_of
     assert_eq!(text(&gpuvine(home, &["logs", job], b"").await.stdout), "secret\n");
     mesh.stop().await.unwrap();
 }
+
+/// Before the fix, each task was process 2. Two jobs with PyTorch then used the same file in
+/// `/dev/shm`, and one of them could abort.
+#[tokio::test]
+async fn tasks_that_run_at_the_same_time_have_different_process_ids() {
+    if !Path::new("/proc/sys/kernel/ns_last_pid").exists() {
+        return skipped("a test of process ids: this kernel cannot choose them");
+    }
+    each_kind(async |mesh| {
+        let mut running = std::collections::BTreeMap::new();
+        for _ in 0..4 {
+            let line = ["run", "-q", "-G", "0", "--", "sh", "-c", "echo $$; cat"];
+            let mut run = mesh.nodes[0].gpuvine(&line);
+            let mut run = run.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            let mut said = BufReader::new(run.stdout.take().unwrap()).lines();
+            let id = said.next_line().await.unwrap().unwrap();
+            assert!(running.insert(id.clone(), (run, said)).is_none(), "two tasks have {id}");
+        }
+    })
+    .await;
+}

@@ -42,6 +42,8 @@ impl SupervisorContext {
         let trail = Trail::own(true)?;
         let group = groups.group(trail.supervisor()).ok();
         let sandbox = Sandbox::new(tasks.as_ref(), covered.as_ref(), emptied, groups)?;
+        // Some kernels cannot do this. Most programs do not need it.
+        let _ = sandbox::spread_process_ids(trail.supervisor());
         Ok(Some(Self { sandbox: Some(sandbox), trail, group }))
     }
 

@@ -13,6 +13,10 @@ pub(super) fn enter_namespaces() -> io::Result<bool> {
     Err(io::Error::other("isolating tasks is supported only on Linux"))
 }
 
+pub(super) fn spread_process_ids(_: u32) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(super) fn hide_other_gpus(_: &[ByteBuf]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }

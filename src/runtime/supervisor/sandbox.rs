@@ -57,6 +57,17 @@ pub(super) fn enter_namespaces() -> io::Result<bool> {
     Ok(matches!(fork_alone()?, ForkResult::Child))
 }
 
+/// Lets the process ids of this namespace begin far from those of other supervisors. Programs name
+/// files in `/tmp` and `/dev/shm` after their id: the OpenMP library of PyTorch aborts if another
+/// process is creating the same file. `outer` is the id of this process on the machine.
+pub(super) fn spread_process_ids(outer: u32) -> io::Result<()> {
+    let max = fs::read_to_string("/proc/sys/kernel/pid_max")?;
+    let max: u64 = max.trim().parse().map_err(io::Error::other)?;
+    // Fibonacci hashing: ids that are close to each other end up far apart.
+    let fraction = u64::from(outer.wrapping_mul(0x9e37_79b9));
+    fs::write("/proc/sys/kernel/ns_last_pid", ((fraction * max) >> 32).to_string())
+}
+
 /// Where programs look for the addresses of other machines.
 const HOSTS: &str = "/etc/hosts";
 
