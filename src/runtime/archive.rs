@@ -10,12 +10,13 @@ mod retention;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
-use redb::{DatabaseError, ReadableDatabase as _, ReadableTable as _, StorageError};
+use redb::{ReadableDatabase as _, ReadableTable as _};
 use redb::{TableDefinition, TableError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -134,7 +135,7 @@ impl Archive {
 
     /// The record of a task. An error does not mean that there is none.
     pub(super) fn record(&self, task: TaskId) -> Result<Option<Record>, redb::Error> {
-        find(&self.database()?.begin_read()?, task)
+        without_panic(|| find(&self.database()?.begin_read()?, task))
     }
 
     /// The same, and the task's output if it is stored here.
@@ -155,6 +156,36 @@ impl Archive {
     }
 
     fn for_each(&self, mut each: impl FnMut(&Record)) -> Result<(), redb::Error> {
+        self.or_set_aside(|| self.try_for_each(&mut each))
+    }
+
+    /// Does something that must not fail for ever. If the file is damaged, it does that with a new
+    /// one.
+    fn or_set_aside(
+        &self,
+        mut work: impl FnMut() -> Result<(), redb::Error>,
+    ) -> Result<(), redb::Error> {
+        match without_panic(&mut work) {
+            Err(error) if is_damage(&error) => self.set_aside(&mut self.database.lock(), &error)?,
+            done => return done,
+        }
+        work()
+    }
+
+    fn set_aside(
+        &self,
+        open: &mut Option<Arc<redb::Database>>,
+        error: &redb::Error,
+    ) -> io::Result<()> {
+        // redb writes to the file once more.
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(open.take())));
+        let aside = self.path.with_extension("damaged");
+        let kept = aside.display().to_string();
+        tracing::error!(%error, kept, "archive of ended tasks is damaged; moved aside");
+        std::fs::rename(&self.path, aside)
+    }
+
+    fn try_for_each(&self, mut each: impl FnMut(&Record)) -> Result<(), redb::Error> {
         let read = self.database()?.begin_read()?;
         let tasks = match read.open_table(TASKS) {
             Err(TableError::TableDoesNotExist(_)) => return Ok(()),
@@ -169,7 +200,7 @@ impl Archive {
     /// Writes changes in one durable commit. Can be retried after a failure, for example when the
     /// disk was full.
     fn write(&self, changes: &[Change]) -> Result<(), redb::Error> {
-        let written = self.try_write(changes);
+        let written = self.or_set_aside(|| self.try_write(changes));
         if written.is_err() {
             *self.database.lock() = None;
         }
@@ -215,20 +246,17 @@ impl Archive {
         }
         let create = || {
             let file = FileBackend::new(open_private(&self.path)?)?;
-            redb::Builder::new().set_cache_size(CACHE).create_with_backend(file)
+            Ok(redb::Builder::new().set_cache_size(CACHE).create_with_backend(file)?)
         };
         let until = clock::now() + RELEASED_WITHIN;
         let database = loop {
-            match create() {
-                Err(DatabaseError::DatabaseAlreadyOpen) if clock::now() < until => {
+            match without_panic(create) {
+                Err(redb::Error::DatabaseAlreadyOpen) if clock::now() < until => {
                     #[expect(clippy::disallowed_methods, reason = "redb has no event for this")]
                     std::thread::sleep(TRY_AGAIN);
                 }
-                Err(DatabaseError::Storage(error)) if is_damage(&error) => {
-                    let aside = self.path.with_extension("damaged");
-                    let kept = aside.display().to_string();
-                    tracing::error!(%error, kept, "archive of ended tasks is damaged; moved aside");
-                    std::fs::rename(&self.path, aside)?;
+                Err(error) if is_damage(&error) => {
+                    self.set_aside(&mut open, &error)?;
                     break create()?;
                 }
                 created => break created?,
@@ -238,11 +266,22 @@ impl Archive {
     }
 }
 
+/// redb panics on some damage.
+fn without_panic<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, redb::Error> {
+    let damaged = |_| Err(redb::Error::Corrupted("it cannot be read".into()));
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(damaged)
+}
+
 /// Whether the file can never be opened again. On a full disk, its beginning may be missing.
-fn is_damage(error: &StorageError) -> bool {
+fn is_damage(error: &redb::Error) -> bool {
     match error {
-        StorageError::Corrupted(_) => true,
-        StorageError::Io(error) => {
+        redb::Error::Corrupted(_)
+        | redb::Error::LockPoisoned(_)
+        | redb::Error::TableIsMultimap(_)
+        | redb::Error::TableTypeMismatch { .. }
+        | redb::Error::TypeDefinitionChanged { .. }
+        | redb::Error::UpgradeRequired(_) => true,
+        redb::Error::Io(error) => {
             matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
         }
         _ => false,
@@ -292,6 +331,20 @@ mod tests {
     use crate::model::stream::{Latest, Output};
     use crate::runtime::{Chunk, TaskFiles};
 
+    fn packed(task: TaskId) -> Record {
+        Record {
+            task,
+            home: NodeId([1; 32]).into(),
+            owner: String::new(),
+            since: WallTime(0),
+            at: WallTime(0),
+            outcome: Outcome::Exited { code: 0 },
+            totals: Offsets { stdout: 8, stderr: 0 },
+            acknowledged: true,
+            files: Files::Packed,
+        }
+    }
+
     /// On a node that runs as root without namespaces, tasks of other users could read it.
     #[test]
     fn the_output_of_short_tasks_is_for_the_daemon_alone() {
@@ -311,6 +364,26 @@ mod tests {
             std::fs::write(&path, damaged).unwrap();
             Archive::new(path.clone()).write(&[]).unwrap();
             std::fs::remove_file(path.with_extension("damaged")).unwrap();
+        }
+    }
+
+    /// Before the fix, redb's panic stopped the archiving after each start, and the disk filled up.
+    #[test]
+    fn a_flipped_bit_does_not_stop_the_archive() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("ended.redb");
+        let task = TaskId { job: JobId::from_bits(1), attempt: Attempt(1), rank: 0 };
+        let add = [Change::Add(Box::new(packed(task)), Some(Outputs::default()))];
+        Archive::new(path.clone()).write(&add).unwrap();
+        let whole = std::fs::read(&path).unwrap();
+        // The beginning of a page says what is in it.
+        for at in (0..whole.len()).filter(|at| at % 4096 < 16 && whole[at - at % 4096] % 255 != 0) {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1 << (at % 8);
+            std::fs::write(&path, damaged).unwrap();
+            let archive = Archive::new(path.clone());
+            let used = archive.for_each(|_| ()).and_then(|()| archive.write(&add));
+            used.unwrap_or_else(|error| panic!("{at}: {error}"));
         }
     }
 
@@ -341,17 +414,7 @@ mod tests {
         std::fs::write(files.folder(task).join(Output::Stdout.name()), "one\ntwo\n").unwrap();
         let readers = [files.outputs(task), files.outputs(task)];
         let totals = Offsets { stdout: 8, stderr: 0 };
-        let record = Record {
-            task,
-            home: NodeId([1; 32]).into(),
-            owner: String::new(),
-            since: WallTime(0),
-            at: WallTime(0),
-            outcome: Outcome::Exited { code: 0 },
-            totals,
-            acknowledged: true,
-            files: Files::Packed,
-        };
+        let record = packed(task);
         let outputs = [b"one\ntwo\n".to_vec(), Vec::new()];
         files.archive.write(&[Change::Add(Box::new(record), Some(outputs))]).unwrap();
         files.forget(task).await;
