@@ -3,16 +3,22 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
+use crate::core::jobs::ENDED_MAX;
 use crate::model::time::Duration;
 
 /// Most bytes of a Unix socket's path that every system allows.
 const SOCKET_PATH_MAX: usize = 100;
+
+/// The values of `keep_jobs`. With fewer, a job could be forgotten before its user has seen its
+/// end.
+const KEEP_JOBS: RangeInclusive<usize> = 100..=ENDED_MAX;
 
 /// The local API of the system's daemon, for all users in its group.
 pub const SYSTEM_SOCKET: &str = "/run/gpuvine/gpuvine.sock";
@@ -115,6 +121,8 @@ pub struct Config {
     /// How long the output and the files of ended tasks are kept.
     #[serde(deserialize_with = "duration")]
     pub keep_for: Duration,
+    /// How many ended jobs are listed that were submitted on this node. They are in memory.
+    pub keep_jobs: usize,
     /// Most bytes of one user's files that are kept; a quarter of the disk if `None`.
     pub keep_user_bytes: Option<u64>,
     /// The oldest files are removed while fewer bytes are free.
@@ -157,6 +165,7 @@ impl Default for Config {
             output_max_bytes: 1 << 30,
             kill_grace: Duration::from_secs(10),
             keep_for: Duration::from_hours(7 * 24),
+            keep_jobs: ENDED_MAX,
             keep_user_bytes: None,
             keep_free_bytes: 0,
             files_max_bytes: None,
@@ -245,6 +254,10 @@ impl Config {
     /// If the file cannot be read or is invalid.
     pub fn resolve(paths: Paths, options: Options) -> Result<Self> {
         let mut config = read(&paths.dir.join("config.toml"))?;
+        if !KEEP_JOBS.contains(&config.keep_jobs) {
+            let (found, (least, most)) = (config.keep_jobs, KEEP_JOBS.into_inner());
+            bail!("keep_jobs = {found} in config.toml: it must be {least} to {most}");
+        }
         config.paths = paths;
         config.labels.extend(options.labels);
         if !options.listen.is_empty() {

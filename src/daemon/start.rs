@@ -401,6 +401,7 @@ fn node(config: &Config, member: &Identity, name: &str, isolation: Option<String
         seed: *setup::random()?,
         listen,
         tasks_max: config.tasks_max,
+        keep_jobs: config.keep_jobs,
     };
     Ok(Node::new(node, clock::now()))
 }

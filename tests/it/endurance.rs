@@ -70,6 +70,8 @@ fn files(node: &Node) -> usize {
 #[tokio::test]
 async fn nothing_accumulates_over_restarts_and_tasks() {
     let mut mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
+    // The history is in memory. This one is full after 120 rounds.
+    std::fs::write(mesh.nodes[0].dir.join("config.toml"), "keep_jobs = 100").unwrap();
     let (rounds, mut before) = (rounds(8), None);
     for round in 0..rounds {
         let alpha = mesh.node("alpha").unwrap();
@@ -93,7 +95,7 @@ async fn nothing_accumulates_over_restarts_and_tasks() {
     assert!(after.descriptors <= before.descriptors + 10, "{before:?}, {after:?}");
     assert!(after.processes <= before.processes + 3, "{before:?}, {after:?}");
     assert!(after.files <= before.files + 1, "{before:?}, {after:?}");
-    // It knows the latest 10,000 jobs.
-    assert!(after.mib <= before.mib * 1.5 + 20.0, "{before:?}, {after:?}");
+    // The archive of ended tasks has a cache of 4 MiB, and 100 bytes for each task.
+    assert!(after.mib <= before.mib + 8.0, "{before:?}, {after:?}");
     mesh.stop().await.unwrap();
 }

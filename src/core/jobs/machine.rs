@@ -37,7 +37,7 @@ use crate::model::task::{AttemptId, Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::model::timers::Timers;
 
-/// Most ended jobs that a home remembers. The oldest are forgotten.
+/// How many ended jobs a home remembers by default. The oldest are forgotten.
 pub const ENDED_MAX: usize = 10_000;
 
 /// A job is given up after this many attempts that could not be started.
@@ -201,7 +201,8 @@ pub enum Input {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Jobs {
     me: NodeId,
-    jobs: BTreeMap<JobId, Entry>,
+    /// Boxed, because the nodes of the tree are often half empty.
+    jobs: BTreeMap<JobId, Box<Entry>>,
     /// When something is due for a job.
     due: Timers<JobId>,
     /// Jobs that have to end first, each with a job that waits for it.
@@ -213,6 +214,8 @@ pub struct Jobs {
     unended: Unended,
     /// Ended jobs, oldest first.
     ended: VecDeque<JobId>,
+    /// How many of them are kept.
+    ended_max: usize,
     batches: Batches,
     controller: Option<Leadership>,
 }
@@ -274,9 +277,16 @@ impl Jobs {
             expelled: BTreeSet::new(),
             unended: Unended::default(),
             ended: VecDeque::new(),
+            ended_max: ENDED_MAX,
             batches: Batches::default(),
             controller: None,
         }
+    }
+
+    /// The same home, which remembers so many ended jobs.
+    #[must_use]
+    pub fn keeping(self, ended_max: usize) -> Self {
+        Self { ended_max, ..self }
     }
 
     /// When it next needs [`Input::Deadline`].
@@ -419,7 +429,7 @@ impl Jobs {
     /// The job of a task, if the task is its latest attempt. Late events of earlier attempts are
     /// ignored.
     fn entry(&mut self, task: TaskId) -> Option<&mut Entry> {
-        self.jobs.get_mut(&task.job).filter(|entry| entry.record.task() == task)
+        self.jobs.get_mut(&task.job).map(Box::as_mut).filter(|entry| entry.record.task() == task)
     }
 
     fn set_due(&mut self, job: JobId, at: Option<Instant>) {

@@ -201,6 +201,13 @@ impl Replicas {
         }
     }
 
+    /// The same, for a node that remembers so many of its own ended jobs.
+    #[must_use]
+    pub fn keeping(mut self, jobs: usize) -> Self {
+        self.held.removable_max = Some(jobs.saturating_mul(HOLDERS));
+        self
+    }
+
     /// When it next needs [`Input::Deadline`].
     pub fn deadline(&self) -> Option<Instant> {
         earliest([self.timers.next(), self.look_at])

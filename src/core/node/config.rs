@@ -41,4 +41,6 @@ pub struct Config {
     pub listen: Duration,
     /// Most tasks that may run on this node at once.
     pub tasks_max: u32,
+    /// How many ended jobs this node remembers as their home.
+    pub keep_jobs: usize,
 }

@@ -41,6 +41,7 @@ fn config(number: u8, seniority: Option<u64>) -> Config {
         seed: [number; 32],
         listen,
         tasks_max: 256,
+        keep_jobs: 10_000,
     }
 }
 

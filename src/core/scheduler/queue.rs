@@ -24,7 +24,7 @@ use crate::model::task::AttemptId;
 use crate::model::time::Instant;
 
 /// Most waiting requests, over all homes.
-pub const REQUESTS_MAX: usize = 65_536;
+pub const REQUESTS_MAX: usize = 131_072;
 
 /// Most waiting requests of one home.
 pub const REQUESTS_PER_HOME_MAX: usize = 10_000;

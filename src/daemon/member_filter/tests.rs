@@ -66,6 +66,7 @@ impl Here {
             seed: [1; 32],
             listen: LISTEN,
             tasks_max: 256,
+            keep_jobs: 100,
         };
         let node = Node::new(config, clock::now());
         Self { node, member_filter: MemberFilter::new(policy), _folder: folder }

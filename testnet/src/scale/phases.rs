@@ -369,6 +369,7 @@ impl<'a> Run<'a> {
             seed: self.mesh.rng.random(),
             listen: LISTEN,
             tasks_max: 256,
+            keep_jobs: 10_000,
         };
         Node::new(config, self.mesh.now)
     }

@@ -22,8 +22,9 @@ const BATCHES_MAX: usize = 256;
 /// Batches of one array that wait for GPUs, at least. More do if many are running.
 const WAITING_MIN: usize = 8;
 
-/// Most ended batches that a home remembers, to find the output of their elements.
-const ENDED_MAX: usize = 100_000;
+/// Ended batches that a home remembers for each job that it may keep, to find the output of their
+/// elements.
+const ENDED_EACH: usize = 10;
 
 /// The least exit code of an array with cancelled elements: that of SIGTERM.
 const CANCELLED: i32 = 128 + 15;
@@ -84,7 +85,7 @@ impl Jobs {
     /// The job whose record contains that of this one: for a batch, its array; for a task of a job
     /// over several nodes, that job.
     pub fn stored_with(&self, job: JobId) -> JobId {
-        let Some(Entry { record: JobRecord { spec, .. }, .. }) = self.jobs.get(&job) else {
+        let Some(JobRecord { spec, .. }) = self.find(job) else {
             return job;
         };
         let array = spec.batch.as_ref().map(|batch| batch.array);
@@ -193,7 +194,7 @@ impl Jobs {
         let (id, is_ended) = (entry.record.spec.id, entry.record.state.is_ended());
         self.stop_asking(id);
         if entry.record.spec.is_part() && entry.record.spec.batch.is_none() {
-            self.jobs.insert(id, entry);
+            self.jobs.insert(id, Box::new(entry));
             return;
         }
         let ended = match &entry.record.spec.batch {
@@ -212,7 +213,7 @@ impl Jobs {
         } else {
             self.unended.add(&entry.record.spec, self.me);
         }
-        self.jobs.insert(id, entry);
+        self.jobs.insert(id, Box::new(entry));
     }
 
     /// The record of a batch has changed.
@@ -437,7 +438,7 @@ impl Jobs {
 
     /// Forgets the oldest batches, if there are too many.
     pub(super) fn forget_oldest_batches(&mut self, out: &mut Outbox<Effect>) {
-        while self.batches.ended.len() > ENDED_MAX {
+        while self.batches.ended.len() > self.ended_max.saturating_mul(ENDED_EACH) {
             let Some(batch) = self.batches.ended.front().copied() else { return };
             self.forget_batch(batch);
             out.push(Effect::Forget(batch));

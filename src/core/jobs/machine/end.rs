@@ -61,8 +61,14 @@ impl Jobs {
     }
 
     pub(super) fn forget_oldest(&mut self, out: &mut Outbox<Effect>) {
-        while self.ended.len() > ENDED_MAX {
-            let Some(job) = self.ended.pop_front() else { return };
+        while self.ended.len() > self.ended_max {
+            let Some(job) = self.ended.front().copied() else { return };
+            // Many can end at once, and other jobs may not have seen that yet.
+            let is_needed = self.end_of(job) == Some(None) || !self.dependents(job).is_empty();
+            if is_needed && self.ended.len() <= ENDED_MAX {
+                break;
+            }
+            self.ended.pop_front();
             self.remove_members(job, out);
             self.jobs.remove(&job);
             self.remove_batches(job, true, out);

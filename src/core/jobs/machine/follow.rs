@@ -435,7 +435,7 @@ impl Jobs {
             JobState::Running { place, .. } => place.node == node,
             _ => false,
         });
-        let note = |(job, entry): (&JobId, &mut Entry)| {
+        let note = |(job, entry): (&JobId, &mut Box<Entry>)| {
             entry.node_is_down = is_down;
             *job
         };

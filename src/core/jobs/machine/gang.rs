@@ -84,7 +84,8 @@ impl Jobs {
         let attempts = grants.iter().map(|grant| grant.value().attempt_id());
         let fits =
             |entry: &&Entry| entry.is_requesting() && entry.request().attempts().eq(attempts);
-        let Some(record) = entry.filter(fits).map(|entry| entry.record.clone()) else {
+        let Some(record) = entry.map(Box::as_ref).filter(fits).map(|entry| entry.record.clone())
+        else {
             // The answer to an outdated request: release the GPUs.
             for grant in grants {
                 let attempt = grant.value().attempt_id();
@@ -152,7 +153,7 @@ impl Jobs {
             |address: &&IpAddr| asked.iter().all(|it| it.2.addresses.contains(address));
         let (port, address) = (*port, addresses.iter().find(can_all_use).copied());
         let asked: Vec<(TaskId, Instant)> = asked.iter().map(|it| (it.0, it.1)).collect();
-        if let Some(Entry { record, .. }) = self.jobs.get_mut(&job) {
+        if let Some(Entry { record, .. }) = self.jobs.get_mut(&job).map(Box::as_mut) {
             // Before the first task starts, so that a later home knows that it may have.
             let gang = record.gang.get_or_insert_default();
             (gang.port, gang.address) = (Some(port), address);
@@ -282,7 +283,9 @@ impl Jobs {
     /// has already succeeded or failed.
     pub(super) fn note_unstarted(&mut self, job: JobId) {
         let has_result = self.has_result(job);
-        let Some(Entry { record, recalled, .. }) = self.jobs.get_mut(&job) else { return };
+        let Some(Entry { record, recalled, .. }) = self.jobs.get_mut(&job).map(Box::as_mut) else {
+            return;
+        };
         let keeps_going = record.spec.gang.as_ref().is_some_and(|gang| gang.keep_going);
         let can_restart = !keeps_going && !*recalled && record.tries() < ATTEMPTS_MAX;
         let gang = record.gang.get_or_insert_default();
@@ -334,7 +337,7 @@ impl Jobs {
 
     /// The record of a job over several nodes could not be stored in time.
     pub(super) fn wait_to_store(&mut self, job: JobId, now: Instant) {
-        let Some(Entry { record, .. }) = self.jobs.get(&job) else { return };
+        let Some(record) = self.find(job) else { return };
         if matches!(record.state, JobState::Waiting { .. }) {
             let is_copied = record.spec.origin.is_some();
             self.set_due(job, Some(now + REQUEST.longest()));

@@ -104,7 +104,7 @@ impl Jobs {
         if !entry.record.state.is_ended() {
             self.unended.remove(&entry.record.spec, self.me);
         }
-        Some(entry)
+        Some(*entry)
     }
 
     /// Jobs that were offered return to their node, which knows their state. Detached jobs keep

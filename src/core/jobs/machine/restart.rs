@@ -79,7 +79,7 @@ impl Jobs {
 
     /// Ends a job soon if it needs no answer of its node any more.
     pub(super) fn end_without_node(&mut self, job: JobId) {
-        if self.jobs.get(&job).is_some_and(Entry::ends_without_node) && !self.starts_again(job) {
+        if self.jobs.get(&job).is_some_and(|it| it.ends_without_node()) && !self.starts_again(job) {
             self.set_due(job, Some(Instant::ZERO));
         }
     }

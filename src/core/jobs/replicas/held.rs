@@ -34,11 +34,13 @@ const EMPTY_NUMBER_MAX: u64 = 1 << 40;
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Held {
-    registers: BTreeMap<JobId, Kept>,
+    registers: BTreeMap<JobId, Box<Kept>>,
     /// Bytes of the jobs of each node.
     bytes: BTreeMap<NodeId, usize>,
     /// Jobs that can be removed, oldest first: they have ended, or other nodes hold them now.
     removable: VecDeque<JobId>,
+    /// How many of them are kept while there is room; all if `None`.
+    pub(super) removable_max: Option<usize>,
     /// Jobs that have ended, and whose registers were removed. Otherwise a holder that was away at
     /// their end could start them again.
     removed: BTreeSet<JobId>,
@@ -113,7 +115,7 @@ impl Held {
     /// A majority has told this node about a later value.
     pub(super) fn learn(&mut self, me: NodeId, job: JobId, latest: Replica) {
         if let Some(kept) = self.registers.get(&job).cloned() {
-            self.insert(me, job, Kept { read: Some(latest), ..kept });
+            self.insert(me, job, Kept { read: Some(latest), ..*kept });
         }
     }
 
@@ -160,7 +162,7 @@ impl Held {
 
     /// Stores a register, if there is room.
     fn replace(&mut self, me: NodeId, job: JobId, from: NodeId, register: Register) -> bool {
-        let before = self.registers.get(&job);
+        let before = self.registers.get(&job).map(Box::as_ref);
         let (freed, payer) = before.map_or((0, from), |before| (before.size(), before.payer));
         let is_same = |kept: &&Kept| kept.register.replica() == register.replica();
         let read = before.filter(is_same).and_then(|kept| kept.read.clone());
@@ -187,10 +189,10 @@ impl Held {
         }
         *self.bytes.entry(kept.payer).or_default() += kept.size();
         self.families.insert(family(job), job);
-        self.registers.insert(job, kept);
+        self.registers.insert(job, Box::new(kept));
     }
 
-    fn remove(&mut self, job: JobId) -> Option<Kept> {
+    fn remove(&mut self, job: JobId) -> Option<Box<Kept>> {
         let kept = self.registers.remove(&job)?;
         self.families.remove(&family(job));
         *self.bytes.entry(kept.payer).or_default() -= kept.size();
@@ -219,7 +221,8 @@ impl Held {
     /// Removes the oldest job that can be removed, if there is little room for another one from
     /// this node. Returns whether that job has surely ended: a forged record proves nothing.
     pub(super) fn remove_excess(&mut self, from: NodeId) -> Option<(JobId, bool)> {
-        let is_full = self.registers.len() >= REGISTERS_MAX;
+        let is_full = self.registers.len() >= REGISTERS_MAX
+            || self.removable_max.is_some_and(|max| self.removable.len() > max);
         let has_many = self.bytes.get(&from).is_some_and(|bytes| *bytes > BYTES_MAX / 4 * 3);
         let is_from = |job: &JobId| self.registers.get(job).is_some_and(|it| it.payer == from);
         let at = match (is_full, has_many) {

@@ -61,3 +61,19 @@ fn jobs_of_another_machine_take_no_room_of_an_account_with_the_same_name() {
     home.handle(Input::Moved(JobId::from_bits(7)));
     assert_eq!(home.jobs.unended(), 0);
 }
+
+#[test]
+fn a_short_history_forgets_the_oldest_job_when_its_end_is_stored() {
+    let mut home = Home { jobs: Jobs::new(node(HOME)).keeping(2), now: Instant::ZERO, at: AT };
+    let end = |home: &mut Home, number| {
+        let id = JobId::from_bits(number);
+        home.handle(Input::Submit(Box::new(JobSpec { id, ..spec() }), Vec::new()));
+        home.handle(Input::Cancel { job: id, now: false });
+        home.jobs.iter().map(|record| record.spec.id.bits()).collect::<Vec<_>>()
+    };
+    assert_eq!([1, 2, 3].map(|number| end(&mut home, number).len()), [1, 2, 3]);
+    for job in [1, 2, 3].map(JobId::from_bits) {
+        home.handle(Input::Stored { job, ended: true });
+    }
+    assert_eq!(end(&mut home, 4), [3, 4]);
+}

@@ -259,6 +259,7 @@ impl World {
             seed,
             listen,
             tasks_max: 256,
+            keep_jobs: 10_000,
         }
     }
 }
