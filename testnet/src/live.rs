@@ -6,6 +6,7 @@ mod demo;
 mod files;
 pub mod leftovers;
 pub mod mesh;
+mod queue;
 mod talk;
 pub mod task;
 mod up;

@@ -66,6 +66,12 @@ fn the_benchmark_measures_everything_beside_its_floors() {
 }
 
 #[test]
+fn a_long_queue_reaches_the_next_controller() {
+    let found = json(&["queue", "--json", "--jobs", "300"]);
+    assert!(value(&found, "a new controller knows all jobs") > 0.0, "{found}");
+}
+
+#[test]
 fn a_benchmark_of_nothing_is_refused_with_the_reason() {
     let output = Command::new(env!("CARGO_BIN_EXE_testnet"))
         .args(["bench", "--tasks", "0"])

@@ -11,7 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::mesh::Program;
 use super::talk::Talk;
-use super::{bench, demo, files, up};
+use super::{bench, demo, files, queue, up};
 use crate::command::tell;
 use crate::figures::{Figure, number};
 
@@ -38,6 +38,9 @@ pub(crate) enum Command {
     /// Measure how fast a project gets to another machine, compared with rsync over SSH.
     #[command(after_help = "Example: testnet files --files 2000 --mib 100")]
     Files(files::Arguments),
+    /// Measure a mesh in which many jobs wait: submissions, memory, and a change of controller.
+    #[command(after_help = "Example: testnet queue --jobs 20000")]
+    Queue(queue::Arguments),
 }
 
 impl Command {
@@ -111,6 +114,7 @@ async fn run(command: Command) -> Result<()> {
         }
         Command::Up(arguments) => up::run(&program, &arguments).await,
         Command::Bench(arguments) => bench::run(&program, &arguments).await,
+        Command::Queue(arguments) => queue::run(&program, &arguments).await,
         Command::Files(arguments) => files::run(&program, &arguments).await,
     }
 }

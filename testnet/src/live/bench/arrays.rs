@@ -3,8 +3,6 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use gpuvine::api::Submit;
 
 use crate::figures::Figure;
 use crate::live::command::distribution;
@@ -19,12 +17,6 @@ const ROUNDS: usize = 3;
 
 /// The factor between the array of the first measurement and the large one that only waits.
 const LARGE: usize = 20;
-
-/// Most jobs that wait. A home has room for 10,000, and gives one user four fifths of it.
-const QUEUED_MAX: usize = 7_900;
-
-/// Submissions at the same time.
-const IN_FLIGHT: usize = 64;
 
 /// Runs `true` once for each element.
 pub(super) async fn measure(program: &Program, elements: usize) -> Result<Vec<Figure>> {
@@ -43,28 +35,11 @@ pub(super) async fn measure(program: &Program, elements: usize) -> Result<Vec<Fi
     let (bare, array): (Result<f64>, Result<f64>) = (rate(bare_ms), rate(array_ms));
     let (bare, array) = (bare?, array?);
 
-    let waiting = Submit {
-        gpus: 1,
-        // `true` in base64.
-        args: vec!["dHJ1ZQ==".into()],
-        detached: true,
-        ..Submit::default()
-    };
     let before = memory(&mesh)?;
     let watch = Stopwatch::start();
     submit(home, LARGE * elements, &["sleep", "1000"]).await?;
     let submitted_ms = watch.ms();
     let used = memory(&mesh)? - before;
-
-    // They wait, because the array has all GPUs.
-    let jobs = (2 * elements).min(QUEUED_MAX);
-    let before = memory(&mesh)?;
-    let watch = Stopwatch::start();
-    let client = home.client();
-    let submissions = stream::iter(0..jobs).map(|_| client.submit(&waiting));
-    submissions.buffer_unordered(IN_FLIGHT).try_for_each(async |_| Ok(())).await?;
-    let queue_rate = jobs as f64 / (watch.ms() / 1_000.0);
-    let queue_mib = memory(&mesh)? - before;
     mesh.stop().await?;
     let large = format!("array of {} elements", LARGE * elements);
     Ok(vec![
@@ -74,8 +49,6 @@ pub(super) async fn measure(program: &Program, elements: usize) -> Result<Vec<Fi
             .promise("at least 60 %"),
         Figure::new(format!("submit an {large}"), submitted_ms, "ms"),
         Figure::new(format!("memory of an {large}"), used, "MiB"),
-        Figure::new(format!("submit {jobs} jobs that wait"), queue_rate, "/s"),
-        Figure::new(format!("memory of {jobs} jobs that wait"), queue_mib, "MiB"),
     ])
 }
 

@@ -1,0 +1,109 @@
+//! Measures a mesh in which very many jobs wait: how fast they are accepted, how much memory they
+//! take, and whether other jobs still start, also after the controller was killed.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use gpuvine::api::Submit;
+
+use super::command::{distribution, show};
+use super::mesh::{Mesh, Node, Program};
+use super::talk::Talk;
+use crate::figures::Figure;
+use crate::stopwatch::Stopwatch;
+
+/// Most jobs of each home. It has room for 10,000, and gives one user four fifths of it.
+const JOBS_EACH: usize = 7_900;
+
+/// Submissions at the same time.
+const IN_FLIGHT: usize = 64;
+
+/// How long a controller may take until it knows all jobs.
+const KNOWN_WITHIN: Duration = Duration::from_mins(5);
+
+/// What to measure.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Number of jobs. They are submitted on as few nodes as possible.
+    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    jobs: usize,
+    /// Print only the figures, as one JSON value.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Starts a mesh whose only GPU is in use, and measures.
+pub(crate) async fn run(program: &Program, &Arguments { jobs, json }: &Arguments) -> Result<()> {
+    ensure!(jobs > 0, "--jobs 0: must be at least 1");
+    let talk = Talk::new(json);
+    let homes: Vec<_> = (0..jobs.div_ceil(JOBS_EACH)).map(|it| format!("home{it}")).collect();
+    let mut nodes = vec![("first", "none"), ("gpu", "sim:1xA100-80G")];
+    nodes.extend(homes.iter().map(|name| (name.as_str(), "none")));
+    talk.step(&format!("starting {} daemons", nodes.len()));
+    let mut mesh = Mesh::start(program, &nodes).await?;
+    mesh.nodes[1].output(&["submit", "--gpus", "1", "--", "sleep", "100000"]).await?;
+    let empty = short_jobs("a short job while none waits", &mesh.nodes[1]).await?;
+    let before: f64 = mesh.resident_mib()?.iter().sum();
+
+    talk.step(&format!("submitting {jobs} jobs"));
+    // `true` in base64.
+    let job =
+        Submit { gpus: 1, args: vec!["dHJ1ZQ==".into()], detached: true, ..Submit::default() };
+    let clients: Vec<_> = mesh.nodes[2..].iter().map(Node::client).collect();
+    let watch = Stopwatch::start();
+    let submissions = stream::iter(0..jobs).map(|number| clients[number / JOBS_EACH].submit(&job));
+    submissions.buffer_unordered(IN_FLIGHT).try_for_each(async |_| Ok(())).await?;
+    let rate = jobs as f64 / (watch.ms() / 1_000.0);
+    let controller = all_queued(&mesh, jobs).await?;
+    let memory = mesh.resident_mib()?;
+    let each = (memory.iter().sum::<f64>() - before) * 1024.0 / jobs as f64;
+    let full = short_jobs(&format!("a short job while {jobs} wait"), &mesh.nodes[1]).await?;
+
+    talk.step("killing the controller");
+    let watch = Stopwatch::start();
+    mesh.node(&controller)?.kill().await?;
+    all_queued(&mesh, jobs).await?;
+    let figures = [
+        Figure::new(format!("submit {jobs} jobs that wait"), rate, "/s"),
+        Figure::of("memory of a daemon", memory, "MiB").context("there are no daemons")?,
+        Figure::new("memory for a job, on all nodes together", each, "KiB"),
+        empty,
+        full,
+        Figure::new("a new controller knows all jobs", watch.ms(), "ms"),
+    ];
+    // Its jobs end with it.
+    drop(mesh);
+    show(&figures, json, "")
+}
+
+/// Runs some jobs without a GPU, one at a time.
+async fn short_jobs(what: &str, node: &Node) -> Result<Figure> {
+    let mut times = Vec::new();
+    for _ in 0..20 {
+        let watch = Stopwatch::start();
+        node.output(&["run", "-q", "--gpus", "0", "--", "true"]).await?;
+        times.push(watch.ms());
+    }
+    distribution(what, times)
+}
+
+/// Waits until a controller has so many jobs in its queue, and returns its name.
+async fn all_queued(mesh: &Mesh, jobs: usize) -> Result<String> {
+    let wait = async {
+        loop {
+            let leader = mesh.nodes[1].client().status().await?.controller.map(|it| it.name);
+            let leads = |node: &&Node| node.runs() && Some(&node.name) == leader.as_ref();
+            if let Some(node) = mesh.nodes.iter().find(leads)
+                && node.client().status().await?.queue as usize >= jobs
+            {
+                return Ok(node.name.clone());
+            }
+            // To ask after each of so many changes would slow it down.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let known = tokio::time::timeout(KNOWN_WITHIN, wait).await;
+    known.with_context(|| format!("no controller knows all {jobs} jobs after {KNOWN_WITHIN:?}"))?
+}
