@@ -1,4 +1,4 @@
-//! Data that survives a restart: an embedded database, counters, and secret files.
+//! Data that survives a restart: a database, counters, and secret files.
 //!
 //! One thread owns the database and writes in groups: requests that arrive within a few
 //! milliseconds, or while the disk is busy, share one commit. Every commit is flushed before it is
@@ -12,13 +12,15 @@ mod counters;
 mod database;
 mod journal;
 mod location;
+mod log;
 mod queue;
+mod rows;
 pub mod secret;
-mod specs;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -30,6 +32,7 @@ use self::counters::Counters;
 use self::database::Database;
 use self::journal::Journal;
 use self::queue::{Done, Group, Receiver, Sender, queue};
+use self::rows::Key;
 use crate::auth::{Credential, Expulsion, TicketId, Used};
 use crate::clock;
 use crate::core::jobs::JobRecord;
@@ -74,15 +77,6 @@ pub enum StoreError {
         folder: PathBuf,
         /// The original folder.
         original: PathBuf,
-    },
-    /// The database has failed.
-    #[error("the database {} failed", path.display())]
-    Database {
-        /// Its file.
-        path: PathBuf,
-        /// Why.
-        #[source]
-        source: redb::Error,
     },
     /// A file cannot be read or written.
     #[error("cannot use {}", path.display())]
@@ -207,7 +201,8 @@ impl Store {
     ///
     /// # Errors
     /// If another daemon is using it, it is a copy, a newer version wrote it, or the disk fails.
-    /// Damaged data is not an error: it is moved aside and listed in [`Loaded::notes`].
+    /// Damaged data is not an error: it is repaired or moved aside, and listed in
+    /// [`Loaded::notes`].
     pub fn open(folder: &Path) -> Result<(Self, Loaded), StoreError> {
         let fail = |source| StoreError::File { path: folder.to_owned(), source };
         // On a full disk, this makes room for the first commits.
@@ -219,7 +214,9 @@ impl Store {
         let before = loaded.incarnation.max(counters.incarnation);
         counters.raise(before.next(), loaded.term);
         (loaded.incarnation, loaded.term) = (counters.incarnation, counters.term);
-        let mut changes = journal::read(folder, before).unwrap_or_else(|| outdated(&loaded.jobs));
+        let changes = journal::read(folder, before).unwrap_or_else(|| outdated(&loaded.jobs));
+        let latest: HashMap<_, _> = changes.into_iter().map(|it| (it.key(), it)).collect();
+        let mut changes: Vec<StoreWrite> = latest.into_values().collect();
         for change in &mut changes {
             if let StoreWrite::Job(record) = change {
                 loaded.find_spec(record);
@@ -231,6 +228,8 @@ impl Store {
             database.write(&changes, before, loaded.term)?;
             loaded.apply(changes);
         }
+        // The records have those that they need.
+        loaded.specs.clear();
         // In this order: the journal must not be older than the counters.
         let journal = Journal::begin(folder, loaded.incarnation).map_err(fail)?;
         counters.save()?;
@@ -294,16 +293,14 @@ impl Loaded {
     }
 
     fn apply(&mut self, changes: Vec<StoreWrite>) {
-        let mut jobs: BTreeMap<JobId, JobRecord> =
-            self.jobs.drain(..).map(|record| (record.spec.id, record)).collect();
+        let changed: HashSet<Key> = changes.iter().map(StoreWrite::key).collect();
+        self.jobs.retain(|record| !changed.contains(&Key::Job(record.spec.id)));
         for change in changes {
-            match change {
-                StoreWrite::Job(record) => drop(jobs.insert(record.spec.id, *record)),
-                StoreWrite::ForgetJob(job) => drop(jobs.remove(&job)),
-                _ => {}
+            if let StoreWrite::Job(record) = change {
+                self.jobs.push(*record);
             }
         }
-        self.jobs = jobs.into_values().collect();
+        self.jobs.sort_unstable_by_key(|record| record.spec.id);
     }
 }
 
@@ -355,6 +352,7 @@ fn serve(mut database: Database, mut counters: Counters, requests: &Receiver) {
             group.merge(later);
         }
         write_group(group, &mut database, &mut counters, requests);
+        database.compact_if_due();
     }
 }
 

@@ -3,15 +3,15 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::mem::{Discriminant, discriminant, take};
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
 use parking_lot::Mutex;
 
 use super::StoreWrite;
-use crate::auth::TicketId;
-use crate::model::id::{Incarnation, JobId, NodeId, Term};
+use super::rows::Key;
+use crate::model::id::{Incarnation, Term};
 use crate::model::time::Duration;
 
 /// Called when a change is stored.
@@ -27,37 +27,6 @@ const WAITING_MAX: usize = 16_384;
 /// dropped: the next start finds what was to be removed.
 const REMOVALS_MAX: usize = 65_536;
 
-/// What a change is about.
-#[derive(PartialEq, Eq, Hash)]
-enum Subject {
-    Delivery(JobId),
-    Job(JobId),
-    Peer(NodeId),
-    Register(JobId),
-    Ticket(TicketId),
-    /// This node.
-    Own(Discriminant<StoreWrite>),
-}
-
-impl Subject {
-    fn of(change: &StoreWrite) -> Self {
-        match change {
-            StoreWrite::Delivery(job, _) => Self::Delivery(*job),
-            StoreWrite::ForgetJob(job) => Self::Job(*job),
-            StoreWrite::Job(record) => Self::Job(record.spec.id),
-            StoreWrite::Peer(node, _) => Self::Peer(*node),
-            StoreWrite::Register(job, _) => Self::Register(*job),
-            StoreWrite::Ticket(ticket, _) => Self::Ticket(*ticket),
-            StoreWrite::Credential(_)
-            | StoreWrite::Drained(_)
-            | StoreWrite::Expelled(_)
-            | StoreWrite::Incarnation(_)
-            | StoreWrite::Seniority(_)
-            | StoreWrite::Term(_) => Self::Own(discriminant(change)),
-        }
-    }
-}
-
 /// Changes that are written together.
 #[derive(Default)]
 pub(super) struct Group {
@@ -65,7 +34,7 @@ pub(super) struct Group {
     /// For each of them, the calls that wait for it.
     calls: Vec<VecDeque<Done>>,
     /// The place of each in `changes`.
-    places: HashMap<Subject, usize>,
+    places: HashMap<Key, usize>,
     removals: usize,
     /// Calls that wait until all earlier changes are in the journal, or in the database.
     journaled: VecDeque<Done>,
@@ -90,7 +59,7 @@ impl Group {
         self.is_urgent |= is_urgent(&change);
         self.removals += usize::from(is_removal(&change));
         let next = self.changes.len();
-        let at = *self.places.entry(Subject::of(&change)).or_insert(next);
+        let at = *self.places.entry(change.key()).or_insert(next);
         if at == next {
             self.changes.push(change);
             self.calls.push(VecDeque::new());

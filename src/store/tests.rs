@@ -1,5 +1,7 @@
 //! Stored data survives restarts, crashes and damaged files.
 
+mod damage;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
@@ -91,7 +93,8 @@ fn what_was_kept_is_found_again_and_each_start_has_a_higher_number() {
 /// Copies a state folder as it would be if its daemon was killed now.
 fn killed(folder: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
-    for name in ["fence", "gpuvine.redb", "journal"] {
+    fs::create_dir(copy.path().join("database")).unwrap();
+    for name in ["fence", "database/log", "journal"] {
         fs::copy(folder.join(name), copy.path().join(name)).unwrap();
     }
     copy
@@ -147,6 +150,21 @@ fn a_journal_does_not_grow_without_end() {
         assert!(writes < 1_000, "{size}");
     }
     drop(store);
+    assert_eq!(Store::open(folder.path()).unwrap().1.jobs, [large]);
+}
+
+#[test]
+fn the_database_does_not_grow_without_end_also_if_it_is_restarted_often() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut large = record(7);
+    for round in 0..40 {
+        let (store, _) = Store::open(folder.path()).unwrap();
+        large.spec.task = Some(spec(&vec![round; 1 << 17]));
+        write(&store, StoreWrite::Job(Box::new(large.clone())));
+    }
+    let [first, copy] =
+        log::NAMES.map(|it| fs::read(folder.path().join("database").join(it)).unwrap());
+    assert!(first.len() < 2 << 20 && first == copy, "{}", first.len());
     assert_eq!(Store::open(folder.path()).unwrap().1.jobs, [large]);
 }
 
@@ -215,67 +233,6 @@ fn two_daemons_never_share_a_folder() {
 }
 
 #[test]
-fn a_database_cut_off_anywhere_is_set_aside_and_the_fences_hold() {
-    let folder = tempfile::tempdir().unwrap();
-    let (store, _) = Store::open(folder.path()).unwrap();
-    write(&store, StoreWrite::Job(Box::new(record(7))));
-    write(&store, StoreWrite::Term(Term(9)));
-    drop(store);
-    let path = folder.path().join("gpuvine.redb");
-    let whole = fs::read(&path).unwrap();
-    let mut before = Incarnation(1);
-    for len in (0..whole.len()).step_by(whole.len() / 24) {
-        fs::write(&path, &whole[..len]).unwrap();
-        let (store, loaded) = Store::open(folder.path()).unwrap_or_else(|e| panic!("{len}: {e:?}"));
-        assert!(loaded.incarnation > before && loaded.term == Term(9), "cut at {len}");
-        before = loaded.incarnation;
-        drop(store);
-    }
-}
-
-/// Before the fix, redb's panic ended the daemon at each start.
-#[test]
-fn a_flipped_bit_never_stops_the_daemon_or_changes_a_job_silently() {
-    let folder = tempfile::tempdir().unwrap();
-    let (store, _) = Store::open(folder.path()).unwrap();
-    let records = [record(7), record(8)];
-    records.iter().for_each(|it| write(&store, StoreWrite::Job(Box::new(it.clone()))));
-    drop(store);
-    let path = folder.path().join("gpuvine.redb");
-    let whole = fs::read(&path).unwrap();
-    let used: Vec<usize> = (0..whole.len()).filter(|at| whole[*at] != 0).collect();
-    // `GPUVINE_ROUNDS=400` tries each byte.
-    let rounds = std::env::var("GPUVINE_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
-    for at in used.into_iter().step_by(400 / rounds) {
-        let mut damaged = whole.clone();
-        damaged[at] ^= 1 << (at % 8);
-        fs::write(&path, &damaged).unwrap();
-        let (_store, loaded) = Store::open(folder.path()).unwrap_or_else(|e| panic!("{at}: {e:?}"));
-        assert!(loaded.jobs == records || !loaded.notes.is_empty(), "{at}: {:?}", loaded.jobs);
-        // Only some hundred are kept.
-        let _ = fs::remove_file(path.with_extension("redb.damaged-1"));
-    }
-}
-
-/// Before the fix, the daemon asked for a newer version of gpuvine.
-#[test]
-fn a_damaged_format_number_does_not_look_like_a_newer_version() {
-    let folder = tempfile::tempdir().unwrap();
-    drop(Store::open(folder.path()).unwrap());
-    let path = folder.path().join("gpuvine.redb");
-    let whole = fs::read(&path).unwrap();
-    let name = whole.windows(6).position(|bytes| bytes == b"format").unwrap();
-    let page = name - name % 4096;
-    // One of them is the number.
-    for at in (page..page + 4096).filter(|at| whole[*at] == 1) {
-        let mut damaged = whole.clone();
-        damaged[at] = 3;
-        fs::write(&path, &damaged).unwrap();
-        Store::open(folder.path()).unwrap_or_else(|error| panic!("{at}: {error:?}"));
-    }
-}
-
-#[test]
 fn a_damaged_fence_stops_the_node_and_says_what_to_do() {
     let folder = tempfile::tempdir().unwrap();
     drop(Store::open(folder.path()).unwrap());
@@ -335,6 +292,7 @@ fn what_jobs_run_is_stored_once_until_the_last_of_them_has_ended() {
     let store_and_load = |jobs: &[JobRecord]| {
         let writes = || jobs.iter().map(|job| StoreWrite::Job(Box::new(job.clone()))).collect();
         write_once(folder.path(), |_| writes()).unwrap();
+        Database::open(folder.path()).unwrap().0.compact().unwrap();
         let (_, loaded) = Database::open(folder.path()).unwrap();
         assert_eq!(loaded.jobs[..jobs.len()], *jobs);
         loaded.specs.len()
@@ -349,6 +307,7 @@ fn what_jobs_run_is_stored_once_until_the_last_of_them_has_ended() {
     assert_eq!(store_and_load(&[ended(record(7))]), 2);
     assert_eq!(store_and_load(&[ended(record(7)), ended(record(8))]), 1);
     write_once(folder.path(), |_| vec![StoreWrite::ForgetJob(JobId::from_bits(9))]).unwrap();
+    Database::open(folder.path()).unwrap().0.compact().unwrap();
     assert!(Database::open(folder.path()).unwrap().1.specs.is_empty());
 }
 
@@ -358,10 +317,9 @@ fn a_copy_that_was_made_before_the_first_start_is_refused() {
     let [one, copy] = ["one", "copy"].map(|name| root.path().join(name));
     fs::create_dir(&one).unwrap();
     write_once(&one, |_| Vec::new()).unwrap();
-    fs::create_dir(&copy).unwrap();
-    for file in fs::read_dir(&one).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), copy.join(file.file_name())).unwrap();
-    }
+    assert!(
+        std::process::Command::new("cp").arg("-R").args([&one, &copy]).status().unwrap().success()
+    );
     assert!(matches!(Store::open(&copy), Err(StoreError::Copy { .. })));
     assert!(Store::open(&one).is_ok());
 }
@@ -370,7 +328,6 @@ fn a_copy_that_was_made_before_the_first_start_is_refused() {
 #[test]
 fn jobs_of_an_older_version_are_read() {
     let folder = tempfile::tempdir().unwrap();
-    drop(Store::open(folder.path()).unwrap());
     let chdir = Some(b"/data".to_vec().into());
     let command = TaskSpec { args: vec![b"train".to_vec().into()], chdir, ..TaskSpec::default() };
     let mut old = ciborium::Value::serialized(&record(7)).unwrap();
@@ -380,15 +337,18 @@ fn jobs_of_an_older_version_are_read() {
     fields.push(("command".into(), ciborium::Value::serialized(&command).unwrap()));
     let mut row = Vec::new();
     ciborium::into_writer(&old, &mut row).unwrap();
-    let database = redb::Database::open(folder.path().join("gpuvine.redb")).unwrap();
+    let database = redb::Database::create(folder.path().join("gpuvine.redb")).unwrap();
     let write = database.begin_write().unwrap();
     let jobs = redb::TableDefinition::<u64, &[u8]>::new("jobs");
     write.open_table(jobs).unwrap().insert(7, row.as_slice()).unwrap();
     write.commit().unwrap();
+    assert!(matches!(Store::open(folder.path()), Err(StoreError::Busy(_))));
     drop(database);
-    let mut expected = record(7);
+    let mut expected = JobRecord { outdated: true, ..record(7) };
     (expected.spec.task, expected.spec.directory) = (None, command.chdir);
     assert_eq!(Store::open(folder.path()).unwrap().1.jobs, [expected]);
+    // That version must not start without them.
+    assert!(redb::Database::create(folder.path().join("gpuvine.redb")).is_err());
 }
 
 /// It would take records that it cannot read for damaged ones, and end the tasks.
@@ -396,16 +356,11 @@ fn jobs_of_an_older_version_are_read() {
 fn a_folder_of_a_newer_version_is_refused_and_left_alone() {
     let folder = tempfile::tempdir().unwrap();
     drop(Store::open(folder.path()).unwrap());
-    let path = folder.path().join("gpuvine.redb");
-    let database = redb::Database::open(&path).unwrap();
-    let write = database.begin_write().unwrap();
-    let facts = redb::TableDefinition::<&str, &[u8]>::new("facts");
-    write.open_table(facts).unwrap().insert("format", [23].as_slice()).unwrap();
-    write.commit().unwrap();
-    drop(database);
+    let path = folder.path().join("database");
+    log::Log::create(&path, [Ok(cbor::encode(&23))]).unwrap();
     fs::write(folder.path().join("journal"), "of a newer version").unwrap();
-    let why = Store::open(folder.path()).unwrap_err().to_string();
-    assert!(why.starts_with(path.to_str().unwrap()) && why.contains("install"), "{why}");
+    let why = format!("{:#}", anyhow::Error::new(Store::open(folder.path()).unwrap_err()));
+    assert!(why.contains(path.to_str().unwrap()) && why.contains("install"), "{why}");
     assert_eq!(fs::read(folder.path().join("journal")).unwrap(), b"of a newer version");
 }
 
@@ -413,8 +368,7 @@ fn a_folder_of_a_newer_version_is_refused_and_left_alone() {
 #[test]
 fn peers_of_an_older_version_are_read() {
     let folder = tempfile::tempdir().unwrap();
-    drop(Store::open(folder.path()).unwrap());
-    let database = redb::Database::open(folder.path().join("gpuvine.redb")).unwrap();
+    let database = redb::Database::create(folder.path().join("gpuvine.redb")).unwrap();
     let write = database.begin_write().unwrap();
     let addresses = vec!["/ip4/192.0.2.1/tcp/1".to_owned()];
     let record = cbor::encode(&addresses);

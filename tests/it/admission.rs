@@ -42,8 +42,8 @@ async fn strangers_late_comers_and_copies_are_refused_on_both_sides() {
     let beta = mesh.node("beta").unwrap();
     beta.leave().await.unwrap();
     let copied = mesh.root().join("copy");
-    std::fs::create_dir(&copied).unwrap();
-    for file in ["gpuvine.redb", "mesh"] {
+    std::fs::create_dir_all(copied.join("database")).unwrap();
+    for file in ["database/log", "mesh"] {
         std::fs::copy(mesh.root().join("beta").join(file), copied.join(file)).unwrap();
     }
     mesh.node("beta").unwrap().start(None).await.unwrap();

@@ -11,8 +11,8 @@ use crate::support::{code, gpuvine, mesh, program, text};
 
 /// Copies the files that a backup or a disk image of a machine contains.
 fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for file in ["gpuvine.redb", "fence", "identity.key", "mesh"] {
+    std::fs::create_dir_all(to.join("database")).unwrap();
+    for file in ["database/log", "fence", "identity.key", "mesh"] {
         std::fs::copy(from.join(file), to.join(file)).unwrap();
     }
 }

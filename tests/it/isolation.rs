@@ -27,7 +27,7 @@ pub(crate) const SOMEBODY: u32 = 54_321;
 /// node's folder.
 const ATTACK: &str = r#"
 got() { echo "$@"; }
-for file in mesh.key identity.key gpuvine.redb config.toml; do
+for file in mesh.key identity.key database/log config.toml; do
     cat "../../../$file" && got "$file by .."
     cat "$DIR/$file" && got "$file by its path"
     ln -s "$DIR/$file" link && cat link && got "$file by a link"

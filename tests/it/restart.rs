@@ -192,7 +192,7 @@ async fn the_first_node_returns_without_its_database() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = mesh.node("alpha").unwrap();
     alpha.kill().await.unwrap();
-    std::fs::remove_file(alpha.dir.join("gpuvine.redb")).unwrap();
+    std::fs::remove_dir_all(alpha.dir.join("database")).unwrap();
     alpha.start(None).await.unwrap();
     mesh.settle().await.unwrap();
     let output =

@@ -159,7 +159,7 @@ fn is_environment(folder: &Path) -> bool {
 
 /// Whether a folder has the secret keys of a node.
 fn is_state(folder: &Path) -> bool {
-    folder.join("identity.key").exists() && folder.join("gpuvine.redb").exists()
+    folder.join("identity.key").exists() && folder.join("mesh").exists()
 }
 
 /// Reads a file with rules. What cannot be understood is ignored, as git does.
