@@ -1,15 +1,22 @@
 //! Sends requests to the controller: all waiting jobs when the controller changes, then each again
 //! until it is answered. Handles the answers.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use super::{Effect, Entry, Jobs, REQUEST};
-use crate::core::jobs::{JobState, Rejection};
+use crate::core::jobs::{JobRecord, JobState, Rejection};
 use crate::model::control::{Message, PRESENT_REQUESTS_MAX, ResourceRequest};
 use crate::model::grant::Grant;
 use crate::model::id::{JobId, Leadership, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::request::WaitReason;
 use crate::model::signed::Signed;
-use crate::model::time::{Instant, WallTime};
+use crate::model::time::{Duration, Instant, WallTime};
+
+/// The time between two requests that do not fit into the first message to a new controller. If
+/// thousands are sent at once, most are dropped.
+const PRESENT_EVERY: Duration = Duration::from_millis(1);
 
 impl Jobs {
     pub(super) fn on_controller(
@@ -36,22 +43,42 @@ impl Jobs {
         jobs.map(|(job, _)| *job).collect()
     }
 
-    /// Sends all waiting requests to the controller.
+    /// The waiting jobs, those first that a controller would serve first. Their owners take turns.
+    fn waiting_in_order(&self) -> Vec<JobId> {
+        let waiting = self.jobs.values().filter(|entry| entry.is_requesting());
+        let mut records: Vec<_> = waiting.map(|entry| &entry.record).collect();
+        records.sort_by_key(|it| {
+            (Reverse(it.spec.priority), it.key.is_none(), it.key, it.spec.submitted)
+        });
+        let mut ahead = BTreeMap::<&str, usize>::new();
+        let mut turns = Vec::new();
+        for JobRecord { spec, .. } in records {
+            let turn = ahead.entry(&spec.owner).or_default();
+            turns.push((*turn, spec.id));
+            *turn += 1;
+        }
+        turns.sort_by_key(|(turn, _)| *turn);
+        turns.into_iter().map(|(_, job)| job).collect()
+    }
+
+    /// Sends the first waiting requests to the controller, and the others soon.
     pub(super) fn present(&mut self, now: Instant, out: &mut Outbox<Effect>) {
         if self.controller.is_none() {
             return;
         }
-        let mut requests = Vec::new();
-        for job in self.waiting() {
+        let (mut requests, mut waiting) = (Vec::new(), self.waiting_in_order().into_iter());
+        for job in waiting.by_ref().take(PRESENT_REQUESTS_MAX) {
             let Some(entry) = self.jobs.get(&job) else { continue };
             // A controller that cannot read one of these would ignore all.
-            let is_alone = entry.record.spec.need.is_unknown_to_earlier_versions();
-            if requests.len() >= PRESENT_REQUESTS_MAX || is_alone {
+            if entry.record.spec.need.is_unknown_to_earlier_versions() {
                 self.request(job, now, out);
             } else {
                 requests.push(entry.request());
                 self.set_due(job, Some(now + REQUEST.wait(0)));
             }
+        }
+        for (number, job) in (1..).zip(waiting) {
+            self.set_due(job, Some(now + PRESENT_EVERY * number));
         }
         out.push(Effect::Present(requests));
     }

@@ -29,3 +29,29 @@ fn a_request_that_an_earlier_version_cannot_read_is_sent_alone() {
     assert_eq!(others.len(), 1);
     assert_eq!(others[0].attempt.job, JobId::from_bits(8));
 }
+
+/// Before the fix, it got them in the order of their random ids, and so many at once that the first
+/// in the queue could be missing for most of a minute.
+#[test]
+fn a_new_controller_gets_the_front_of_a_long_queue_first() {
+    let mut home = Home::with(JobSpec { owner: "other".into(), ..spec() });
+    let jobs: Vec<JobId> = (100..1_100).rev().map(JobId::from_bits).collect();
+    for (seq, id) in (0..).zip(&jobs) {
+        home.handle(Input::Submit(Box::new(JobSpec { id: *id, ..spec() }), Vec::new()));
+        let (attempt, key) =
+            (AttemptId { job: *id, ..attempt(1) }, OrderKey { term: Term(1), seq });
+        let reason = WaitReason::Behind { ahead: 0, user_limit: None };
+        home.hear(Message::Queued { attempt, key, reason });
+    }
+    let leadership = Leadership { term: Term(2), controller: node(9) };
+    let effects = home.handle(Input::Controller(Some(leadership)));
+    let Some(Effect::Present(first)) = effects.last() else { panic!("it presents itself") };
+    let mut sent: Vec<JobId> = first.iter().map(|request| request.attempt.job).collect();
+    assert_eq!(sent.remove(1), JobId::from_bits(7));
+    for _ in 0..8 {
+        let next = requests(&home.pass(Duration::from_millis(100)));
+        assert!(next.len() <= 100);
+        sent.extend(next.iter().map(|attempt| attempt.job));
+    }
+    assert_eq!(sent, jobs);
+}
