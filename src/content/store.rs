@@ -11,7 +11,7 @@
 //! Tasks only get copies. Whatever is read is compared with its hash: a damaged content counts as
 //! missing.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -45,6 +45,11 @@ const SAVING_THREADS: u32 = 2;
 /// everything that is in memory, also for other programs.
 const SYNCED_MAX: usize = 64;
 
+/// More new bytes than this are flushed only after [`FLUSH_AFTER`], unless somebody waits for that.
+/// They are about to be sent on or copied, which takes three times as long during a flush.
+const FLUSHED_AT_ONCE: u64 = 64 * 1024 * 1024;
+const FLUSH_AFTER: Duration = Duration::from_secs(10);
+
 /// Transfers to this store at the same time, from all and from each sender. Others wait.
 const TRANSFERS_MAX: u32 = 16;
 const TRANSFERS_EACH: usize = 4;
@@ -60,6 +65,8 @@ pub(crate) struct Store {
     saving: Lane,
     /// Complete manifests that may not survive a loss of power yet.
     fresh: watch::Sender<BTreeMap<FileHash, Arc<[u8]>>>,
+    /// Somebody waits until one of them is on the disk.
+    hurry: Arc<Notify>,
     /// Room for those manifests, see [`UNSAVED_MAX`].
     pub(super) unsaved: Arc<Semaphore>,
     /// Most bytes of contents; `None`: a tenth of the disk.
@@ -118,6 +125,7 @@ impl Store {
             saving: Lane::new(SAVING_THREADS),
             fresh: watch::Sender::default(),
             unsaved: Arc::new(Semaphore::new(UNSAVED_MAX as usize)),
+            hurry: Arc::default(),
             max,
             grown: Arc::default(),
             transfers: Places::new(TRANSFERS_MAX),
@@ -184,6 +192,7 @@ impl Store {
         // No manifest is longer than `MANIFEST_MAX`, which fits.
         let kib = u32::try_from(bytes.len().div_ceil(1024)).unwrap_or(UNSAVED_MAX);
         let place = Arc::clone(&self.unsaved).acquire_many_owned(kib).await;
+        let hurry = Arc::clone(&self.hurry).notified_owned();
         self.fresh.send_modify(|fresh| _ = fresh.insert(manifest, Arc::clone(&bytes)));
         if let Some(sender) = &self.folders.sender {
             sender.add(manifest, &decoded);
@@ -192,6 +201,9 @@ impl Store {
         let (store, arriving) = (self.clone(), Arc::clone(&decoded));
         tokio::spawn(async move {
             let folders = store.folders.clone();
+            if folders.unsaved_of(&decoded).values().sum::<u64>() > FLUSHED_AT_ONCE {
+                let _ = tokio::time::timeout(FLUSH_AFTER, hurry).await;
+            }
             let save = move || {
                 folders.save(manifest, &bytes, &decoded)?;
                 folders.sender.as_ref().map_or(Ok(()), Sender::save)
@@ -207,6 +219,9 @@ impl Store {
 
     /// Waits until a manifest and all its contents are on the disk. Returns whether they are.
     pub(crate) async fn saved(&self, manifest: FileHash) -> bool {
+        if self.fresh.borrow().contains_key(&manifest) {
+            self.hurry.notify_waiters();
+        }
         // The sender is in `self`.
         let _ = self.fresh.subscribe().wait_for(|fresh| !fresh.contains_key(&manifest)).await;
         matches!(self.manifest(manifest).await, Ok(Some(_)))
@@ -316,15 +331,18 @@ impl Folders {
         Ok(Some(bytes.into()))
     }
 
+    /// The contents of a manifest that may not survive a loss of power, and their sizes.
+    fn unsaved_of(&self, manifest: &Manifest) -> HashMap<FileHash, u64> {
+        let unsaved = self.unsaved.lock();
+        let contents = manifest.entries.iter().filter_map(|entry| entry.kind.content());
+        contents.filter(|(content, _)| unsaved.contains(content)).collect()
+    }
+
     /// Writes a manifest when all contents that it names are on the disk.
     fn save(&self, manifest: FileHash, bytes: &[u8], decoded: &Manifest) -> io::Result<()> {
         let (mut file, path) = self.create_new()?;
         file.write_all(bytes)?;
-        let mut new: HashSet<FileHash> = {
-            let unsaved = self.unsaved.lock();
-            let contents = decoded.entries.iter().filter_map(|entry| entry.kind.content());
-            contents.map(|(content, _)| content).filter(|it| unsaved.contains(it)).collect()
-        };
+        let mut new: HashSet<FileHash> = self.unsaved_of(decoded).into_keys().collect();
         if new.len() > SYNCED_MAX {
             new.clone_from(&self.unsaved.lock());
             #[cfg(target_os = "linux")]

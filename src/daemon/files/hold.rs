@@ -30,6 +30,8 @@ impl Files {
                 tokio::spawn(async move {
                     let is_here = this.get_for_job(job, manifest, &first, &nodes).await;
                     this.jobs.end(job, manifest, is_here);
+                    // This node may soon be the only one that has them.
+                    this.store.saved(manifest).await;
                 });
             }
         }

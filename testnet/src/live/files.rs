@@ -4,6 +4,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
@@ -19,6 +20,9 @@ use crate::stopwatch::Stopwatch;
 /// Files in each folder of the project.
 const IN_FOLDER: usize = 100;
 
+/// When the daemons have begun to flush a large project. That must not slow `rsync` down.
+const FLUSHED_WITHIN: Duration = Duration::from_secs(11);
+
 /// What to measure.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -28,7 +32,8 @@ pub(crate) struct Arguments {
     /// Size of all files together, in MiB.
     #[arg(long, default_value_t = 1_024, value_name = "MIB")]
     mib: usize,
-    /// How often to measure, each time with new files.
+    /// How often to measure, each time with new files. Each round needs five times their size on
+    /// the disk.
     #[arg(long, default_value_t = 3, value_name = "N")]
     rounds: usize,
     /// The machine to which `rsync` copies. It must be this one, and let you in without a password.
@@ -79,22 +84,21 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
             rsync.args(["-a", "--delete", "-e", ssh]).arg(format!("{}/", project.display()));
             rsync.arg(format!("{host}:{}/", copy.display()));
             let at = if is_first { 0 } else { 2 };
-            // The first one finds fewer files in memory.
-            if round % 2 == 0 {
-                times[at].push(time(submit).await?);
-                times[at + 1].push(time(rsync).await?);
-            } else {
-                times[at + 1].push(time(rsync).await?);
-                times[at].push(time(submit).await?);
+            let mut both = [(at, submit), (at + 1, rsync)];
+            both.rotate_left(round % 2);
+            for (at, command) in both {
+                let folder = project.clone();
+                tokio::task::spawn_blocking(move || prepare(&folder, count)).await??;
+                times[at].push(time(command).await?);
+                if at == 0 {
+                    tokio::time::sleep(FLUSHED_WITHIN).await;
+                }
             }
         }
         ensure!(
             file(&copy, 0).exists(),
             "{host} is another machine: rsync has copied nothing here"
         );
-        for folder in [project, copy] {
-            tokio::fs::remove_dir_all(folder).await?;
-        }
     }
     mesh.stop().await?;
     let what = [
@@ -124,6 +128,12 @@ fn create(folder: &Path, files: usize, size: usize, seed: u64) -> Result<()> {
         std::fs::File::create(path)?.write_all(&bytes)?;
     }
     Ok(())
+}
+
+/// Gives each command the same start: the disk is idle, and the project is in memory.
+fn prepare(folder: &Path, files: usize) -> std::io::Result<()> {
+    rustix::fs::sync();
+    (0..files).try_for_each(|number| std::fs::read(file(folder, number)).map(drop))
 }
 
 /// Runs a command and returns how many milliseconds it took.
