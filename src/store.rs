@@ -57,6 +57,9 @@ const RESERVE: usize = 1024 * 1024;
 /// Delay between attempts to write to a disk that has failed.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 
+/// Keeps [`Loaded::notes`] until a daemon has started that can show them.
+const NOTES: &str = "database/notes";
+
 /// Most peers that are remembered. The ones seen longest ago are forgotten first.
 pub const PEERS_MAX: usize = 1_024;
 
@@ -188,7 +191,13 @@ pub fn write_once(
 
 /// Opens the database of a folder, unless the folder is a copy of another one.
 fn open_original(folder: &Path) -> Result<(Database, Loaded), StoreError> {
-    let opened = Database::open(folder)?;
+    let mut opened = Database::open(folder)?;
+    let (notes, path) = (&mut opened.1.notes, folder.join(NOTES));
+    notes.extend(std::fs::read_to_string(&path).unwrap_or_default().lines().map(String::from));
+    if !notes.is_empty() {
+        // The disk may be full.
+        let _ = std::fs::write(path, notes.join("\n"));
+    }
     let fail = |source| StoreError::File { path: folder.to_owned(), source };
     match location::original(folder).map_err(fail)? {
         Some(original) => Err(StoreError::Copy { folder: folder.to_owned(), original }),
@@ -233,6 +242,9 @@ impl Store {
         // In this order: the journal must not be older than the counters.
         let journal = Journal::begin(folder, loaded.incarnation).map_err(fail)?;
         counters.save()?;
+        if loaded.credential.is_some() {
+            let _ = std::fs::remove_file(folder.join(NOTES));
+        }
         // For the next start, if there is room.
         let _ = std::fs::write(reserve, vec![0; RESERVE]);
         let (requests, receiver) = queue();

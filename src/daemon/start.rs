@@ -227,6 +227,7 @@ fn member(config: &Config) -> Result<Identity> {
     let seed = setup::seed(&config.paths)?;
     let key = Key::from_seed(&seed);
     let (mut store, mut loaded) = Store::open(&config.paths.dir)?;
+    loaded.notes.iter().for_each(|note| tracing::warn!("{note}"));
     if loaded.credential.is_none() {
         drop(store);
         setup::restore(&config.paths)?;
@@ -236,7 +237,6 @@ fn member(config: &Config) -> Result<Identity> {
     let credential = credential.with_context(|| {
         format!("no membership found in {folder}: join again with a new ticket")
     })?;
-    loaded.notes.iter().for_each(|note| tracing::warn!("{note}"));
     let tickets = Tickets::new(std::mem::take(&mut loaded.tickets));
     let mut membership = Membership::new(mesh, key.clone(), credential, tickets);
     membership.expel(std::mem::take(&mut loaded.expelled), false);
@@ -370,7 +370,6 @@ fn node(config: &Config, member: &Identity, name: &str, isolation: Option<String
     bootstrap.dedup();
     // If no other members are known, there is no existing controller to wait for.
     let listen = if bootstrap.is_empty() { Duration::ZERO } else { election::LISTEN };
-    let (memory_bytes, _) = memory();
     let node = node::Config {
         key: key.clone(),
         incarnation: loaded.incarnation,
@@ -384,7 +383,7 @@ fn node(config: &Config, member: &Identity, name: &str, isolation: Option<String
             labels: config.labels.clone(),
             priority: config.priority,
             cpus: cpus(),
-            memory_bytes,
+            memory_bytes: memory().0,
             software: env!("CARGO_PKG_VERSION").to_owned(),
             enforced: enforced(config, isolation.as_deref()),
             isolation,

@@ -143,16 +143,18 @@ impl Archive {
         &self,
         task: TaskId,
     ) -> Result<Option<(Record, Option<Outputs>)>, redb::Error> {
-        let read = self.database()?.begin_read()?;
-        let Some(record) = find(&read, task)? else { return Ok(None) };
-        let outputs = match record.files {
-            Files::Packed => read.open_table(OUTPUTS)?.get(key(task))?.map(|found| {
-                let (stdout, stderr) = found.value();
-                [stdout.to_vec(), stderr.to_vec()]
-            }),
-            _ => None,
-        };
-        Ok(Some((record, outputs)))
+        without_panic(|| {
+            let read = self.database()?.begin_read()?;
+            let Some(record) = find(&read, task)? else { return Ok(None) };
+            let outputs = match record.files {
+                Files::Packed => read.open_table(OUTPUTS)?.get(key(task))?.map(|found| {
+                    let (stdout, stderr) = found.value();
+                    [stdout.to_vec(), stderr.to_vec()]
+                }),
+                _ => None,
+            };
+            Ok(Some((record, outputs)))
+        })
     }
 
     fn for_each(&self, mut each: impl FnMut(&Record)) -> Result<(), redb::Error> {
@@ -377,7 +379,9 @@ mod tests {
         Archive::new(path.clone()).write(&add).unwrap();
         let whole = std::fs::read(&path).unwrap();
         // The beginning of a page says what is in it.
-        for at in (0..whole.len()).filter(|at| at % 4096 < 16 && whole[at - at % 4096] % 255 != 0) {
+        for at in (0..whole.len())
+            .filter(|at| at % 4096 < 16 && !matches!(whole[at - at % 4096], 0 | 255))
+        {
             let mut damaged = whole.clone();
             damaged[at] ^= 1 << (at % 8);
             std::fs::write(&path, damaged).unwrap();

@@ -34,7 +34,7 @@ pub(super) struct Database {
     compact_at: u64,
     /// The specs in the log, and the jobs that still need one.
     specs: HashSet<SpecHash>,
-    users: HashMap<JobId, SpecHash>,
+    spec_of_job: HashMap<JobId, SpecHash>,
     /// When each peer was last seen.
     peers: HashMap<NodeId, WallTime>,
     /// Keeps other daemons out.
@@ -55,9 +55,16 @@ impl Database {
             TryLockError::WouldBlock => StoreError::Busy(state.to_owned()),
             TryLockError::Error(source) => fail(source),
         })?;
-        let (specs, users, peers) = Default::default();
-        let mut database =
-            Self { folder: folder.clone(), log: None, compact_at: 0, specs, users, peers, lock };
+        let (specs, spec_of_job, peers) = Default::default();
+        let mut database = Self {
+            folder: folder.clone(),
+            log: None,
+            compact_at: 0,
+            specs,
+            spec_of_job,
+            peers,
+            lock,
+        };
         if !Log::exists(&folder).map_err(fail)? {
             let rows = upgrade::read(state)?;
             Log::create(&folder, commits(rows.into_iter().map(Ok))).map_err(fail)?;
@@ -72,6 +79,7 @@ impl Database {
         let (mut index, damage) = Index::of(&mut log)?;
         let mut loaded = Loaded { notes: self.repairs(&damage), ..Loaded::default() };
         self.compact_at = GROWTH_MIN;
+        let mut unreadable = 0;
         for row in index.rows(&log) {
             let (key, Some(value)) = row? else { continue };
             // Specs are not removed one by one. Only those that are in use count, below.
@@ -80,7 +88,13 @@ impl Database {
             }
             if let Err(error) = loaded.add(key, &value) {
                 tracing::warn!(?key, %error, "ignoring a record that this version cannot read");
+                unreadable += 1;
             }
+        }
+        if unreadable > 0 {
+            loaded.notes.push(format!(
+                "{unreadable} records of the database cannot be read: see the daemon's log"
+            ));
         }
         match damage.lost {
             Some(place) => {
@@ -92,11 +106,12 @@ impl Database {
         let mut jobs = std::mem::take(&mut loaded.jobs);
         for record in &mut jobs {
             loaded.find_spec(record);
-            self.users.extend(record.spec.task.as_ref().map(|spec| (record.spec.id, spec.hash())));
+            self.spec_of_job
+                .extend(record.spec.task.as_ref().map(|spec| (record.spec.id, spec.hash())));
         }
         jobs.sort_unstable_by_key(|record| record.spec.id);
         loaded.jobs = jobs;
-        self.specs = self.users.values().copied().collect();
+        self.specs = self.spec_of_job.values().copied().collect();
         let used = self.specs.iter().filter_map(|hash| loaded.specs.get(hash));
         self.compact_at += used.map(|spec| 2 * spec.size() as u64).sum::<u64>();
         self.peers = loaded.peers.iter().map(|(node, peer)| (*node, peer.seen)).collect();
@@ -194,8 +209,8 @@ impl Database {
         for change in changes {
             match (change, change.key(), spec_of(change)) {
                 (StoreWrite::Peer(node, peer), ..) => _ = self.peers.insert(*node, peer.seen),
-                (_, Key::Job(job), Some(spec)) => _ = self.users.insert(job, spec.hash()),
-                (_, Key::Job(job), None) => _ = self.users.remove(&job),
+                (_, Key::Job(job), Some(spec)) => _ = self.spec_of_job.insert(job, spec.hash()),
+                (_, Key::Job(job), None) => _ = self.spec_of_job.remove(&job),
                 _ => {}
             }
         }
@@ -235,7 +250,7 @@ impl Database {
         self.repairs(&damage).iter().for_each(|note| tracing::warn!("{note}"));
         check_complete(&damage)?;
         self.forget_oldest_peers();
-        self.specs = self.users.values().copied().collect();
+        self.specs = self.spec_of_job.values().copied().collect();
         index.retain(|key| match key {
             Key::Peer(node) => self.peers.contains_key(node),
             Key::Spec(hash) => self.specs.contains(hash),

@@ -1,7 +1,8 @@
 //! A list of commits in two files with the same bytes, so that damage to one of them loses nothing.
 //!
-//! A commit is flushed to `log`, and then written to `log.copy` without a flush. So an incomplete
-//! commit at the end of `log` alone was never acknowledged. Each is a frame:
+//! A commit is flushed to `log`. Then it is written to `log.copy`, and the new length to `end`,
+//! both without a flush. An incomplete commit after that length was never acknowledged. Each is a
+//! frame:
 //!
 //! | bytes | contents |
 //! | --- | --- |
@@ -21,6 +22,9 @@ use rand::rngs::SysRng;
 /// The files in the folder of a log.
 pub(super) const NAMES: [&str; 2] = ["log", "log.copy"];
 
+/// The file with one frame that says how long they are at least.
+const END: &str = "end";
+
 /// The file that is about to replace them.
 const NEW: &str = "log.new";
 
@@ -34,6 +38,7 @@ type Marker = [u8; 8];
 pub(super) struct Log {
     folder: PathBuf,
     files: [File; 2],
+    end_file: File,
     /// `None` if no frame can be read.
     marker: Option<Marker>,
     /// Where the next frame goes.
@@ -43,7 +48,7 @@ pub(super) struct Log {
 /// What was wrong with a log.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
-    /// For each file, the first frame that was damaged and is sound in the other one.
+    /// For each file, the first frame that was damaged and is valid in the other one.
     pub(super) repaired: [Option<u64>; 2],
     /// The last place where both files are damaged.
     pub(super) lost: Option<u64>,
@@ -60,7 +65,19 @@ impl Log {
         // Left by a daemon that was killed.
         let _ = fs::remove_file(folder.join(NEW));
         let files = [open_private(&folder.join(NAMES[0]))?, open_private(&folder.join(NAMES[1]))?];
-        Ok(Self { folder: folder.into(), files, marker: None, end: 0 })
+        let end_file = open_private(&folder.join(END))?;
+        let mut log = Self { folder: folder.into(), files, end_file, marker: None, end: 0 };
+        if let Ok(Some(frame)) = read_frame(&log.end_file, 0, None)
+            && let ([marker, .., end], _) = frame.as_chunks()
+        {
+            // Files from a backup may have another marker.
+            let first = log.files.iter().filter_map(|file| read_frame(file, 0, None).ok()?);
+            let first: Vec<Vec<u8>> = first.collect();
+            if first.is_empty() || first.iter().any(|frame| frame.starts_with(marker)) {
+                (log.marker, log.end) = (Some(*marker), u64::from_le_bytes(*end));
+            }
+        }
+        Ok(log)
     }
 
     /// Bytes in each file.
@@ -74,12 +91,12 @@ impl Log {
         &mut self,
         mut each: impl FnMut(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<Damage> {
-        let sizes = [self.files[0].metadata()?.len(), self.files[1].metadata()?.len()];
+        let copied = self.files[1].metadata()?.len();
         let (mut damage, mut at) = (Damage::default(), 0);
         loop {
             let Some(frame) = self.frame(at)? else {
                 let next = self.next_frame(at)?;
-                if next.is_some() || at < sizes[1].max(self.end) || at == 0 {
+                if next.is_some() || at < self.end || at == 0 {
                     damage.lost = Some(at);
                 }
                 let Some(next) = next else { break };
@@ -92,7 +109,7 @@ impl Log {
             for (index, file) in self.files.iter().enumerate() {
                 if file.read_exact_at(&mut found, at).is_err() || found != frame {
                     // After a crash, the copy may lack its end.
-                    if index == 0 || end <= sizes[1] {
+                    if index == 0 || end <= copied {
                         damage.repaired[index].get_or_insert(at);
                     }
                     // The disk may be full. The other file still has it.
@@ -103,11 +120,23 @@ impl Log {
         }
         if damage.lost.is_none() {
             self.files[0].set_len(at)?;
+            if copied > at {
+                self.files[1].set_len(at)?;
+            }
             self.files[0].sync_data()?;
             File::open(&self.folder)?.sync_all()?;
-            self.end = at;
+            self.set_end(at);
         }
         Ok(damage)
+    }
+
+    /// Everything up to here is on disk.
+    fn set_end(&mut self, end: u64) {
+        self.end = end;
+        // If an earlier length stays, less damage is noticed.
+        let _ = self
+            .end_file
+            .write_all_at(&frame(self.marker.unwrap_or_default(), &end.to_le_bytes()), 0);
     }
 
     /// The commit at a place that [`Self::recover`] has named.
@@ -115,7 +144,7 @@ impl Log {
         Ok(self.frame(at)?.ok_or(io::ErrorKind::InvalidData)?.split_off(HEAD))
     }
 
-    /// The frame that begins here, from a file in which it is sound.
+    /// The frame that begins here, from a file in which it is valid.
     fn frame(&self, at: u64) -> io::Result<Option<Vec<u8>>> {
         match read_frame(&self.files[0], at, self.marker) {
             Ok(Some(frame)) => Ok(Some(frame)),
@@ -123,24 +152,22 @@ impl Log {
         }
     }
 
-    /// Where the next sound frame begins after a damaged one.
+    /// Where the next valid frame begins after a damaged one.
     fn next_frame(&self, after: u64) -> io::Result<Option<u64>> {
         let mut found = Vec::new();
         for mut file in &self.files {
             file.seek(io::SeekFrom::Start(after))?;
-            let mut window = Marker::default();
-            for (at, byte) in (after..).zip(io::BufReader::new(file).bytes()) {
-                window.rotate_left(1);
-                window[7] = byte?;
-                if at > after + 7
-                    && self.marker.is_none_or(|marker| marker == window)
-                    && read_frame(file, at - 7, self.marker)?.is_some()
+            let (size, mut window) = (file.metadata()?.len(), 0_u128);
+            for (last, byte) in (after..).zip(io::BufReader::new(file).bytes()) {
+                // The last 16 bytes: perhaps a marker and a length.
+                window = window >> 8 | u128::from(byte?) << 120;
+                let (marker, len) = ((window as u64).to_le_bytes(), (window >> 64) as u64);
+                if last > after + 15
+                    && (1..size).contains(&len)
+                    && self.marker.is_none_or(|known| known == marker)
+                    && read_frame(file, last - 15, self.marker)?.is_some()
                 {
-                    found.push(at - 7);
-                    break;
-                }
-                // Without a marker, each byte takes a system call.
-                if self.marker.is_none() && at > 1 << 18 {
+                    found.push(last - 15);
                     break;
                 }
             }
@@ -153,9 +180,10 @@ impl Log {
         let frame = frame(self.marker.ok_or(io::ErrorKind::InvalidData)?, commit);
         self.files[0].write_all_at(&frame, self.end)?;
         self.files[0].sync_data()?;
-        // If this fails, `recover` makes up for it.
-        let _ = self.files[1].write_all_at(&frame, self.end);
-        self.end += frame.len() as u64;
+        if let Err(error) = self.files[1].write_all_at(&frame, self.end) {
+            tracing::debug!(%error, "cannot write the copy of the database; it is repaired later");
+        }
+        self.set_end(self.end + frame.len() as u64);
         Ok(())
     }
 
@@ -199,7 +227,7 @@ fn checksum(marker: Marker, commit: &[u8]) -> [u8; 32] {
     blake3::Hasher::new().update(&marker).update(commit).finalize().into()
 }
 
-/// `None` if no sound frame begins here.
+/// `None` if no valid frame begins here.
 fn read_frame(file: &File, at: u64, expected: Option<Marker>) -> io::Result<Option<Vec<u8>>> {
     let Some(room) = file.metadata()?.len().checked_sub(at + HEAD as u64) else { return Ok(None) };
     let mut head = [[0; 8]; 2];

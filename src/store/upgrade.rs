@@ -50,7 +50,9 @@ pub(super) fn finish(state: &Path) -> Result<(), StoreError> {
 
 fn rows(path: &Path) -> Result<Vec<Row>, redb::Error> {
     let mut database = redb::Builder::new().set_cache_size(0).open(path)?;
-    database.check_integrity()?;
+    if !database.check_integrity()? {
+        tracing::warn!("{} was damaged: check that no job is missing", path.display());
+    }
     let read = database.begin_read()?;
     let tables = [
         table::<&str>(&read, "facts", fact)?,

@@ -9,6 +9,8 @@ struct Sample {
     bytes: Vec<u8>,
     /// Where each commit ends, the one with the format first.
     ends: Vec<usize>,
+    /// The file that says so.
+    end: Vec<u8>,
 }
 
 fn ended() -> JobRecord {
@@ -28,7 +30,12 @@ impl Sample {
             database.write(&[change], Incarnation(1), Term(9)).unwrap();
             ends.push(read().len());
         }
-        Self { bytes: read(), ends, folder }
+        Self {
+            bytes: read(),
+            ends,
+            end: fs::read(folder.path().join("database/end")).unwrap(),
+            folder,
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -39,6 +46,7 @@ impl Sample {
         for (name, bytes) in log::NAMES.iter().zip(files) {
             fs::write(self.path(name), bytes).unwrap();
         }
+        fs::write(self.path("end"), &self.end).unwrap();
         Database::open(self.folder.path()).unwrap().1
     }
 
@@ -111,8 +119,8 @@ fn if_both_files_are_cut_off_what_is_before_the_cut_is_kept() {
         let (loaded, commit) = (sample.open_with([&damaged; 2]), sample.commit(at));
         assert_eq!(loaded.seniority.is_some(), commit > 2, "{at}");
         assert_eq!(loaded.jobs.contains(&ended()), commit > 3, "{at}");
-        // Between two commits, it is the same as a backup.
-        assert_eq!(loaded.notes.is_empty(), sample.ends.contains(&at), "{at}");
+        assert!(loaded.notes.concat().contains("damaged-1"), "{at}");
+        assert!(loaded.jobs.iter().all(|job| job.state.is_ended()), "{at}: it would run again");
         let again = Database::open(sample.folder.path()).unwrap().1;
         assert_eq!((again.jobs, again.notes), (loaded.jobs, Vec::new()), "{at}");
         let _ = fs::remove_dir_all(sample.path("damaged-1"));
@@ -121,7 +129,7 @@ fn if_both_files_are_cut_off_what_is_before_the_cut_is_kept() {
 
 #[test]
 fn a_commit_that_a_crash_has_interrupted_is_not_damage() {
-    let sample = Sample::new();
+    let sample = Sample { end: Vec::new(), ..Sample::new() };
     let before = &sample.bytes[..sample.ends[3]];
     for (at, begun) in sample.cuts().skip(before.len()) {
         let loaded = sample.open_with([&begun, before]);
@@ -136,4 +144,39 @@ fn the_counters_do_not_decrease_if_the_database_is_lost() {
     sample.open_with([b""; 2]);
     let loaded = Store::open(sample.folder.path()).unwrap().1;
     assert!(loaded.incarnation > before && loaded.term == Term(9));
+}
+
+#[test]
+fn other_bytes_after_the_end_of_the_copy_lose_nothing() {
+    let sample = Sample::new();
+    let loaded = sample.open_with([&sample.bytes, &[&sample.bytes[..], &[0; 99]].concat()]);
+    assert_eq!(loaded.jobs, [ended(), record(8)]);
+}
+
+/// A service can have `--join`, which opens the database before the daemon does.
+#[test]
+fn damage_that_another_command_has_found_is_named_by_the_daemon() {
+    let sample = Sample::new();
+    fs::write(sample.path("log"), "").unwrap();
+    write_once(sample.folder.path(), |_| Vec::new()).unwrap();
+    assert!(Store::open(sample.folder.path()).unwrap().1.notes[0].contains("/log was damaged"));
+}
+
+/// Before the fix, the older file replaced the newer one.
+#[test]
+fn one_file_from_a_backup_is_repaired_and_two_are_used() {
+    let (sample, backup) = (Sample::new(), Sample::new());
+    let old = &backup.bytes[..backup.ends[1]];
+    assert_eq!(sample.open_with([old, &sample.bytes]).jobs, [ended(), record(8)]);
+    assert_eq!(sample.open_with([old; 2]).jobs, [record(7)]);
+}
+
+#[test]
+fn a_damaged_length_is_ignored() {
+    let mut sample = Sample::new();
+    for bit in 0..sample.end.len() * 8 {
+        sample.end[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(sample.open_with([&sample.bytes; 2]).jobs, [ended(), record(8)]);
+        sample.end[bit / 8] ^= 1 << (bit % 8);
+    }
 }
