@@ -377,7 +377,10 @@ impl Jobs {
             progress.first_end = Some((outcome.clone(), at));
             progress.first_cancelled = is_stopped;
         }
-        if outcome != (Outcome::Exited { code: 0 }) {
+        if outcome == (Outcome::Exited { code: 0 }) {
+            // It may have done all its work, which must not be done twice.
+            progress.unstarted = false;
+        } else {
             progress.failure.get_or_insert((rank, outcome));
         }
         let runs = progress.first_end.is_none();

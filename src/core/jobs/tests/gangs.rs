@@ -274,11 +274,14 @@ fn all_start_again_if_one_has_not_started() {
 /// Before the fix, a job ran twice if a node got an old copy of its disk after all had started.
 #[test]
 fn nothing_starts_again_after_a_task_has_succeeded() {
-    for rank in [0, 1] {
+    // The home may hear of the success first, or last.
+    for (rank, turn) in [(0, 0), (1, 0), (0, 1), (1, 1)] {
         let mut home = waiting(false);
         let [missing, rest] = start_but(&mut home, rank);
-        home.handle(Input::Ended { task: rest, outcome: Outcome::Exited { code: 0 }, at: AT });
-        home.handle(Input::UnknownTask { task: missing });
+        let success = Input::Ended { task: rest, outcome: Outcome::Exited { code: 0 }, at: AT };
+        let mut news = [success, Input::UnknownTask { task: missing }];
+        news.rotate_left(turn);
+        news.into_iter().for_each(|input| _ = home.handle(input));
         let JobState::Ended { outcome, .. } = home.state() else { panic!("{:?}", home.state()) };
         assert!(outcome.is_lost(), "{outcome:?}");
     }
