@@ -66,7 +66,7 @@ pub(crate) struct Store {
     /// Complete manifests that may not survive a loss of power yet.
     fresh: watch::Sender<BTreeMap<FileHash, Arc<[u8]>>>,
     /// Somebody waits until one of them is on the disk.
-    hurry: Arc<Notify>,
+    flush_now: Arc<Notify>,
     /// Room for those manifests, see [`UNSAVED_MAX`].
     pub(super) unsaved: Arc<Semaphore>,
     /// Most bytes of contents; `None`: a tenth of the disk.
@@ -125,7 +125,7 @@ impl Store {
             saving: Lane::new(SAVING_THREADS),
             fresh: watch::Sender::default(),
             unsaved: Arc::new(Semaphore::new(UNSAVED_MAX as usize)),
-            hurry: Arc::default(),
+            flush_now: Arc::default(),
             max,
             grown: Arc::default(),
             transfers: Places::new(TRANSFERS_MAX),
@@ -192,7 +192,7 @@ impl Store {
         // No manifest is longer than `MANIFEST_MAX`, which fits.
         let kib = u32::try_from(bytes.len().div_ceil(1024)).unwrap_or(UNSAVED_MAX);
         let place = Arc::clone(&self.unsaved).acquire_many_owned(kib).await;
-        let hurry = Arc::clone(&self.hurry).notified_owned();
+        let flush_now = Arc::clone(&self.flush_now).notified_owned();
         self.fresh.send_modify(|fresh| _ = fresh.insert(manifest, Arc::clone(&bytes)));
         if let Some(sender) = &self.folders.sender {
             sender.add(manifest, &decoded);
@@ -202,7 +202,7 @@ impl Store {
         tokio::spawn(async move {
             let folders = store.folders.clone();
             if folders.unsaved_of(&decoded).values().sum::<u64>() > FLUSHED_AT_ONCE {
-                let _ = tokio::time::timeout(FLUSH_AFTER, hurry).await;
+                let _ = tokio::time::timeout(FLUSH_AFTER, flush_now).await;
             }
             let save = move || {
                 folders.save(manifest, &bytes, &decoded)?;
@@ -220,7 +220,7 @@ impl Store {
     /// Waits until a manifest and all its contents are on the disk. Returns whether they are.
     pub(crate) async fn saved(&self, manifest: FileHash) -> bool {
         if self.fresh.borrow().contains_key(&manifest) {
-            self.hurry.notify_waiters();
+            self.flush_now.notify_waiters();
         }
         // The sender is in `self`.
         let _ = self.fresh.subscribe().wait_for(|fresh| !fresh.contains_key(&manifest)).await;

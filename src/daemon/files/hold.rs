@@ -30,8 +30,6 @@ impl Files {
                 tokio::spawn(async move {
                     let is_here = this.get_for_job(job, manifest, &first, &nodes).await;
                     this.jobs.end(job, manifest, is_here);
-                    // This node may soon be the only one that has them.
-                    this.store.saved(manifest).await;
                 });
             }
         }
@@ -97,7 +95,8 @@ impl Files {
         }
         let home = nodes.first().copied().unwrap_or(self.me);
         let Ok(store) = self.store.of_node(home).await else { return false };
-        let mut fetch = Fetch::new(store, manifest);
+        // The user may switch the home off as soon as it hears that they are here.
+        let mut fetch = Fetch::new(store, manifest).durable();
         for tries in 0..TRIES {
             for node in nodes.iter().filter(|node| **node != self.me) {
                 fetch.wants_changes = *node == home;
