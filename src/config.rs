@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
-use crate::core::jobs::ENDED_MAX;
+use crate::model::limits::ENDED_MAX;
 use crate::model::time::Duration;
 
 /// Most bytes of a Unix socket's path that every system allows.

@@ -23,7 +23,7 @@ mod tests;
 
 pub use self::array::ArrayProgress;
 pub use self::gang::GangProgress;
-pub use self::machine::{ENDED_MAX, Effect, Input, Jobs, UNENDED_MAX};
+pub use self::machine::{Effect, Input, Jobs, UNENDED_MAX};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

@@ -20,13 +20,13 @@ use crate::clock;
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{self, Trace};
 use crate::core::executor::stream::{ExecutorStream, Order};
-use crate::core::jobs::ENDED_MAX;
 use crate::core::node::Input;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::model::array::BATCH_TIME;
 use crate::model::control::UNACKNOWLEDGED_MAX;
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
+use crate::model::limits::ENDED_MAX;
 use crate::model::replica::TaskHome;
 use crate::model::stream::{
     Frame, Latest, Offer, Offsets, Output, Progress, ProtocolError, ToExecutor, ToHome,

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// Most ended jobs that a home remembers. The oldest are forgotten.
+pub const ENDED_MAX: usize = 10_000;
+
 /// Bytes of one message on a link. Enough for a page of reports (256 KiB), and for 256 requests
 /// with their refusals.
 pub const LINK_FRAME_MAX: usize = 1024 * 1024;

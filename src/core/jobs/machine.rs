@@ -29,6 +29,7 @@ use crate::model::files::FileHash;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{Attempt, Incarnation, JobId, Leadership, NodeId};
+use crate::model::limits::ENDED_MAX;
 use crate::model::outbox::Outbox;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
@@ -36,9 +37,6 @@ use crate::model::stream::LastElement;
 use crate::model::task::{AttemptId, Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::model::timers::Timers;
-
-/// How many ended jobs a home remembers by default. The oldest are forgotten.
-pub const ENDED_MAX: usize = 10_000;
 
 /// A job is given up after this many attempts that could not be started.
 const ATTEMPTS_MAX: u64 = 50;
@@ -285,7 +283,7 @@ impl Jobs {
 
     /// The same home, which remembers so many ended jobs.
     #[must_use]
-    pub fn keeping(self, ended_max: usize) -> Self {
+    pub fn with_history_limit(self, ended_max: usize) -> Self {
         Self { ended_max, ..self }
     }
 

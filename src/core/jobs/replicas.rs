@@ -148,6 +148,8 @@ pub struct Replicas {
     shown: BTreeSet<JobId>,
     /// How many ended jobs others have sent that this home had forgotten.
     reminded: usize,
+    /// Most of each of these two. They must not push the jobs of this home out of its history.
+    shown_max: usize,
     /// When to look for jobs whose home or holders are gone.
     look_at: Option<Instant>,
     /// Whether to look once more after that: a node has come up since that time was set, and its
@@ -196,6 +198,7 @@ impl Replicas {
             doubted: BTreeMap::new(),
             shown: BTreeSet::new(),
             reminded: 0,
+            shown_max: SHOWN_MAX,
             look_at: None,
             looks_again: false,
         }
@@ -203,7 +206,8 @@ impl Replicas {
 
     /// The same, for a node that remembers so many of its own ended jobs.
     #[must_use]
-    pub fn keeping(mut self, jobs: usize) -> Self {
+    pub fn with_history_limit(mut self, jobs: usize) -> Self {
+        self.shown_max = SHOWN_MAX.min(jobs / 10);
         self.held.removable_max = Some(jobs.saturating_mul(HOLDERS));
         self
     }

@@ -63,9 +63,7 @@ impl Jobs {
     pub(super) fn forget_oldest(&mut self, out: &mut Outbox<Effect>) {
         while self.ended.len() > self.ended_max {
             let Some(job) = self.ended.front().copied() else { return };
-            // Many can end at once, and other jobs may not have seen that yet.
-            let is_needed = self.end_of(job) == Some(None) || !self.dependents(job).is_empty();
-            if is_needed && self.ended.len() <= ENDED_MAX {
+            if self.ended.len() <= ENDED_MAX && self.is_needed(job) {
                 break;
             }
             self.ended.pop_front();
@@ -75,6 +73,13 @@ impl Jobs {
             out.push(Effect::Forget(job));
         }
         self.forget_oldest_batches(out);
+    }
+
+    /// Whether the end of a job is not stored yet, or another job has yet to see it.
+    fn is_needed(&self, job: JobId) -> bool {
+        let dependent = self.unended.dependent.iter().filter_map(|other| self.find(*other));
+        self.end_of(job) == Some(None)
+            || dependent.flat_map(|other| &other.spec.start.after).any(|after| after.job == job)
     }
 
     /// Once the record of a job's end is stored, the node may forget the task.

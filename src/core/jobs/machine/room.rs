@@ -1,10 +1,10 @@
 //! Limits how many unfinished jobs a home has, and shares this room between their owners.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Jobs;
 use crate::core::jobs::JobSpec;
-use crate::model::id::NodeId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::task::TaskSpec;
 
 /// Most jobs of one home that have not ended. Further jobs are not accepted.
@@ -24,7 +24,11 @@ const SHARE: usize = 4;
 /// The jobs of each owner that have not ended, without parts of others. Owners of jobs from
 /// another node count apart: they may only have the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Unended(BTreeMap<(Option<NodeId>, String), Taken>);
+pub(super) struct Unended {
+    owners: BTreeMap<(Option<NodeId>, String), Taken>,
+    /// Those that may have to wait for others.
+    pub(super) dependent: BTreeSet<JobId>,
+}
 
 /// What the jobs of one owner take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -37,21 +41,23 @@ struct Taken {
 impl Unended {
     pub(super) fn add(&mut self, spec: &JobSpec, me: NodeId) {
         if !spec.is_part() {
-            let taken = self.0.entry(owner(spec, me)).or_default();
+            let taken = self.owners.entry(owner(spec, me)).or_default();
             taken.jobs += 1;
+            self.dependent.extend((!spec.start.after.is_empty()).then_some(spec.id));
             taken.copied += copied(spec);
         }
     }
 
     pub(super) fn remove(&mut self, spec: &JobSpec, me: NodeId) {
+        self.dependent.remove(&spec.id);
         let owner = owner(spec, me);
         if !spec.is_part()
-            && let Some(taken) = self.0.get_mut(&owner)
+            && let Some(taken) = self.owners.get_mut(&owner)
         {
             taken.jobs -= 1;
             taken.copied -= copied(spec);
             if taken.jobs == 0 {
-                self.0.remove(&owner);
+                self.owners.remove(&owner);
             }
         }
     }
@@ -69,7 +75,7 @@ fn owner(spec: &JobSpec, me: NodeId) -> (Option<NodeId>, String) {
 impl Jobs {
     /// The number of jobs that have not ended. An array counts as one.
     pub fn unended(&self) -> usize {
-        self.unended.0.values().map(|taken| taken.jobs).sum()
+        self.unended.owners.values().map(|taken| taken.jobs).sum()
     }
 
     /// How many of them this owner has submitted on this node.
@@ -78,7 +84,7 @@ impl Jobs {
     }
 
     fn taken_by(&self, owner: &str) -> Taken {
-        self.unended.0.get(&(None, owner.to_owned())).copied().unwrap_or_default()
+        self.unended.owners.get(&(None, owner.to_owned())).copied().unwrap_or_default()
     }
 
     /// Whether another job of this owner can be accepted. An owner can have [`SHARE`] times as many
@@ -91,7 +97,7 @@ impl Jobs {
 
     /// Whether other nodes can hold the record of another job of this owner. The same rule.
     pub fn has_room_to_copy(&self, owner: &str, task: &TaskSpec) -> bool {
-        let all: usize = self.unended.0.values().map(|taken| taken.copied).sum();
+        let all: usize = self.unended.owners.values().map(|taken| taken.copied).sum();
         let size = task.size() + OTHERS;
         self.taken_by(owner).copied + size < SHARE * COPIED_MAX.saturating_sub(all + size)
     }

@@ -5,9 +5,7 @@
 //! it gets their records again, the latest first, until it knows one.
 
 use super::held::is_small;
-use super::{
-    Effect, JobInput, REPLACE_AFTER, Register, Replicas, Role, SHOWN_MAX, TAKE_OVER_MAX, record,
-};
+use super::{Effect, JobInput, REPLACE_AFTER, Register, Replicas, Role, TAKE_OVER_MAX, record};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::replica::{Message, Replica};
@@ -120,7 +118,7 @@ impl Replicas {
         let is_forgotten = replica.home == self.first.node
             && replica.ended
             // Anybody can send such records, and they must not push out all others.
-            && self.reminded < SHOWN_MAX
+            && self.reminded < self.shown_max
             && !self.entries.contains_key(&job)
             && !self.held.has_removed(job);
         let record = record(replica).filter(|record| is_forgotten && record.spec.id == job);

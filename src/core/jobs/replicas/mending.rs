@@ -70,8 +70,8 @@ impl Replicas {
         let home = |job: &JobId| self.held.get(*job)?.replica().map(|replica| replica.home);
         self.shown.retain(|job| home(job).is_some_and(|home| self.gone.contains_key(&home)));
         let is_gone = |(_, replica): &(_, &Replica)| self.gone.contains_key(&replica.home);
-        for (job, replica) in self.held.ended().filter(is_gone).take(SHOWN_MAX) {
-            if self.shown.len() < SHOWN_MAX
+        for (job, replica) in self.held.ended().filter(is_gone).take(self.shown_max) {
+            if self.shown.len() < self.shown_max
                 && !self.entries.contains_key(&job)
                 && !self.shown.contains(&job)
                 && let Some(record) = record(replica)

@@ -293,6 +293,22 @@ fn a_home_with_an_old_disk_gets_its_ended_jobs_again() {
     assert_eq!(recalled, [jobs[2], jobs[1]]);
 }
 
+#[test]
+fn ended_jobs_of_a_missing_home_take_a_tenth_of_a_short_history() {
+    let mut holder = Replicas::new(node(1), Incarnation(1)).with_history_limit(100);
+    let state = JobState::Rejected { why: Rejection::Cancelled, at: WallTime(0) };
+    let (ended, mut out) = (JobRecord { state, ..record() }, Outbox::new());
+    let ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
+    for job in (1..500).map(JobId::from_bits) {
+        let message = Message::Accept { ballot, replica: replica(&ended, node(ME)) };
+        holder.handle(Input::Received(node(ME), job, message), Instant::ZERO, &mut out);
+    }
+    assert_eq!(holder.held.ended().count(), 301);
+    holder.handle(Input::NodeDown(node(ME)), Instant::ZERO, &mut out);
+    let shown = out.drain().filter(|it| matches!(it, Effect::Tell(JobInput::Recall(_))));
+    assert_eq!(shown.count(), 10);
+}
+
 /// Before the fix, the job stayed on one node although there were three: when its home looked, the
 /// report of the last one had not arrived yet.
 #[test]

@@ -64,7 +64,8 @@ fn jobs_of_another_machine_take_no_room_of_an_account_with_the_same_name() {
 
 #[test]
 fn a_short_history_forgets_the_oldest_job_when_its_end_is_stored() {
-    let mut home = Home { jobs: Jobs::new(node(HOME)).keeping(2), now: Instant::ZERO, at: AT };
+    let mut home =
+        Home { jobs: Jobs::new(node(HOME)).with_history_limit(2), now: Instant::ZERO, at: AT };
     let end = |home: &mut Home, number| {
         let id = JobId::from_bits(number);
         home.handle(Input::Submit(Box::new(JobSpec { id, ..spec() }), Vec::new()));
@@ -76,4 +77,12 @@ fn a_short_history_forgets_the_oldest_job_when_its_end_is_stored() {
         home.handle(Input::Stored { job, ended: true });
     }
     assert_eq!(end(&mut home, 4), [3, 4]);
+    // Before the fix, this one never started: no node knew job 4 when it was released.
+    let after = vec![After { job: JobId::from_bits(4), end: ExpectedEnd::Any }];
+    let start = StartOptions { held: true, after, ..StartOptions::default() };
+    let held = JobSpec { detached: true, start, ..spec() };
+    home.handle(Input::Submit(Box::new(held), Vec::new()));
+    home.handle(Input::Stored { job: JobId::from_bits(4), ended: true });
+    end(&mut home, 5);
+    assert_eq!(end(&mut home, 6), [4, 5, 6, 7]);
 }
