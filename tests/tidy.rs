@@ -392,7 +392,10 @@ fn unsafe_code_has_its_place() {
 }
 
 /// Tests must wait for events, with a timeout. These files sleep for another reason.
-const MAY_SLEEP: [&str; 6] = [
+const MAY_SLEEP: [&str; 8] = [
+    // Benchmarks that must not disturb what they measure.
+    "testnet/src/live/files.rs",
+    "testnet/src/live/queue.rs",
     // A benchmark of an idle mesh.
     "testnet/src/live/bench/idle.rs",
     // A simulated user who retries while the daemon restarts.
