@@ -58,7 +58,12 @@ pub(super) fn ended(job: &JobSnapshot, end: &Outcome) -> String {
         let place = gang.tasks.get(rank as usize)?.place.as_ref()?;
         Some(format!("node {rank} ({}): ", place.node.name))
     });
-    failed.unwrap_or_default() + &outcome(end)
+    // Programs fail when another node is gone, long before the mesh knows that.
+    let lost = gang.filter(|_| !end.is_lost()).and_then(|gang| {
+        let (rank, task) = (0..).zip(&gang.tasks).find(|(_, it)| it.state == JobStatus::Lost)?;
+        Some(format!("; node {rank} ({}) was lost", task.place.as_ref()?.node.name))
+    });
+    failed.unwrap_or_default() + &outcome(end) + &lost.unwrap_or_default()
 }
 
 /// Says that a job has no part with this number, and which it has.
@@ -109,6 +114,8 @@ mod tests {
         assert_eq!(started_on(&job).unwrap(), "alpha, beta");
         let failed = Outcome::Exited { code: 3 };
         assert_eq!(ended(&job, &failed), "node 1 (beta): exit code 3");
+        job.gang.as_mut().unwrap().tasks[0].state = JobStatus::Lost;
+        assert_eq!(ended(&job, &failed), "node 1 (beta): exit code 3; node 0 (alpha) was lost");
         job.state = JobStatus::Cancelled;
         assert_eq!(ended(&job, &failed), "exit code 3");
     }

@@ -125,8 +125,8 @@ where
             if self.wanted != before || !is_ended {
                 give_up = Instant::now() + GIVE_UP;
             }
-            // If the job is lost, its home has already waited for the node.
-            let is_given_up = !self.follow || job.state == JobStatus::Lost;
+            // If the task is lost, its home has already waited for the node.
+            let is_given_up = !self.follow || is_lost(&job, node.id);
             let is_stuck = self.wanted == before && is_given_up;
             if is_stuck || give_up <= Instant::now() {
                 return Err(self.missing(&format!("cannot reach {}: {error}", node.name)));
@@ -238,6 +238,14 @@ where
     }
 }
 
+/// Whether a job has ended without this node. One on several nodes may have failed on another.
+fn is_lost(job: &JobSnapshot, node: NodeId) -> bool {
+    let tasks = job.gang.iter().flat_map(|gang| &gang.tasks);
+    let mut there = tasks.filter(|task| task.place.as_ref().is_some_and(|it| it.node.id == node));
+    job.state == JobStatus::Lost
+        || job.state.is_ended() && there.any(|task| task.state == JobStatus::Lost)
+}
+
 /// Starts a viewer for a job. Its last frame is [`attach::Frame::Ended`], with the job as it is
 /// then. If there is no such frame, the daemon is stopping.
 pub(super) fn viewer(
@@ -261,7 +269,9 @@ pub(super) fn viewer(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::node::snapshot::{ElementSnapshot, JobPlace, NodeRef, testing};
+    use crate::core::node::snapshot::{
+        ElementSnapshot, GangSnapshot, JobPlace, NodeRef, RankSnapshot, testing,
+    };
     use crate::model::id::{Attempt, JobId};
     use crate::model::task::Outcome;
     use crate::model::time::WallTime;
@@ -438,12 +448,18 @@ mod tests {
     /// The node of an ended job does not come back.
     #[tokio::test(start_paused = true)]
     async fn what_cannot_be_read_is_named() {
-        for (follow, state, waited) in [
-            (true, JobStatus::Succeeded, GIVE_UP),
-            (false, JobStatus::Succeeded, TRY_AGAIN),
-            (true, JobStatus::Lost, TRY_AGAIN),
+        let failed = job(JobStatus::Failed);
+        let first =
+            RankSnapshot { place: failed.place.clone(), state: JobStatus::Lost, exit_code: None };
+        let gang = Some(GangSnapshot { nodes: 2, tasks: vec![first], failed: Some(1) });
+        for (follow, job, waited) in [
+            (true, job(JobStatus::Succeeded), GIVE_UP),
+            (false, job(JobStatus::Succeeded), TRY_AGAIN),
+            (true, job(JobStatus::Lost), TRY_AGAIN),
+            (true, JobSnapshot { gang, ..failed }, TRY_AGAIN),
         ] {
-            let (_watcher, changes) = watch::channel(job(state));
+            let state = job.state;
+            let (_watcher, changes) = watch::channel(job);
             let begun = Instant::now();
             let (mut pieces, mut streams) = start(follow, None, changes);
             let (reader, mut writer, _) = accept(&mut streams).await;
