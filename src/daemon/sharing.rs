@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::core::node::snapshot::JobSnapshot;
 use crate::model::files::FileHash;
 use crate::model::id::JobId;
 use crate::model::time::Duration;
@@ -43,8 +44,16 @@ pub(crate) struct Sharing {
 pub(super) struct Sending(watch::Sender<Shared>);
 
 impl Sharing {
-    /// Waits until another node has the files. False if no node gets them.
-    pub(crate) async fn finish(mut self) -> bool {
+    /// Waits until another node has the files, or the job has ended: nobody asks for them then.
+    /// False if no node gets them.
+    pub(crate) async fn finish(self, mut job: watch::Receiver<JobSnapshot>) -> bool {
+        tokio::select! {
+            is_copied = self.copied() => is_copied,
+            Ok(_) = job.wait_for(|job| job.state.is_ended()) => true,
+        }
+    }
+
+    async fn copied(mut self) -> bool {
         loop {
             let done = self.shared.wait_for(|shared| shared.is_done);
             if let Ok(is_done) = timeout(WANTED_WITHIN, done).await.map(|done| done.is_ok()) {
@@ -135,5 +144,20 @@ impl Jobs {
         };
         // The sender is in `self`.
         let _ = self.held.subscribe().wait_for(is_here).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::node::snapshot::{JobStatus, testing};
+
+    /// Before the fix, `submit` waited for 10 s, and told its user to keep the machine running.
+    #[tokio::test(start_paused = true)]
+    async fn a_job_that_has_already_ended_needs_no_copy() {
+        for (state, is_safe) in [(JobStatus::Waiting, false), (JobStatus::Failed, true)] {
+            let (_home, job) = watch::channel(JobSnapshot { state, ..testing::job() });
+            assert_eq!(Jobs::default().share(JobId::from_bits(7)).finish(job).await, is_safe);
+        }
     }
 }

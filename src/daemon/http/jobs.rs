@@ -412,7 +412,7 @@ async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<JobView>, ApiE
         }
     }
     let files_only_here = match submitted.sharing {
-        Some(sharing) => !sharing.finish().await,
+        Some(sharing) => !sharing.finish(changes.clone()).await,
         None => false,
     };
     submitted.user.release();
