@@ -98,19 +98,23 @@ fn find_one(
         return Ok(Data { from: Source::Address(named.clone()), named, at });
     }
     let from = current.join(path).canonicalize().map_err(|error| refuse(&error))?;
+    let is_too_wide = |folder: &Path| {
+        home.is_some_and(|home| home.starts_with(folder))
+            || folder.join(".ssh").exists()
+            || folder == Path::new("/")
+    };
     if !from.is_dir() {
         let refused = refuse(&"not a directory").hint("files of your project are sent without it");
         return Err(refused.hint(match path.parent().filter(|it| !it.as_os_str().is_empty()) {
-            Some(folder) => {
+            Some(folder) if !from.parent().is_some_and(is_too_wide) => {
                 let folder = printable(&folder.to_string_lossy());
                 format!("to send another file, name its directory: --data {folder}")
             }
-            None => "to send another file, move it into a directory and name that".into(),
+            _ => "to send another file, move it into a directory and name that".into(),
         }));
     }
-    let is_private = home.is_some_and(|home| home.starts_with(&from)) || from.join(".ssh").exists();
-    if is_private || from == Path::new("/") {
-        return Err(refuse(&"it has more than data: name the directory with your data"));
+    if is_too_wide(&from) {
+        return Err(refuse(&"it contains private files: name the directory with your data"));
     }
     // In a project, `data` is often a link to another disk. The job finds it with the same path.
     let is_above = path.components().any(|part| part == Component::ParentDir);
@@ -275,8 +279,8 @@ mod tests {
             ("DISK/src", "the project has a `src` of its own"),
             (".", "the command starts there"),
             ("..", "the command starts there"),
-            ("../..", "it has more than data"),
-            ("/", "it has more than data"),
+            ("../..", "it contains private files"),
+            ("/", "it contains private files"),
             ("missing", "No such file"),
             ("https://example.com/src.tar", "the project has a `src` of its own"),
             ("s3://set/x.tar", "this is not the address of a file"),
