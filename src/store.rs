@@ -194,6 +194,8 @@ fn open_original(folder: &Path) -> Result<(Database, Loaded), StoreError> {
     let mut opened = Database::open(folder)?;
     let (notes, path) = (&mut opened.1.notes, folder.join(NOTES));
     notes.extend(std::fs::read_to_string(&path).unwrap_or_default().lines().map(String::from));
+    notes.sort_unstable();
+    notes.dedup();
     if !notes.is_empty() {
         // The disk may be full.
         let _ = std::fs::write(path, notes.join("\n"));

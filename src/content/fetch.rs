@@ -100,8 +100,10 @@ impl Fetch {
 
     /// Gets what is missing from the other end of this stream, and tells it how that has ended.
     pub(crate) async fn run(&mut self, ends: &mut Ends) -> Result<(), FetchError> {
-        let _place = self.store.transfers.take().await;
+        let place = self.store.transfers.take().await;
         let mut fetched = self.fetch(ends).await;
+        // Others need not wait for the flush.
+        let _place = fetched.is_err().then_some(place);
         if fetched.is_ok() && self.is_durable && !self.store.saved(self.hash).await {
             fetched = Err(io::Error::other("the disk does not keep them").into());
         }

@@ -57,7 +57,9 @@ pub(super) struct Damage {
 impl Log {
     /// Whether this folder has a log, or a part of one.
     pub(super) fn exists(folder: &Path) -> io::Result<bool> {
-        Ok(fs::exists(folder.join(NAMES[0]))? || fs::exists(folder.join(NAMES[1]))?)
+        [NAMES[0], NAMES[1], END]
+            .iter()
+            .try_fold(false, |found, name| Ok(found || fs::exists(folder.join(name))?))
     }
 
     /// Opens a log. [`Self::recover`] must follow before anything is appended.
@@ -96,7 +98,7 @@ impl Log {
         loop {
             let Some(frame) = self.frame(at)? else {
                 let next = self.next_frame(at)?;
-                if next.is_some() || at < self.end || at == 0 {
+                if next.is_some() || at < self.end || at == 0 || self.was_copied(at) {
                     damage.lost = Some(at);
                 }
                 let Some(next) = next else { break };
@@ -128,6 +130,12 @@ impl Log {
             self.set_end(at);
         }
         Ok(damage)
+    }
+
+    /// Whether a frame begins here in the copy. It was flushed then, even if `end` is behind.
+    fn was_copied(&self, at: u64) -> bool {
+        let mut found = Marker::default();
+        self.files[1].read_exact_at(&mut found, at).is_ok() && self.marker == Some(found)
     }
 
     /// Everything up to here is on disk.
@@ -202,11 +210,14 @@ impl Log {
                 io::Write::write_all(&mut file, &frame(marker, &commit?))?;
             }
             file.sync_data()?;
-            // It does not match the new file. `recover` makes another one.
-            match fs::remove_file(folder.join(NAMES[1])) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => File::open(folder)?.sync_all()?,
+            // They do not match the new file. `recover` makes others.
+            for name in [END, NAMES[1]] {
+                match fs::remove_file(folder.join(name)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                    _ => {}
+                }
             }
+            File::open(folder)?.sync_all()?;
             fs::rename(&new, folder.join(NAMES[0]))
         };
         write().inspect_err(|_| _ = fs::remove_file(&new))

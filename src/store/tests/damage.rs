@@ -180,3 +180,12 @@ fn a_damaged_length_is_ignored() {
         sample.end[bit / 8] ^= 1 << (bit % 8);
     }
 }
+
+#[test]
+fn one_file_is_enough_to_notice_a_loss() {
+    let sample = Sample::new();
+    log::NAMES.iter().for_each(|name| fs::remove_file(sample.path(name)).unwrap());
+    assert!(!Database::open(sample.folder.path()).unwrap().1.notes.is_empty());
+    let sample = Sample { end: Vec::new(), ..sample };
+    assert!(!sample.open_with([&sample.bytes[..sample.bytes.len() - 1]; 2]).notes.is_empty());
+}
