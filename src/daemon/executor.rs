@@ -350,11 +350,11 @@ impl Executor {
     /// Asks homes about tasks that wait for them, for as long as the daemon runs.
     pub(crate) async fn remind(self) {
         loop {
-            tokio::time::sleep(REMIND_EVERY).await;
             for (home, tasks) in self.launcher.table.waiting() {
                 let tasks = tasks.iter().take(UNACKNOWLEDGED_MAX).map(|local| local.task);
                 self.launcher.inbox.input(Input::Unacknowledged(home, tasks.collect())).await;
             }
+            tokio::time::sleep(REMIND_EVERY).await;
         }
     }
 

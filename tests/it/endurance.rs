@@ -45,6 +45,8 @@ struct Used {
     descriptors: usize,
     processes: usize,
     files: usize,
+    /// Folders of tasks that are not in the archive yet.
+    folders: usize,
     mib: f64,
 }
 
@@ -56,6 +58,7 @@ impl Used {
             descriptors: entries(Path::new(&format!("/proc/{}/fd", node.pid().unwrap()))),
             processes: belonging(mesh.root()).len(),
             files: files(node),
+            folders: entries(&node.dir.join("tasks")),
             mib: mesh.resident_mib().unwrap()[0],
         }
     }
@@ -95,6 +98,7 @@ async fn nothing_accumulates_over_restarts_and_tasks() {
     assert!(after.descriptors <= before.descriptors + 10, "{before:?}, {after:?}");
     assert!(after.processes <= before.processes + 3, "{before:?}, {after:?}");
     assert!(after.files <= before.files + 1, "{before:?}, {after:?}");
+    assert!(after.folders <= before.folders + 200, "{before:?}, {after:?}");
     // The archive of ended tasks has a cache of 4 MiB, and 100 bytes for each task.
     assert!(after.mib <= before.mib + 8.0, "{before:?}, {after:?}");
     mesh.stop().await.unwrap();

@@ -6,6 +6,7 @@
 use super::retention::{Limits, Retention};
 use super::{Change, Files, Record};
 use crate::clock;
+use crate::model::backoff::Backoff;
 use crate::model::replica::TaskHome;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
@@ -26,8 +27,9 @@ const STEP: Duration = Duration::from_secs(1);
 /// How often file ages and free space are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How long to collect ended tasks for one commit.
-const COLLECT: Duration = Duration::from_millis(300);
+/// How long to collect ended tasks for one commit. Shorter at first, so that they do not pile up
+/// if the daemon is restarted again and again.
+const COLLECT: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(300));
 
 /// A message to the archive.
 #[derive(Debug)]
@@ -80,6 +82,7 @@ impl TaskFiles {
 impl Cleaner {
     /// Runs until the daemon stops.
     async fn run(mut self, mut notices: tokio::sync::mpsc::Receiver<Notice>) {
+        let mut steps = 0_u32;
         loop {
             let mut batch = Vec::new();
             let rest = if self.busy { Duration::ZERO } else { LOOK_EVERY };
@@ -89,7 +92,8 @@ impl Cleaner {
             } else if let Ok(first) = tokio::time::timeout(rest, notices.recv()).await {
                 let Some(first) = first else { return };
                 batch.push(first);
-                tokio::time::sleep(COLLECT).await;
+                tokio::time::sleep(COLLECT.wait(steps)).await;
+                steps = steps.saturating_add(1);
                 while batch.len() < CHANGES_MAX
                     && let Ok(next) = notices.try_recv()
                 {
