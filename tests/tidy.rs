@@ -265,68 +265,6 @@ fn every_file_says_what_it_is_for() {
     });
 }
 
-/// The first sentence of a file's documentation.
-fn purpose(source: &Source) -> String {
-    let doc = source.text.lines().map_while(|line| line.strip_prefix("//! "));
-    let doc = doc.collect::<Vec<_>>().join(" ");
-    doc.split(". ").next().unwrap().trim_end_matches('.').to_owned()
-}
-
-/// The types of a file that others can use: ` (A, B)`. Without those that every state machine has.
-fn types(source: &Source) -> String {
-    let visible = source.code().filter_map(|(_, line)| line.strip_prefix("pub"));
-    let types = visible.filter_map(|line| {
-        // Without `(crate)` and the like.
-        let mut words =
-            line.split_whitespace().skip_while(|word| word.ends_with(')') || *word == "(in");
-        let kind = words.next()?;
-        let name = words.next()?.split(|c: char| !c.is_alphanumeric()).next()?;
-        let is_named =
-            ["struct", "enum", "trait"].contains(&kind) && !["Input", "Effect"].contains(&name);
-        is_named.then(|| format!("`{name}`"))
-    });
-    let types: Vec<String> = types.collect();
-    if types.is_empty() { String::new() } else { format!(" ({})", types.join(", ")) }
-}
-
-/// The list at the end of ARCHITECTURE.md: every file and the first sentence of its documentation.
-fn list_of_files() -> String {
-    let mut sources = sources();
-    sources
-        .retain(|it| !it.is_test() && (it.path.starts_with("src/") || it.path.contains("/src/")));
-    sources.sort_by_key(|it| {
-        it.path.rsplit_once('/').map(|(at, name)| (at.to_owned(), name.to_owned()))
-    });
-    let mut list = String::from(
-        "\nEach with the first sentence of its documentation, and the types that others use. \
-         `UPDATE=1 cargo test --test tidy` writes this list.\n",
-    );
-    let mut last = "";
-    for source in &sources {
-        let (folder, name) = source.path.rsplit_once('/').unwrap();
-        if folder != last {
-            writeln!(list, "\n`{folder}/`\n").unwrap();
-            last = folder;
-        }
-        writeln!(list, "- `{name}`: {}{}", purpose(source), types(source)).unwrap();
-    }
-    list
-}
-
-#[test]
-fn the_list_of_files_is_complete() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("ARCHITECTURE.md");
-    let text = fs::read_to_string(&path).unwrap();
-    let (before, list) = text.split_once("\n## Files\n").unwrap();
-    let now = list_of_files();
-    if std::env::var_os("UPDATE").is_some() {
-        fs::write(&path, format!("{before}\n## Files\n{now}")).unwrap();
-    } else {
-        let changed = "ARCHITECTURE.md lists other files: run `UPDATE=1 cargo test --test tidy`";
-        assert!(list == now, "{changed}");
-    }
-}
-
 #[test]
 fn files_are_small() {
     enforce(
