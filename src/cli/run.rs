@@ -7,6 +7,7 @@ mod explain;
 mod git;
 mod image;
 pub(super) mod input;
+mod interpreter;
 mod interrupts;
 pub(super) mod output_files;
 mod packages;
@@ -51,6 +52,7 @@ use crate::api::client::Client;
 use crate::api::{ExpectedEnd, Results, Submit, SubmitAfter};
 use crate::model::array::Array;
 use crate::model::contact::ContactLimit;
+use crate::model::files::PROJECT_DIR;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
 use crate::model::gang::NODES_MAX;
 use crate::model::gpu_spec::GpuSpec;
@@ -281,6 +283,10 @@ pub(crate) async fn run(
         return explain::run(Submit { results, ..submit }, &data, client, printer).await;
     }
     let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
+    if let Some(project) = project.as_ref().filter(|_| submit.files.is_some()) {
+        let root = BASE64.encode(project.root.as_os_str().as_bytes());
+        submit.env.push((BASE64.encode(PROJECT_DIR.as_bytes()), root));
+    }
     if let Some(project) = project.filter(|_| submit.image.is_none()) {
         packages = packages::of_project(deps.as_deref(), &project, &sent, &command)?;
     }

@@ -20,6 +20,12 @@ pub const ENTRIES_MAX: usize = 250_000;
 /// Most bytes of an encoded manifest.
 pub const MANIFEST_MAX: u64 = 64 * 1024 * 1024;
 
+/// The variable with the path of a job's project. A client sets it to the path on the user's
+/// machine, and the executor to the path that the task gets. It is no field of the task's spec,
+/// because daemons of earlier versions refuse or drop unknown fields.
+#[cfg(feature = "daemon")]
+pub(crate) const PROJECT_DIR: &str = "GPUVINE_PROJECT_DIR";
+
 /// Longest path and longest name on Linux, in bytes.
 const PATH_MAX: usize = 4_095;
 const NAME_MAX: usize = 255;

@@ -12,7 +12,8 @@ use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use toml::{Table, Value};
 
 use super::Args;
-use super::project::{NO_PROJECT, Project, run_file};
+use super::interpreter::run_file;
+use super::project::{NO_PROJECT, Project};
 use super::sbatch::Script;
 use super::steps;
 use crate::cli::exit::Failure;

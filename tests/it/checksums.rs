@@ -1,0 +1,1 @@
+//! Damage to stored output and to the archive of ended tasks.

@@ -1,0 +1,1 @@
+//! A job that runs again finds its results, as it does locally.

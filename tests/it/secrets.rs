@@ -1,0 +1,1 @@
+//! Values that `gpuvine secret` gives to jobs.

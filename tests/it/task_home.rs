@@ -1,0 +1,1 @@
+//! The home, the temporary folders and the project path of a task.

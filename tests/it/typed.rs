@@ -1,0 +1,1 @@
+//! Values as people type them, and files as their editors save them.
