@@ -292,7 +292,7 @@ pub(crate) async fn run(
     }
     submit.packages = packages.map(|list| packages::announce(&list, printer, quiet));
     if submit.packages.is_some() && submit.files.is_some() {
-        submit.installer = upload.send_installer().await;
+        submit.installer = upload.send_installer(&submit).await;
     }
     if submit.detached {
         submit.results = results.map(|it| Results { has_project: submit.files.is_some(), ..it });

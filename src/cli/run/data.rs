@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 
-use super::project::{LeftOut, Project, Scan, hashed, only_file, only_places, scan_data};
+use super::project::{LeftOut, Project, Scan, hashed, only_places, scan_data};
 use super::upload::{End, TRIES, Upload, not_sent, receipt};
 use crate::api::{Submit, SubmitData, SubmitFiles};
 use crate::cli::exit::Failure;
@@ -16,7 +16,6 @@ use crate::model::data::name_at;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
-use crate::runtime::{find_installer, is_for_this_machine};
 
 /// A folder that a job reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,20 +198,6 @@ impl Upload<'_> {
         Ok(submitted)
     }
 
-    /// Sends this machine's uv, if it has one, for nodes that have none. Returns its manifest.
-    pub(super) async fn send_installer(self) -> Option<String> {
-        let variable = |name: &str| {
-            let value = std::env::var_os(name)?.into_encoded_bytes();
-            Some((name.as_bytes().to_vec().into(), value.into()))
-        };
-        let variables: Vec<_> = ["PATH", "HOME"].into_iter().filter_map(variable).collect();
-        // It may be a link into the folder of another installer.
-        let found = find_installer(&variables, None)?.canonicalize().ok()?;
-        let folder = found.parent().filter(|_| is_for_this_machine(&found))?;
-        let sent = Self { quiet: true, ..self }.send_folder(folder, || only_file(folder, "uv"));
-        Some(sent.await.ok()?.0.to_string())
-    }
-
     /// The files of a job without a project: only the places for its data.
     async fn send_places(self) -> Result<Option<SubmitFiles>, Failure> {
         if self.places.is_empty() {
@@ -223,7 +208,7 @@ impl Upload<'_> {
     }
 
     /// Sends all that `scan` finds in a folder, however much it is: the user has named it.
-    async fn send_folder(
+    pub(super) async fn send_folder(
         self,
         root: &Path,
         scan: impl Fn() -> Result<Scan, Failure>,

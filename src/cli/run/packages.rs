@@ -1,5 +1,7 @@
 //! Chooses the file that lists the Python packages of a job.
 
+mod installer;
+
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
