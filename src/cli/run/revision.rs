@@ -2,12 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use tokio::io::AsyncReadExt as _;
-use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::git::{self, FILTERS, without_filters};
+use super::git::{GitError, Guarded, run};
 use crate::api::client::Client;
 use crate::api::{JobView, Revision};
 use crate::model::time::Duration;
@@ -38,47 +36,27 @@ pub(super) const KEPT_WITHIN: Duration = Duration::from_secs(1);
 
 /// The revision of a git repository. `None` if it has no commit.
 pub(super) async fn find(repository: Option<&Path>) -> Option<Revision> {
-    let root = repository?;
-    let find = async {
-        // Fails if there are none.
-        let filters = git(root, &[], &FILTERS, DIFF_MAX).await.unwrap_or_default();
-        if filters.len() >= DIFF_MAX {
-            return None;
-        }
-        let variables = without_filters(&filters);
-        let status = git(root, &variables, &STATUS, DIFF_MAX).await?;
-        let lines = |start| status.lines().filter_map(move |line| line.strip_prefix(start));
-        let commit = lines("# branch.oid ").next().filter(|commit| *commit != "(initial)")?;
-        // All other lines are changes of files that git knows.
-        let mut diff = match status.lines().all(|line| line.starts_with(['#', '?'])) {
-            true => String::new(),
-            false => git(root, &variables, &DIFF, DIFF_MAX + 1).await?,
-        };
-        let is_cut = diff.len() > DIFF_MAX;
-        diff.truncate(diff.floor_char_boundary(DIFF_MAX));
-        let untracked = lines("? ").take(UNTRACKED_MAX).map(ToOwned::to_owned).collect();
-        Some(Revision { commit: commit.to_owned(), diff, is_cut, untracked })
-    };
-    timeout(FOUND_WITHIN, find).await.ok().flatten()
+    let found = timeout(FOUND_WITHIN, ask_git(repository?)).await;
+    let found = found.unwrap_or(Err(GitError::TooSlow));
+    found.inspect_err(|error| error.warn("the job's commit is not recorded")).ok().flatten()
 }
 
-/// The first bytes that git prints.
-async fn git(
-    root: &Path,
-    variables: &[(String, String)],
-    arguments: &[&str],
-    max: usize,
-) -> Option<String> {
-    let mut git = Command::from(git::git(root));
-    git.args(arguments).envs(variables.iter().cloned()).kill_on_drop(true);
-    let mut git = git.spawn().ok()?;
-    let mut printed = Vec::new();
-    git.stdout.take()?.take(max as u64).read_to_end(&mut printed).await.ok()?;
-    let is_complete = printed.len() < max;
-    if is_complete && !git.wait().await.ok()?.success() {
-        return None;
-    }
-    Some(String::from_utf8_lossy(&printed).into_owned())
+async fn ask_git(root: &Path) -> Result<Option<Revision>, GitError> {
+    let git = Guarded::new(root).await?;
+    let print = |arguments: &[&str], max| run(git.command(arguments), &[], max);
+    let status = String::from_utf8_lossy(&print(&STATUS, DIFF_MAX).await?).into_owned();
+    let lines = |start| status.lines().filter_map(move |line| line.strip_prefix(start));
+    let commit = lines("# branch.oid ").next().filter(|commit| *commit != "(initial)");
+    let Some(commit) = commit else { return Ok(None) };
+    // All other lines are changes of files that git knows.
+    let mut diff = match status.lines().all(|line| line.starts_with(['#', '?'])) {
+        true => String::new(),
+        false => String::from_utf8_lossy(&print(&DIFF, DIFF_MAX + 1).await?).into_owned(),
+    };
+    let is_cut = diff.len() > DIFF_MAX;
+    diff.truncate(diff.floor_char_boundary(DIFF_MAX));
+    let untracked = lines("? ").take(UNTRACKED_MAX).map(ToOwned::to_owned).collect();
+    Ok(Some(Revision { commit: commit.to_owned(), diff, is_cut, untracked }))
 }
 
 /// Keeps the revision with an attached job.

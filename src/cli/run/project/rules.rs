@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ignore::Match;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use ignore::gitignore::{Gitignore, gitconfig_excludes_path};
 
-use crate::cli::run::git::git;
+use crate::cli::run::git::{GitError, GitFolders, git, ignore_file};
 use crate::content::UNFINISHED;
 
 /// The names of the files with rules.
-pub(super) const OWN: &str = ".gpuvineignore";
+pub(super) const OWN: &str = ignore_file::OWN;
 pub(super) const GIT: &str = ".gitignore";
 
 /// The rules that apply in one folder.
@@ -49,14 +49,14 @@ struct Tracked {
 impl Rules {
     /// The rules of git that are in no folder of the project.
     pub(super) fn of_git(root: &Path) -> Rc<Self> {
-        let (global, _) = Gitignore::global();
+        let global = gitconfig_excludes_path().and_then(|file| ignore_file::of_git(root, &file));
         let tracked = Rc::new(Tracked { root: root.to_owned(), paths: OnceCell::new() });
         let rules = |git, above| {
             let tracked = Rc::clone(&tracked);
             Rc::new(Self { own: None, git, only_tracked: false, tracked, above })
         };
-        let exclude = read(root, &root.join(".git/info/exclude"));
-        rules(exclude, Some(rules(Some(global), None)))
+        let exclude = GitFolders::of(root).and_then(|it| ignore_file::of_git(root, &it.exclude()));
+        rules(exclude, Some(rules(global, None)))
     }
 
     /// The rules for data in this folder. Those of git do not matter.
@@ -75,8 +75,8 @@ impl Rules {
         if !has_own && !has_git {
             return Rc::clone(above);
         }
-        let rules = |has, name| if has { read(folder, &folder.join(name)) } else { None };
-        let (own, git) = (rules(has_own, OWN), rules(has_git, GIT));
+        let own = has_own.then(|| ignore_file::own(folder)).flatten();
+        let git = has_git.then(|| ignore_file::of_git(folder, &folder.join(GIT))).flatten();
         above.below(own, git, above.only_tracked)
     }
 
@@ -143,12 +143,20 @@ impl Tracked {
         paths.contains(path) || first.is_some_and(|first| first.starts_with(&folder))
     }
 
-    /// `None` if there is no git repository, or no git.
+    /// `None` if there is no git repository, or if git cannot read it.
     fn ask_git(&self) -> Option<BTreeSet<Vec<u8>>> {
         let list = ["ls-files", "-z", "--cached", "--recurse-submodules"];
-        let listed = git(&self.root).args(list).output().ok()?;
-        let paths = listed.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty());
-        listed.status.success().then(|| paths.map(<[u8]>::to_vec).collect())
+        let error = match git(&self.root).args(list).output() {
+            Ok(listed) if listed.status.success() => {
+                let paths = listed.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+                return Some(paths.map(<[u8]>::to_vec).collect());
+            }
+            Ok(listed) => GitError::failed(listed.status, &listed.stderr),
+            Err(_) if GitFolders::of(&self.root).is_none() => return None,
+            Err(error) => GitError::Start(error),
+        };
+        error.warn("tracked files that match .gitignore are not sent");
+        None
     }
 }
 
@@ -160,11 +168,4 @@ fn is_environment(folder: &Path) -> bool {
 /// Whether a folder has the secret keys of a node.
 fn is_state(folder: &Path) -> bool {
     folder.join("identity.key").exists() && folder.join("mesh").exists()
-}
-
-/// Reads a file with rules. What cannot be understood is ignored, as git does.
-fn read(folder: &Path, file: &Path) -> Option<Gitignore> {
-    let mut rules = GitignoreBuilder::new(folder);
-    rules.add(file);
-    rules.build().ok().filter(|rules| !rules.is_empty())
 }
