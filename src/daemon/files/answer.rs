@@ -1,10 +1,14 @@
 //! What a web server says about the file that it sends, as `curl --verbose` prints it.
 
+use crate::model::time::Duration;
+
 /// The headers of the latest answer.
 #[derive(Debug, Default)]
 pub(super) struct Answer {
-    /// Whether it has only the rest of the file (status 206).
-    pub(super) is_part: bool,
+    /// Its HTTP status. 0 if the server has not answered.
+    pub(super) status: u16,
+    /// How long the server wants to be left alone, if it names that in seconds.
+    pub(super) retry_after: Option<Duration>,
     /// The length of the whole file, if it has only a part.
     pub(super) bytes: Option<u64>,
     /// Only a strong one: a weak one may name files that differ.
@@ -19,7 +23,8 @@ impl Answer {
         let Some(line) = line.strip_prefix("< ").map(str::trim_end) else { return false };
         if line.starts_with("HTTP/") {
             // Those before were for a redirect.
-            *self = Self { is_part: line.split(' ').nth(1) == Some("206"), ..Self::default() };
+            let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
+            *self = Self { status: status.unwrap_or_default(), ..Self::default() };
         }
         if let Some((name, value)) = line.split_once(':') {
             let value = value.trim();
@@ -27,6 +32,7 @@ impl Answer {
                 "etag" if value.starts_with('"') => self.etag = Some(value.into()),
                 "last-modified" => self.modified = Some(value.into()),
                 "date" => self.date = Some(value.into()),
+                "retry-after" => self.retry_after = value.parse().ok().map(Duration::from_secs),
                 "content-range" => {
                     self.bytes = value.rsplit('/').next().and_then(|all| all.parse().ok());
                 }
@@ -34,6 +40,21 @@ impl Answer {
             }
         }
         line.is_empty()
+    }
+
+    /// Whether it has only the rest of the file.
+    pub(super) const fn is_part(&self) -> bool {
+        self.status == 206
+    }
+
+    /// Whether the server is busy or broken, so that the same request may succeed later.
+    pub(super) const fn is_temporary(&self) -> bool {
+        matches!(self.status, 408 | 429 | 500..=599)
+    }
+
+    /// Whether the file does not exist, so that no other node would get it either.
+    pub(super) const fn is_missing(&self) -> bool {
+        matches!(self.status, 404 | 410)
     }
 
     /// Names this version of the file in `If-Range`, if that is certain. A file that was changed in
@@ -84,7 +105,7 @@ mod tests {
         let lines = "< HTTP/1.1 302 Found\n< ETag: \"1\"\n< \n\
             < HTTP/2 206 \n< content-range: bytes 5-9/10\n< last-modified: today\n< ";
         let last = answer(lines);
-        assert!(last.is_part && last.bytes == Some(10) && last.version().is_none());
+        assert!(last.is_part() && last.bytes == Some(10) && last.version().is_none());
         assert!(last.is_of("today") && !last.is_of("yesterday") && !last.is_of("\"1\""));
     }
 }

@@ -23,11 +23,15 @@ use crate::model::data::name_at;
 use crate::model::files::FileHash;
 use crate::model::grant::Refusal;
 use crate::model::text::printable;
+use crate::model::time::Duration;
 use crate::runtime::{Account, DataFolder, Download, Lane, Space};
 
 /// How often curl may fail in a row without having got more of the file than before. The time
 /// between two calls doubles.
 const TRIES_MAX: u32 = 5;
+
+/// The longest wait that a server can ask for with `Retry-After`. The task's GPUs idle meanwhile.
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(1);
 
 /// How often to look whether another curl still writes the same file: its task was cancelled, or
 /// its daemon was killed.
@@ -77,6 +81,7 @@ enum Ended {
     Failed {
         why: String,
         is_final: bool,
+        answer: Answer,
     },
 }
 
@@ -120,16 +125,15 @@ pub(super) async fn download(
         match ended {
             Ended::Complete => break,
             Ended::CannotContinue => version = None,
-            Ended::Failed { why, is_final } if is_final || tries >= TRIES_MAX => {
-                // No node will find it.
-                let elsewhere = !why.ends_with("error: 404");
+            Ended::Failed { why, is_final, answer } if is_final || tries >= TRIES_MAX => {
                 // What follows may be a key.
                 let address = address.split('?').next().unwrap_or_default();
                 let why = format!("cannot download {address}: {}", printable(&why));
-                return Err(refuse(why, elsewhere));
+                return Err(refuse(why, !answer.is_missing()));
             }
-            Ended::Failed { .. } => {
-                let wait = TRY_AGAIN * 2_u32.pow(tries);
+            Ended::Failed { answer, .. } => {
+                let asked = answer.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+                let wait = asked.max(TRY_AGAIN * 2_u32.pow(tries));
                 clock::sleep_until(Some(clock::now() + wait)).await;
             }
         }
@@ -181,11 +185,13 @@ async fn call(
         Some(0) if start == 0 || answer.bytes == Some(size) => Ended::Complete,
         // Servers may send less than was asked for.
         Some(0) if answer.bytes.is_some_and(|all| all > size) => {
-            Ended::Failed { why: "the server does not send all of it".into(), is_final: false }
+            let why = "the server does not send all of it".into();
+            Ended::Failed { why, is_final: false, answer }
         }
         Some(0) => Ended::CannotContinue,
+        Some(_) if answer.is_temporary() => Ended::Failed { why, is_final: false, answer },
         Some(code) if start > 0 && CANNOT_CONTINUE.contains(&code) => Ended::CannotContinue,
-        code => Ended::Failed { why, is_final: matches!(code, Some(REFUSED | TOO_LARGE)) },
+        code => Ended::Failed { why, is_final: matches!(code, Some(REFUSED | TOO_LARGE)), answer },
     })
 }
 
@@ -249,7 +255,7 @@ async fn hear(
                 let stored = version.as_deref().unwrap_or_default().as_bytes();
                 let _ = fsetxattr(file, VERSION, stored, XattrFlags::empty());
             }
-            Some(version) if answer.is_part && !answer.is_of(version) => return None,
+            Some(version) if answer.is_part() && !answer.is_of(version) => return None,
             _ => {}
         }
     }

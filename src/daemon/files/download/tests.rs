@@ -47,11 +47,16 @@ impl Lab {
 
     /// What has arrived, or why it could not.
     async fn get(&self) -> Result<String, String> {
+        self.attempt().await.map_err(|(why, _)| why)
+    }
+
+    /// The same, and after a failure whether another node should try.
+    async fn attempt(&self) -> Result<String, (String, bool)> {
         let from = (self.address.as_str(), hash(self.address.as_bytes()));
         let (disk, starting) = (Lane::new(1), Starting::default());
         match download(from, &self.folder, None, &disk, &starting).await {
             Ok(()) => Ok(fs::read_to_string(self.folder.path.join("set.bin")).unwrap()),
-            Err(Refusal::CannotStart { why, .. }) => Err(why),
+            Err(Refusal::CannotStart { why, elsewhere }) => Err((why, elsewhere)),
             Err(other) => panic!("{other:?}"),
         }
     }
@@ -72,6 +77,11 @@ fn part(headers: &str, start: usize, body: &str) -> String {
     let (length, end) = (body.len(), start + body.len() - 1);
     let range = format!("Content-Range: bytes {start}-{end}/10\r\nContent-Length: {length}\r\n");
     format!("HTTP/1.1 206 Partial Content\r\n{range}{headers}Connection: close\r\n\r\n{body}")
+}
+
+/// An answer without the file.
+fn error(status: &str) -> String {
+    format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 }
 
 const OLD: &str = "0123456789";
@@ -152,4 +162,36 @@ async fn the_next_task_continues_a_download() {
     assert_eq!(lab.requests().len(), 6);
     assert_eq!(lab.get().await.unwrap(), OLD);
     assert_eq!(lab.requests(), [(Some(5), Some("\"1\"".to_owned()))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_server_is_asked_again_for_the_rest() {
+    let mut lab = Lab::new(|number, range| match number {
+        1 => error("502 Bad Gateway"),
+        2 => all("ETag: \"1\"\r\n", &OLD[..5]),
+        3 => error("503 Service Unavailable"),
+        4 => error("429 Too Many Requests\r\nRetry-After: 18446744073709551615"),
+        5 => error("408 Request Timeout"),
+        _ => part("ETag: \"1\"\r\n", range.unwrap(), &OLD[range.unwrap()..]),
+    })
+    .await;
+    assert_eq!(lab.get().await.unwrap(), OLD);
+    let ranges: Vec<_> = lab.requests().into_iter().map(|(range, _)| range).collect();
+    assert_eq!(ranges, [None, None, Some(5), Some(5), Some(5), Some(5)]);
+}
+
+/// The message of curl differs between its versions: 7.71 ends it with "404 Not Found".
+#[tokio::test(start_paused = true)]
+async fn the_status_decides_whether_another_node_tries() {
+    let servers: [(Server, bool, usize); 4] = [
+        (|_, _| error("404 Not Found"), false, 1),
+        (|_, _| error("410 Gone"), false, 1),
+        (|_, _| error("403 Forbidden"), true, 1),
+        (|_, _| error("503 Service Unavailable"), true, TRIES_MAX as usize),
+    ];
+    for (server, elsewhere, requests) in servers {
+        let mut lab = Lab::new(server).await;
+        let (why, found) = lab.attempt().await.unwrap_err();
+        assert_eq!((found, lab.requests().len()), (elsewhere, requests), "{why}");
+    }
 }
