@@ -1,8 +1,12 @@
 //! Places in the cache of a user where something is installed for one task, or for the elements of
 //! one array.
+//!
+//! Each task that uses a place has a shared lock on one file, so that nobody removes it. The task
+//! that fills it has an exclusive lock on a second file. No lock is ever upgraded: on NFS, two
+//! tasks that did so would wait for each other forever.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -21,6 +25,9 @@ const PLACES: &str = "tasks";
 /// The end of the names of lock files. Such a file is empty until its place is ready.
 const LOCK: &str = ".lock";
 
+/// The end of the names of the files that are locked while a place is filled.
+const FILLING: &str = ".filling";
+
 /// Places that no task has used for so long are removed. The next elements of an array may need
 /// theirs again.
 const KEEP_FOR: Duration = Duration::from_hours(1);
@@ -35,36 +42,35 @@ pub(super) struct Place {
     /// Otherwise it is empty, and nobody else uses it.
     pub(super) is_ready: bool,
     lock: File,
+    /// Other tasks wait for this lock until the place is ready.
+    filling: Option<File>,
 }
 
 impl Place {
     /// Takes the place with this name. Waits while another task prepares it.
-    pub(super) fn take(cache: &Path, mut name: OsString) -> io::Result<Self> {
+    pub(super) fn take(cache: &Path, name: OsString) -> io::Result<Self> {
         let places = cache.join(PLACES);
         fs::create_dir_all(&places)?;
-        let folder = places.join(&name);
-        name.push(LOCK);
-        let path = places.join(name);
-        let (lock, is_ready) = loop {
-            let lock = File::options().read(true).append(true).create(true).open(&path)?;
+        let folder = places.join(name);
+        let lock = loop {
+            let lock = lockable().create(true).open(beside(&folder, LOCK))?;
             touch(&lock)?;
             flock(&lock, FlockOperation::LockShared)?;
-            if lock.metadata()?.len() == 0 {
-                flock(&lock, FlockOperation::LockExclusive)?;
-            }
-            let found = lock.metadata()?;
             // Another task may have removed it meanwhile.
-            if found.nlink() > 0 {
-                break (lock, found.len() > 0);
+            if lock.metadata()?.nlink() > 0 {
+                break lock;
             }
         };
+        let filling = lockable().create(true).open(beside(&folder, FILLING))?;
+        flock(&filling, FlockOperation::LockExclusive)?;
+        let is_ready = lock.metadata()?.len() > 0;
         if !is_ready {
             remove_unused(&places);
             // Left behind by a task that was killed meanwhile.
             remove(&folder)?;
             fs::create_dir(&folder)?;
         }
-        Ok(Self { folder, is_ready, lock })
+        Ok(Self { folder, is_ready, lock, filling: (!is_ready).then_some(filling) })
     }
 
     /// Lets others use the place, too.
@@ -72,14 +78,32 @@ impl Place {
         if !self.is_ready {
             self.lock.write_all(b"ready")?;
         }
-        flock(&self.lock, FlockOperation::LockShared)?;
+        self.filling = None;
         self.keep()
     }
 
     /// Keeps the place locked until the command of this task has ended, which inherits the lock.
     pub(super) fn keep(&self) -> io::Result<()> {
-        Ok(fcntl_setfd(&self.lock, FdFlags::empty())?)
+        for file in self.filling.iter().chain([&self.lock]) {
+            fcntl_setfd(file, FdFlags::empty())?;
+        }
+        Ok(())
     }
+}
+
+/// How lock files are opened. NFS grants a shared lock only on a file that is open for reading, and
+/// an exclusive one only on a file that is open for writing.
+fn lockable() -> OpenOptions {
+    let mut options = File::options();
+    options.read(true).append(true);
+    options
+}
+
+/// The path of a place's file with this end of its name.
+fn beside(folder: &Path, end: &str) -> OsString {
+    let mut path = folder.as_os_str().to_owned();
+    path.push(end);
+    path
 }
 
 /// Removes some places of tasks that have ended. Not all: the next task waits for it.
@@ -89,14 +113,15 @@ fn remove_unused(places: &Path) {
         let path = entry.path();
         let Some(folder) = path.to_str().and_then(|path| path.strip_suffix(LOCK)) else { continue };
         let is_unused = |file: &File| {
-            // Nobody needs what is not shared.
+            // An empty lock file marks a private place: it is removed once it is unlocked.
             let is_shared = file.metadata().is_ok_and(|found| found.len() > 0);
             let is_old = unused_for(file, clock::wall()).is_ok_and(|unused| unused >= KEEP_FOR);
             (is_old || !is_shared) && file.try_lock().is_ok()
         };
-        if let Some(_lock) = File::open(&path).ok().filter(is_unused) {
+        if let Some(_lock) = lockable().open(&path).ok().filter(is_unused) {
             // What cannot be removed stays until the whole cache is removed.
             let _ = remove(Path::new(folder));
+            let _ = fs::remove_file(beside(folder.as_ref(), FILLING));
             let _ = fs::remove_file(&path);
             removed += 1;
         }
@@ -134,6 +159,37 @@ mod tests {
         let folder = first.folder.clone();
         drop(first);
         take("c");
-        assert!(!folder.exists());
+        assert!(!folder.exists() && !Path::new(&beside(&folder, FILLING)).exists());
+    }
+
+    /// On NFS, a task keeps its shared lock while it waits for an exclusive one.
+    #[test]
+    fn a_shared_lock_of_another_task_delays_nobody() {
+        let cache = tempfile::tempdir().unwrap();
+        let places = cache.path().join(PLACES);
+        fs::create_dir(&places).unwrap();
+        let other = File::create(beside(&places.join("a"), LOCK)).unwrap();
+        other.lock_shared().unwrap();
+        let (taken, places) = std::sync::mpsc::sync_channel(0);
+        for _ in 0..2 {
+            let taken = taken.clone();
+            let cache = cache.path().to_owned();
+            std::thread::spawn(move || taken.send(Place::take(&cache, "a".into()).unwrap()));
+        }
+        let next = || places.recv_timeout(Duration::from_mins(1)).unwrap();
+        let mut first = next();
+        assert!(!first.is_ready);
+        first.share().unwrap();
+        assert!(next().is_ready);
+    }
+
+    /// NFS turns `flock` into the locks of `fcntl`, which check how a file was opened.
+    #[test]
+    fn lock_files_are_open_for_both_kinds_of_locks() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let file = lockable().open(file.path()).unwrap();
+        for kind in [FlockOperation::LockShared, FlockOperation::LockExclusive] {
+            rustix::fs::fcntl_lock(&file, kind).unwrap();
+        }
     }
 }
