@@ -6,6 +6,8 @@
 //! asks ([`Fetch`]), the end that has them answers ([`Serve`]). `gpuvine run` answers its daemon
 //! from the user's folder, and a home answers executors from its [`Store`], in the same way.
 
+mod carried;
+mod checksums;
 mod chunks;
 mod collect;
 mod copy;
@@ -23,18 +25,23 @@ mod store;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod verify;
+mod whole;
 
 use std::io;
 
-pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source};
+pub(crate) use self::carried::Latest;
+pub(crate) use self::checksums::Checksums;
+pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source, is_link};
 pub(crate) use self::copy::{CopyError, CopyOwner};
-pub(crate) use self::destination::{Destination, Guard, Receipt};
+pub(crate) use self::destination::{Destination, Guard, Kept, Receipt};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, in_time, while_wanted};
 pub(crate) use self::parallel::map_parallel;
 pub(crate) use self::selection::{Selection, literal};
-pub(crate) use self::serve::{Contents, Request, Serve};
+pub(crate) use self::serve::{Request, Serve};
 pub(crate) use self::stamp::{UNFINISHED, file_time};
 pub(crate) use self::store::Store;
+pub(crate) use self::whole::Writers;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
 use crate::wire::stream::{Duplex, TaskStream, impatient};

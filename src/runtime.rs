@@ -10,6 +10,7 @@
 mod account;
 mod archive;
 mod backend;
+mod below;
 mod caches;
 mod control_groups;
 mod copies;
@@ -43,9 +44,9 @@ mod unsaved;
 pub(crate) use self::account::Account;
 pub(crate) use self::archive::{Files, Limits, Notice, Outputs, Record};
 pub(crate) use self::backend::Backend;
+pub(crate) use self::below::{Top, open_below, open_file_below};
 pub(crate) use self::control_groups::ControlGroups;
-pub(crate) use self::copies::{Copies, DEPTH_MAX, NUMBERS, Project};
-pub(crate) use self::copies::{linked_file, open_below, path_of};
+pub(crate) use self::copies::{Copies, DEPTH_MAX, GIT, Given, Project, SECOND, modified};
 pub(crate) use self::data::{DataFolder, Download, SharedData};
 pub(crate) use self::folder::Ending;
 pub(crate) use self::folders::remove as remove_folder;
@@ -66,7 +67,7 @@ pub use self::supervisor::supervisor_main;
 pub(crate) use self::supervisor_pool::SupervisorPool;
 pub(crate) use self::task::{Event, StartError, Task, TaskControl};
 pub(crate) use self::task_files::TaskFiles;
-pub(crate) use self::task_folder::{TaskFolder, open_file_below};
+pub(crate) use self::task_folder::TaskFolder;
 pub(crate) use self::task_outputs::TaskOutputs;
 pub(crate) use self::unsaved::{Reading, Unsaved};
 

@@ -306,7 +306,9 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 5] = [
+const UNSAFE: [&str; 6] = [
+    // No crate has a safe function for the leases of `fcntl`.
+    "src/content/whole/lease.rs",
     // `nvml-wrapper` has no safe function for these calls.
     "src/gpu/nvml/raw.rs",
     // It closes inherited file descriptors, which nothing else in this program owns.

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -225,10 +226,10 @@ async fn put(
     };
     let selection = Selection::new(std::slice::from_ref(&pattern)).map_err(|it| cannot(&it))?;
     let top = File::open(top).map_err(|error| cannot(&error))?;
-    let source = Source { top: top.into(), owner: None, follows: false, unchanged: None };
+    let source = Source::new(OwnedFd::from(top).into());
     let mut found = source.find(&selection).map_err(|error| cannot(&error))?;
     let manifest = source.read(&mut found, |_| true).map_err(|error| cannot(&error))?;
-    not_copied(&found.left_out).for_each(|told| printer.message(&told));
+    not_copied(&found.left_out()).for_each(|told| printer.message(&told));
     if manifest.entries.is_empty() {
         return Err(cannot(&"there is no such file"));
     }
@@ -265,13 +266,13 @@ fn split_pattern(path: &str) -> (&str, &str) {
 
 /// Names files that were not copied, and says how many they are.
 pub(super) fn not_copied(left_out: &LeftOut) -> impl Iterator<Item = String> {
-    let count = left_out.len();
+    let count = left_out.iter().filter(|(path, _)| !path.is_empty()).count();
     // The node does not name more.
-    let least = if count >= LEFT_OUT_MAX { "at least " } else { "" };
+    let least = if left_out.len() >= LEFT_OUT_MAX { "at least " } else { "" };
     let all = (count > 1).then(|| format!("{least}{} were not copied", files_of(count)));
-    let each = left_out.iter().map(|(path, why)| {
-        let path = printable_bytes(path);
-        format!("not copied: {path} ({})", printable(why))
+    let each = left_out.iter().map(|(path, why)| match printable_bytes(path) {
+        path if path.is_empty() => printable(why),
+        path => format!("not copied: {path} ({})", printable(why)),
     });
     each.chain(all)
 }
@@ -284,7 +285,7 @@ pub(super) fn received(receipt: &Receipt) -> String {
     }
 }
 
-fn files_of(count: usize) -> String {
+pub(super) fn files_of(count: usize) -> String {
     if count == 1 { "1 file".into() } else { format!("{count} files") }
 }
 

@@ -67,6 +67,9 @@ use crate::signals::Signals;
 /// The command of a job whose script comes from standard input.
 pub(super) const STDIN: &str = "/dev/stdin";
 
+/// The default of `--upload-max` for the project.
+const UPLOAD_MAX: u64 = 200_000_000;
+
 const PRIORITIES: RangeInclusive<i64> = -(PRIORITY_MAX as i64)..=PRIORITY_MAX as i64;
 
 /// The end of the help.
@@ -199,13 +202,17 @@ pub(crate) struct Args {
     /// read-only. The node keeps it for your next jobs. Can be repeated
     #[arg(long, conflicts_with = "chdir", value_name = "DIR|URL")]
     data: Vec<PathBuf>,
-    /// Get what the job creates or changes in this directory or file back; may have wildcards, can
-    /// be repeated
+    /// Share this directory or file with the job: it finds what is there, and its changes come
+    /// back; may have wildcards, can be repeated
     #[arg(long, value_name = "PATH")]
     out: Vec<String>,
-    /// Ask before sending more than this
-    #[arg(long, default_value = "200MB", value_name = "SIZE")]
-    upload_max: ByteSize,
+    /// Start without what is in the --out paths. Those files stay: new ones get other names
+    #[arg(long, requires = "out")]
+    fresh: bool,
+    /// Ask before sending more than this of the project [default: 200MB], and leave out larger
+    /// earlier results [default: 5GB]
+    #[arg(long, value_name = "SIZE")]
+    upload_max: Option<ByteSize>,
     /// Install the Python packages of this file on the node: uv.lock, requirements.txt, or a script
     /// with inline metadata; `none` uses the node's own Python [default: the one that is there]
     #[arg(long, conflicts_with = "image", value_name = "FILE")]
@@ -269,11 +276,21 @@ pub(crate) async fn run(
     let mut data = data::find(&args.data, project.as_ref())?;
     data.extend(image::find(&args, printer).await?);
     let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
-    let results = results::wanted(&args, project.as_ref(), &places)?;
+    let mut results = results::wanted(&args, project.as_ref(), &places)?;
     let repository = project.as_ref().map(|project| project.root.clone());
     let repository = repository.filter(|root| root.join(".git").exists());
-    let (max, command) = (args.upload_max.as_u64(), args.command.clone());
-    let upload = Upload { client, printer, quiet, max, command: &command, places: &places };
+    let earlier = results::earlier(&args, project.as_ref(), results.as_ref());
+    let command = args.command.clone();
+    let upload = Upload {
+        client,
+        printer,
+        quiet,
+        max: args.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64()),
+        command: &command,
+        places: &places,
+        earlier: earlier.as_ref(),
+        results: None,
+    };
     let (ports, deps) = (take(&mut args.port), args.deps.take());
     let mut packages =
         packages::on_node(deps.as_deref(), project.is_some() || args.chdir.is_some())?;
@@ -283,12 +300,15 @@ pub(crate) async fn run(
         return explain::run(Submit { results, ..submit }, &data, client, printer).await;
     }
     let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
+    if let Some((results, earlier)) = results.as_mut().zip(earlier.as_ref()) {
+        results::note_earlier(results, earlier, project.as_ref().map(|_| &sent.results), upload);
+    }
     if let Some(project) = project.as_ref().filter(|_| submit.files.is_some()) {
         let root = BASE64.encode(project.root.as_os_str().as_bytes());
         submit.env.push((BASE64.encode(PROJECT_DIR.as_bytes()), root));
     }
     if let Some(project) = project.filter(|_| submit.image.is_none()) {
-        packages = packages::of_project(deps.as_deref(), &project, &sent, &command)?;
+        packages = packages::of_project(deps.as_deref(), &project, &sent.manifest, &command)?;
     }
     submit.packages = packages.map(|list| packages::announce(&list, printer, quiet));
     if submit.packages.is_some() && submit.files.is_some() {
@@ -313,7 +333,7 @@ pub(crate) async fn run(
     let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
     let mut session = Session::new(client, folder, printer, quiet, files, signals);
     session.ranks.lines.has_labels = has_labels;
-    let results = results.map(|it| Arriving::new(it, &sent)).transpose()?;
+    let results = results.map(Arriving::new).transpose()?;
     let revision = repository.map(|root| revision::keep(root, client.clone(), session.running()));
     let revision = revision.map(tokio::spawn);
     let exit = session.run(&submit, ports, results.as_ref()).await;

@@ -4,26 +4,26 @@
 //! Links are sent as links and never followed. Devices, sockets and pipes stay, and so do names
 //! that could do harm elsewhere.
 
-use std::collections::BTreeMap;
-use std::io::{self, Read};
-use std::os::fd::OwnedFd;
-use std::sync::Arc;
+mod read;
 
-use rustix::fs::{AtFlags, Dir, FileType, Stat, readlinkat, statat};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+
+use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
-use super::hash;
+pub(super) use self::read::WhileWanted;
 use super::selection::{Selection, bad_name};
-use super::serve::Serve;
 use super::stamp::UNFINISHED;
-use crate::model::cbor;
+use super::whole::{Writers, is_new_checkpoint};
 use crate::model::files::{
-    ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, Manifest, ManifestError, join, portable_link,
-    split,
+    ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
 use crate::model::folder::resolve;
-use crate::runtime::{Copies, DEPTH_MAX, Lane, linked_file, open_below, open_file_below, path_of};
+use crate::runtime::{Copies, DEPTH_MAX, GIT, Top, modified, open_below, open_file_below};
 
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
@@ -40,7 +40,7 @@ const BYTECODE: &[u8] = b"__pycache__";
 /// A folder whose files are wanted.
 #[derive(Debug)]
 pub(crate) struct Source {
-    pub(crate) top: OwnedFd,
+    pub(crate) top: Top,
     /// If set, files of other users are left out, see [`open_file_below`].
     pub(crate) owner: Option<u32>,
     /// Whether links to files that are not meant are sent as these files, because links to them
@@ -49,18 +49,33 @@ pub(crate) struct Source {
     /// If set, leaves out copies that the task has not changed. Their paths start above `top`, in
     /// this folder.
     pub(crate) unchanged: Option<(Copies, Vec<u8>)>,
+    pub(crate) writers: Writers,
 }
 
 /// The files that were found.
 #[derive(Debug, Default)]
 pub(crate) struct Collected {
     /// Their sizes are known, but not their contents.
-    files: BTreeMap<Vec<u8>, Kind>,
+    files: BTreeMap<Vec<u8>, Entry>,
     pub(crate) bytes: u64,
+    /// The modification times of the folders that were searched.
+    folders: BTreeMap<Vec<u8>, i64>,
+    /// The folders that are sent only when all files in them are whole.
+    checkpoints: Vec<Vec<u8>>,
+    /// When the last of the files was changed, in seconds since 1970.
+    last_change: i64,
     /// The first files that cannot be sent, and why.
-    pub(crate) left_out: Vec<(ByteBuf, String)>,
+    left_out: Vec<(ByteBuf, String)>,
+    /// The same for links.
+    links: Vec<(ByteBuf, String)>,
     /// Links that a pattern names, and the files that are sent in their place.
     aliases: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Files that are sent from here, because their paths may lead to other versions soon.
+    kept: BTreeMap<Vec<u8>, File>,
+    /// See [`Manifest::removed`](crate::model::files::Manifest::removed).
+    removed: Vec<ByteBuf>,
+    /// See [`Manifest::growing`](crate::model::files::Manifest::growing).
+    growing: Vec<ByteBuf>,
 }
 
 /// Why files cannot be collected.
@@ -75,12 +90,22 @@ pub(crate) enum CollectError {
 }
 
 impl Source {
+    /// All files of a folder in which nothing is being written.
+    pub(crate) const fn new(top: Top) -> Self {
+        Self { top, owner: None, follows: false, unchanged: None, writers: Writers::None }
+    }
+
     /// Finds the files that are meant. Blocks.
     pub(crate) fn find(&self, selection: &Selection) -> Result<Collected, CollectError> {
         let mut found = Collected::default();
+        if matches!(self.writers, Writers::Lost { .. }) {
+            // With an empty path, the other end takes no missing file for deleted.
+            found
+                .leave_out(b"", "the job was lost, so the files that it wrote last may be missing");
+        }
         let (mut folders, mut seen, mut bytes) = (vec![Vec::new()], 0, 0);
         while let Some(folder) = folders.pop() {
-            let open = match open_below(&self.top, &folder) {
+            let open = match open_below(&self.top.folder, &folder) {
                 Ok(open) => open,
                 // The task may have removed it just now.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -90,21 +115,19 @@ impl Source {
                     continue;
                 }
             };
-            // It may be empty. What a task has not changed is not sent: neither are its folders.
-            if !folder.is_empty() && self.unchanged.is_none() && selection.has(&folder) {
-                found.add(folder.clone(), Kind::Folder);
-            }
+            self.add_folder(&folder, &open, selection, &mut found)?;
             for entry in Dir::read_from(&open).map_err(io::Error::from)? {
                 let entry = entry.map_err(io::Error::from)?;
                 let name = entry.file_name().to_bytes();
+                let path = join(&folder, name);
                 if matches!(name, b"." | b"..")
                     || name.starts_with(UNFINISHED)
                     || self.unchanged.is_some() && name == BYTECODE
+                    || name == GIT && self.was_given(&path)
                 {
                     continue;
                 }
                 seen += 1;
-                let path = join(&folder, name);
                 bytes += path.len();
                 if seen > SEEN_MAX || found.files.len() > ENTRIES_MAX || bytes > PATHS_MAX {
                     return Err(CollectError::TooMany);
@@ -125,9 +148,7 @@ impl Source {
                     match bad_name(name).or_else(|| is_deep.then_some("it is in too many folders"))
                     {
                         Some(why) if selection.has(&path) => found.leave_out(&path, why),
-                        None if selection.reaches(&path) || selection.has(&path) => {
-                            folders.push(path);
-                        }
+                        None if selection.reaches(&path) => folders.push(path),
                         _ => {}
                     }
                 } else if selection.has(&path) && !self.is_unchanged(&path, &about) {
@@ -135,14 +156,42 @@ impl Source {
                         let to = readlinkat(&open, entry.file_name(), Vec::new())?;
                         self.link(&path, to.as_bytes(), selection, &mut found.aliases)
                     };
+                    found.last_change = found.last_change.max(about.st_ctime);
                     match kind(&path, &about, link) {
-                        Ok(kind) => found.add(path, kind),
+                        Ok(kind) => found.add(path, kind, modified(&about)),
                         Err(why) => found.leave_out(&path, &why),
                     }
                 }
             }
         }
         Ok(found)
+    }
+
+    fn add_folder(
+        &self,
+        path: &[u8],
+        open: &OwnedFd,
+        selection: &Selection,
+        found: &mut Collected,
+    ) -> io::Result<()> {
+        if path.is_empty() {
+            return Ok(());
+        }
+        let modified = modified(&fstat(open)?);
+        found.folders.insert(path.to_vec(), modified);
+        // What a task has not changed is not sent: neither are its folders.
+        if selection.has(path) && !self.was_given(path) {
+            found.add(path.to_vec(), Kind::Folder, modified);
+            let is_running = matches!(self.writers, Writers::Running { .. });
+            if is_running && !selection.names(path) && is_new_checkpoint(path, open) {
+                found.checkpoints.push(path.to_vec());
+            }
+        }
+        Ok(())
+    }
+
+    fn was_given(&self, path: &[u8]) -> bool {
+        self.unchanged.as_ref().is_some_and(|(copies, above)| copies.has(&join(above, path)))
     }
 
     /// What is sent for a link: if a pattern names it, the file that it leads to.
@@ -153,7 +202,9 @@ impl Source {
         selection: &Selection,
         aliases: &mut BTreeMap<Vec<u8>, Vec<u8>>,
     ) -> io::Result<Kind> {
-        let to = portable_link(&path_of(&self.top), path, to)
+        let to = self
+            .top
+            .portable_link(path, to)
             .ok_or_else(|| io::Error::other("a link that leads out of the folder"))?;
         let file = resolve(split(path).0, &to).unwrap_or_default();
         let is_named = selection.names(path);
@@ -161,7 +212,7 @@ impl Source {
         if !is_named && !is_other {
             return Ok(Kind::Link(to.into()));
         }
-        let about = match open_file_below(&self.top, &file, self.owner) {
+        let about = match open_file_below(&self.top.folder, &file, self.owner) {
             Ok((_, about)) => about,
             Err(_) if is_named => {
                 let why = "a link, and not to a file: name what it leads to";
@@ -178,85 +229,65 @@ impl Source {
         let Some((copies, above)) = &self.unchanged else { return false };
         let has = |path: &[u8], about: &Stat| copies.has_unchanged(&join(above, path), about);
         let is_link = FileType::from_raw_mode(about.st_mode) == FileType::Symlink;
-        let linked = || linked_file(&self.top, path);
+        let linked = || self.top.linked_file(path);
         has(path, about) && (!is_link || linked().is_none_or(|(file, found)| has(&file, &found)))
-    }
-
-    /// Reads all files that were found. `go_on` is told how many bytes are left, and says whether
-    /// somebody still waits. Blocks.
-    pub(crate) fn read(
-        &self,
-        found: &mut Collected,
-        mut go_on: impl FnMut(u64) -> bool,
-    ) -> Result<Manifest, CollectError> {
-        let mut left = found.bytes;
-        let mut unreadable = Vec::new();
-        for (path, kind) in &mut found.files {
-            let Kind::File { hash, size, .. } = kind else { continue };
-            let after = left - *size;
-            let mut hasher = blake3::Hasher::new();
-            let real = found.aliases.get(path).unwrap_or(path);
-            let read = open_file_below(&self.top, real, self.owner).and_then(|(file, _)| {
-                let go_on = |read| go_on(left - read);
-                // It may grow all the time.
-                hasher.update_reader(WhileWanted { file: file.take(*size), read: 0, go_on })
-            });
-            match read {
-                Ok(_) => (*hash, *size) = (FileHash(hasher.finalize().into()), hasher.count()),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    return Err(error.into());
-                }
-                Err(error) => unreadable.push((path.clone(), error.to_string())),
-            }
-            left = after;
-        }
-        for (path, why) in unreadable {
-            found.files.remove(&path);
-            found.leave_out(&path, &why);
-        }
-        let entry = |(path, kind): (&Vec<u8>, &Kind)| Entry {
-            path: path.clone().into(),
-            kind: kind.clone(),
-        };
-        let manifest = Manifest { entries: found.files.iter().map(entry).collect() };
-        manifest.check()?;
-        Ok(manifest)
-    }
-
-    /// Serves the files of a manifest, as long as they are not changed.
-    pub(crate) fn serve(
-        self,
-        found: Collected,
-        manifest: Manifest,
-        disk: Lane,
-    ) -> (FileHash, Serve) {
-        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
-        let hash = hash(&bytes);
-        let open = move |entry: &Entry| {
-            let path = found.aliases.get(entry.path.as_slice()).unwrap_or(&entry.path);
-            open_file_below(&self.top, path, self.owner).map(|(file, _)| file)
-        };
-        (hash, Serve { bytes, manifest: Arc::new(manifest), open: Arc::new(open), disk })
     }
 }
 
 impl Collected {
     /// Adds a file, link or folder, and the folders that it is in.
-    fn add(&mut self, path: Vec<u8>, kind: Kind) {
+    fn add(&mut self, path: Vec<u8>, kind: Kind, modified: i64) {
         self.bytes = self.bytes.saturating_add(kind.content().map_or(0, |(_, size)| size));
         let mut above = split(&path).0;
         while !above.is_empty() && !self.files.contains_key(above) {
-            self.files.insert(above.to_vec(), Kind::Folder);
+            let modified = self.folders.get(above).copied();
+            self.files
+                .insert(above.to_vec(), Entry { modified, ..Entry::new(above, Kind::Folder) });
             above = split(above).0;
         }
-        self.files.insert(path, kind);
+        self.files
+            .insert(path.clone(), Entry { modified: Some(modified), ..Entry::new(path, kind) });
     }
 
-    fn leave_out(&mut self, path: &[u8], why: &str) {
-        if self.left_out.len() < LEFT_OUT_MAX {
-            self.left_out.push((path.to_vec().into(), why.to_owned()));
+    /// Tells the other end that the task has deleted these paths. The folders that they were in
+    /// travel, so that they are not taken for deleted, too.
+    pub(crate) fn add_removed(&mut self, removed: Vec<ByteBuf>, selection: &Selection) {
+        for above in removed.iter().map(|path| split(path).0) {
+            if let Some(modified) = self.folders.get(above).filter(|_| selection.has(above)) {
+                self.add(above.to_vec(), Kind::Folder, *modified);
+            }
+        }
+        self.removed = removed;
+    }
+
+    /// Leaves out a file, or a folder with all that is in it.
+    pub(crate) fn leave_out(&mut self, path: &[u8], why: &str) {
+        if self.files.remove(path).is_some_and(|entry| entry.kind == Kind::Folder) {
+            self.files.retain(|inside, _| !is_in_or_at(inside, path));
+        }
+        // The user must hear of a missing file, however many links there are.
+        let list = if is_link(why) { &mut self.links } else { &mut self.left_out };
+        if list.len() < LEFT_OUT_MAX {
+            list.push((path.to_vec().into(), why.to_owned()));
         }
     }
+
+    /// The first files that cannot be sent, and why.
+    pub(crate) fn left_out(&self) -> Vec<(ByteBuf, String)> {
+        self.left_out.iter().chain(&self.links).take(LEFT_OUT_MAX).cloned().collect()
+    }
+}
+
+/// Whether this is the reason for which a link is left out. Nodes of all versions word it so.
+pub(crate) fn is_link(why: &str) -> bool {
+    why.starts_with("a link")
+}
+
+/// Whether a path that a manifest lacks may be there all the same, if these were left out.
+pub(super) fn may_exist(path: &[u8], left_out: &[(ByteBuf, String)]) -> bool {
+    // Links are named last.
+    let has_more = left_out.get(LEFT_OUT_MAX - 1).is_some_and(|(_, why)| !is_link(why));
+    has_more || left_out.iter().any(|(other, _)| is_in_or_at(path, other))
 }
 
 /// What travels of a file or link, or why it stays.
@@ -285,150 +316,5 @@ fn file_kind(about: &Stat) -> Kind {
     }
 }
 
-/// Reads a file until nobody waits for it any more.
-pub(super) struct WhileWanted<F, G> {
-    pub(super) file: F,
-    pub(super) read: u64,
-    pub(super) go_on: G,
-}
-
-impl<F: Read, G: FnMut(u64) -> bool> Read for WhileWanted<F, G> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !(self.go_on)(self.read) {
-            // `Interrupted` would be tried again.
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        let len = self.file.read(buffer)?;
-        self.read += len as u64;
-        Ok(len)
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::os::unix::ffi::OsStrExt as _;
-    use std::os::unix::fs::{PermissionsExt as _, symlink};
-    use std::path::Path;
-
-    use super::*;
-
-    fn source(root: &Path) -> Source {
-        let top = fs::File::open(root).unwrap().into();
-        Source { top, owner: None, follows: true, unchanged: None }
-    }
-
-    fn everything() -> Selection {
-        Selection::new(&[String::new()]).unwrap()
-    }
-
-    /// The paths in a manifest, and those that stay.
-    fn names(source: &Source, found: &mut Collected) -> (Vec<String>, Vec<String>) {
-        let shown = |path: &[u8]| String::from_utf8_lossy(path).into_owned();
-        let manifest = source.read(found, |_| true).unwrap();
-        let sent = manifest.entries.iter().map(|entry| shown(&entry.path)).collect();
-        let mut left: Vec<_> = found.left_out.iter().map(|(path, _)| shown(path)).collect();
-        left.sort();
-        (sent, left)
-    }
-
-    /// What a hostile task can put into its folder.
-    #[test]
-    fn only_files_of_the_folder_travel() {
-        let root = tempfile::tempdir().unwrap();
-        let (folder, secret) = (root.path().join("work"), root.path().join("secret"));
-        fs::create_dir_all(folder.join("in/deep")).unwrap();
-        fs::create_dir_all(folder.join(".git/hooks")).unwrap();
-        fs::create_dir(folder.join("empty")).unwrap();
-        fs::write(&secret, "secret").unwrap();
-        for name in ["a", "in/deep/b", ".git/hooks/post-commit", "bad\x1b[2Jname"] {
-            fs::write(folder.join(name), name).unwrap();
-        }
-        fs::write(folder.join(std::ffi::OsStr::from_bytes(b"\xff")), "").unwrap();
-        symlink(&secret, folder.join("absolute")).unwrap();
-        symlink("../../secret", folder.join("in/up")).unwrap();
-        symlink("deep/b", folder.join("in/link")).unwrap();
-        let fifo = std::process::Command::new("mkfifo").arg(folder.join("fifo")).status().unwrap();
-        assert!(fifo.success());
-        let _socket = std::os::unix::net::UnixListener::bind(folder.join("socket")).unwrap();
-        let source = source(&folder);
-        let mut found = source.find(&everything()).unwrap();
-        let (sent, left) = names(&source, &mut found);
-        assert_eq!(sent, ["a", "empty", "in", "in/deep", "in/deep/b", "in/link", "\u{fffd}"]);
-        assert_eq!(left, [".git", "absolute", "bad\x1b[2Jname", "fifo", "in/up", "socket"]);
-    }
-
-    /// A task swaps folders and files for links between the two steps.
-    #[test]
-    fn links_that_appear_later_lead_nowhere() {
-        let root = tempfile::tempdir().unwrap();
-        let (folder, outside) = (root.path().join("work"), root.path().join("outside"));
-        for path in [folder.join("in"), outside.clone()] {
-            fs::create_dir_all(&path).unwrap();
-            fs::write(path.join("a"), "secret").unwrap();
-        }
-        fs::write(folder.join("b"), "").unwrap();
-        let source = source(&folder);
-        let mut found = source.find(&everything()).unwrap();
-        fs::rename(folder.join("in"), folder.join("before")).unwrap();
-        symlink(&outside, folder.join("in")).unwrap();
-        fs::remove_file(folder.join("b")).unwrap();
-        symlink(outside.join("a"), folder.join("b")).unwrap();
-        assert_eq!(
-            names(&source, &mut found),
-            (vec!["in".into()], vec!["b".into(), "in/a".into()])
-        );
-    }
-
-    /// `latest.pt` often is a link to the newest checkpoint.
-    #[test]
-    fn a_link_that_is_named_travels_as_its_file() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join("runs")).unwrap();
-        fs::write(root.path().join("runs/9.pt"), "model").unwrap();
-        symlink("runs/9.pt", root.path().join("latest.pt")).unwrap();
-        symlink("runs", root.path().join("folder")).unwrap();
-        let source = source(root.path());
-        let selection = Selection::new(&["latest.pt".into(), "folder".into()]).unwrap();
-        let mut found = source.find(&selection).unwrap();
-        let manifest = source.read(&mut found, |_| true).unwrap();
-        assert_eq!(manifest.bytes(), 5);
-        assert_eq!(found.left_out.len(), 1, "{found:?}");
-    }
-
-    /// Missing results must not look like all of them.
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn folders_that_cannot_be_opened_are_named() {
-        let root = tempfile::tempdir().unwrap();
-        let set = |path: &Path, mode| {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-        };
-        let closed = root.path().join("closed");
-        fs::create_dir(&closed).unwrap();
-        for name in ["a", ".gpuvine-job-8-1-0"] {
-            fs::write(root.path().join(name), "").unwrap();
-        }
-        set(&closed, 0);
-        set(root.path(), 0o755);
-        let source = source(root.path());
-        // Nothing is closed for root. This applies only to the thread of this test.
-        let before = nix::unistd::setfsuid(nix::unistd::Uid::from_raw(65_534));
-        let found = source.find(&everything());
-        nix::unistd::setfsuid(before);
-        set(&closed, 0o700);
-        assert_eq!(names(&source, &mut found.unwrap()), (vec!["a".into()], vec!["closed".into()]));
-    }
-
-    /// A sparse file can have any size, and reading it takes hours.
-    #[test]
-    fn reading_ends_when_nobody_waits() {
-        let root = tempfile::tempdir().unwrap();
-        fs::File::create(root.path().join("a")).unwrap().set_len(1 << 40).unwrap();
-        let source = source(root.path());
-        let mut found = source.find(&everything()).unwrap();
-        assert_eq!(found.bytes, 1 << 40);
-        let read = source.read(&mut found, |left| left > (1 << 40) - (1 << 20));
-        assert!(matches!(read, Err(CollectError::Io(_))), "{read:?}");
-    }
-}
+mod tests;

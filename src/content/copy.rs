@@ -1,6 +1,6 @@
 //! Copies the files of a job for a task.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -10,16 +10,19 @@ use std::os::unix::fs::{OpenOptionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, Timespec, Timestamps, statat, utimensat};
+use rustix::fs::{AtFlags, CWD, statat, utimensat};
 use tokio::sync::oneshot;
 
+use super::carried::without_orphans;
 use super::map_parallel;
-use super::stamp::{FileTime, changed};
+use super::stamp::{FileTime, changed, file_time, timestamps};
 use super::store::{Folders, Store};
 use crate::clock;
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
+use crate::model::time::Duration;
 use crate::runtime::{
-    Account, Copied, Copies, FOLDER, NUMBERS, Project, Space, Spare, take_spare_copy,
+    Account, Copied, Copies, FOLDER, Given, Project, SECOND, Space, Spare, modified,
+    take_spare_copy,
 };
 
 /// Bytes that are read at once.
@@ -29,9 +32,16 @@ const PIECE: usize = 256 * 1024;
 /// system can do that.
 const CLONE_MIN: u64 = 1024 * 1024;
 
-/// The inode number of a copy, when it was last changed, and whether its modification time has the
-/// index of its entry.
-type Made = ((u64, FileTime), bool);
+/// Longest tick of Linux's clock for files.
+const TICK_MAX_MS: u32 = 10;
+
+/// A copy as the file system has it.
+struct Made {
+    inode: u64,
+    changed: FileTime,
+    modified: i64,
+    size: u64,
+}
 
 /// What a thread that copies files uses again.
 #[derive(Default)]
@@ -83,7 +93,7 @@ impl Store {
             if copied.is_err() || asked.is_closed() {
                 let _ = fs::remove_dir_all(&folder);
             }
-            Ok(copied.map(|copies| Project { folder, copies, start }))
+            Ok(copied.map(|copies| Project { folder, copies, start, seen_at: Default::default() }))
         };
         self.disk.run(copy).await?
     }
@@ -112,52 +122,57 @@ impl Folders {
         to: &Path,
         owner: &CopyOwner,
     ) -> Result<Copies, CopyError> {
-        let needed = manifest.bytes().saturating_add(carried.map_or(0, Manifest::bytes));
-        if !Space::of(&self.root)?.has_room_for(needed) {
+        let merged = carried.map(|carried| with_results(manifest, carried));
+        let all = merged.as_ref().unwrap_or(manifest);
+        if !Space::of(&self.root)?.has_room_for(all.bytes()) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
-        // See `runtime/copies.rs`.
-        let time = Timespec { tv_sec: clock::wall().secs().cast_signed(), tv_nsec: 0 };
         fs::create_dir(to)?;
         give(to, owner)?;
-        let known = copied(manifest);
-        let made = self.copy_into(manifest, &known, to, owner, time)?;
-        if let Some(carried) = carried {
-            // They count as changed: they are results of this task, too.
-            let time = Timespec { tv_nsec: NUMBERS, ..time };
-            make_way(carried, to)?;
-            let owner = CopyOwner { spare: None, ..owner.clone() };
-            let known = copied(carried);
-            self.copy_into(carried, &known, to, &owner, time).map_err(|error| match error {
-                CopyError::Missing { path, .. } => CopyError::Missing { path, is_carried: true },
-                error => error,
-            })?;
-        }
-        let last = made.iter().map(|(found, _)| found.1).max();
-        let numbered = made.iter().all(|(_, is_numbered)| *is_numbered);
-        let spare = owner.spare.as_ref().map(|folder| Spare {
-            folder: folder.as_os_str().as_bytes().to_vec().into(),
-            copied: known,
+        let is_carried = |path: &[u8]| carried.is_some_and(|carried| carried.find(path).is_some());
+        let copied = copied(all);
+        let made = self.copy_into(all, &copied, to, owner).map_err(|error| match error {
+            CopyError::Missing { path, .. } => {
+                CopyError::Missing { is_carried: is_carried(path.as_bytes()), path }
+            }
+            error => error,
+        })?;
+        let given = all.entries.iter().zip(&made).map(|(entry, made)| match entry.kind {
+            Kind::Folder => Given::Folder,
+            _ if is_carried(&entry.path) => Given::Carried,
+            _ => Given::Copy(made.modified),
         });
-        let paths = manifest.entries.iter().map(|entry| entry.path.clone());
-        let entries = paths.zip(made.into_iter().map(|(found, _)| found.0)).collect();
-        Ok(Copies { time: time.tv_sec, numbered, made: last, entries, spare })
+        let given: Vec<Given> = given.collect();
+        let last = made.iter().map(|made| made.changed).max().unwrap_or_default();
+        let mut times = HashSet::new();
+        if given.iter().any(|given| matches!(given, Given::Copy(time) if !times.insert(*time))) {
+            wait_for_tick(to, last);
+        }
+        let paths = all.entries.iter().map(|entry| entry.path.clone());
+        let entries = paths.zip(made.iter().map(|made| made.inode)).collect();
+        let mut copies = Copies::new(entries, given, last);
+        copies.removed_before = carried.map(|it| it.removed.clone()).unwrap_or_default();
+        copies.spare = owner
+            .spare
+            .as_ref()
+            .map(|folder| Spare { folder: folder.as_os_str().as_bytes().to_vec().into(), copied });
+        Ok(copies)
     }
 
-    /// Copies files into a folder, with this modification time, to which the index of the entry is
-    /// added. Some file systems do not keep it.
+    /// Copies files into a folder.
     fn copy_into(
         &self,
         manifest: &Manifest,
         copied: &[Option<Copied>],
         to: &Path,
         owner: &CopyOwner,
-        time: Timespec,
     ) -> Result<Vec<Made>, CopyError> {
+        // For manifests of earlier versions. Not a time that a write of the task can give a file.
+        let now = (clock::wall().secs().cast_signed() - 1) * SECOND;
         let permissions = to.metadata()?.permissions();
         // Folders that are taken from the last task, with all that is in them.
         let mut taken = HashSet::new();
-        for (Entry { path, kind }, copied) in manifest.entries.iter().zip(copied) {
+        for (Entry { path, kind, .. }, copied) in manifest.entries.iter().zip(copied) {
             if *kind != Kind::Folder {
                 continue;
             }
@@ -171,7 +186,7 @@ impl Folders {
                 fs::create_dir(&at)?;
             }
         }
-        map_parallel(&manifest.entries, |Copier { buffer, folder }, index, entry| {
+        let made = map_parallel(&manifest.entries, |Copier { buffer, folder }, _, entry| {
             buffer.resize(PIECE, 0);
             let parent = split(&entry.path).0;
             if !taken.contains(parent) {
@@ -184,21 +199,22 @@ impl Folders {
                     File::open(to.join(OsStr::from_bytes(parent)))?.into(),
                 )),
             };
-            let time = Timespec { tv_nsec: time.tv_nsec + index as i64, ..time };
-            let (made, size) = finish_entry(entry, open, time)?;
-            if entry.kind.content().is_none_or(|content| content.1 == size) {
+            let made = finish_entry(entry, open, now)?;
+            if entry.kind.content().is_none_or(|content| content.1 == made.size) {
                 return Ok(made);
             }
             // A spare copy was damaged.
             fs::remove_file(to.join(OsStr::from_bytes(&entry.path)))?;
             self.copy_entry(entry, to, &CopyOwner { spare: None, ..owner.clone() }, buffer)?;
-            Ok(finish_entry(entry, open, time)?.0)
-        })
+            Ok::<_, CopyError>(finish_entry(entry, open, now)?)
+        })?;
+        set_folder_times(manifest, to)?;
+        Ok(made)
     }
 
     fn copy_entry(
         &self,
-        Entry { path, kind }: &Entry,
+        Entry { path, kind, .. }: &Entry,
         to: &Path,
         owner: &CopyOwner,
         buffer: &mut [u8],
@@ -254,34 +270,51 @@ impl Folders {
     }
 }
 
-/// Removes what is in the way of these files.
-fn make_way(manifest: &Manifest, to: &Path) -> io::Result<()> {
-    for Entry { path, kind } in &manifest.entries {
-        let at = to.join(OsStr::from_bytes(path));
-        match fs::symlink_metadata(&at) {
-            Ok(found) if found.is_dir() && *kind == Kind::Folder => {}
-            Ok(found) if found.is_dir() => fs::remove_dir_all(&at)?,
-            Ok(_) => fs::remove_file(&at)?,
-            Err(_) => {}
+/// The files of a job as an attempt with these results has left them.
+fn with_results(given: &Manifest, results: &Manifest) -> Manifest {
+    let mut all: BTreeMap<&[u8], &Entry> = BTreeMap::new();
+    all.extend(given.entries.iter().map(|entry| (entry.path.as_slice(), entry)));
+    for path in &results.removed {
+        all.remove(path.as_slice());
+    }
+    all.extend(results.entries.iter().map(|entry| (entry.path.as_slice(), entry)));
+    without_orphans(all.into_values().cloned()).into()
+}
+
+/// Gives the folders of a manifest their times. Creating a file in one would change it again.
+pub(super) fn set_folder_times(manifest: &Manifest, top: &Path) -> io::Result<()> {
+    for Entry { path, kind, modified } in &manifest.entries {
+        if let (Kind::Folder, Some(modified)) = (kind, modified) {
+            let at = top.join(OsStr::from_bytes(path));
+            utimensat(CWD, at, &timestamps(*modified), AtFlags::SYMLINK_NOFOLLOW)?;
         }
     }
     Ok(())
 }
 
-/// Sets the modification time of a copy in this folder. Also returns its size.
-fn finish_entry(
-    Entry { path, kind }: &Entry,
-    folder: &OwnedFd,
-    time: Timespec,
-) -> io::Result<(Made, u64)> {
-    let name = split(path).1;
-    if *kind != Kind::Folder {
-        let times = Timestamps { last_access: time, last_modification: time };
+/// Waits until the clock of a folder's file system is past this time. Before that, `cp -p` could
+/// replace a copy by another one with the same modification time without a trace.
+fn wait_for_tick(folder: &Path, time: FileTime) {
+    let Ok(folder) = File::open(folder).map(OwnedFd::from) else { return };
+    for _ in 0..TICK_MAX_MS {
+        if !file_time(&folder).is_ok_and(|now| now <= time) {
+            return;
+        }
+        #[expect(clippy::disallowed_methods, reason = "no event says that the clock has moved")]
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Sets the modification time of a copy in this folder: `now` if its entry has none.
+fn finish_entry(entry: &Entry, folder: &OwnedFd, now: i64) -> io::Result<Made> {
+    let name = split(&entry.path).1;
+    if entry.kind != Kind::Folder {
+        let times = timestamps(entry.modified.unwrap_or(now));
         utimensat(folder, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
     }
     let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
-    let is_numbered = *kind == Kind::Folder || found.st_mtime_nsec as i64 == time.tv_nsec;
-    Ok(((changed(&found), is_numbered), found.st_size.cast_unsigned()))
+    let (inode, changed) = changed(&found);
+    Ok(Made { inode, changed, modified: modified(&found), size: found.st_size.cast_unsigned() })
 }
 
 /// What each entry of a manifest is when it is copied; `None` for links and empty folders.
@@ -289,7 +322,7 @@ fn copied(manifest: &Manifest) -> Vec<Option<Copied>> {
     // What is in each folder. A folder comes after that.
     let mut inside: HashMap<&[u8], Vec<u8>> = HashMap::new();
     let mut copied: Vec<Option<Copied>> = Vec::with_capacity(manifest.entries.len());
-    for Entry { path, kind } in manifest.entries.iter().rev() {
+    for Entry { path, kind, .. } in manifest.entries.iter().rev() {
         let folder = (*kind == Kind::Folder).then(|| inside.remove(path.as_slice())).flatten();
         let folder = folder.map(|inside| (super::hash(&inside), FOLDER));
         let entry = copied_as(kind).or(folder);

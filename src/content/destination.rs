@@ -4,6 +4,8 @@
 //! Files appear when they are complete. No link is followed that did not exist before, so that
 //! nothing is written outside of the folder.
 
+mod append;
+mod guard;
 mod links;
 mod own;
 
@@ -17,18 +19,20 @@ use bytesize::ByteSize;
 use parking_lot::Mutex;
 use rustix::fs::{
     AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, openat, readlinkat,
-    renameat, statat, unlinkat,
+    renameat, statat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
+pub(crate) use self::guard::{Guard, Kept};
 use self::own::Own;
 use super::collect::WhileWanted;
-use super::fetch::{FetchError, manifest, receive, while_wanted};
+use super::fetch::{FetchError, manifest, receive_all, while_wanted};
 use super::hash_file;
 use super::incoming::{Incoming, Target};
 use super::selection::Selection;
-use super::stamp::{FileTime, UNFINISHED, changed, is_special, new_name};
+use super::stamp::{UNFINISHED, changed, new_name, timestamps};
+use super::whole::Interrupted;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
@@ -52,19 +56,9 @@ pub(crate) struct Destination {
     guard: Option<Guard>,
     /// If set, the present files are compared only while somebody has this.
     wanted: Option<Weak<()>>,
+    /// Set during a transfer from a job that has ended without success.
+    interrupted: Option<Interrupted>,
     state: Arc<Mutex<State>>,
-}
-
-/// When files count as changed, and what is added to the names of those that arrive then.
-#[derive(Clone, Debug)]
-pub(crate) struct Guard {
-    /// Files that were changed at this time or later are not replaced.
-    pub(crate) since: FileTime,
-    pub(crate) suffix: String,
-    /// The attempt of the job from which the files come.
-    pub(crate) attempt: u64,
-    /// Whether a later transfer follows. Only that one reads files again that have arrived before.
-    pub(crate) is_early: bool,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +70,8 @@ struct State {
     journal: Option<File>,
     /// The files of the last transfer.
     latest: Arc<Manifest>,
+    /// The files that were not replaced, and why.
+    kept: BTreeMap<Vec<u8>, Kept>,
     /// Links that were not created, and why.
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
@@ -87,16 +83,24 @@ struct State {
 pub(crate) struct Receipt {
     pub(crate) files: usize,
     pub(crate) bytes: u64,
-    /// The first files that were written beside others, which had changed here.
-    pub(crate) beside: Vec<String>,
+    /// The first files that were written beside others, and why those were kept.
+    pub(crate) beside: Vec<(String, Kept)>,
     /// The first links that were not created, and why.
     pub(crate) refused: Vec<(ByteBuf, String)>,
 }
 
 impl Destination {
     pub(crate) fn new(top: OwnedFd, selection: Selection) -> Self {
-        let (top, selection, state) = (top.into(), selection.into(), Arc::default());
-        Self { top, selection, renamed: None, owner: None, guard: None, wanted: None, state }
+        Self {
+            top: top.into(),
+            selection: selection.into(),
+            renamed: None,
+            owner: None,
+            guard: None,
+            wanted: None,
+            interrupted: None,
+            state: Arc::default(),
+        }
     }
 
     /// Gives the only file or folder that arrives another name.
@@ -122,11 +126,14 @@ impl Destination {
         let is_beside = |(here, own): &(&Vec<u8>, &Own)| {
             own.path != **here && arrived.contains_key(own.path.as_slice())
         };
-        let beside = state.own.iter().filter(is_beside);
+        let beside = state.own.iter().filter(is_beside).map(|(here, own)| {
+            let why = state.kept.get(own.path.as_slice()).copied();
+            (printable_bytes(here), why.unwrap_or(Kept::Changed))
+        });
         Receipt {
             files: arrived.len(),
             bytes: arrived.values().sum(),
-            beside: beside.take(BESIDE_MAX).map(|(path, _)| printable_bytes(path)).collect(),
+            beside: beside.take(BESIDE_MAX).collect(),
             refused: refused.map(|(path, why)| (path.into(), why.to_owned())).collect(),
         }
     }
@@ -182,34 +189,31 @@ impl Destination {
     async fn fetch_all(
         &self,
         hash: FileHash,
-        (reader, writer): &mut Ends,
+        ends: &mut Ends,
         disk: &Lane,
     ) -> Result<(), FetchError> {
-        writer.message(&ToSource::Manifest(hash)).await?;
-        let (_, manifest) = manifest(reader, hash, disk).await?;
+        ends.1.message(&ToSource::Manifest(hash)).await?;
+        let (_, manifest) = manifest(&mut ends.0, hash, disk).await?;
         // Nothing has been written yet.
         self.selection.check(&manifest)?;
         let asked = Arc::new(());
-        let target = Self { wanted: Some(Arc::downgrade(&asked)), ..self.clone() };
+        let has_failed = self.guard.as_ref().is_some_and(|guard| guard.has_failed);
+        let this = Self {
+            wanted: Some(Arc::downgrade(&asked)),
+            interrupted: has_failed.then(|| Interrupted::new(&manifest)),
+            ..self.clone()
+        };
+        this.append_all(&manifest, ends, disk).await?;
+        let target = this.clone();
         let all = Arc::clone(&manifest);
         let prepare = move || {
             let room = target.largest(Space::room);
             let incoming = Incoming::new(target, all)?;
             check_room(incoming.left, room).map(|()| incoming)
         };
-        let incoming = while_wanted(reader, disk.run(prepare)).await??;
-        if let Some((request, bytes)) = incoming.request(|_| false) {
-            writer.message(&request).await?;
-            let received =
-                receive(reader, bytes, &mut Some(incoming), disk, &Default::default()).await;
-            received.map_err(|error| match error {
-                // It was there a moment ago: a program is writing it.
-                FetchError::Refused(why) => FetchError::Unreadable(why),
-                error => error,
-            })?;
-        }
+        let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
+        receive_all(incoming, ends, disk).await?;
         self.state.lock().latest = Arc::clone(&manifest);
-        let this = self.clone();
         Ok(disk.run(move || this.link_all(&manifest)).await?)
     }
 
@@ -309,35 +313,6 @@ impl Destination {
         Err(explain(path, &error))
     }
 
-    /// The name that a new file gets: another one if that here was changed by somebody else, or is
-    /// no file. `None` if it is here under such a name.
-    fn free_name(&self, folder: &OwnedFd, path: &[u8], kind: &Kind) -> Option<Vec<u8>> {
-        let (above, name) = split(path);
-        let Some(Guard { since, suffix, .. }) = &self.guard else { return Some(name.to_vec()) };
-        let mut free = name.to_vec();
-        for number in 2.. {
-            let Ok(found) = statat(folder, free.as_slice(), AtFlags::SYMLINK_NOFOLLOW) else {
-                break;
-            };
-            let is_own = self.state.lock().own.get(&join(above, &free)).map(|own| own.stamp)
-                == Some(changed(&found));
-            if !is_special(&found) && (is_own || changed(&found).1 < *since) {
-                break;
-            }
-            if self.has(folder, &free, kind) {
-                return None;
-            }
-            // The user may edit that one, too.
-            free = match number {
-                2 => [name, b".", suffix.as_bytes()].concat(),
-                _ => {
-                    [name, b".", suffix.as_bytes(), format!("-{}", number - 1).as_bytes()].concat()
-                }
-            };
-        }
-        Some(free)
-    }
-
     /// The name of a file of this transfer that is not complete.
     fn new_name(&self) -> Vec<u8> {
         new_name(self.guard.as_ref().map_or("copy", |guard| &guard.suffix))
@@ -360,34 +335,29 @@ impl Destination {
         }
     }
 
-    /// Gives a new file or link its name.
-    fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], kind: &Kind) -> io::Result<()> {
-        let above = split(path).0;
-        let size = kind.content().map_or(0, |(_, size)| size);
-        let Some(name) = self.free_name(folder, path, kind) else {
+    /// Gives a new file or link its name and its time. `path` is that of its entry here.
+    fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], entry: &Entry) -> io::Result<()> {
+        let Some(name) = self.free_name(folder, path, entry) else {
             // Another delivery has brought it meanwhile.
             unlinkat(folder, new, AtFlags::empty())?;
+            let size = entry.kind.content().map_or(0, |(_, size)| size);
             self.state.lock().arrived.insert(path.to_vec(), size);
             return Ok(());
         };
-        let existed = statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW).is_ok();
+        set_time(folder, new, entry);
         renameat(folder, new, folder, name.as_slice())?;
-        let (mut state, all) = (self.state.lock(), join(above, &name));
+        self.note(folder, &name, path, &entry.kind)
+    }
+
+    /// Remembers that the entry with this path has arrived, under this name in its folder.
+    fn note(&self, folder: &OwnedFd, name: &[u8], path: &[u8], kind: &Kind) -> io::Result<()> {
+        let mut state = self.state.lock();
         if let Some(Guard { attempt, .. }) = self.guard {
-            let stamp = changed(&statat(folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW)?);
-            let has_replaced = existed && state.own.get(&all).is_none_or(|own| own.has_replaced);
-            state.set_own(
-                &all,
-                Some(Own {
-                    path: path.to_vec().into(),
-                    stamp,
-                    kind: kind.clone(),
-                    attempt,
-                    has_replaced,
-                }),
-            );
+            let stamp = changed(&statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?);
+            let own = Own { path: path.to_vec().into(), stamp, kind: kind.clone(), attempt };
+            state.set_own(&join(split(path).0, name), Some(own));
         }
-        state.arrived.insert(path.to_vec(), size);
+        state.arrived.insert(path.to_vec(), kind.content().map_or(0, |(_, size)| size));
         Ok(())
     }
 }
@@ -399,21 +369,23 @@ impl Target for Destination {
     fn missing(&mut self, manifest: &Manifest) -> io::Result<Vec<u32>> {
         self.make_way(manifest);
         let mut missing = Vec::new();
-        for (index, Entry { path, kind }) in (0..).zip(&manifest.entries) {
+        for (index, entry @ Entry { path, kind, .. }) in (0..).zip(&manifest.entries) {
             if *kind == Kind::Folder || self.has_arrived_before(path, kind) {
                 continue;
             }
+            let is_growing = self.guard.is_some() && manifest.growing.binary_search(path).is_ok();
             let path = self.local(path);
             let above = split(&path).0;
             if let Ok(folder) = self.folder(above, false) {
                 self.check_replaced(&folder, &path, kind)?;
                 self.sweep(&folder, above);
-                let free = self.free_name(&folder, &path, kind);
+                let free = self.free_name(&folder, &path, entry);
                 if free.as_ref().is_none_or(|name| self.has(&folder, name, kind)) {
-                    self.protect(
-                        &folder,
-                        &free.map_or_else(|| path.clone(), |name| join(above, &name)),
-                    );
+                    self.confirm(&folder, &path, free.as_deref(), entry)?;
+                    continue;
+                }
+                // `append_all` could not extend it, so the job is writing it anew.
+                if is_growing && free.is_some_and(|name| exists(&folder, &name)) {
                     continue;
                 }
             }
@@ -447,8 +419,10 @@ impl Target for Destination {
     }
 
     fn keep(&mut self, entry: &Entry, file: File, new: Self::New) -> io::Result<()> {
+        // Otherwise a loss of power could leave an empty file in the place of a good one.
+        let flushed = if exists(&new.0, split(&new.2).1) { file.sync_data() } else { Ok(()) };
         drop(file);
-        let placed = self.place(&new.0, &new.1, &new.2, &entry.kind);
+        let placed = flushed.and_then(|()| self.place(&new.0, &new.1, &new.2, entry));
         placed.map_err(|error| {
             let explained = explain(&new.2, &error);
             self.discard(new);
@@ -463,6 +437,17 @@ impl Target for Destination {
 
     fn discard(&mut self, (folder, new, _): Self::New) {
         let _ = unlinkat(&folder, new.as_slice(), AtFlags::empty());
+    }
+}
+
+fn exists(folder: &OwnedFd, name: &[u8]) -> bool {
+    statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+}
+
+/// Gives a file the modification time of an entry, if the file system and its owner allow that.
+fn set_time(folder: &OwnedFd, name: &[u8], entry: &Entry) {
+    if let Some(modified) = entry.modified {
+        let _ = utimensat(folder, name, &timestamps(modified), AtFlags::SYMLINK_NOFOLLOW);
     }
 }
 
@@ -482,332 +467,4 @@ fn explain(path: &[u8], error: &io::Error) -> io::Error {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::os::unix::fs::{PermissionsExt as _, symlink};
-    use std::path::{Path, PathBuf};
-
-    use super::*;
-    use crate::content::{Request, Serve, Source, file_time, hash};
-    use crate::model::cbor;
-    use crate::model::stream::Frame;
-    use crate::model::transfer::ToFetcher;
-    use crate::wire::stream::{StreamError, pipe, split as split_stream};
-
-    struct Place {
-        root: tempfile::TempDir,
-        /// Here the files come from.
-        from: PathBuf,
-        /// There they go.
-        to: PathBuf,
-    }
-
-    fn place(files: &[(&str, &str)]) -> Place {
-        let root = tempfile::tempdir().unwrap();
-        let [from, to] = ["from", "to"].map(|name| root.path().join(name));
-        for folder in [&from, &to] {
-            fs::create_dir(folder).unwrap();
-        }
-        for (path, text) in files {
-            let path = from.join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
-        Place { root, from, to }
-    }
-
-    fn open(folder: &Path) -> OwnedFd {
-        File::open(folder).unwrap().into()
-    }
-
-    fn destination(folder: &Path, patterns: &[&str]) -> Destination {
-        let patterns: Vec<String> = patterns.iter().map(|it| (*it).to_owned()).collect();
-        Destination::new(open(folder), Selection::new(&patterns).unwrap())
-    }
-
-    fn all_of(folder: &Path) -> (FileHash, Serve) {
-        let source = Source { top: open(folder), owner: None, follows: false, unchanged: None };
-        let mut found = source.find(&Selection::new(&[String::new()]).unwrap()).unwrap();
-        let manifest = source.read(&mut found, |_| true).unwrap();
-        source.serve(found, manifest, Lane::new(1))
-    }
-
-    async fn send((hash, serve): &(FileHash, Serve), to: &Destination) -> Result<(), FetchError> {
-        let (near, far) = pipe();
-        let (mut near, mut far) = (split_stream(near), split_stream(far));
-        let answer = async {
-            while let Ok(Request::Contents(contents)) = serve.next(&mut far).await {
-                serve.send(contents, &mut far).await.unwrap().unwrap();
-            }
-        };
-        let disk = Lane::new(1);
-        tokio::join!(to.fetch(*hash, &mut near, &disk), answer).0
-    }
-
-    fn read(path: impl AsRef<Path>) -> String {
-        fs::read_to_string(path).unwrap()
-    }
-
-    #[tokio::test]
-    async fn what_was_changed_here_is_never_replaced() {
-        let files = [("a", "new"), ("b", "new"), ("in/c", "new"), ("same", "same")];
-        let place = place(&files);
-        let to = |name: &str| place.to.join(name);
-        fs::write(to("a"), "before").unwrap();
-        let since = loop {
-            // The clock of a file system has steps of some milliseconds.
-            let now = file_time(&open(&place.to)).unwrap();
-            if now > changed(&statat(open(&place.to), "a", AtFlags::empty()).unwrap()).1 {
-                break now;
-            }
-        };
-        fs::write(to("b"), "mine").unwrap();
-        fs::write(to("same"), "same").unwrap();
-        let guard = Guard { since, suffix: "job-812".into(), attempt: 1, is_early: false };
-        let all = destination(&place.to, &[""]).guard(guard);
-        send(&all_of(&place.from), &all).await.unwrap();
-        let receipt = all.take_receipt();
-        assert_eq!((receipt.files, receipt.bytes), (3, 9));
-        assert_eq!(receipt.beside, ["b.job-812"]);
-        let now = ["a", "b", "b.job-812", "in/c"].map(|name| read(to(name)));
-        assert_eq!(now, ["new", "mine", "new", "new"]);
-        // While the job runs, its files come again and again.
-        fs::write(place.from.join("in/c"), "newer").unwrap();
-        send(&all_of(&place.from), &all).await.unwrap();
-        assert_eq!((read(to("in/c")), all.take_receipt().files), ("newer".into(), 1));
-        fs::write(to("in/c"), "mine").unwrap();
-        fs::write(place.from.join("in/c"), "newest").unwrap();
-        send(&all_of(&place.from), &all).await.unwrap();
-        assert_eq!((read(to("in/c")), read(to("in/c.job-812"))), ("mine".into(), "newest".into()));
-        // The user merges both.
-        fs::write(to("in/c.job-812"), "merging").unwrap();
-        for (text, expected) in [("4", "4"), ("5", "5")] {
-            fs::write(place.from.join("in/c"), text).unwrap();
-            send(&all_of(&place.from), &all).await.unwrap();
-            assert_eq!(read(to("in/c.job-812-2")), expected);
-        }
-        assert_eq!((read(to("in/c")), read(to("in/c.job-812"))), ("mine".into(), "merging".into()));
-        assert_eq!(fs::read_dir(&place.to).unwrap().count(), 5, "no file is left over");
-    }
-
-    /// A daemon that was killed starts the delivery again, perhaps while the first one still runs.
-    #[tokio::test]
-    async fn a_repeated_delivery_leaves_nothing_behind() {
-        let place = place(&[("runs/a", "new"), ("runs/b", "new")]);
-        fs::create_dir(place.to.join("runs")).unwrap();
-        fs::write(place.to.join("runs/.gpuvine-job-812-1-0"), "half").unwrap();
-        fs::write(place.to.join("runs/.gpuvine-job-8-1-0"), "of another job").unwrap();
-        let guard = Guard { since: (0, 0), suffix: "job-812".into(), attempt: 1, is_early: false };
-        let mut to = destination(&place.to, &["runs"]).guard(guard);
-        let kind = Kind::File { hash: hash(b"new"), size: 3, executable: false, private: false };
-        let entry = Entry { path: b"runs/a".to_vec().into(), kind };
-        let (mut file, new) = to.create(&entry).unwrap();
-        io::Write::write_all(&mut file, b"new").unwrap();
-        fs::write(place.to.join("runs/a"), "new").unwrap();
-        to.keep(&entry, file, new).unwrap();
-        send(&all_of(&place.from), &to).await.unwrap();
-        to.sync().unwrap();
-        let receipt = to.take_receipt();
-        assert_eq!((receipt.files, receipt.beside), (2, vec![]));
-        let names = fs::read_dir(place.to.join("runs")).unwrap();
-        let mut names: Vec<_> = names.map(|it| it.unwrap().file_name()).collect();
-        names.sort();
-        assert_eq!(names, [".gpuvine-job-8-1-0", "a", "b"]);
-    }
-
-    /// Later, a program of the user would write through it.
-    #[tokio::test]
-    async fn links_to_other_files_of_the_user_are_refused() {
-        let place = place(&[("runs/1/a", "a")]);
-        symlink("../.git/hooks", place.from.join("runs/hooks")).unwrap();
-        symlink("1/a", place.from.join("runs/latest")).unwrap();
-        let to = destination(&place.to, &["runs"]);
-        send(&all_of(&place.from), &to).await.unwrap();
-        assert_eq!(read(place.to.join("runs/latest")), "a");
-        assert!(!place.to.join("runs/hooks").is_symlink());
-        let refused = to.take_receipt().refused;
-        assert_eq!(refused.len(), 1);
-        assert_eq!(refused[0].0.as_slice(), b"runs/hooks");
-    }
-
-    /// Before the fix, `runs/best` led to the `runs/keep` that was here.
-    #[tokio::test]
-    async fn no_link_leads_to_other_files_because_its_folder_got_another_name() {
-        let place = place(&[("runs/keep", "job")]);
-        symlink("../runs/keep", place.from.join("runs/best")).unwrap();
-        symlink("keep", place.from.join("runs/latest")).unwrap();
-        let to = destination(&place.to, &["runs"]).rename(Some(b"old-runs".to_vec()));
-        send(&all_of(&place.from), &to).await.unwrap();
-        assert_eq!(read(place.to.join("old-runs/latest")), "job");
-        assert!(!place.to.join("old-runs/best").is_symlink());
-        let refused = to.take_receipt().refused;
-        assert_eq!(refused[0].0.as_slice(), b"old-runs/best");
-    }
-
-    /// A file with holes takes no space on its node.
-    #[tokio::test]
-    async fn files_that_would_fill_the_disk_are_refused() {
-        let place = place(&[]);
-        let size = Space::of(&place.to).unwrap().free - 1;
-        let kind = Kind::File { hash: hash(b""), size, executable: false, private: false };
-        let entry = Entry { path: b"a".to_vec().into(), kind };
-        let mut to = destination(&place.to, &[""]);
-        let refused = to.create(&entry).unwrap_err().to_string();
-        assert!(refused.contains("do not fit: the disk has room for only"), "{refused}");
-        let manifest = Manifest { entries: vec![entry] };
-        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
-        let hash = hash(&bytes);
-        let open = Arc::new(|_: &Entry| File::open("/dev/null"));
-        let serve = Serve { bytes, manifest: manifest.into(), open, disk: Lane::new(1) };
-        let refused = send(&(hash, serve), &to).await;
-        assert!(matches!(refused, Err(FetchError::Disk(_))), "{refused:?}");
-        assert_eq!(fs::read_dir(&place.to).unwrap().count(), 0);
-    }
-
-    /// The node may lie. Before anything is written, the whole transfer fails.
-    #[tokio::test]
-    async fn only_what_was_asked_for_arrives() {
-        let place = place(&[("runs/a", "a"), ("train.py", "evil")]);
-        let to = destination(&place.to, &["runs"]);
-        let refused = send(&all_of(&place.from), &to).await;
-        assert!(matches!(refused, Err(FetchError::Unwanted(..))), "{refused:?}");
-        let file = |path: &[u8]| {
-            let kind = Kind::File { hash: hash(b""), size: 0, executable: true, private: false };
-            Entry { path: path.to_vec().into(), kind }
-        };
-        let folder = |path: &[u8]| Entry { kind: Kind::Folder, ..file(path) };
-        let link =
-            |path: &[u8], to: &[u8]| Entry { kind: Kind::Link(to.to_vec().into()), ..file(path) };
-        let runs = || folder(b"runs");
-        for entries in [
-            vec![file(b"../x")],
-            vec![file(b"/etc/x")],
-            vec![runs(), file(b"runs/../../x")],
-            vec![runs(), file(b"runs/a\x1b[2J")],
-            vec![runs(), folder(b"runs/.git"), file(b"runs/.git/config")],
-            vec![runs(), link(b"runs/a", b"/etc/passwd")],
-            vec![runs(), link(b"runs/a", b"../../x")],
-            vec![link(b"runs", b".git"), file(b"runs/config")],
-        ] {
-            let manifest = Manifest { entries };
-            let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
-            let hash = hash(&bytes);
-            let open = Arc::new(|_: &Entry| File::open("/dev/null"));
-            let told = format!("{manifest:?}");
-            let serve = Serve { bytes, manifest: manifest.into(), open, disk: Lane::new(1) };
-            let refused = send(&(hash, serve), &to).await;
-            let is_refused =
-                matches!(refused, Err(FetchError::Unwanted(..) | FetchError::Manifest(_)));
-            assert!(is_refused, "{told}: {refused:?}");
-        }
-        assert_eq!(fs::read_dir(&place.to).unwrap().count(), 0);
-    }
-
-    /// A link from an earlier transfer must not lead later files out of the folder. The user's own
-    /// `runs` may be on another disk.
-    #[tokio::test]
-    async fn only_links_that_the_user_names_are_followed() {
-        let place = place(&[("runs/in/a", "a")]);
-        let disk = place.root.path().join("disk");
-        fs::create_dir_all(disk.join("other")).unwrap();
-        symlink(&disk, place.to.join("runs")).unwrap();
-        let to = destination(&place.to, &["runs"]);
-        send(&all_of(&place.from), &to).await.unwrap();
-        assert_eq!(read(disk.join("in/a")), "a");
-        fs::remove_dir_all(disk.join("in")).unwrap();
-        symlink("other", disk.join("in")).unwrap();
-        let refused = send(&all_of(&place.from), &to).await.unwrap_err().to_string();
-        assert!(refused.contains("runs/in is a file or a link here"), "{refused}");
-        assert_eq!(fs::read_dir(disk.join("other")).unwrap().count(), 0);
-        // Nor does a node create such a link in the place that its user names.
-        fs::remove_dir_all(place.from.join("runs")).unwrap();
-        symlink("x", place.from.join("runs")).unwrap();
-        fs::remove_file(place.to.join("runs")).unwrap();
-        send(&all_of(&place.from), &to).await.unwrap();
-        assert!(!place.to.join("runs").is_symlink());
-    }
-
-    /// A task swaps a folder and a file for links while files arrive there.
-    #[test]
-    fn links_that_appear_during_a_transfer_lead_nowhere() {
-        let place = place(&[]);
-        let [folder, before, outside] =
-            ["to/in", "to/before", "outside"].map(|name| place.root.path().join(name));
-        fs::create_dir_all(&outside).unwrap();
-        let kind = Kind::File { hash: hash(b""), size: 0, executable: false, private: false };
-        let entry = Entry { path: b"in/a".to_vec().into(), kind };
-        let mut to = destination(&place.to, &[""]);
-        let (file, new) = to.create(&entry).unwrap();
-        symlink(outside.join("a"), folder.join("a")).unwrap();
-        fs::rename(&folder, &before).unwrap();
-        symlink(&outside, &folder).unwrap();
-        to.keep(&entry, file, new).unwrap();
-        assert!(to.create(&entry).is_err() && !before.join("a").is_symlink());
-        assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
-    }
-
-    /// As root, it could be `/dev/null`.
-    #[tokio::test]
-    async fn only_files_are_replaced() {
-        let place = place(&[("a", "new")]);
-        fs::write(place.to.join("other"), "mine").unwrap();
-        symlink("other", place.to.join("a")).unwrap();
-        let copied = || destination(&place.to, &[""]);
-        let refused = send(&all_of(&place.from), &copied()).await.unwrap_err().to_string();
-        assert!(refused.contains("cannot write a: there is a link"), "{refused}");
-        fs::remove_file(place.to.join("a")).unwrap();
-        let _socket = std::os::unix::net::UnixListener::bind(place.to.join("a")).unwrap();
-        let refused = send(&all_of(&place.from), &copied()).await.unwrap_err().to_string();
-        assert!(refused.contains("cannot write a: there is a device"), "{refused}");
-        // Results of a job never fail for that.
-        let guard =
-            Guard { since: (i64::MAX, 0), suffix: "job-812".into(), attempt: 1, is_early: false };
-        send(&all_of(&place.from), &copied().guard(guard)).await.unwrap();
-        assert_eq!(read(place.to.join("a.job-812")), "new");
-        assert!(fs::read(place.to.join("a")).is_err() && read(place.to.join("other")) == "mine");
-    }
-
-    /// A task can have a file of any size where its user sends another one.
-    #[tokio::test]
-    async fn comparing_ends_when_the_other_end_is_gone() {
-        let place = place(&[]);
-        let size = 1 << 43;
-        File::create(place.to.join("a")).unwrap().set_len(size).unwrap();
-        let kind = Kind::File { hash: hash(b""), size, executable: false, private: false };
-        let manifest = Manifest { entries: vec![Entry { path: b"a".to_vec().into(), kind }] };
-        let bytes = cbor::encode(&manifest);
-        let hash = hash(&bytes);
-        let (near, far) = pipe();
-        let (mut near, (mut reader, mut writer)) = (split_stream(near), split_stream(far));
-        let (to, disk) = (destination(&place.to, &[""]), Lane::new(1));
-        let answer = async {
-            assert_eq!(reader.message::<ToSource>().await.unwrap(), ToSource::Manifest(hash));
-            writer.message(&ToFetcher::Sending(bytes.len() as u64)).await.unwrap();
-            writer.put::<()>(&Frame::Data { output: None, offset: 0, bytes: bytes.into() });
-            writer.send().await.unwrap();
-            // The connection still takes what is sent, as that to another node may.
-            writer.close().await;
-            reader
-        };
-        let (fetched, _reader) = tokio::join!(to.fetch(hash, &mut near, &disk), answer);
-        assert!(matches!(fetched, Err(FetchError::Stream(StreamError::Closed))), "{fetched:?}");
-        // The thread is free again.
-        disk.run(|| Ok(())).await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn no_special_permission_arrives() {
-        let place = place(&[("a", "a")]);
-        fs::set_permissions(place.from.join("a"), fs::Permissions::from_mode(0o6777)).unwrap();
-        let to = destination(&place.to, &[""]).rename(Some(b"b".to_vec()));
-        send(&all_of(&place.from), &to).await.unwrap();
-        let mode = fs::metadata(place.to.join("b")).unwrap().permissions().mode();
-        assert_eq!(mode & 0o7100, 0o100);
-        // An existing file keeps its own ones.
-        fs::write(place.to.join("b"), "old").unwrap();
-        fs::set_permissions(place.to.join("b"), fs::Permissions::from_mode(0o640)).unwrap();
-        send(&all_of(&place.from), &to).await.unwrap();
-        let mode = fs::metadata(place.to.join("b")).unwrap().permissions().mode();
-        assert_eq!((read(place.to.join("b")), mode & 0o7777), ("a".into(), 0o640));
-    }
-}
+mod tests;

@@ -127,7 +127,7 @@ impl Fetch {
         let (reader, writer) = ends;
         if self.manifest.is_none() {
             let _stays = self.store.removing.read().await;
-            if self.store.manifest(self.hash).await?.is_some() {
+            if self.store.is_complete(self.hash).await? {
                 return Ok(());
             }
         }
@@ -191,9 +191,25 @@ impl Fetch {
     }
 }
 
+/// Asks the node of a task for all that is missing, and receives it.
+pub(super) async fn receive_all<T: Target>(
+    incoming: Incoming<T>,
+    (reader, writer): &mut Ends,
+    disk: &Lane,
+) -> Result<(), FetchError> {
+    let Some((request, bytes)) = incoming.request(|_| false) else { return Ok(()) };
+    writer.message(&request).await?;
+    let received = receive(reader, bytes, &mut Some(incoming), disk, &Default::default()).await;
+    received.map_err(|error| match error {
+        // It was there a moment ago: a program is writing it.
+        FetchError::Refused(why) => FetchError::Unreadable(why),
+        error => error,
+    })
+}
+
 /// Receives the contents that were asked for, which have so many bytes. `incoming` is kept if the
 /// connection is lost.
-pub(super) async fn receive<T: Target>(
+async fn receive<T: Target>(
     reader: &mut Reader,
     bytes: u64,
     incoming: &mut Option<Incoming<T>>,

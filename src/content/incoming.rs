@@ -71,6 +71,21 @@ impl<T: Target> Incoming<T> {
         Ok(incoming)
     }
 
+    /// Waits only for the rest of one content, whose beginning this hasher has read.
+    pub(super) fn rest(
+        mut target: T,
+        manifest: Arc<Manifest>,
+        index: u32,
+        hasher: blake3::Hasher,
+    ) -> io::Result<Self> {
+        let entry = manifest.entries.get(index as usize).ok_or(io::ErrorKind::NotFound)?;
+        let written = hasher.count();
+        let left = entry.kind.content().map_or(0, |(_, size)| size.saturating_sub(written));
+        let (file, new) = target.create(entry)?;
+        let current = Some(Partial { file, new, hasher, written });
+        Ok(Self { target, manifest, missing: [index].into(), current, left })
+    }
+
     /// The next entry that is missing, how many of its bytes are here, and how many are not.
     pub(super) fn next(&self) -> Option<(u32, u64, u64)> {
         let index = *self.missing.front()?;

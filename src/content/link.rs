@@ -8,14 +8,21 @@ use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::copy::CopyError;
+use rustix::fs::{AtFlags, CWD, utimensat};
+
+use super::copy::{CopyError, set_folder_times};
+use super::stamp::timestamps;
 use super::store::{Folders, Store};
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
-use crate::runtime::{DataFolder, remove_folder};
+use crate::runtime::{DataFolder, SECOND, remove_folder};
+
+/// All links to a content have one modification time. A file up to this size is copied if it needs
+/// another one.
+const COPIED_MAX: u64 = 1024 * 1024;
 
 impl Store {
     /// Makes a folder with the files of this manifest, for a task with this name.
@@ -35,6 +42,9 @@ impl Store {
         new.push(format!(".{task}"));
         let link = move || {
             let mut linked = folders.link(&manifest, new.as_ref(), &to);
+            if linked.is_ok() {
+                folders.note_data(&to, &manifest)?;
+            }
             if linked.is_err() {
                 let _ = remove_folder(new.as_ref());
             }
@@ -54,13 +64,13 @@ impl Store {
 impl Folders {
     fn link(&self, manifest: &Manifest, new: &Path, to: &DataFolder) -> Result<(), CopyError> {
         fs::create_dir(new)?;
-        for Entry { path, kind } in &manifest.entries {
+        for entry @ Entry { path, kind, .. } in &manifest.entries {
             let at = new.join(OsStr::from_bytes(path));
             match kind {
                 Kind::Folder => fs::create_dir(at)?,
                 Kind::Link(target) => symlink(OsStr::from_bytes(target), at)?,
-                Kind::File { hash, size, executable, .. } => {
-                    if !self.link_content(*hash, *size, *executable, &at)? {
+                Kind::File { .. } => {
+                    if !self.link_content(entry, &at)? {
                         let path = String::from_utf8_lossy(path).into_owned();
                         return Err(CopyError::Missing { path, is_carried: false });
                     }
@@ -72,26 +82,23 @@ impl Folders {
             let at = new.join(OsStr::from_bytes(path));
             fs::set_permissions(at, Permissions::from_mode(0o555))?;
         }
+        set_folder_times(manifest, new)?;
         Ok(to.open_to_tasks(new)?)
     }
 
-    /// Links a content that was compared with its hash when it arrived. Returns false if it is
-    /// missing.
-    fn link_content(
-        &self,
-        content: FileHash,
-        size: u64,
-        executable: bool,
-        to: &Path,
-    ) -> io::Result<bool> {
+    /// Links the content of an entry. Returns false if it is missing or damaged.
+    fn link_content(&self, entry: &Entry, to: &Path) -> io::Result<bool> {
+        let Kind::File { hash: content, size, executable, .. } = entry.kind else {
+            return Ok(false);
+        };
         let path = self.content(content);
         let found = match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             found => found?,
         };
-        if found.len() != size {
-            tracing::warn!(%content, "a stored file is damaged");
-            fs::remove_file(path)?;
+        // This daemon has compared the newer ones when they arrived.
+        let is_old = (found.ctime(), found.ctime_nsec()) < self.opened;
+        if (is_old || found.len() != size) && !self.is_intact(content) {
             return Ok(false);
         }
         // The same content may be executable elsewhere.
@@ -99,9 +106,17 @@ impl Folders {
         if found.permissions().mode() & 0o777 != mode {
             fs::set_permissions(&path, Permissions::from_mode(mode))?;
         }
-        if fs::hard_link(&path, to).is_err() {
-            // The file system has no links, or has too many to this file.
+        let has = found.mtime().saturating_mul(SECOND).saturating_add(found.mtime_nsec());
+        let modified = entry.modified.filter(|modified| *modified != has);
+        let is_shared = found.nlink() > 1;
+        // The file system may have no links, or too many to this file.
+        let is_copy = modified.is_some() && is_shared && size <= COPIED_MAX
+            || fs::hard_link(&path, to).is_err();
+        if is_copy {
             fs::copy(path, to)?;
+        }
+        if let Some(modified) = modified.filter(|_| is_copy || !is_shared) {
+            utimensat(CWD, to, &timestamps(modified), AtFlags::empty())?;
         }
         Ok(true)
     }

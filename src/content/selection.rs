@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-use crate::model::files::{Entry, Kind, Manifest, split};
+use crate::model::files::{Kind, Manifest, is_in_or_at, split};
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::text::{printable, printable_bytes};
 
@@ -26,6 +26,8 @@ struct Pattern {
     literal: Vec<u8>,
     /// `None` if everything is meant.
     glob: Option<GlobMatcher>,
+    /// Most names in a path that it matches.
+    depth: usize,
 }
 
 /// The pattern cannot be understood.
@@ -59,9 +61,15 @@ impl Selection {
             let glob = builder.literal_separator(true).backslash_escape(true).build();
             let glob = glob.map_err(|_| bad())?.compile_matcher();
             let glob = (!text.is_empty()).then_some(glob);
-            Ok(Pattern { literal: literal(text).as_bytes().to_vec(), glob })
+            let depth = if text.contains("**") { usize::MAX } else { depth(text.as_bytes()) };
+            Ok(Pattern { literal: literal(text).as_bytes().to_vec(), glob, depth })
         };
         patterns.iter().map(pattern).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// All files.
+    pub(crate) fn everything() -> Self {
+        Self(vec![Pattern { literal: Vec::new(), glob: None, depth: usize::MAX }])
     }
 
     /// Whether a file is meant: a pattern matches it, or a folder that it is in.
@@ -76,17 +84,24 @@ impl Selection {
         false
     }
 
+    /// Whether a file is meant, and has a name that may travel.
+    pub(crate) fn takes(&self, path: &[u8]) -> bool {
+        self.has(path) && bad_name(path).is_none()
+    }
+
     /// Whether files in this folder can be meant.
     pub(crate) fn reaches(&self, folder: &[u8]) -> bool {
-        let is_on_way =
-            |literal: &[u8]| is_in_or_at(literal, folder) || is_in_or_at(folder, literal);
-        self.0.iter().any(|pattern| is_on_way(&pattern.literal))
+        let is_on_way = |Pattern { literal, depth: most, .. }: &Pattern| {
+            is_in_or_at(literal, folder) || is_in_or_at(folder, literal) && depth(folder) < *most
+        };
+        self.0.iter().any(is_on_way) || self.has(folder)
     }
 
     /// Refuses what was not asked for. Nodes may lie.
     pub(crate) fn check(&self, manifest: &Manifest) -> Result<(), Unwanted> {
-        for Entry { path, kind } in &manifest.entries {
-            let is_meant = self.has(path) || *kind == Kind::Folder && self.reaches(path);
+        let entries = manifest.entries.iter().map(|it| (&it.path, it.kind == Kind::Folder));
+        for (path, is_folder) in entries.chain(manifest.removed.iter().map(|path| (path, false))) {
+            let is_meant = self.has(path) || is_folder && self.reaches(path);
             let why = bad_name(path).or_else(|| (!is_meant).then_some("nobody has asked for it"));
             if let Some(why) = why {
                 return Err(Unwanted(printable_bytes(path), why));
@@ -113,18 +128,15 @@ impl Pattern {
     }
 }
 
+/// The number of names in a path.
+fn depth(path: &[u8]) -> usize {
+    path.split(|byte| *byte == b'/').count()
+}
+
 /// The part of a pattern before the first name with a wildcard.
 pub(crate) fn literal(pattern: &str) -> &str {
     let Some(wildcard) = pattern.find(['*', '?', '[', '{', '\\']) else { return pattern };
     pattern[..wildcard].rsplit_once('/').map_or("", |(folder, _)| folder)
-}
-
-/// Whether a path is this folder, or in it.
-fn is_in_or_at(path: &[u8], folder: &[u8]) -> bool {
-    match path.strip_prefix(folder) {
-        Some(rest) => folder.is_empty() || rest.is_empty() || rest.starts_with(b"/"),
-        None => false,
-    }
 }
 
 /// Why a file may not get this name on another machine, if so.
@@ -178,7 +190,7 @@ mod tests {
         for folder in ["", "exp", "exp/runs", "exp/runs/1", "logs"] {
             assert!(selection.reaches(folder.as_bytes()), "{folder}");
         }
-        for folder in ["data", "exp/other", "ex"] {
+        for folder in ["data", "exp/other", "ex", "logs/old"] {
             assert!(!selection.reaches(folder.as_bytes()), "{folder}");
         }
         let names = |path: &str| selection.names(path.as_bytes());

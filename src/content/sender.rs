@@ -29,6 +29,9 @@ const MANIFESTS_MAX: usize = 1_000;
 /// How many of the latest manifests are still known after a restart.
 const SAVED_MAX: usize = 8;
 
+/// How many tasks are remembered whose results a node has fetched.
+const RESULTS_MAX: usize = 32;
+
 /// Most senders that are in memory, besides those that are sending.
 const SENDERS_MAX: usize = 64;
 
@@ -67,6 +70,10 @@ struct Sent {
     contents: HashSet<FileHash>,
     /// The latest content of each large file, by the hash of its path.
     large: HashMap<FileHash, FileHash>,
+    /// The contents that an earlier daemon has stored, until they were compared with their hashes.
+    unchecked: HashSet<FileHash>,
+    /// The folders of the tasks whose results this node has fetched, the latest last.
+    results: Vec<PathBuf>,
 }
 
 impl Sender {
@@ -83,7 +90,47 @@ impl Sender {
                 sender.add(hash, &manifest);
             }
         }
+        let results = fs::read(sender.results_path()).unwrap_or_default();
+        let mut sent = sender.sent.lock();
+        sent.unchecked = sent.contents.clone();
+        sent.results = cbor::decode(&results).unwrap_or_default();
+        drop(sent);
         sender
+    }
+
+    fn results_path(&self) -> PathBuf {
+        self.path.with_extension("results")
+    }
+
+    /// This node has fetched results of the task with this folder. Blocks.
+    pub(super) fn add_results(&self, task: PathBuf) -> io::Result<()> {
+        let mut sent = self.sent.lock();
+        // Paths that are not text cannot be encoded.
+        if sent.results.contains(&task) || task.to_str().is_none() {
+            return Ok(());
+        }
+        if sent.results.len() >= RESULTS_MAX {
+            sent.results.remove(0);
+        }
+        sent.results.push(task);
+        let results = cbor::encode(&sent.results);
+        drop(sent);
+        fs::write(self.results_path(), results)
+    }
+
+    /// The folders of those tasks.
+    pub(super) fn results(&self) -> Vec<PathBuf> {
+        self.sent.lock().results.clone()
+    }
+
+    /// Whether some of this user's contents were stored by an earlier daemon and not read since.
+    pub(super) fn has_unchecked(&self) -> bool {
+        !self.sent.lock().unchecked.is_empty()
+    }
+
+    /// Whether this content is one of those. It is not from now on: the caller checks it.
+    pub(super) fn take_unchecked(&self, content: FileHash) -> bool {
+        self.sent.lock().unchecked.remove(&content)
     }
 
     /// Whether this user has sent all files of a manifest.

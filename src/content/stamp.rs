@@ -5,13 +5,27 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, unlinkat};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_OMIT, fchmod, fstat, openat,
+    unlinkat,
+};
+
+use crate::runtime::SECOND;
 
 /// How the names of files begin that are not complete. They never travel.
 pub(crate) const UNFINISHED: &[u8] = b".gpuvine-";
 
 /// A time by the clock of a file system, in seconds and nanoseconds.
 pub(crate) type FileTime = (i64, i64);
+
+/// The times with which a file gets this modification time, in nanoseconds since 1970.
+pub(super) const fn timestamps(modified: i64) -> Timestamps {
+    let tv_sec = modified.div_euclid(SECOND);
+    Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec, tv_nsec: modified.rem_euclid(SECOND) },
+    }
+}
 
 /// The name of a file that is not complete. `whose` names its job.
 pub(super) fn new_name(whose: &str) -> Vec<u8> {
@@ -36,7 +50,9 @@ pub(crate) fn file_time(folder: &OwnedFd) -> io::Result<FileTime> {
     let name = new_name("time");
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let file = openat(folder, name.as_slice(), flags, Mode::RUSR)?;
-    let about = rustix::fs::fstat(&file);
+    // Since Linux 6.13, a file whose time was read gets the exact time with its next change.
+    let about = fstat(&file).and_then(|_| fchmod(&file, Mode::RUSR).or(Ok(())));
+    let about = about.and_then(|()| fstat(&file));
     unlinkat(folder, name.as_slice(), AtFlags::empty())?;
     Ok(changed(&about?).1)
 }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `contents/ab/abcd...` | the content of a file |
 //! | `manifests/abcd...` | a manifest; all contents that it names are here |
+//! | `data/data-1f2e...` | the hashes of the files in a folder with data |
 //! | `new/` | what is being written |
 //! | `ready/` | copies for tasks that are about to start |
 //! | `senders/1000` | which manifests this user has sent, or this node |
@@ -23,11 +24,14 @@ use std::time::UNIX_EPOCH;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
 
+use super::checksums::Written;
+use super::hash;
 use super::incoming::Target;
 use super::recent::Recent;
 use super::sender::{Sender, Senders};
 use super::serve::Serve;
-use super::{hash, hash_file};
+use super::stamp::{FileTime, file_time};
+use super::verify::{Checked, LISTS};
 use crate::clock;
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
@@ -96,6 +100,9 @@ pub(super) struct Folders {
     /// Bytes of all contents, or more. To count them takes longer than to send a small change.
     pub(super) size: Arc<AtomicU64>,
     pub(super) recent: Recent,
+    pub(super) checked: Checked,
+    /// When this daemon opened the store, by the clock of its file system.
+    pub(super) opened: FileTime,
 }
 
 impl Store {
@@ -108,11 +115,15 @@ impl Store {
                 _ => {}
             }
         }
-        for name in ["contents", "manifests", "new", "ready", "senders"] {
+        for name in ["contents", "manifests", "new", "ready", "senders", LISTS] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(root.join(name))?;
         }
+        // On a full disk, every content counts as stored by an earlier daemon.
+        let opened = file_time(&File::open(root.join("new"))?.into()).unwrap_or((i64::MAX, 0));
         Ok(Self {
             folders: Folders {
+                opened,
+                checked: Checked::default(),
                 root: root.into(),
                 next: Arc::default(),
                 sender: None,
@@ -243,13 +254,6 @@ impl Store {
         let disk = self.disk.clone();
         Serve { bytes, manifest, open: Arc::new(open), disk }
     }
-
-    /// Somebody who got the content of this entry says that it is damaged.
-    pub(crate) async fn check(&self, hash: FileHash, serve: &Serve, index: u32) -> io::Result<()> {
-        let Some((content, _)) = serve.manifest.content(index) else { return Ok(()) };
-        let folders = self.folders.clone();
-        self.disk.run(move || folders.check(hash, content)).await
-    }
 }
 
 impl Target for Folders {
@@ -264,11 +268,22 @@ impl Target for Folders {
         let contents = manifest.changed_since(&before);
         let contents = contents.filter_map(|(index, entry)| Some((index, entry.kind.content()?)));
         let is_here = |content, size| {
-            self.sender.as_ref().is_none_or(|sender| sender.has(content)) && self.has(content, size)
+            self.sender.as_ref().is_none_or(|sender| sender.has(content))
+                && self.has(content, size)
+                && self.check_once(content)
         };
         let missing = contents
             .filter(|(_, (content, size))| known.insert(*content) && !is_here(*content, *size));
-        Ok(missing.map(|(index, _)| index).collect())
+        let mut missing: Vec<u32> = missing.map(|(index, _)| index).collect();
+        if let Some(sender) = self.sender.as_ref().filter(|_| !missing.is_empty()) {
+            let tasks = sender.results();
+            let written = Written::by(&tasks);
+            missing.retain(|index| {
+                let entry = manifest.entries.get(*index as usize);
+                !entry.is_some_and(|entry| self.take_result(entry, &written).unwrap_or(false))
+            });
+        }
+        Ok(missing)
     }
 
     fn create(&mut self, _: &Entry) -> io::Result<(File, PathBuf)> {
@@ -309,13 +324,13 @@ impl Folders {
     }
 
     /// Creates a file for something that will be complete later.
-    fn create_new(&self) -> io::Result<(File, PathBuf)> {
+    pub(super) fn create_new(&self) -> io::Result<(File, PathBuf)> {
         let name = self.next.fetch_add(1, Ordering::Relaxed).to_string();
         let path = self.root.join("new").join(name);
         Ok((File::options().write(true).create_new(true).mode(0o600).open(&path)?, path))
     }
 
-    fn manifest(&self, manifest: FileHash) -> io::Result<Option<Arc<[u8]>>> {
+    pub(super) fn manifest(&self, manifest: FileHash) -> io::Result<Option<Arc<[u8]>>> {
         let path = self.at(manifest);
         let mut file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -359,7 +374,7 @@ impl Folders {
     }
 
     /// Whether a content seems to be here. It may be damaged.
-    fn has(&self, content: FileHash, size: u64) -> bool {
+    pub(super) fn has(&self, content: FileHash, size: u64) -> bool {
         fs::metadata(self.content(content)).is_ok_and(|found| found.len() == size)
     }
 
@@ -383,16 +398,5 @@ impl Folders {
     /// Opens a content, which may be damaged.
     pub(super) fn open(&self, content: FileHash) -> io::Result<File> {
         File::open(self.content(content))
-    }
-
-    /// Removes a content if it is damaged, and the manifest that was thought to be complete.
-    pub(super) fn check(&self, manifest: FileHash, content: FileHash) -> io::Result<()> {
-        let read = self.open(content).and_then(hash_file);
-        if !read.is_ok_and(|(hash, _)| hash == content) {
-            tracing::warn!(%content, "a stored file is damaged");
-            let _ = self.remove_manifest(manifest);
-            fs::remove_file(self.content(content))?;
-        }
-        Ok(())
     }
 }

@@ -28,9 +28,12 @@ fn files(root: &Path, contents: &[&[u8]]) -> (FileHash, Serve) {
         fs::write(root.join(&path), content).unwrap();
         let (hash, size) = (hash(content), content.len() as u64);
         let kind = Kind::File { hash, size, executable: false, private: index == 0 };
-        Entry { path: path.into_bytes().into(), kind }
+        Entry { path: path.into_bytes().into(), kind, modified: None }
     };
-    let manifest = Manifest { entries: contents.iter().enumerate().map(entry).collect() };
+    let manifest = Manifest {
+        entries: contents.iter().enumerate().map(entry).collect(),
+        ..Manifest::default()
+    };
     let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
     let root = root.to_owned();
     let open = move |entry: &Entry| File::open(root.join(str::from_utf8(&entry.path).unwrap()));
@@ -152,9 +155,13 @@ async fn what_has_arrived_is_not_sent_again_if_the_rest_was_lost() {
 #[tokio::test]
 async fn links_of_the_project_are_unchanged_copies() {
     let place = place();
-    let entry = Entry { path: b"link".to_vec().into(), kind: Kind::Link(b"x".to_vec().into()) };
+    let entry = Entry {
+        path: b"link".to_vec().into(),
+        kind: Kind::Link(b"x".to_vec().into()),
+        modified: None,
+    };
     let to = place.root.path().join("copy");
-    let manifest = Manifest { entries: vec![entry] };
+    let manifest = Manifest { entries: vec![entry], ..Manifest::default() };
     let copies = place.store.folders.copy(&manifest, None, &to, &CopyOwner::default()).unwrap();
     assert!(copies.has_unchanged(b"link", &rustix::fs::lstat(to.join("link")).unwrap()));
 }
@@ -376,11 +383,12 @@ async fn a_link_of_the_project_is_a_result_only_if_its_file_is() {
     transfer(&mut Fetch::new(store.clone(), hash), &serve).await.0.unwrap();
     let mut manifest = Manifest::clone(&serve.manifest);
     let kind = Kind::Link(b"000".to_vec().into());
-    manifest.entries.push(Entry { path: b"best".to_vec().into(), kind });
+    manifest.entries.push(Entry { path: b"best".to_vec().into(), kind, modified: None });
     let to = root.path().join("copies");
     let copies = store.folders.copy(&manifest, None, &to, &CopyOwner::default()).unwrap();
-    let (top, unchanged) = (File::open(&to).unwrap().into(), Some((copies, Vec::new())));
-    let source = Source { top, owner: None, follows: true, unchanged };
+    let top = std::os::fd::OwnedFd::from(File::open(&to).unwrap()).into();
+    let unchanged = Some((copies, Vec::new()));
+    let source = Source { follows: true, unchanged, ..Source::new(top) };
     let results = || source.find(&Selection::new(&["b*".into()]).unwrap()).unwrap().bytes;
     assert_eq!(results(), 0);
     fs::write(to.join("best"), "better").unwrap();

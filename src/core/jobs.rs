@@ -100,7 +100,7 @@ impl JobSpec {
     }
 
     /// Whether it starts again after its node, or one of them, was lost.
-    fn leaves_lost_nodes(&self) -> bool {
+    pub(crate) fn leaves_lost_nodes(&self) -> bool {
         match &self.gang {
             // Its tasks always have a limit, so that none of them runs alone for ever.
             Some(gang) => gang.leaves_lost_nodes,

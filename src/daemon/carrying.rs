@@ -1,22 +1,23 @@
-//! Gets results of running tasks for the next attempts of their jobs, which start again if a node
-//! is lost. So checkpoints follow a job without a shared file system.
+//! Gets results of tasks for the next attempts of their jobs: when a task has failed, and while it
+//! runs if its node may be lost. So checkpoints follow a job without a shared file system.
 //!
 //! They are stored at the home, and by the nodes that store the job's record.
 
 use std::io;
+use std::sync::Arc;
 
 use tokio::time::timeout;
 
 use super::inbox::{Carrying, Inbox, Request};
 use super::links::Streams;
 use crate::clock;
-use crate::content::{self, Fetch, FetchError, Selection, Store, ask};
+use crate::content::{self, Fetch, FetchError, Latest, Selection, Store, ask};
 use crate::core::jobs::Input;
 use crate::model::backoff::Backoff;
-use crate::model::files::FileHash;
+use crate::model::files::{FileHash, Manifest};
 use crate::model::folder::FolderOf;
 use crate::model::results::Wanted;
-use crate::model::task::TaskId;
+use crate::model::task::{Outcome, TaskId};
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
 use crate::wire::stream::{StreamError, split};
@@ -34,6 +35,10 @@ const GOT_WITHIN: Duration = Duration::from_hours(6);
 /// without. Then they are lost if the home is.
 const ALONE_MAX: u32 = 3;
 
+/// How often the last results of a task are asked for. Without them, the next attempt starts with
+/// older ones.
+const LAST_TRIES: u32 = 3;
+
 /// Gets the results of a task until it has ended, or this node is not its home any more.
 pub(super) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
     let mut alone = 0;
@@ -42,10 +47,10 @@ pub(super) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
             return;
         };
         let asked = clock::now();
-        let got = timeout(GOT_WITHIN, get(&streams, task, &now)).await;
+        let got = get(&streams, task, &now, false).await;
         let took = clock::now().since(asked);
         match got {
-            Ok(Ok(Some(manifest))) if now.carried.latest != Some(manifest) => {
+            Ok(Some(manifest)) => {
                 // A new home starts the job with what the record names.
                 alone = if is_stored_elsewhere(&streams, task, &now, manifest).await {
                     0
@@ -59,12 +64,34 @@ pub(super) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
                     inbox.job(Input::Carried { task, manifest }).await;
                 }
             }
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::debug!(%task, %error, "cannot get the results of a task"),
-            Err(_elapsed) => tracing::warn!(%task, "its results take too long to get"),
+            Ok(None) => {}
+            Err(error) => tracing::debug!(%task, %error, "cannot get the results of a task"),
         }
         let pause = GET_AGAIN.wait(tries).max(took * SHARE);
         clock::sleep_until(Some(clock::now() + pause)).await;
+    }
+}
+
+/// Gets the last results of a task that has ended like this, if its job may start again. To be
+/// called before the core hears of the end: if this daemon stops meanwhile, the next one hears of
+/// it again.
+pub(super) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, outcome: &Outcome) {
+    if *outcome == (Outcome::Exited { code: 0 }) {
+        return;
+    }
+    for _ in 0..LAST_TRIES {
+        let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
+        let Some(now) = now.filter(|now| now.has_retries || outcome.is_fault_of_node()) else {
+            return;
+        };
+        match get(streams, task, &now, true).await {
+            Ok(Some(manifest)) => {
+                is_stored_elsewhere(streams, task, &now, manifest).await;
+                return inbox.job(Input::Carried { task, manifest }).await;
+            }
+            Ok(None) => return,
+            Err(error) => tracing::warn!(%task, %error, "cannot get the last results of a task"),
+        }
     }
 }
 
@@ -79,39 +106,63 @@ async fn is_stored_elsewhere(
     holders.is_empty() || timeout(GOT_WITHIN, given).await.unwrap_or(false)
 }
 
-/// Gets the present results of a task. `None` if there are none.
+/// Gets the present results of a task. `None` if there are no new ones.
 async fn get(
     streams: &Streams,
     task: TaskId,
-    Carrying { node, secret, carried, .. }: &Carrying,
+    now: &Carrying,
+    has_failed: bool,
 ) -> Result<Option<FileHash>, FetchError> {
-    let store = streams.executor.launcher.job_files.store.of_node(*node).await?;
+    let Carrying { node, secret, carried, files, .. } = now;
+    let all = &streams.executor.launcher.job_files.store;
+    let store = all.of_node(*node).await?;
     let stream = streams.open_files(*node).await.map_err(io::Error::other);
     let mut ends = split(content::stream(stream.map_err(StreamError::from)?));
     let folder = FolderOf { task, secret: *secret, element: None };
     ends.1.message(&ToSource::InTask(folder)).await?;
     let wanted = Wanted { bytes_max: store.disk_size().await?, ..carried.wanted.clone() };
-    let (manifest, _) = ask(&wanted, &mut ends).await?;
-    if let Some(manifest) = manifest {
-        Fetch::new(store.clone(), manifest).run(&mut ends).await?;
-        check(&store, manifest, &wanted).await?;
-    }
-    Ok(manifest)
+    let transfer = async {
+        let (manifest, left_out) = ask(&wanted, &mut ends).await?;
+        if let Some(manifest) = manifest {
+            let mut fetch = Fetch::new(store.clone(), manifest);
+            fetch.wants_changes = *node != streams.me;
+            fetch.run(&mut ends).await?;
+        }
+        Ok::<_, FetchError>(manifest.map(|manifest| (manifest, left_out)))
+    };
+    let too_long = |_| io::Error::other("they take too long");
+    let Some((hash, left_out)) = timeout(GOT_WITHIN, transfer).await.map_err(too_long)?? else {
+        return Ok(None);
+    };
+    let manifest = check(&store, hash, &wanted).await?;
+    let before = match carried.latest {
+        Some(latest) => all.read(latest).await?.unwrap_or_default(),
+        None => Arc::default(),
+    };
+    let given = all.read(*files).await?.unwrap_or_default();
+    let merged = Latest { manifest: &manifest, left_out: &left_out, has_failed };
+    let merged = all.add_merged(merged.merge(&before, &given)).await?;
+    Ok(Some(merged).filter(|merged| carried.latest != Some(*merged)))
 }
 
 /// Refuses what is not a result. The next node would run code that this one has sent.
-async fn check(store: &Store, manifest: FileHash, wanted: &Wanted) -> Result<(), FetchError> {
+async fn check(
+    store: &Store,
+    manifest: FileHash,
+    wanted: &Wanted,
+) -> Result<Arc<Manifest>, FetchError> {
     let selection = Selection::new(&wanted.patterns).map_err(io::Error::other)?;
-    let bytes = store.manifest(manifest).await?;
-    let bytes = bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-    Ok(selection.check(&*store.decode(manifest, bytes).await?)?)
+    let manifest = store.read(manifest).await?;
+    let manifest = manifest.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+    selection.check(&manifest)?;
+    Ok(manifest)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::model::cbor;
-    use crate::model::files::{Entry, Kind, Manifest};
+    use crate::model::files::{Entry, Kind};
 
     #[tokio::test]
     async fn a_node_can_send_only_results() {
@@ -120,8 +171,7 @@ mod tests {
         let wanted = Wanted { patterns: vec!["runs".into()], ..Wanted::default() };
         for (path, is_result) in [("runs", true), ("train.py", false)] {
             let kind = Kind::Link(b"x".to_vec().into());
-            let entry = Entry { path: path.as_bytes().to_vec().into(), kind };
-            let manifest = Manifest { entries: vec![entry] };
+            let manifest = Manifest::from(vec![Entry::new(path, kind)]);
             let bytes = cbor::encode(&manifest);
             let hash = content::hash(&bytes);
             std::fs::write(root.path().join("manifests").join(hash.to_string()), bytes).unwrap();

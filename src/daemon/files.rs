@@ -22,7 +22,7 @@ use super::sharing::{Jobs, Sending};
 use super::starting::Starting;
 use crate::clock;
 use crate::config::Config;
-use crate::content::{self, CopyError, CopyOwner, Fetch, FetchError, Store};
+use crate::content::{self, Checksums, CopyError, CopyOwner, Fetch, FetchError, Store};
 use crate::model::files::{FileHash, JobFiles, Manifest};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
@@ -33,7 +33,7 @@ use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::model::transfer::{ToFetcher, ToSource};
 use crate::net::{self, NetError};
-use crate::runtime::{Lane, Places, Project, SharedData};
+use crate::runtime::{Lane, Places, Project, SharedData, TaskFiles, TaskFolder};
 use crate::wire::FILES;
 use crate::wire::stream::{Ends, StreamError, split};
 
@@ -59,6 +59,9 @@ const FOLDER_THREADS: u32 = 8;
 const HOME_THREADS: usize = 4;
 const USER_THREADS: usize = 2;
 
+/// Threads that take the checksums of results. Nobody waits for them.
+const SEALING_THREADS: u32 = 2;
+
 /// The files of jobs on this node.
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
@@ -72,6 +75,7 @@ pub(crate) struct Files {
     /// One for each folder with data that is being prepared.
     preparing: Places,
     pub(crate) folders: FolderLanes,
+    sealing: Lane,
 }
 
 /// Threads for the folders of tasks.
@@ -114,6 +118,7 @@ impl Files {
             inbox,
             jobs: Jobs::default(),
             preparing: Places::default(),
+            sealing: Lane::new(SEALING_THREADS),
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
                 collecting: Lane::new(FOLDER_THREADS),
@@ -168,6 +173,15 @@ impl Files {
         tokio::select! {
             prepared = prepare => prepared,
             () = starting.stopped() => Err(refuse("it was cancelled", false)),
+        }
+    }
+
+    /// Takes the checksums of what an ended task has written.
+    pub(crate) async fn seal(&self, task: TaskId, tasks: &TaskFiles) {
+        let path = tasks.folder(task);
+        let seal = move || TaskFolder::open(path, None)?.map_or(Ok(()), Checksums::seal);
+        if let Err(error) = self.sealing.run(seal).await {
+            tracing::debug!(%task, %error, "cannot take the checksums of a task's files");
         }
     }
 

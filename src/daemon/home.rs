@@ -9,7 +9,9 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::attachment::{Attachment, UserInput};
+use super::carrying::carry_last;
 use super::inbox::Inbox;
+use super::links::Streams;
 use crate::api::attach;
 use crate::core::jobs::Input;
 use crate::core::jobs::input::Limits;
@@ -75,10 +77,12 @@ struct Job {
 }
 
 /// Runs until the outcome is acknowledged, or the event loop drops the sender of the orders.
+/// `streams` bring the results for the next attempt.
 pub(crate) async fn run(
     Attachment { output, input: user }: Attachment,
     mut orders: mpsc::Receiver<Order>,
     inbox: Inbox,
+    streams: Option<Streams>,
 ) {
     let home = HomeStream::new(INPUT, output.is_some());
     let mut job = Job { home, stream: None, output, user, taken: 0 };
@@ -88,6 +92,9 @@ pub(crate) async fn run(
             event => job.handle(event),
         };
         job.update();
+        if let (Some(Input::Ended { task, outcome, .. }), Some(streams)) = (&told, &streams) {
+            Box::pin(carry_last(streams, &inbox, *task, outcome)).await;
+        }
         if let Some(told) = told {
             inbox.job(told).await;
         }

@@ -126,6 +126,10 @@ pub(crate) struct Carrying {
     pub(crate) node: NodeId,
     pub(crate) secret: u64,
     pub(crate) carried: Carried,
+    /// Names the manifest of the files that the job was submitted with.
+    pub(crate) files: FileHash,
+    /// Whether the job may start again after a failure of its command or of another of its tasks.
+    pub(crate) has_retries: bool,
     /// The other nodes that store the record of the job.
     pub(crate) holders: Vec<NodeId>,
 }

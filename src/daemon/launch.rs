@@ -24,6 +24,7 @@ use crate::clock;
 use crate::content::CopyOwner;
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
+use crate::model::files::PROJECT_DIR;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
@@ -105,9 +106,11 @@ impl Launcher {
                 self.inbox.ledger(Input::Started { task }).await;
                 if has_files {
                     let (files, mut progress) = (self.files.clone(), local.progress.clone());
+                    let job_files = self.job_files.clone();
                     tokio::spawn(async move {
                         let _ = progress.wait_for(|progress| progress.ended.is_some()).await;
                         files.collect_copies(task).await;
+                        job_files.seal(task, &files).await;
                     });
                 }
                 return Ok(local);
@@ -190,7 +193,11 @@ impl Launcher {
                 self.files.copies_collected().await;
                 let places = (data.as_slice(), self.backend.supervisors.isolates());
                 let copied = self.job_files.prepare(files, places, home, &owner, starting);
-                Some(copied.await.map_err(StartError::Refused)?)
+                let mut project = copied.await.map_err(StartError::Refused)?;
+                let path =
+                    offer.command.env.iter().rfind(|(name, _)| name == PROJECT_DIR.as_bytes());
+                project.seen_at = path.map(|(_, path)| path.clone()).unwrap_or_default();
+                Some(project)
             }
             None => None,
         };

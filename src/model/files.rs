@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::marker::PhantomData;
 use std::str::FromStr;
 
 use serde::de::{Deserializer, Error as _, SeqAccess, Visitor};
@@ -82,36 +83,50 @@ pub struct JobFiles {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The files, folders and links. A folder comes before what is in it.
-    #[serde(deserialize_with = "entries")]
+    #[serde(deserialize_with = "limited")]
     pub entries: Vec<Entry>,
+    /// In results: the paths that the task was given and has deleted.
+    #[serde(default, deserialize_with = "limited", skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<ByteBuf>,
+    /// In results: the files to which the task is still adding, ordered by path. They may extend
+    /// an earlier version, but not replace it.
+    #[serde(default, deserialize_with = "limited", skip_serializing_if = "Vec::is_empty")]
+    pub growing: Vec<ByteBuf>,
 }
 
-/// Decodes entries, but no more than there may be: they take ten times the memory of their bytes.
-fn entries<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Entry>, D::Error> {
-    struct Entries;
+impl From<Vec<Entry>> for Manifest {
+    fn from(entries: Vec<Entry>) -> Self {
+        Self { entries, ..Self::default() }
+    }
+}
 
-    impl<'de> Visitor<'de> for Entries {
-        type Value = Vec<Entry>;
+/// Decodes a list, but no more than [`ENTRIES_MAX`] items: they take ten times the memory of their
+/// bytes.
+fn limited<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    struct Items<T>(PhantomData<T>);
+
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for Items<T> {
+        type Value = Vec<T>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             f.write_str("files and folders")
         }
 
-        fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<Entry>, A::Error> {
-            let mut entries = Vec::new();
-            while let Some(entry) = seq.next_element()? {
-                if entries.len() == ENTRIES_MAX {
+        fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<T>, A::Error> {
+            let mut items = Vec::new();
+            while let Some(item) = seq.next_element()? {
+                if items.len() == ENTRIES_MAX {
                     return Err(A::Error::custom(format!(
                         "it has more than {ENTRIES_MAX} entries"
                     )));
                 }
-                entries.push(entry);
+                items.push(item);
             }
-            Ok(entries)
+            Ok(items)
         }
     }
 
-    from.deserialize_seq(Entries)
+    from.deserialize_seq(Items(PhantomData))
 }
 
 /// One file, folder or link.
@@ -121,6 +136,16 @@ pub struct Entry {
     pub path: ByteBuf,
     /// What it is.
     pub kind: Kind,
+    /// Its modification time, in nanoseconds since 1970. Earlier versions do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub modified: Option<i64>,
+}
+
+impl Entry {
+    /// An entry without a modification time.
+    pub fn new(path: impl Into<Vec<u8>>, kind: Kind) -> Self {
+        Self { path: path.into().into(), kind, modified: None }
+    }
 }
 
 /// What an [`Entry`] is. There are no other kinds: devices, sockets and pipes do not travel.
@@ -195,11 +220,14 @@ impl Manifest {
         if self.entries.len() > ENTRIES_MAX {
             return Err(ManifestError::TooMany(self.entries.len()));
         }
+        if let Some(path) = self.removed.iter().find(|path| !is_path(path)) {
+            return Err(ManifestError::Path(shown(path)));
+        }
         let (mut folders, mut before) = (BTreeSet::new(), None);
         let (mut bytes, mut folder) = (0_u64, &b""[..]);
-        for Entry { path, kind } in &self.entries {
+        for Entry { path, kind, .. } in &self.entries {
             let path = path.as_slice();
-            if path.len() > PATH_MAX || !path.split(|byte| *byte == b'/').all(is_name) {
+            if !is_path(path) {
                 return Err(ManifestError::Path(shown(path)));
             }
             if before.replace(path).is_some_and(|before| before >= path) {
@@ -283,6 +311,19 @@ pub fn join(folder: &[u8], name: &[u8]) -> Vec<u8> {
     if folder.is_empty() { name.to_vec() } else { [folder, name].join(&b'/') }
 }
 
+/// Whether a path is this folder, or in it. An empty folder is the topmost one.
+#[cfg(feature = "daemon")]
+pub(crate) fn is_in_or_at(path: &[u8], folder: &[u8]) -> bool {
+    match path.strip_prefix(folder) {
+        Some(rest) => folder.is_empty() || rest.is_empty() || rest.starts_with(b"/"),
+        None => false,
+    }
+}
+
+fn is_path(path: &[u8]) -> bool {
+    path.len() <= PATH_MAX && path.split(|byte| *byte == b'/').all(is_name)
+}
+
 fn is_name(name: &[u8]) -> bool {
     let is_special = matches!(name, b"" | b"." | b"..");
     !is_special && name.len() <= NAME_MAX && !name.contains(&0)
@@ -331,7 +372,7 @@ mod tests {
     use crate::model::cbor::{decode, encode};
 
     fn entry(path: impl AsRef<[u8]>, kind: Kind) -> Entry {
-        Entry { path: path.as_ref().to_vec().into(), kind }
+        Entry::new(path.as_ref(), kind)
     }
 
     fn file(path: impl AsRef<[u8]>) -> Entry {
@@ -344,7 +385,7 @@ mod tests {
     }
 
     fn check(entries: Vec<Entry>) -> Result<(), ManifestError> {
-        Manifest { entries }.check()
+        Manifest::from(entries).check()
     }
 
     #[test]
@@ -421,8 +462,8 @@ mod tests {
     /// Before the fix, a manifest with millions of entries was decoded to its end.
     #[test]
     fn decoding_stops_at_the_limit() {
-        let entries = (0..=ENTRIES_MAX).map(|n| entry(n.to_string(), Kind::Folder)).collect();
-        let mut bytes = encode(&Manifest { entries });
+        let entries = (0..=ENTRIES_MAX).map(|n| entry(n.to_string(), Kind::Folder));
+        let mut bytes = encode(&Manifest::from(entries.collect::<Vec<_>>()));
         // The number of entries is behind the name of the field.
         let at = 1 + encode(&"entries").len();
         assert_eq!(bytes[at], 0x9a);

@@ -70,6 +70,9 @@ pub struct Results {
     /// Whether files were sent with the job. Only then do elements of an array share folders.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_project: bool,
+    /// Files and folders that were here and that the job has not got. They are not replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsent: Vec<ByteBuf>,
 }
 
 /// What a node remembers about the results of a detached job.

@@ -8,25 +8,28 @@
 //! If a task has changed a link or the file behind it, both stay: a link in the results of a job
 //! travels as its file.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::{self, Read as _};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{
-    AtFlags, Dir, FileType, Mode, OFlags, Stat, openat, readlinkat, statat, unlinkat,
-};
+use rustix::fs::{AtFlags, Dir, FileType, Stat, statat, unlinkat};
+use rustix::io::Errno;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folder::{open_read, save};
+use super::below::{Top, open_below, path_of};
+use super::folder::{load, open_read, save};
 use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
+use crate::clock;
 use crate::model::cbor;
-use crate::model::files::{join, portable_link, split};
+use crate::model::files::{is_in_or_at, join, split};
 use crate::model::folder::resolve;
 
 /// Where the copies are, in the private folder of the task.
@@ -35,11 +38,24 @@ pub(super) const PROJECT: &str = "project";
 /// The list of the copies, in the folder of the task.
 const COPIES: &str = "copies";
 
+/// The name of that list while unchanged copies are removed. A copy that is missing then was not
+/// necessarily deleted by the task.
+const COLLECTING: &str = "copies.collecting";
+
+/// The paths that an ended task was given and has deleted, in the folder of the task.
+const REMOVED: &str = "removed";
+
+/// What tells git about the project. Changes to it are no results.
+pub(crate) const GIT: &[u8] = b".git";
+
+/// A second in the unit of modification times.
+pub(crate) const SECOND: i64 = 1_000_000_000;
+
 /// Deepest folder in which results are found.
 pub(crate) const DEPTH_MAX: usize = 100;
 
-/// Copies have fewer nanoseconds in their modification time, and what is like a result has more.
-pub(crate) const NUMBERS: i64 = 1_000_000;
+/// In lists of earlier versions, copies have fewer nanoseconds in their modification time.
+const NUMBERS: i64 = 1_000_000;
 
 /// Where Python stores compiled modules.
 const BYTECODE: &str = "__pycache__";
@@ -53,27 +69,68 @@ pub(crate) struct Project {
     pub(crate) copies: Copies,
     /// Where the task starts in it.
     pub(crate) start: ByteBuf,
+    /// The path at which the task may see it, if that is not where it is on the disk.
+    pub(crate) seen_at: ByteBuf,
+}
+
+/// What the file [`START`] says: see [`Project`].
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Start {
+    In(ByteBuf, ByteBuf),
+    /// As earlier versions write it.
+    Only(ByteBuf),
+}
+
+impl Start {
+    /// Where the task with this folder has started in its project, and the path at which it may
+    /// have seen the project. `None` if it has none.
+    pub(super) fn load(folder: &Path) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+        let (start, seen_at) = match load_if_there(&folder.join(START))? {
+            Some(Self::In(start, seen_at)) => (start, seen_at),
+            Some(Self::Only(start)) => (start, ByteBuf::new()),
+            None => return Ok(None),
+        };
+        Ok(resolve(b"", &start).map(|start| (start, seen_at.into_vec())))
+    }
+}
+
+/// What a task was given at one path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Given {
+    /// A file or link with this modification time.
+    Copy(i64),
+    Folder,
+    /// A file or link of an earlier attempt. It counts as changed: it is a result of this one, too.
+    Carried,
 }
 
 /// Which files a task was given.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Copies {
-    /// The modification time of all files and links, in seconds.
-    pub(crate) time: i64,
-    /// Whether its nanoseconds are the index of the entry. So a file that a program replaces by
-    /// another one with its time, as `cp -p` does, counts as changed even if the clock of the file
-    /// system has not moved since the copy was made. Some file systems do not store nanoseconds.
+    /// In lists of earlier versions: the modification time of all files and links, in seconds.
+    time: i64,
+    /// In those lists: whether the nanoseconds of that time are the index of the entry.
     #[serde(default)]
-    pub(crate) numbered: bool,
+    numbered: bool,
     /// When the last of them was made, by the clock of the file system: seconds and nanoseconds.
     /// Earlier versions do not say it.
     #[serde(default)]
-    pub(crate) made: Option<(i64, i64)>,
+    made: Option<(i64, i64)>,
     /// Their paths and inode numbers. Folders come before what is in them.
-    pub(crate) entries: Vec<(ByteBuf, u64)>,
+    entries: Vec<(ByteBuf, u64)>,
     /// Set if unchanged copies are kept for the next task.
     #[serde(default)]
     pub(crate) spare: Option<Spare>,
+    /// What each entry is. Empty in lists of earlier versions.
+    #[serde(default)]
+    given: Vec<Given>,
+    /// The paths that earlier attempts have deleted.
+    #[serde(default)]
+    pub(crate) removed_before: Vec<ByteBuf>,
+    /// Copies are not flushed, so after another boot a missing one may not have been deleted.
+    #[serde(default)]
+    boot: String,
 }
 
 impl Project {
@@ -85,72 +142,120 @@ impl Project {
     /// Moves the copies into the folder of a task.
     pub(super) fn move_into(&self, folder: &Path) -> io::Result<()> {
         save(&folder.join(COPIES), &self.copies)?;
-        save(&folder.join(START), &self.start)?;
+        save(&folder.join(START), &Start::In(self.start.clone(), self.seen_at.clone()))?;
         fs::rename(&self.folder, Self::place(&folder.join(WORK)))
     }
 }
 
 impl Copies {
+    /// `entries` are paths with inode numbers; the last one was changed at the time `made`.
+    pub(crate) fn new(entries: Vec<(ByteBuf, u64)>, given: Vec<Given>, made: (i64, i64)) -> Self {
+        Self { entries, given, made: Some(made), boot: clock::boot(), ..Self::default() }
+    }
+
     /// The list of the copies in the folder of a task. `None` if it was given none, or if those
     /// that it has not changed were removed.
     pub(super) fn load(folder: &Path) -> io::Result<Option<Self>> {
-        let mut bytes = Vec::new();
-        match open_read(&folder.join(COPIES)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => _ = file?.read_to_end(&mut bytes)?,
-        }
-        cbor::decode(&bytes).map(Some).map_err(io::Error::other)
+        load_if_there(&folder.join(COPIES))?
+            .map_or_else(|| load_if_there(&folder.join(COLLECTING)), |copies| Ok(Some(copies)))
+    }
+
+    fn index(&self, path: &[u8]) -> Option<usize> {
+        // Ordered as in the manifest.
+        self.entries.binary_search_by(|(known, _)| known.as_slice().cmp(path)).ok()
+    }
+
+    /// Whether the task was given something with this path.
+    pub(crate) fn has(&self, path: &[u8]) -> bool {
+        self.index(path).is_some()
     }
 
     /// Whether a file or link is a copy that the task has not changed.
     pub(crate) fn has_unchanged(&self, path: &[u8], found: &Stat) -> bool {
-        // Ordered as in the manifest.
-        let at = self.entries.binary_search_by(|(known, _)| known.as_slice().cmp(path));
-        at.is_ok_and(|at| self.is_unchanged(at, found))
+        self.index(path).is_some_and(|index| self.is_unchanged(index, found))
     }
 
     /// Whether the copy with this index was not changed.
     fn is_unchanged(&self, index: usize, found: &Stat) -> bool {
         let changed = (found.st_ctime, found.st_ctime_nsec as i64);
         let number = found.st_mtime_nsec as i64;
-        self.entries.get(index).is_some_and(|(_, inode)| *inode == found.st_ino)
-            && found.st_mtime == self.time
-            && if self.numbered { number == index as i64 } else { number < NUMBERS }
+        let has_its_time = match self.given.get(index) {
+            Some(given) => *given == Given::Copy(modified(found)),
+            None if self.numbered => found.st_mtime == self.time && number == index as i64,
+            None => found.st_mtime == self.time && number < NUMBERS,
+        };
+        has_its_time
+            && self.entries.get(index).is_some_and(|(_, inode)| *inode == found.st_ino)
             && self.made.is_none_or(|made| changed <= made)
     }
 
-    /// Adds the unchanged links to files that were changed, and the unchanged files behind other
-    /// links. A task can create any number of folders, so only those above the present one are in
-    /// memory.
-    fn find_linked(
-        &self,
-        top: &OwnedFd,
-        folder: &[u8],
-        depth: usize,
-        linked: &mut BTreeSet<Vec<u8>>,
-    ) {
-        let Ok(open) = open_below(top, folder) else { return };
+    /// The paths that the job has deleted, of those that are `asked`. A file that has become a
+    /// folder counts, and so does the opposite.
+    fn removed(&self, top: &OwnedFd, asked: impl Fn(usize, &[u8]) -> bool) -> Vec<ByteBuf> {
+        let is_gone = |path: &[u8], given: Given| {
+            let (above, name) = split(path);
+            let found = open_below(top, above)
+                .and_then(|above| Ok(statat(above, name, AtFlags::SYMLINK_NOFOLLOW)?));
+            match found {
+                Ok(found) => is_folder(&found) != (given == Given::Folder),
+                Err(error) => matches!(error.kind(), NotFound | NotADirectory),
+            }
+        };
+        let mut removed: Vec<ByteBuf> = self.removed_before.clone();
+        removed.retain(|path| !self.has(path) && is_gone(path, Given::Carried));
+        if self.boot == clock::boot() {
+            let given = self.entries.iter().zip(&self.given).enumerate();
+            let gone = given.filter(|(index, ((path, _), given))| {
+                !is_in_or_at(path, GIT) && asked(*index, path) && is_gone(path, **given)
+            });
+            removed.extend(gone.map(|(_, ((path, _), _))| path.clone()));
+        }
+        removed
+    }
+
+    /// Looks at what an ended task has left in a folder. A task can create any number of folders,
+    /// so only those above the present one are in memory.
+    fn survey(&self, project: &Top, folder: &[u8], depth: usize, survey: &mut Survey) {
+        let Ok(open) = open_below(&project.folder, folder) else { return };
         for entry in Dir::read_from(&open).into_iter().flatten().flatten() {
             let name = entry.file_name().to_bytes();
-            if entry.file_type() == FileType::RegularFile || matches!(name, b"." | b"..") {
+            if matches!(name, b"." | b"..") {
                 continue;
             }
             let path = join(folder, name);
+            if let Some(index) = self.index(&path)
+                && (entry.file_type() == FileType::Directory)
+                    == (self.given.get(index) == Some(&Given::Folder))
+            {
+                survey.present.insert(index);
+            }
+            if entry.file_type() == FileType::RegularFile {
+                continue;
+            }
             let about = statat(&open, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
             let Ok(about) = about else { continue };
-            if FileType::from_raw_mode(about.st_mode) == FileType::Directory {
+            if is_folder(&about) {
                 if depth < DEPTH_MAX {
-                    self.find_linked(top, &path, depth + 1, linked);
+                    self.survey(project, &path, depth + 1, survey);
                 }
-            } else if let Some((file, found)) = linked_file(top, &path) {
+            } else if let Some((file, found)) = project.linked_file(&path) {
                 match (self.has_unchanged(&path, &about), self.has_unchanged(&file, &found)) {
-                    (true, false) => _ = linked.insert(path),
-                    (false, true) => _ = linked.insert(file),
+                    (true, false) => _ = survey.linked.insert(path),
+                    (false, true) => _ = survey.linked.insert(file),
                     _ => {}
                 }
             }
         }
     }
+}
+
+/// See [`Copies::survey`].
+#[derive(Default)]
+struct Survey {
+    /// The unchanged links to files that were changed, and the unchanged files behind other links.
+    linked: BTreeSet<Vec<u8>>,
+    /// The indexes of the entries that are still there.
+    present: HashSet<usize>,
 }
 
 impl Copies {
@@ -222,10 +327,7 @@ impl Copies {
             if spare.is_some_and(|spare| spare.keep(*index, folder, name)) {
                 continue;
             }
-            if unlinkat(folder, name, AtFlags::empty()).is_err() {
-                let folder = PathBuf::from(OsString::from_vec(path_of(folder)));
-                let _ = remove(&folder.join(OsStr::from_bytes(name)));
-            }
+            remove_below(folder, name);
         }
     }
 }
@@ -239,40 +341,87 @@ fn count(folder: &OwnedFd) -> io::Result<usize> {
     Ok(count)
 }
 
-/// The file to which a link leads, if both are in this folder. `None` if the path is no link.
-pub(crate) fn linked_file(top: &OwnedFd, link: &[u8]) -> Option<(Vec<u8>, Stat)> {
-    let (above, name) = split(link);
-    let to = readlinkat(open_below(top, above).ok()?, name, Vec::new()).ok()?;
-    let file = resolve(above, &portable_link(&path_of(top), link, to.as_bytes())?)?;
-    let (above, name) = split(&file);
-    let found = statat(open_below(top, above).ok()?, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-    let is_file = FileType::from_raw_mode(found.st_mode) == FileType::RegularFile;
-    is_file.then_some((file, found))
+fn is_folder(found: &Stat) -> bool {
+    FileType::from_raw_mode(found.st_mode) == FileType::Directory
 }
 
-/// The path of an open folder, as a task sees it. Empty if it cannot be found out.
-pub(crate) fn path_of(folder: &OwnedFd) -> Vec<u8> {
-    let link = format!("/proc/self/fd/{}", folder.as_raw_fd());
-    fs::read_link(link).map_or_else(|_| Vec::new(), |path| path.into_os_string().into_vec())
+/// The modification time of a file, in nanoseconds since 1970.
+pub(crate) const fn modified(found: &Stat) -> i64 {
+    found.st_mtime.saturating_mul(SECOND).saturating_add(found.st_mtime_nsec as i64)
+}
+
+fn load_if_there<V: DeserializeOwned>(path: &Path) -> io::Result<Option<V>> {
+    let mut bytes = Vec::new();
+    match open_read(path) {
+        Err(error) if error.kind() == NotFound => return Ok(None),
+        file => _ = file?.read_to_end(&mut bytes)?,
+    }
+    cbor::decode(&bytes).map(Some).map_err(io::Error::other)
+}
+
+/// The paths that the task with this folder was given and has deleted, of those that are `asked`.
+pub(super) fn removed(
+    folder: &Path,
+    top: &OwnedFd,
+    asked: impl Fn(&[u8]) -> bool,
+) -> io::Result<Vec<ByteBuf>> {
+    let copies = load_if_there::<Copies>(&folder.join(COPIES))?;
+    let found = copies.map(|copies| copies.removed(top, |_, path| asked(path)));
+    // If the list has gone meanwhile, so have the unchanged copies.
+    let mut removed = match found.filter(|_| folder.join(COPIES).exists()) {
+        Some(found) => found,
+        // After a loss of power it may be empty. Then nothing is deleted for the user.
+        None => load(&folder.join(REMOVED)).unwrap_or_default(),
+    };
+    removed.retain(|path| asked(path));
+    Ok(removed)
 }
 
 /// Removes the copies that an ended task has not changed, and the folders that are empty then.
 /// Symbolic links that the task has put in the place of folders are not followed.
 pub(super) fn remove_unchanged(folder: &Path) -> io::Result<()> {
     let Some(copies) = Copies::load(folder)? else { return Ok(()) };
+    let is_first_try = folder.join(COPIES).exists();
     let work = open_below(&File::open(folder)?.into(), WORK.as_bytes())?;
     // If a folder is missing, the task has moved it or removed it.
-    if let Ok(top) = open_below(&work, PROJECT.as_bytes()) {
-        let task = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // Without them, the next task gets new copies.
-        let spare = copies.spare.as_ref().and_then(|spare| Collecting::begin(spare, task).ok());
-        let mut linked = BTreeSet::new();
-        copies.find_linked(&top, b"", 0, &mut linked);
-        copies.remove_from(&top, &linked, spare.as_ref());
-        spare.map_or(Ok(()), Collecting::finish)?;
+    let Ok(top) = open_below(&work, PROJECT.as_bytes()) else {
+        return fs::remove_file(folder.join(if is_first_try { COPIES } else { COLLECTING }));
+    };
+    let (_, seen_at) = Start::load(folder).unwrap_or_default().unwrap_or_default();
+    let project = Top { folder: top, seen_at };
+    let mut survey = Survey::default();
+    copies.survey(&project, b"", 0, &mut survey);
+    let top = project.folder;
+    let mut has_removed = false;
+    if is_first_try {
+        let removed = copies.removed(&top, |index, _| !survey.present.contains(&index));
+        has_removed = !removed.is_empty();
+        if has_removed {
+            save(&folder.join(REMOVED), &removed)?;
+        }
+        fs::rename(folder.join(COPIES), folder.join(COLLECTING))?;
+    }
+    let task = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    // Without them, the next task gets new copies.
+    let spare = copies.spare.as_ref().and_then(|spare| Collecting::begin(spare, task).ok());
+    copies.remove_from(&top, &survey.linked, spare.as_ref());
+    spare.map_or(Ok(()), Collecting::finish)?;
+    // `git status` rewrites the index.
+    for (above, _) in copies.entries.iter().map(|it| split(&it.0)).filter(|it| it.1 == GIT) {
+        open_below(&top, above).iter().for_each(|above| remove_below(above, GIT));
+    }
+    if !has_removed {
         let _ = unlinkat(&work, PROJECT, AtFlags::REMOVEDIR);
     }
-    fs::remove_file(folder.join(COPIES))
+    fs::remove_file(folder.join(COLLECTING))
+}
+
+/// Removes a file or folder with all that is in it. What cannot be removed stays.
+fn remove_below(folder: &OwnedFd, name: &[u8]) {
+    if unlinkat(folder, name, AtFlags::empty()).is_err_and(|error| error != Errno::NOENT) {
+        let folder = PathBuf::from(OsString::from_vec(path_of(folder)));
+        let _ = remove(&folder.join(OsStr::from_bytes(name)));
+    }
 }
 
 /// Removes what Python has compiled in a folder. It would keep the folders of most jobs.
@@ -287,197 +436,5 @@ fn remove_bytecode(folder: &OwnedFd) -> io::Result<()> {
     Ok(unlinkat(folder, BYTECODE, AtFlags::REMOVEDIR)?)
 }
 
-/// Opens a folder below another one, without following links.
-pub(crate) fn open_below(top: &OwnedFd, path: &[u8]) -> io::Result<OwnedFd> {
-    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut folder = openat(top, ".", flags, Mode::empty())?;
-    for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-        folder = openat(&folder, name, flags, Mode::empty())?;
-    }
-    Ok(folder)
-}
-
 #[cfg(test)]
-mod tests {
-    use std::os::unix::fs::{MetadataExt as _, symlink};
-    use std::time::{Duration, SystemTime};
-
-    use super::*;
-    use crate::model::files::FileHash;
-    use crate::runtime::folders::make;
-    use crate::runtime::spare_copies::{FOLDER, spare_folder, take};
-
-    /// A task that has copies of these files. A path that ends with `/` is a folder.
-    fn task(root: &Path, paths: &[&str]) -> PathBuf {
-        let (ready, folder) = (root.join("ready"), root.join("1"));
-        fs::create_dir(&ready).unwrap();
-        let time = 1_700_000_000;
-        let copy = |path: &&str| {
-            let at = ready.join(path);
-            match path.strip_suffix('/') {
-                Some(_) => fs::create_dir(&at).unwrap(),
-                None => {
-                    fs::write(&at, path).unwrap();
-                    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(time as u64);
-                    File::options().write(true).open(&at).unwrap().set_modified(time).unwrap();
-                }
-            }
-            let path = path.trim_end_matches('/').as_bytes().to_vec();
-            (path.into(), fs::metadata(at).unwrap().ino())
-        };
-        let entries = paths.iter().map(copy).collect();
-        let copies = Copies { time, numbered: false, made: None, entries, spare: None };
-        make(&folder).unwrap();
-        Project { folder: ready, copies, start: ByteBuf::new() }.move_into(&folder).unwrap();
-        folder
-    }
-
-    #[test]
-    fn only_what_the_task_has_written_is_kept() {
-        let root = tempfile::tempdir().unwrap();
-        let all = ["a", "b", "data/", "data/x", "data/y", "moved", "src/", "src/z"];
-        let folder = task(root.path(), &all);
-        let project = folder.join("work/project");
-        fs::write(project.join("b"), "new").unwrap();
-        // With the time of the original, as `cp -p` does.
-        fs::copy(project.join("a"), project.join("copy")).unwrap();
-        let time = fs::metadata(project.join("a")).unwrap().modified().unwrap();
-        File::options().write(true).open(project.join("copy")).unwrap().set_modified(time).unwrap();
-        fs::rename(project.join("moved"), project.join("data/moved")).unwrap();
-        remove_unchanged(&folder).unwrap();
-        let names = |folder: &Path| {
-            let entries = fs::read_dir(folder).unwrap();
-            let mut names: Vec<_> = entries.map(|it| it.unwrap().file_name()).collect();
-            names.sort();
-            names
-        };
-        assert_eq!(names(&project), ["b", "copy", "data"]);
-        assert_eq!(names(&project.join("data")), ["moved"]);
-        assert_eq!(names(&folder), ["start", "work"]);
-        // Again, after the daemon was killed.
-        remove_unchanged(&folder).unwrap();
-    }
-
-    /// A program can set the modification time back, but not the time of the last change.
-    #[test]
-    fn only_unchanged_copies_are_for_the_next_task() {
-        let root = tempfile::tempdir().unwrap();
-        let [ready, user, folder] = ["ready", "user", "1"].map(|name| root.path().join(name));
-        fs::create_dir(&ready).unwrap();
-        fs::create_dir(&user).unwrap();
-        let (secs, names) = (1_700_000_000, ["linked", "replaced", "same", "written"]);
-        let copied = |at: usize| (FileHash([at as u8; 32]), 0o644);
-        let found = |path: &Path| {
-            let found = fs::metadata(path).unwrap();
-            (found.ino(), (found.ctime(), found.ctime_nsec()))
-        };
-        let write = |path: &Path, text: &str, number: u32| {
-            fs::write(path, text).unwrap();
-            let time = SystemTime::UNIX_EPOCH + Duration::new(secs, number);
-            File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
-        };
-        (0..).zip(names).for_each(|(at, name)| write(&ready.join(name), name, at));
-        let entry = |name: &&str| (name.as_bytes().to_vec().into(), found(&ready.join(name)).0);
-        let made = names.iter().map(|name| found(&ready.join(name)).1).max().unwrap();
-        // A loss of power may have emptied them.
-        let earlier = user.join("earlier");
-        fs::create_dir_all(earlier.join("latest")).unwrap();
-        let bytes = |folder: &Path| folder.as_os_str().as_encoded_bytes().to_vec().into();
-        let late = Spare { folder: bytes(&earlier), copied: Vec::new() };
-        assert!(Collecting::begin(&late, "0").is_err());
-        let spare = Spare {
-            folder: bytes(&spare_folder(&user)),
-            copied: (0..names.len()).map(|at| Some(copied(at))).collect(),
-        };
-        let entries = names.iter().map(entry).collect();
-        let time = secs.cast_signed();
-        let copies = Copies { time, numbered: true, made: Some(made), entries, spare: Some(spare) };
-        make(&folder).unwrap();
-        Project { folder: ready, copies, start: ByteBuf::new() }.move_into(&folder).unwrap();
-        let project = folder.join("work/project");
-        fs::hard_link(project.join("linked"), root.path().join("link")).unwrap();
-        // The clock of the file system stands still for some milliseconds.
-        write(&project.join("replaced"), "same", 2);
-        while found(&project.join("written")).1 <= made {
-            write(&project.join("written"), "WRITTEN", 3);
-        }
-        remove_unchanged(&folder).unwrap();
-        assert!(!earlier.exists());
-        // Before the fix, results that were written with `cp -p` were removed.
-        assert_eq!(fs::read(project.join("written")).unwrap(), b"WRITTEN");
-        let to = root.path().join("next");
-        let take = |at: usize| take(&spare_folder(&user), copied(at), &to);
-        assert_eq!([0, 1, 3, 2, 2].map(take), [false, false, false, true, false]);
-        assert_eq!(fs::read(&to).unwrap(), b"same");
-    }
-
-    /// To move each file took most of the time between two jobs with a large project.
-    #[test]
-    fn a_folder_in_which_nothing_has_changed_is_kept_as_a_whole() {
-        let root = tempfile::tempdir().unwrap();
-        let all = ["more/", "more/x", "new/", "new/x", "same/", "same/in/", "same/in/x", "same/y"];
-        let folder = task(root.path(), &all);
-        let user = root.path().join("user");
-        fs::create_dir(&user).unwrap();
-        let copied = |at: usize| {
-            (FileHash([at as u8; 32]), if at.is_multiple_of(2) { FOLDER } else { 0o644 })
-        };
-        let spare = Spare {
-            folder: spare_folder(&user).as_os_str().as_encoded_bytes().to_vec().into(),
-            copied: [0, 1, 2, 3, 4, 6, 7, 9].map(|at| Some(copied(at))).to_vec(),
-        };
-        let copies = Copies { spare: Some(spare), ..Copies::load(&folder).unwrap().unwrap() };
-        save(&folder.join(COPIES), &copies).unwrap();
-        let project = folder.join("work/project");
-        fs::write(project.join("more/result"), "text").unwrap();
-        fs::remove_file(project.join("new/x")).unwrap();
-        fs::write(project.join("new/x"), "text").unwrap();
-        fs::create_dir(project.join("same/in/__pycache__")).unwrap();
-        remove_unchanged(&folder).unwrap();
-        let left = |path: &str| fs::read_dir(project.join(path)).unwrap().count();
-        assert_eq!(["", "more", "new"].map(left), [2, 1, 1]);
-        let to = root.path().join("next");
-        let take = |at: usize| take(&spare_folder(&user), copied(at), &to);
-        assert_eq!([0, 2, 3, 6, 7, 9].map(take), [false; 6], "changed, or in a whole folder");
-        assert!(take(4));
-        assert_eq!(fs::read_dir(to.join("in")).unwrap().count(), 1);
-        assert_eq!(fs::read(to.join("y")).unwrap(), b"same/y");
-    }
-
-    /// Before the fix, the link led nowhere when the user got the results.
-    #[test]
-    fn a_file_of_the_project_stays_if_a_result_is_a_link_to_it() {
-        let root = tempfile::tempdir().unwrap();
-        let folder = task(root.path(), &["in/", "in/base.pt", "in/other.pt", "runs/"]);
-        let project = folder.join("work/project");
-        symlink("../in/base.pt", project.join("runs/best.pt")).unwrap();
-        remove_unchanged(&folder).unwrap();
-        assert_eq!(fs::read(project.join("runs/best.pt")).unwrap(), b"in/base.pt");
-        assert!(!project.join("in/other.pt").exists());
-    }
-
-    #[test]
-    fn nothing_is_left_of_a_task_that_has_written_nothing() {
-        let root = tempfile::tempdir().unwrap();
-        let folder = task(root.path(), &["a", "src/", "src/in/", "src/in/z"]);
-        for compiled in ["__pycache__", "src/in/__pycache__"] {
-            let compiled = folder.join("work/project").join(compiled);
-            fs::create_dir(&compiled).unwrap();
-            fs::write(compiled.join("z.cpython-314.pyc"), "x").unwrap();
-        }
-        remove_unchanged(&folder).unwrap();
-        assert_eq!(fs::read_dir(folder.join("work")).unwrap().count(), 0);
-    }
-
-    /// The daemon may run as root.
-    #[test]
-    fn links_of_the_task_lead_nowhere() {
-        let root = tempfile::tempdir().unwrap();
-        let folder = task(root.path(), &["src/", "src/z"]);
-        let (src, outside) = (folder.join("work/project/src"), root.path().join("outside"));
-        fs::rename(&src, &outside).unwrap();
-        symlink(&outside, &src).unwrap();
-        remove_unchanged(&folder).unwrap();
-        assert!(outside.join("z").exists());
-    }
-}
+mod tests;

@@ -4,8 +4,8 @@
 //! copies of the user's task that has ended last are kept. No task can see them. Where a task has
 //! changed nothing in a folder, the folder is kept as a whole.
 //!
-//! They are never flushed to the disk, so a loss of power can empty them. Those of an earlier boot
-//! are not used.
+//! They are never flushed to the disk, nor compared with their hashes again. So only the daemon
+//! that has made them uses them.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -41,9 +41,9 @@ pub(crate) struct Spare {
     pub(crate) copied: Vec<Option<Copied>>,
 }
 
-/// The folder for the copies of this boot, in one that their user has for them.
+/// The folder for the copies of this daemon, in one that their user has for them.
 pub(crate) fn spare_folder(user: &Path) -> PathBuf {
-    user.join(clock::boot())
+    user.join(format!("{}-{}", clock::boot(), std::process::id()))
 }
 
 /// The name of a copy in [`LATEST`].
@@ -69,7 +69,7 @@ impl<'a> Collecting<'a> {
     pub(super) fn begin(spare: &'a Spare, task: &str) -> io::Result<Self> {
         let folder = PathBuf::from(OsStr::from_bytes(&spare.folder));
         let user = folder.parent().filter(|user| spare_folder(user) == folder);
-        let user = user.ok_or_else(|| io::Error::other("they are of an earlier boot"))?;
+        let user = user.ok_or_else(|| io::Error::other("they are of an earlier daemon"))?;
         for earlier in fs::read_dir(user)?.flatten().filter(|it| it.path() != folder) {
             remove(&earlier.path())?;
         }

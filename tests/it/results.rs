@@ -9,7 +9,7 @@ use testnet::live::mesh::{Mesh, Node};
 use crate::support::{Fifo, call, code, mesh, mesh_of_users, text};
 
 /// Creates a project with these files. A `.git` folder makes it one.
-fn project(mesh: &Mesh, files: &[(&str, &str)]) -> PathBuf {
+pub(crate) fn project(mesh: &Mesh, files: &[(&str, &str)]) -> PathBuf {
     let root = mesh.root().join("project");
     for (path, text) in [&[(".git/HEAD", "")], files].concat() {
         let path = root.join(path);
@@ -19,17 +19,17 @@ fn project(mesh: &Mesh, files: &[(&str, &str)]) -> PathBuf {
     root
 }
 
-async fn gpuvine(node: &Node, folder: &Path, line: &[&str]) -> Output {
+pub(crate) async fn gpuvine(node: &Node, folder: &Path, line: &[&str]) -> Output {
     call(node.gpuvine(line).current_dir(folder), b"").await.unwrap()
 }
 
 /// Runs a script on the node `alpha`.
-async fn run(node: &Node, folder: &Path, options: &[&str], script: &str) -> Output {
+pub(crate) async fn run(node: &Node, folder: &Path, options: &[&str], script: &str) -> Output {
     let line = [&["run", "-G0", "--node", "alpha"], options, &["--", "sh", "-c", script]].concat();
     gpuvine(node, folder, &line).await
 }
 
-fn read(path: impl AsRef<Path>) -> String {
+pub(crate) fn read(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
     fs::read_to_string(path).unwrap_or_else(|error| format!("{}: {error}", path.display()))
 }
@@ -82,21 +82,6 @@ async fn results_come_back_to_where_the_user_is() {
     let told = text(&output.stderr);
     assert!(told.contains("no results: the job has not changed anything in runs"), "{told}");
     assert_eq!(code(&output), 0, "{told}");
-    mesh.stop().await.unwrap();
-}
-
-/// Before the fix, nothing said why the command did not find it.
-#[tokio::test]
-async fn an_earlier_result_that_git_ignores_is_named_when_the_job_fails() {
-    let mesh = mesh(&[("alpha", "none")]).await;
-    let root = project(&mesh, &[(".gitignore", "runs/\n"), ("runs/last.pt", "1"), ("log", "")]);
-    let out = ["--out", "runs", "--out", "log"];
-    for (script, is_told) in [("cat runs/last.pt", true), ("true", false)] {
-        let output = run(&mesh.nodes[0], &root, &out, script).await;
-        let told = text(&output.stderr);
-        let hint = "runs/ was not sent; if the command reads it, `!runs/` in .gpuvineignore";
-        assert_eq!((told.contains(hint), told.contains("log was")), (is_told, false), "{told}");
-    }
     mesh.stop().await.unwrap();
 }
 
@@ -424,7 +409,7 @@ async fn a_training_on_several_nodes_starts_again_on_others_with_its_checkpoints
 }
 
 /// Waits until a file has this text. No event tells that.
-async fn arrived(path: PathBuf, text: &str) {
+pub(crate) async fn arrived(path: PathBuf, text: &str) {
     let mut look = tokio::time::interval(std::time::Duration::from_millis(50));
     let arrived = async {
         while read(path.clone()) != text {
@@ -457,7 +442,7 @@ async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     let told = text(&gpuvine(laptop, &root, &["wait", "llama"]).await.stdout);
     assert!(told.contains("received 4 files") && told.contains("kept your runs/edited"), "{told}");
     assert_eq!(["edited", "kept", "log"].map(|it| read(runs.join(it))), ["mine", "mine", "2\n"]);
-    assert_eq!(fs::read_dir(&runs).unwrap().count(), 6, "the deleted checkpoint is gone");
+    assert_eq!(fs::read_dir(&runs).unwrap().count(), 5, "what the job has deleted is gone");
     mesh.stop().await.unwrap();
 }
 

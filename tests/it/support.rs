@@ -145,6 +145,7 @@ pub(crate) fn on_all_nodes(program: &str) -> bool {
 /// Reports a skipped test. Writes to the terminal directly, because the test runner captures
 /// stderr.
 pub(crate) fn skipped(what: &str) {
+    assert!(std::env::var_os("CI").is_none(), "CI may skip nothing: {what}");
     if let Ok(mut terminal) = std::fs::File::options().append(true).open("/dev/stderr") {
         let _ =
             std::io::Write::write_all(&mut terminal, format!("\n*** SKIPPED, {what}\n").as_bytes());

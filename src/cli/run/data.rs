@@ -7,7 +7,7 @@ use std::sync::Arc;
 use data_encoding::BASE64;
 
 use super::project::{LeftOut, Project, Scan, hashed, only_places, scan_data};
-use super::upload::{End, TRIES, Upload, not_sent, receipt};
+use super::upload::{End, Sent, TRIES, Upload, not_sent, receipt};
 use crate::api::{Submit, SubmitData, SubmitFiles};
 use crate::cli::exit::Failure;
 use crate::content::hash;
@@ -140,7 +140,7 @@ fn is_in(project: Option<&Project>, at: &Path) -> bool {
 }
 
 /// What was sent.
-type Sent = (FileHash, Arc<Manifest>, (usize, u64), Vec<LeftOut>);
+type SentFolder = (FileHash, Arc<Manifest>, Vec<u32>, Vec<LeftOut>);
 
 impl Upload<'_> {
     /// Sends the project of a new job, and what it reads. Returns what was sent of the project.
@@ -149,12 +149,12 @@ impl Upload<'_> {
         project: Option<&Project>,
         data: &[Data],
         submit: &mut Submit,
-    ) -> Result<Arc<Manifest>, Failure> {
-        let (files, sent) = match project {
+    ) -> Result<Sent, Failure> {
+        let sent = match project {
             Some(project) => self.send(project).await?,
-            None => (self.send_places().await?, Arc::default()),
+            None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
         };
-        submit.files = files;
+        submit.files.clone_from(&sent.files);
         submit.data = self.send_data(data).await?;
         Ok(sent)
     }
@@ -179,7 +179,7 @@ impl Upload<'_> {
             let (hash, manifest, sent, left_out) =
                 self.send_folder(from, || scan_data(from)).await?;
             let Some(receipt) =
-                receipt(&manifest, sent, &left_out).filter(|_| manifest.bytes() > 0)
+                receipt(&manifest, &sent, &left_out, |_| true).filter(|_| manifest.bytes() > 0)
             else {
                 return Err(Failure::usage(format!("--data {named}: there are no files in it")));
             };
@@ -198,9 +198,12 @@ impl Upload<'_> {
         Ok(submitted)
     }
 
-    /// The files of a job without a project: only the places for its data.
-    async fn send_places(self) -> Result<Option<SubmitFiles>, Failure> {
-        if self.places.is_empty() {
+    /// The files of a job without a project: only the places for its data. Results need such a
+    /// folder, too, to reach the next attempt.
+    async fn send_places(self, submit: &Submit) -> Result<Option<SubmitFiles>, Failure> {
+        let starts_again = submit.retries.is_some() || submit.contact_limit.is_some();
+        let carries = self.earlier.is_some() && starts_again && submit.array.is_none();
+        if self.places.is_empty() && !carries {
             return Ok(None);
         }
         let (hash, ..) = self.send_folder(Path::new(""), || Ok(only_places(self.places))).await?;
@@ -212,17 +215,15 @@ impl Upload<'_> {
         self,
         root: &Path,
         scan: impl Fn() -> Result<Scan, Failure>,
-    ) -> Result<Sent, Failure> {
-        let upload = Self { max: u64::MAX, ..self };
+    ) -> Result<SentFolder, Failure> {
+        let upload = Self { max: u64::MAX, earlier: None, ..self };
         let mut why = not_sent("");
         for _ in 0..TRIES {
             let found = scan()?;
             let left_out = found.left_out.clone();
             let (hash, manifest, end) = upload.send_files(root, found).await?;
             match end {
-                End::Done(files, bytes) => {
-                    return Ok((hash, manifest, (files, bytes), left_out));
-                }
+                End::Done(sent) => return Ok((hash, manifest, sent, left_out)),
                 End::Again(error) => why = error,
                 // There is no limit.
                 End::TooMuch(_) => {}

@@ -19,7 +19,6 @@ use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
-use crate::model::files::Manifest;
 use crate::model::results::{Delivery, Results};
 
 /// The exit code if files were left out.
@@ -133,7 +132,7 @@ async fn deliver(
     if let Some(why) = &job.files_removed {
         return Ok(End::Gone(format!("the results are gone: {why}")));
     }
-    let arriving = Arriving::new(results.clone(), &Manifest::default())?;
+    let arriving = Arriving::new(results.clone())?;
     let mut notice = Notice::new(printer, true);
     let array = job.array.as_ref().and_then(|it| it.spec.parse().ok());
     let Received { summary, notes, is_all, .. } = if let Some(array) = array {

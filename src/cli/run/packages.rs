@@ -129,9 +129,8 @@ mod tests {
         let kind =
             Kind::File { hash: FileHash([0; 32]), size: 0, executable: false, private: false };
         let sent = |paths: &[&str]| {
-            let entry =
-                |path: &&str| Entry { path: path.as_bytes().to_vec().into(), kind: kind.clone() };
-            Manifest { entries: paths.iter().map(entry).collect() }
+            let entry = |path: &&str| Entry::new(*path, kind.clone());
+            Manifest::from(paths.iter().map(entry).collect::<Vec<_>>())
         };
         let find = |option: Option<&str>, folder: &str, paths: &[&str], command: &[&str]| {
             let project = Project { root: root.path().into(), folder: folder.into() };

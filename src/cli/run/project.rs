@@ -1,15 +1,19 @@
 //! The project that travels with a job: the folder that a user works in, as it is now.
 
+mod earlier;
 mod hashes;
 mod rules;
 mod scan;
+mod sources;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+pub(super) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
 pub(super) use self::hashes::{caches, hashed, unread};
-pub(super) use self::scan::{LeftOut, Scan, only_file, only_places, scan, scan_data};
+pub(super) use self::scan::{LINK_TO, LeftOut, Scan, only_file, only_places, scan, scan_data};
+pub(super) use self::sources::{Sources, is_summary};
 use super::Args;
 use crate::cli::exit::Failure;
 use crate::cli::output::Printer;
@@ -187,7 +191,7 @@ mod tests {
         fs::create_dir_all(root.join("data/sub")).unwrap();
         fs::create_dir(root.join("src")).unwrap();
         fs::write(root.join(".gitignore"), "data/\n").unwrap();
-        let left_out = scan(&root, &[]).unwrap().left_out;
+        let left_out = scan(&root, &[], None).unwrap().left_out;
         let start = |folder: &str| {
             let project = Project { root: root.clone(), folder: "src".into() };
             let project = project.start_in(&root.join("src"), Path::new(folder))?;

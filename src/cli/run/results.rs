@@ -10,18 +10,18 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 
 use super::Args;
-use super::project::Project;
+use super::project::{Chosen, Earlier, Project, RESULTS_MAX};
+use super::upload::Upload;
 use crate::api::client::Client;
-use crate::api::{ApiError, JobView, Results};
-use crate::cli::copy::{not_copied, received};
+use crate::api::{ApiError, JobStatus, JobView, Results};
+use crate::cli::copy::{files_of, not_copied, received};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::notice::Notice;
-use crate::cli::output::Printer;
+use crate::cli::output::{Printer, size};
 use crate::cli::task_files::{LeftOut, TaskFiles};
 use crate::clock;
-use crate::content::{Destination, Guard, Receipt, Selection, file_time};
+use crate::content::{Destination, Guard, Kept, Receipt, Selection, file_time, is_link};
 use crate::model::array::PLACES_MAX;
-use crate::model::files::Manifest;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
 use crate::model::results::{Wanted, pause_after};
@@ -31,8 +31,6 @@ use crate::runtime::Lane;
 /// The results of one job on their way to its user.
 pub(super) struct Arriving {
     results: Results,
-    /// The paths that were here and that the job has not got.
-    unsent: Vec<String>,
     destination: Destination,
 }
 
@@ -87,19 +85,72 @@ pub(super) fn wanted(
     let since = File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
     let up = vec![".."; folder.components().count()].join("/");
     let wanted = Wanted { folder: ByteBuf::from(up), patterns, changed: true, bytes_max: u64::MAX };
-    Ok(Some(Results { root, wanted, named: named.clone(), since, has_project: false }))
+    Ok(Some(Results { root, wanted, named: named.clone(), since, ..Results::default() }))
+}
+
+/// Which earlier results a job with these `--out` paths gets.
+pub(super) fn earlier(
+    args: &Args,
+    project: Option<&Project>,
+    results: Option<&Results>,
+) -> Option<Earlier> {
+    let start = project.map_or(Path::new(""), |project| &project.folder);
+    let max = args.upload_max.map(|max| max.as_u64());
+    Earlier::new(&results?.wanted.patterns, start, args.fresh, max)
+}
+
+/// Protects the earlier results that a job does not get, and tells its user about them before it
+/// starts. `chosen` is `None` if no project is sent.
+pub(super) fn note_earlier(
+    results: &mut Results,
+    earlier: &Earlier,
+    chosen: Option<&Chosen>,
+    Upload { printer, quiet, .. }: Upload<'_>,
+) {
+    const KEPT: &str = "files that are there stay, and new ones with their names get other names";
+    let named = printable(&results.named.join(", "));
+    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent }) = chosen else {
+        results.unsent = vec![ByteBuf::new()];
+        let is_here = |path: &String| results.root.join(path).symlink_metadata().is_ok();
+        if results.wanted.patterns.iter().any(is_here) {
+            printer
+                .message(&format!("the job starts without {named}, as no project is sent; {KEPT}"));
+        }
+        return;
+    };
+    results.unsent.clone_from(unsent);
+    let all = format!("{}, {}", files_of(files.len()), size(*bytes));
+    let (told, is_warning) = match earlier.bytes_max {
+        _ if files.is_empty() && !are_too_many => return,
+        _ if *are_sent => (format!("the job starts with what is in {named}: {all}"), false),
+        None => (format!("the job starts without what is in {named}; {KEPT}"), false),
+        Some(max) => {
+            let why = match are_too_many {
+                true => format!("it has more than {RESULTS_MAX} files; name a smaller directory"),
+                false => format!(
+                    "{} is more than the limit of {}; to send it, add --upload-max {}GB",
+                    size(*bytes),
+                    size(max),
+                    bytes.div_ceil(1_000_000_000),
+                ),
+            };
+            (format!("the job starts without what is in {named}: {why}; {KEPT}"), true)
+        }
+    };
+    if is_warning || !quiet {
+        printer.message(&told);
+    }
 }
 
 impl Arriving {
-    /// Fails if the folder for the results is gone. `sent` is what the job has got.
-    pub(super) fn new(results: Results, sent: &Manifest) -> Result<Self, Failure> {
+    /// Fails if the folder for the results is gone.
+    pub(super) fn new(results: Results) -> Result<Self, Failure> {
         let selection = Selection::new(&results.wanted.patterns)
             .map_err(|error| Failure::usage(format!("--out: {error}")))?;
         let root = File::open(&results.root).map_err(|error| {
             Failure::usage(format!("cannot write results to {}: {error}", results.root.display()))
         })?;
-        let unsent = unsent(&results, sent);
-        Ok(Self { destination: Destination::new(root.into(), selection), results, unsent })
+        Ok(Self { destination: Destination::new(root.into(), selection), results })
     }
 
     /// Continues what earlier processes with this journal have begun.
@@ -114,15 +165,28 @@ impl Arriving {
         job: &JobView,
         client: &Client,
     ) -> Result<(bool, LeftOut), Failure> {
-        let (since, attempt, is_early) = (self.results.since, job.attempt, !job.state.is_ended());
-        let guard = Guard { since, suffix: suffix(job), attempt, is_early };
+        let attempt = job.attempt;
+        let is_early = !job.state.is_ended();
+        let has_succeeded = job.state == JobStatus::Succeeded;
+        let guard = Guard {
+            since: self.results.since,
+            unsent: self.results.unsent.as_slice().into(),
+            suffix: suffix(job),
+            attempt,
+            is_early,
+            has_failed: !is_early && !has_succeeded,
+        };
         let destination = self.destination.clone().guard(guard);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
         let files = TaskFiles::new(client, &job.id);
-        let missing = |(has_some, left_out): &(bool, LeftOut)| match has_some {
-            true => destination.deleted(attempt, left_out),
-            // The node may have lost them.
-            false => BTreeSet::new(),
+        let missing = |(has_some, left_out): &(bool, LeftOut)| {
+            // Without new results, the node may have lost them, or the job may have failed after
+            // it had cleaned up. Elements of an array do not see what the others write.
+            let counts = has_succeeded || destination.has_got_files();
+            match *has_some && counts && job.state != JobStatus::Lost && job.batch.is_none() {
+                true => destination.deleted(attempt, left_out),
+                false => BTreeSet::new(),
+            }
         };
         let got = files.get(&wanted, &destination).await?;
         let mut deleted = missing(&got);
@@ -163,17 +227,26 @@ impl Arriving {
             false => format!("no results: the job has not changed anything in {named}"),
         };
         let suffix = format!(".{}", suffix(job));
-        let beside = receipt.beside.iter().map(|path| {
+        let beside = receipt.beside.iter().map(|(path, why)| {
             let yours = path.rsplit_once(&suffix).map_or(path.as_str(), |(yours, _)| yours);
-            match job.batch {
-                Some(_) => format!("{yours} was already there; that of {} is {path}", job.id),
-                None => format!(
-                    "kept your {yours}, which has changed meanwhile; that of the job is {path}"
-                ),
-            }
+            let why = match why {
+                Kept::Changed if job.batch.is_some() => {
+                    return format!("{yours} was already there; that of {} is {path}", job.id);
+                }
+                Kept::Changed => "which has changed meanwhile",
+                Kept::Unsent => "which the job has not got",
+                Kept::Longer => "because the job seems to have ended while it wrote a new one",
+            };
+            format!("kept your {yours}, {why}; that of the job is {path}")
         });
+        // A program such as wandb links to its own files elsewhere. No result is missing then.
+        let is_harmless = |(path, why): &(ByteBuf, String)| {
+            is_link(why)
+                && !self.results.wanted.patterns.iter().any(|it| it.as_bytes() == &path[..])
+        };
+        let is_all = left_out.iter().all(is_harmless);
         let notes = not_copied(&left_out).chain(beside).collect();
-        Ok(Received { summary, receipt, notes, is_all: left_out.is_empty() })
+        Ok(Received { summary, receipt, notes, is_all })
     }
 
     /// Returns when the results that have arrived are on disk.
@@ -228,14 +301,6 @@ impl Arriving {
                 false
             }
         };
-        if !quiet && matches!(exit, Exit::Task(1..)) {
-            for path in &self.unsent {
-                printer.message(&format!(
-                    "{path} was not sent; if the command reads it, `!{path}` in .gpuvineignore \
-                     sends it"
-                ));
-            }
-        }
         // Missing results must not look like success.
         if !is_all && exit == Exit::Task(0) { Exit::Failed } else { exit }
     }
@@ -245,19 +310,6 @@ impl Arriving {
 fn suffix(job: &JobView) -> String {
     let index = split_element(&job.id).map(|(_, index)| format!(".{index}"));
     format!("job-{}{}", job.number, index.unwrap_or_default())
-}
-
-/// The paths for results that are here, but not among the files of the job: git ignores them. It
-/// is no mistake, unless the command reads an earlier result.
-fn unsent(results: &Results, sent: &Manifest) -> Vec<String> {
-    let find = |named: &String| {
-        let path = Path::new(named).canonicalize().ok()?;
-        let end = if path.is_dir() { "/" } else { "" };
-        let path = path.strip_prefix(&results.root).ok()?.as_os_str().as_bytes();
-        let is_sent = path.is_empty() || sent.entries.iter().any(|entry| entry.path == path);
-        (!is_sent).then(|| printable(&String::from_utf8_lossy(path)) + end)
-    };
-    results.named.iter().filter_map(find).collect()
 }
 
 /// A pattern relative to the topmost folder.

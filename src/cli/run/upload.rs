@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 
-use super::project::{LeftOut, Project, Scan, hashed, scan, unread};
+use super::project::{
+    Chosen, Earlier, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread,
+};
 use crate::api::client::{Client, ClientError};
 use crate::api::{ApiError, SubmitFiles};
 use crate::cli::exit::Failure;
 use crate::cli::notice::Notice;
 use crate::cli::output::{Printer, size};
-use crate::content::{self, Contents, Request, Serve, hash};
+use crate::content::{self, Request, Serve, hash};
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::text::printable;
@@ -44,61 +46,86 @@ pub(super) struct Upload<'a> {
     pub(super) command: &'a [OsString],
     /// Where the project has places for data, see `data.rs`.
     pub(super) places: &'a [&'a Path],
+    /// Set if the job has `--out` paths.
+    pub(super) earlier: Option<&'a Earlier>,
+    /// The earlier results that a scan has found.
+    pub(super) results: Option<&'a Chosen>,
+}
+
+/// What a job has of its project.
+#[derive(Default)]
+pub(super) struct Sent {
+    /// `None` if there are no files.
+    pub(super) files: Option<SubmitFiles>,
+    pub(super) manifest: Arc<Manifest>,
+    pub(super) results: Chosen,
 }
 
 /// How a transfer has ended.
 pub(super) enum End {
-    /// The daemon has all files; so many files and bytes were sent.
-    Done(usize, u64),
-    /// There is more to send than allowed.
-    TooMuch(Contents),
+    /// The daemon has all files; these entries were sent.
+    Done(Vec<u32>),
+    /// These entries have more bytes than allowed.
+    TooMuch(Vec<u32>),
     /// The project has changed, or the connection was lost.
     Again(ApiError),
 }
 
 impl Upload<'_> {
-    /// Sends what the daemon lacks, and returns what the job has. `None` if there are no files.
-    pub(super) async fn send(
-        mut self,
-        project: &Project,
-    ) -> Result<(Option<SubmitFiles>, Arc<Manifest>), Failure> {
+    /// Sends what the daemon lacks, and returns what the job has.
+    pub(super) async fn send(mut self, project: &Project) -> Result<Sent, Failure> {
         let mut why = not_sent("");
         for _ in 0..TRIES {
-            let found = scan(&project.root, self.places)?;
+            let found = scan(&project.root, self.places, self.earlier)?;
             let left_out = found.left_out.clone();
+            let results = found.results.clone();
+            let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;
-            if found.is_empty() && self.places.is_empty() {
-                self.tell(project, &Manifest::default(), (0, 0), &left_out);
-                return Ok((None, Arc::default()));
+            if found.is_empty() && self.places.is_empty() && self.earlier.is_none() {
+                self.tell(project, &Manifest::default(), &[], &left_out);
+                return Ok(Sent::default());
             }
             if self.can_ask() {
                 // It would take minutes to read all of them first.
-                let unread = unread(&project.root, &found, self.max);
+                let mut unread = unread(&project.root, &found, self.max);
+                unread.retain(|(path, _)| upload.counts(path));
                 if unread.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
                     self.confirm(&unread)?;
                     self.max = u64::MAX;
+                    upload.max = u64::MAX;
                 }
             }
-            let (hash, manifest, end) = self.send_files(&project.root, found).await?;
+            let (hash, manifest, end) = upload.send_files(&project.root, found).await?;
             match end {
-                End::Done(files, bytes) => {
-                    self.tell(project, &manifest, (files, bytes), &left_out);
+                End::Done(sent) => {
+                    upload.tell(project, &manifest, &sent, &left_out);
                     let folder = BASE64.encode(project.folder.as_os_str().as_bytes());
-                    let files = SubmitFiles { manifest: hash.to_string(), folder };
-                    return Ok((Some(files), manifest));
+                    let files = Some(SubmitFiles { manifest: hash.to_string(), folder });
+                    return Ok(Sent { files, manifest, results });
                 }
-                End::TooMuch(contents) => {
-                    let file = |index: &u32| {
-                        let entry = manifest.entries.get(*index as usize)?;
-                        Some((entry.path.as_slice(), entry.kind.content()?.1))
-                    };
-                    self.confirm(&contents.entries.iter().filter_map(file).collect::<Vec<_>>())?;
+                End::TooMuch(wanted) => {
+                    self.confirm(&upload.counted(&manifest, &wanted))?;
                     self.max = u64::MAX;
                 }
                 End::Again(error) => why = error,
             }
         }
         Err(why.into())
+    }
+
+    /// Whether a file counts as one of the project. Earlier results and what git needs have limits
+    /// of their own.
+    fn counts(&self, path: &[u8]) -> bool {
+        !is_summary(path) && !self.results.is_some_and(|results| results.files.contains(path))
+    }
+
+    /// The paths and sizes of those of these entries that count towards the limit.
+    fn counted<'a>(&self, manifest: &'a Manifest, entries: &[u32]) -> Vec<(&'a [u8], u64)> {
+        let file = |index: &u32| {
+            let entry = manifest.entries.get(*index as usize)?;
+            Some((entry.path.as_slice(), entry.kind.content()?.1))
+        };
+        entries.iter().filter_map(file).filter(|(path, _)| self.counts(path)).collect()
     }
 
     /// Sends what the daemon lacks of the files in a folder, once.
@@ -108,14 +135,15 @@ impl Upload<'_> {
         found: Scan,
     ) -> Result<(FileHash, Arc<Manifest>, End), Failure> {
         let folder = root.to_owned();
-        let read = tokio::task::spawn_blocking(move || hashed(&folder, found));
+        let read = tokio::task::spawn_blocking(move || Sources::read(folder, found));
         let what = || format!("reading the files in {}", printable(&root.to_string_lossy()));
         let read = Notice::new(self.printer, self.quiet).during(what, read).await;
-        let manifest = Arc::new(read.map_err(std::io::Error::other)??);
+        let (sources, manifest) = read.map_err(std::io::Error::other)??;
+        let manifest = Arc::new(manifest);
         manifest.check().map_err(|error| Failure::usage(error.to_string()))?;
         let bytes: Arc<[u8]> = cbor::encode(&*manifest).into();
         let hash = hash(&bytes);
-        let serve = serve(root, bytes, Arc::clone(&manifest));
+        let serve = serve(sources, bytes, Arc::clone(&manifest));
         let end = self.offer(&serve, hash).await?;
         Ok((hash, manifest, end))
     }
@@ -125,18 +153,22 @@ impl Upload<'_> {
         let offer = async |client: &Client| client.files(hash).await;
         let stream = self.client.until_answered(offer).await.map_err(explain)?;
         let mut ends = split(content::stream(stream));
-        let (mut files, mut bytes) = (0, 0);
+        let mut sent = Vec::new();
         let lost = |error: StreamError| End::Again(not_sent(&error.to_string()));
         loop {
-            match serve.next(&mut ends).await {
+            let mut notice = Notice::new(self.printer, self.quiet);
+            let what = || "the daemon is checking the files that it has".to_owned();
+            match notice.during(what, serve.next(&mut ends)).await {
                 Ok(Request::Contents(contents)) => {
-                    if contents.bytes > self.max {
-                        return Ok(End::TooMuch(contents));
+                    sent.clone_from(&contents.entries);
+                    let counted = self.counted(&serve.manifest, &sent);
+                    if counted.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
+                        return Ok(End::TooMuch(sent));
                     }
-                    (files, bytes) = (contents.entries.len(), contents.bytes);
+                    let bytes = contents.bytes;
                     let what = || format!("sending {}", size(bytes));
-                    let sent = serve.send(contents, &mut ends);
-                    match Notice::new(self.printer, self.quiet).during(what, sent).await {
+                    let sending = serve.send(contents, &mut ends);
+                    match Notice::new(self.printer, self.quiet).during(what, sending).await {
                         Ok(Ok(())) => {}
                         Ok(Err(unreadable)) => {
                             return Ok(End::Again(changed(&unreadable.to_string())));
@@ -148,7 +180,7 @@ impl Upload<'_> {
                     let path = serve.manifest.shown(index);
                     return Ok(End::Again(changed(&format!("`{path}` has changed meanwhile"))));
                 }
-                Ok(Request::Done) => return Ok(End::Done(files, bytes)),
+                Ok(Request::Done) => return Ok(End::Done(sent)),
                 Ok(Request::Failed(why)) => return Err(ApiError::new("not_sent", why).into()),
                 Err(error) => return Ok(lost(error)),
             }
@@ -192,7 +224,7 @@ impl Upload<'_> {
                 let is_folder = root.join(path).is_dir();
                 let (word, path) = (printable(&word.to_string_lossy()), printable(path));
                 // A link that leads out of the project.
-                let advice = match (why.starts_with("link to "), is_folder) {
+                let advice = match (why.starts_with(LINK_TO), is_folder) {
                     (true, true) => format!("`--data {path}` sends it"),
                     (true, false) => "copy the file into the project".to_owned(),
                     (false, _) => format!("`!{path}` in .gpuvineignore sends it"),
@@ -204,28 +236,27 @@ impl Upload<'_> {
     }
 
     /// Tells the user how many files and bytes were sent, and what not.
-    fn tell(
-        &self,
-        project: &Project,
-        manifest: &Manifest,
-        sent: (usize, u64),
-        left_out: &[LeftOut],
-    ) {
+    fn tell(&self, project: &Project, manifest: &Manifest, sent: &[u32], left_out: &[LeftOut]) {
         if !self.quiet {
-            let receipt = receipt(manifest, sent, left_out);
+            let receipt = receipt(manifest, sent, left_out, |path| self.counts(path));
             receipt.iter().for_each(|told| self.printer.message(told));
             self.warn(&project.root, left_out);
         }
     }
 }
 
-/// What was sent, and what was left out. `None` if there was nothing.
+/// What was sent of the files that count, and what was left out. `None` if there was nothing.
 pub(super) fn receipt(
     manifest: &Manifest,
-    (sent, bytes): (usize, u64),
+    sent: &[u32],
     left_out: &[LeftOut],
+    counts: impl Fn(&[u8]) -> bool,
 ) -> Option<String> {
-    let all = manifest.entries.iter().filter(|entry| entry.kind.content().is_some()).count();
+    let size_of = |entry: &Entry| Some(entry.kind.content().filter(|_| counts(&entry.path))?.1);
+    let all = manifest.entries.iter().filter_map(size_of).count();
+    let sizes = sent.iter().filter_map(|index| size_of(manifest.entries.get(*index as usize)?));
+    let bytes: u64 = sizes.clone().sum();
+    let sent = sizes.count();
     let files = if sent == 1 { "file" } else { "files" };
     let told = match (sent, all - sent) {
         (0, 0) => "no files to send".to_owned(),
@@ -237,9 +268,13 @@ pub(super) fn receipt(
     let (left, is_all) = LeftOut::measure(left_out);
     let name =
         |(_, it): &(u64, &LeftOut)| format!("{} ({})", printable(&it.path), printable(&it.why));
-    let mut names: Vec<String> = left.iter().take(NAMED).map(name).collect();
-    if left.len() > NAMED {
-        names.push(format!("{} more", left.len() - NAMED));
+    let (largest, rest) = left.split_at(NAMED.min(left.len()));
+    let mut settings: Vec<_> = rest.iter().filter(|(_, it)| is_setting(&it.path)).collect();
+    settings.sort_by_key(|(_, it)| !it.path.contains(".env"));
+    let mut names: Vec<String> = largest.iter().map(name).collect();
+    names.extend(settings.into_iter().take(NAMED).map(name));
+    if left.len() > names.len() {
+        names.push(format!("{} more", left.len() - names.len()));
     }
     if names.is_empty() {
         return (all > 0).then_some(told);
@@ -253,6 +288,14 @@ pub(super) fn receipt(
     Some(format!("{told}, left out {bytes}{}", names.join(", ")))
 }
 
+/// Whether a file that is left out may have settings or keys that the command reads. Such files are
+/// small, so they would never be among the largest.
+fn is_setting(path: &str) -> bool {
+    const ENDINGS: [&str; 8] = [".cfg", ".conf", ".ini", ".json", ".py", ".toml", ".yaml", ".yml"];
+    let name = path.rsplit('/').next().unwrap_or_default();
+    name.contains(".env") || name.ends_with("rc") || ENDINGS.iter().any(|it| name.ends_with(it))
+}
+
 pub(super) fn not_sent(why: &str) -> ApiError {
     ApiError::new("not_sent", format!("cannot send the files: {why}"))
 }
@@ -263,9 +306,8 @@ fn changed(why: &str) -> ApiError {
 }
 
 /// Serves the files of a project from its folder.
-fn serve(root: &Path, bytes: Arc<[u8]>, manifest: Arc<Manifest>) -> Serve {
-    let root = root.to_owned();
-    let open = move |entry: &Entry| std::fs::File::open(root.join(OsStr::from_bytes(&entry.path)));
+fn serve(sources: Sources, bytes: Arc<[u8]>, manifest: Arc<Manifest>) -> Serve {
+    let open = move |entry: &Entry| std::fs::File::open(sources.find(&entry.path));
     Serve { bytes, manifest, open: Arc::new(open), disk: Lane::new(1) }
 }
 
@@ -301,26 +343,35 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::cli::run::project::hashed;
 
     #[test]
     fn what_was_left_out_is_always_named() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        let receipt = |sent| {
-            let found = scan(root, &[]).unwrap();
+        let receipt = |sent: &[u32]| {
+            let found = scan(root, &[], None).unwrap();
             let left_out = found.left_out.clone();
-            receipt(&hashed(root, found).unwrap(), sent, &left_out)
+            receipt(&hashed(root, found).unwrap(), sent, &left_out, |_| true)
         };
-        assert_eq!(receipt((0, 0)), None);
+        assert_eq!(receipt(&[]), None);
         std::os::unix::fs::symlink("/mnt/x", root.join("x")).unwrap();
-        let told = receipt((0, 0)).unwrap();
+        let told = receipt(&[]).unwrap();
         assert_eq!(told, "no files to send, left out x (link to /mnt/x)");
         fs::write(root.join(".gitignore"), "a.log\n").unwrap();
         fs::write(root.join("a.log"), "12345").unwrap();
         let left = "left out 5 B: a.log (.gitignore), x (link to /mnt/x)";
-        let told = receipt((0, 0)).unwrap();
+        let told = receipt(&[]).unwrap();
         assert_eq!(told, format!("nothing to send: 1 file is unchanged, {left}"));
-        assert_eq!(receipt((1, 6)).unwrap(), format!("sent 1 file, 6 B, {left}"));
+        assert_eq!(receipt(&[0]).unwrap(), format!("sent 1 file, 6 B, {left}"));
+        fs::write(root.join(".gitignore"), ".env\n?/\n").unwrap();
+        fs::write(root.join(".env"), "A=1").unwrap();
+        for folder in ["a", "b", "c", "d"] {
+            fs::create_dir(root.join(folder)).unwrap();
+            fs::write(root.join(folder).join("x"), "12345").unwrap();
+        }
+        let told = receipt(&[]).unwrap();
+        assert!(told.ends_with("c/ (.gitignore), .env (.gitignore), 2 more"), "{told}");
     }
 
     #[test]

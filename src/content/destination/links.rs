@@ -4,8 +4,7 @@ use std::io;
 
 use rustix::fs::{AtFlags, symlinkat, unlinkat};
 
-use super::{Destination, explain};
-use crate::content::selection::bad_name;
+use super::{Destination, explain, set_time};
 use crate::model::files::{Entry, Kind, Manifest, split};
 use crate::model::folder::resolve;
 
@@ -14,7 +13,7 @@ impl Destination {
     pub(super) fn link_all(&self, manifest: &Manifest) -> io::Result<()> {
         // The job may have removed those of the last transfer.
         self.state.lock().refused.clear();
-        for Entry { path, kind } in &manifest.entries {
+        for entry @ Entry { path, kind, .. } in &manifest.entries {
             let to = match kind {
                 Kind::Link(to) => to,
                 Kind::File { .. } => continue,
@@ -29,8 +28,7 @@ impl Destination {
                 continue;
             }
             let target = resolve(split(path).0, to);
-            let is_copied = |it: &Vec<u8>| self.selection.has(it) && bad_name(it).is_none();
-            let target = target.filter(is_copied).map(|it| self.local(&it));
+            let target = target.filter(|it| self.selection.takes(it)).map(|it| self.local(&it));
             let path = self.local(path);
             // With another name above it, the link may lead to other files.
             let stays = target.is_some() && target == resolve(split(&path).0, to);
@@ -46,7 +44,7 @@ impl Destination {
                     return Ok(());
                 }
                 symlinkat(to.as_slice(), &folder, new.as_slice())?;
-                let placed = self.place(&folder, &new, &path, kind);
+                let placed = self.place(&folder, &new, &path, entry);
                 if placed.is_err() {
                     let _ = unlinkat(&folder, new.as_slice(), AtFlags::empty());
                 }
@@ -54,6 +52,17 @@ impl Destination {
             };
             write().map_err(|error| explain(&path, &error))?;
         }
+        self.set_folder_times(manifest);
         Ok(())
+    }
+
+    /// Gives the folders of a manifest their times. Programs find their last checkpoint by them.
+    pub(super) fn set_folder_times(&self, manifest: &Manifest) {
+        let is_meant = |it: &&Entry| it.kind == Kind::Folder && self.selection.has(&it.path);
+        for entry in manifest.entries.iter().filter(is_meant) {
+            if let Ok(folder) = self.folder(&self.local(&entry.path), false) {
+                set_time(&folder, b".", entry);
+            }
+        }
     }
 }

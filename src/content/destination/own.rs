@@ -1,5 +1,5 @@
-//! The results that a job has written here. It may replace and remove them, unless its user has
-//! changed them since.
+//! The results that a job has written here, and the removal of those that it has deleted. It may
+//! replace and remove them, unless its user has changed them since.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -7,15 +7,15 @@ use std::io::{self, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, chownat, statat, unlinkat};
+use rustix::fs::{AtFlags, FileType, chownat, statat, unlinkat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::{Destination, State};
-use crate::content::collect::LEFT_OUT_MAX;
-use crate::content::stamp::{FileTime, changed};
+use super::{Destination, State, set_time};
+use crate::content::collect::may_exist;
+use crate::content::stamp::FileTime;
 use crate::model::cbor;
-use crate::model::files::{Kind, Manifest, split};
+use crate::model::files::{Entry, Kind, Manifest, join, split};
 
 /// One of these files, as it was written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,8 +24,6 @@ pub(super) struct Own {
     pub(super) path: ByteBuf,
     pub(super) stamp: (u64, FileTime),
     pub(super) kind: Kind,
-    /// Whether the user had a file with this name. Then it is never removed.
-    pub(super) has_replaced: bool,
     pub(super) attempt: u64,
 }
 
@@ -73,71 +71,107 @@ impl Destination {
             && self.state.lock().own.get(path).is_some_and(|own| own.kind == *kind)
     }
 
-    /// Marks a result that was already here as changed, so that the job that has brought it does
-    /// not remove it.
-    pub(super) fn protect(&self, folder: &OwnedFd, here: &[u8]) {
-        if self.guard.as_ref().is_some_and(|guard| !guard.is_early)
-            && !self.state.lock().own.contains_key(here)
-        {
-            // This sets only the time of the last change.
-            let _ = chownat(folder, split(here).1, None, None, AtFlags::SYMLINK_NOFOLLOW);
+    /// An entry is here already: with this name, or in a file that the job may not change.
+    pub(super) fn confirm(
+        &self,
+        folder: &OwnedFd,
+        path: &[u8],
+        name: Option<&[u8]>,
+        entry: &Entry,
+    ) -> io::Result<()> {
+        if self.guard.as_ref().is_none_or(|guard| guard.is_early) {
+            return Ok(());
         }
+        let here = name.map_or_else(|| path.to_vec(), |name| join(split(path).0, name));
+        let is_own = self.is_own(&here);
+        if let Some(name) = name {
+            set_time(folder, name, entry);
+            if is_own {
+                return self.note(folder, name, path, &entry.kind);
+            }
+        }
+        if !is_own {
+            // This sets only the time of the last change. So another job that has brought the file
+            // does not remove it.
+            let _ = chownat(folder, split(&here).1, None, None, AtFlags::SYMLINK_NOFOLLOW);
+        }
+        Ok(())
     }
 
-    /// Removes own files that have become folders, or whose folders have become files.
+    /// Removes files that have become folders, or whose folders have become files.
     pub(super) fn make_way(&self, manifest: &Manifest) {
         let is_file = |path: &[u8]| manifest.find(path).is_some_and(|it| it.kind != Kind::Folder);
-        let is_in_the_way = |own: &Own| {
-            let mut ends = (0..own.path.len()).filter(|at| own.path[*at] == b'/');
-            manifest.has_folder(&own.path) || ends.any(|end| is_file(&own.path[..end]))
-        };
-        self.remove_each(&self.created(is_in_the_way), manifest);
+        let is_in_file =
+            |path: &[u8]| (0..path.len()).any(|end| path[end] == b'/' && is_file(&path[..end]));
+        let mut files = self.created(|own| manifest.has_folder(&own.path) || is_in_file(&own.path));
+        // What a task has deleted is among its results only as the other kind.
+        let removed =
+            manifest.removed.iter().filter(|it| manifest.find(it).is_some() || is_in_file(it));
+        files.extend(removed.filter(|it| !self.is_own(it)).map(|path| path.to_vec()));
+        self.remove_each(&files, manifest);
     }
 
-    /// Some of the files that the job has created here.
+    fn is_own(&self, here: &[u8]) -> bool {
+        self.state.lock().own.contains_key(here)
+    }
+
+    /// Some of the files that the job has written here.
     fn created(&self, is_meant: impl Fn(&Own) -> bool) -> BTreeSet<Vec<u8>> {
         let state = self.state.lock();
-        let meant = state.own.iter().filter(|(_, own)| !own.has_replaced && is_meant(own));
+        let meant = state.own.iter().filter(|(_, own)| is_meant(own));
         meant.map(|(here, _)| here.clone()).collect()
     }
 
-    /// The files that this attempt has created here, and that the last transfer has neither had nor
-    /// left out.
+    /// What the job has deleted: the files that it was given or that this attempt has written here,
+    /// and that the last transfer has neither had nor left out.
     pub(crate) fn deleted(
         &self,
         attempt: u64,
         left_out: &[(ByteBuf, String)],
     ) -> BTreeSet<Vec<u8>> {
         let latest = Arc::clone(&self.state.lock().latest);
-        let may_exist = |path: &[u8]| {
-            latest.find(path).is_some()
-                || left_out.len() >= LEFT_OUT_MAX
-                || left_out.iter().any(|(other, _)| path.starts_with(other))
-        };
-        self.created(|own| own.attempt == attempt && !may_exist(&own.path))
+        let is_gone = |path: &[u8]| latest.find(path).is_none() && !may_exist(path, left_out);
+        let mut deleted = self.created(|own| own.attempt == attempt && is_gone(&own.path));
+        deleted.extend(latest.removed.iter().filter(|it| is_gone(it)).map(|path| path.to_vec()));
+        deleted
+    }
+
+    /// Whether the last transfer had a file.
+    pub(crate) fn has_got_files(&self) -> bool {
+        self.state.lock().latest.entries.iter().any(|entry| entry.kind.content().is_some())
     }
 
     /// Removes some of these, once the newer ones are on the disk. Blocks.
     pub(crate) fn remove_all(&self, deleted: &BTreeSet<Vec<u8>>) -> io::Result<()> {
         let latest = Arc::clone(&self.state.lock().latest);
-        self.sync().map(|()| self.remove_each(deleted, &latest))
+        self.sync()?;
+        self.remove_each(deleted, &latest);
+        self.set_folder_times(&latest);
+        Ok(())
     }
 
     fn remove_each(&self, files: &BTreeSet<Vec<u8>>, manifest: &Manifest) {
-        let mut state = self.state.lock();
-        for here in files {
+        // What is in a folder comes before the folder.
+        for here in files.iter().rev().filter(|_| self.guard.is_some()) {
             // What cannot be removed stays, such as a folder with other files.
-            let _ = state.own.get(here).map(|own| self.remove(here, own.stamp, manifest));
-            state.set_own(here, None);
+            let _ = self.remove(here, manifest);
+            self.state.lock().set_own(here, None);
         }
     }
 
-    /// Removes a file unless it was changed, and the folders above it that are empty then.
-    fn remove(&self, path: &[u8], stamp: (u64, FileTime), manifest: &Manifest) -> io::Result<()> {
+    /// Removes a file unless it is protected, or an empty folder, and the folders above it that are
+    /// empty then.
+    fn remove(&self, path: &[u8], manifest: &Manifest) -> io::Result<()> {
         let (mut above, mut name) = split(path);
         let folder = self.folder(above, false)?;
-        if changed(&statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?) == stamp {
-            unlinkat(&folder, name, AtFlags::empty())?;
+        let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        match FileType::from_raw_mode(found.st_mode) {
+            FileType::Directory if manifest.has_folder(path) => {}
+            FileType::Directory => unlinkat(&folder, name, AtFlags::REMOVEDIR)?,
+            // It leads to the disk that the user has chosen for the results.
+            FileType::Symlink if self.selection.names(path) => {}
+            _ if self.protection(path, &found).is_some() => {}
+            _ => unlinkat(&folder, name, AtFlags::empty())?,
         }
         while !manifest.has_folder(above) && !self.selection.names(above) {
             (above, name) = split(above);

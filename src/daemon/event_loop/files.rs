@@ -81,21 +81,31 @@ impl EventLoop {
     fn find_carrying(&self, task: TaskId) -> Option<Carrying> {
         let record = self.node.jobs().find(task.job).filter(|record| record.task() == task)?;
         let JobState::Running { place, .. } = &record.state else { return None };
-        let carried = record.spec.task.as_ref()?.carried.clone()?;
+        let spec = record.spec.task.as_ref()?;
+        // Of several tasks, only those of the first.
+        let is_first = record.spec.member().is_none_or(|(_, rank)| rank == 0);
+        let carried = spec.carried.clone().filter(|_| is_first && !record.cancelled)?;
+        let failures = record.earlier.iter().filter(|it| !it.outcome.is_fault_of_node()).count();
         let holders = self.node.replicas().holders(task.job).into_iter().flat_map(Holders::all);
         let holders = holders.filter(|node| *node != self.node.id()).collect();
-        Some(Carrying { node: place.node, secret: record.spec.task_secret(), carried, holders })
+        Some(Carrying {
+            node: place.node,
+            secret: record.spec.task_secret(),
+            carried,
+            files: spec.files.as_ref()?.manifest,
+            has_retries: failures < record.spec.start.retries as usize
+                || record.spec.gang.is_some() && record.spec.leaves_lost_nodes(),
+            holders,
+        })
     }
 
-    /// Begins to get the results of a task for the next attempt of its job, if that may start.
+    /// Begins to get the results of a task for the next attempt of its job, if its node may be
+    /// lost.
     pub(super) fn carry(&mut self, job: JobId) {
         let Some(record) = self.node.jobs().find(job) else { return };
         let task = record.task();
-        // Of several tasks, only those of the first.
-        let is_first = record.spec.member().is_none_or(|(_, rank)| rank == 0);
-        let is_carried = record.spec.task.as_ref().is_some_and(|spec| spec.carried.is_some());
-        let is_running = matches!(record.state, JobState::Running { .. });
-        if is_first && is_carried && is_running && self.carried.insert(job, task) != Some(task) {
+        let is_carried = record.spec.leaves_lost_nodes() && self.find_carrying(task).is_some();
+        if is_carried && self.carried.insert(job, task) != Some(task) {
             tokio::spawn(carry(self.streams.clone(), self.inbox.clone(), task));
         }
     }

@@ -216,7 +216,8 @@ impl EventLoop {
 
     pub(super) fn start_home(&mut self, job: JobId, attachment: Attachment) -> mpsc::Sender<Order> {
         let (orders, receiver) = mpsc::channel(ORDERS_MAX);
-        tokio::spawn(home::run(attachment, receiver, self.inbox.clone()));
+        let streams = Some(self.streams.clone());
+        tokio::spawn(home::run(attachment, receiver, self.inbox.clone(), streams));
         self.homes.insert(job, orders.clone());
         orders
     }

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use super::{Executor, FIRST_MESSAGE_WITHIN, Served};
 use crate::clock;
 use crate::content::{
-    self, CollectError, Destination, Request, Selection, Serve, Source, while_wanted,
+    self, Checksums, CollectError, Destination, Request, Selection, Serve, Source, Writers,
+    while_wanted,
 };
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::files::FolderLanes;
@@ -24,6 +25,7 @@ use crate::model::folder::{
 use crate::model::id::NodeId;
 use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
+use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::model::transfer::ToSource;
@@ -32,6 +34,9 @@ use crate::wire::stream::{Ends, StreamError, TaskStream, Writer, split as split_
 
 /// How often a client hears how much is left to read. It gives up after a minute of silence.
 const TELL_EVERY: Duration = Duration::from_secs(5);
+
+/// Why a file is not sent that differs from its checksum.
+const DAMAGED: &str = "it is damaged on the disk of its node";
 
 /// Why a request is refused, for the user.
 type Refused = String;
@@ -61,7 +66,15 @@ impl Executor {
                 let lanes = self.launcher.job_files.folders.of(from, &task.owner);
                 match request {
                     ToFolder::List(path) => list_folder(folder, &path, &lanes.files).await?,
-                    ToFolder::Get(wanted) => send_files(folder, wanted, ends, &lanes).await?,
+                    ToFolder::Get(wanted) => {
+                        let ended = task.progress.borrow().ended.clone().map(|(how, _)| how);
+                        if let Some(folder) = folder.as_ref().filter(|_| ended.is_some()) {
+                            let store = self.launcher.job_files.store.of_node(from).await?;
+                            // Without the note, the home sends them again if a job needs them.
+                            let _ = store.add_results(folder.path.clone()).await;
+                        }
+                        send_files((folder, ended), wanted, ends, &lanes).await?
+                    }
                     ToFolder::Put { manifest, to } => {
                         take_files(&task, &folder, (manifest, &to), ends, &lanes.files).await?
                     }
@@ -123,7 +136,7 @@ async fn list_folder(
 
 /// Sends files to a client.
 async fn send_files(
-    folder: Option<TaskFolder>,
+    folder: (Option<TaskFolder>, Option<Outcome>),
     wanted: Wanted,
     ends: &mut Ends,
     lanes: &FolderLanes,
@@ -166,19 +179,19 @@ async fn take_files(
         return Ok(Err("the job has ended: nothing would read the file".into()));
     };
     let Some(path) = resolve(&folder.start, to) else { return Ok(Err(outside(to))) };
-    let (top, name) = match open_below(&folder.top, &path) {
+    let (top, name) = match open_below(&folder.top.folder, &path) {
         Ok(inside) => (Ok(inside), None),
         Err(_) if to.ends_with(b"/") => {
             return Ok(Err(format!("there is no folder `{}`", printable_bytes(&path))));
         }
-        Err(_) => (open_below(&folder.top, split(&path).0), Some(split(&path).1.to_vec())),
+        Err(_) => (open_below(&folder.top.folder, split(&path).0), Some(split(&path).1.to_vec())),
     };
     let top = match top {
         Ok(top) => top,
         Err(error) => return Ok(Err(format!("`{}`: {error}", printable_bytes(&path)))),
     };
-    let everything = Selection::new(&[String::new()]).map_err(io::Error::other)?;
-    let destination = Destination::new(top, everything).rename(name).owned_by(folder.owner);
+    let destination =
+        Destination::new(top, Selection::everything()).rename(name).owned_by(folder.owner);
     ends.1.message(&FromFolder::Ready).await?;
     let fetched = destination.fetch(manifest, ends, disk).await;
     if let Err(error) = fetched {
@@ -188,32 +201,62 @@ async fn take_files(
     Ok(Ok(None))
 }
 
-/// Finds and reads the files that are wanted. Blocks.
+/// Who may have left a file of a task incomplete. A user who names files with `gpuvine cp` gets
+/// them in more cases than one who waits for results. Blocks.
+fn writers(ended: Option<&Outcome>, folder: &TaskFolder, wanted: &Wanted) -> Writers {
+    match ended {
+        None => Writers::Running { takes_idle: !wanted.changed },
+        Some(Outcome::Lost { .. }) if wanted.changed => {
+            Writers::Lost { last_output: folder.last_output() }
+        }
+        Some(_) => Writers::None,
+    }
+}
+
+/// Finds and reads the files that are wanted, if the task has `ended` like this. Blocks.
 fn prepare(
-    folder: Option<TaskFolder>,
+    (folder, ended): (Option<TaskFolder>, Option<Outcome>),
     wanted: &Wanted,
     selection: &Selection,
     go_on: impl FnMut(u64) -> bool,
     disk: Lane,
 ) -> Result<(FromFolder, Option<Serve>), Refused> {
     let nothing = || Ok((FromFolder::Found { manifest: None, left_out: Vec::new() }, None));
-    let Some(TaskFolder { top, start, copies, owner }) = folder else { return nothing() };
-    let path = resolve(&start, &wanted.folder).ok_or_else(|| outside(&wanted.folder))?;
-    let top = match open_below(&top, &path) {
+    let Some(folder) = folder else { return nothing() };
+    let path = resolve(&folder.start, &wanted.folder).ok_or_else(|| outside(&wanted.folder))?;
+    let top = match folder.top.below(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return nothing(),
         top => top.map_err(|error| format!("`{}`: {error}", printable_bytes(&path)))?,
     };
-    let unchanged = copies.filter(|_| wanted.changed).map(|copies| (copies, path));
-    let source = Source { top, owner: owner.map(|(user, _)| user), follows: true, unchanged };
+    let writers = writers(ended.as_ref(), &folder, wanted);
+    // A lost task may have been between deleting a file and writing it again.
+    let tells_removed =
+        wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
+    let removed = tells_removed.then(|| folder.removed(|path| selection.takes(path)));
+    let removed = removed.transpose().map_err(|error| error.to_string())?;
+    let checksums = ended.map(|_| Checksums::of(&folder));
+    let source = Source {
+        top,
+        owner: folder.owner.map(|(user, _)| user),
+        follows: true,
+        unchanged: folder.copies.filter(|_| wanted.changed).map(|copies| (copies, path.clone())),
+        writers,
+    };
     let explain = |error: CollectError| error.to_string();
     let mut found = source.find(selection).map_err(explain)?;
     if found.bytes > wanted.bytes_max {
         let [all, disk] = [found.bytes, wanted.bytes_max].map(|it| ByteSize(it).display().si());
         return Err(format!("the files have {all}, but the disk for them has only {disk}"));
     }
-    let manifest = source.read(&mut found, go_on).map_err(explain)?;
-    let left_out = found.left_out.clone();
-    if manifest.entries.is_empty() {
+    found.add_removed(removed.unwrap_or_default(), selection);
+    let mut manifest = source.read(&mut found, go_on).map_err(explain)?;
+    let damaged = checksums.map(|it| it.damaged(&path, &manifest)).unwrap_or_default();
+    if !damaged.is_empty() {
+        damaged.iter().for_each(|path| found.leave_out(path, DAMAGED));
+        manifest = found.manifest().map_err(|error| error.to_string())?;
+    }
+    let left_out = found.left_out();
+    if manifest.entries.is_empty() && manifest.removed.is_empty() {
         return Ok((FromFolder::Found { manifest: None, left_out }, None));
     }
     let (hash, serve) = source.serve(found, manifest, disk);
@@ -253,11 +296,12 @@ async fn serve_all(serve: &Serve, ends: &mut Ends) -> Served {
 /// What is in a folder, ordered by name, and whether that is not all. Blocks.
 fn list(folder: &TaskFolder, path: &[u8]) -> io::Result<(Vec<Listed>, bool)> {
     let mut entries = Vec::new();
-    let open = match open_below(&folder.top, path) {
+    let open = match open_below(&folder.top.folder, path) {
         // A file, perhaps.
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             let (above, name) = split(path);
-            let about = statat(open_below(&folder.top, above)?, name, AtFlags::SYMLINK_NOFOLLOW)?;
+            let about =
+                statat(open_below(&folder.top.folder, above)?, name, AtFlags::SYMLINK_NOFOLLOW)?;
             return Ok((vec![listed(name, &about)], false));
         }
         open => open?,
@@ -309,8 +353,10 @@ mod tests {
     async fn reading_ends_when_the_client_is_gone() {
         let root = tempfile::tempdir().unwrap();
         std::fs::File::create(root.path().join("a")).unwrap().set_len(1 << 43).unwrap();
-        let top = std::fs::File::open(root.path()).unwrap().into();
-        let folder = TaskFolder { top, start: Vec::new(), copies: None, owner: None };
+        let top = std::os::fd::OwnedFd::from(std::fs::File::open(root.path()).unwrap()).into();
+        let path = root.path().to_owned();
+        let folder =
+            TaskFolder { top, start: Vec::new(), copies: None, owner: None, path, element: None };
         let wanted = Wanted {
             folder: Vec::new().into(),
             patterns: vec![String::new()],
@@ -324,7 +370,7 @@ mod tests {
         // The connection still takes what is sent, as that to another node may.
         let (_reader, writer) = near;
         writer.close().await;
-        let sent = send_files(Some(folder), wanted, &mut far, &lanes).await;
+        let sent = send_files((Some(folder), None), wanted, &mut far, &lanes).await;
         assert!(matches!(sent, Err(StreamError::Closed)));
         // The thread is free again.
         lane.run(|| Ok(())).await.unwrap();

@@ -95,13 +95,16 @@ impl Files {
         let name = folder.path.to_string_lossy();
         let _place = self.preparing.part(&name, 1).take().await;
         for _ in 0..REPAIRS_MAX {
-            if tasks.has_data(folder, wanted.account).await.map_err(disk_error)? {
+            if tasks.has_data(folder, wanted.account).await.map_err(disk_error)?
+                && self.store.check_data(data.manifest, folder).await.map_err(disk_error)?
+            {
                 return Ok(());
             }
             if let Some(address) = &data.address {
                 let (disk, account) = (&self.folders.files, wanted.account);
                 let from = (address.as_str(), data.manifest);
-                return download(from, folder, account, disk, starting).await;
+                download(from, folder, account, disk, starting).await?;
+                continue;
             }
             let first = ToSource::DataForTask(wanted.task, data.manifest);
             let (home, home_name) = (wanted.home, wanted.home_name);
@@ -110,7 +113,7 @@ impl Files {
             starting.tell("writing its data to the disk".into());
             let task = wanted.task.to_string();
             match self.store.link(data.manifest, manifest, folder, &task).await {
-                Ok(()) => {}
+                Ok(()) => return Ok(()),
                 Err(CopyError::Missing { path, .. }) => {
                     tracing::warn!(task, path, "a file of the data is missing");
                 }
@@ -143,7 +146,7 @@ pub(super) fn make_places(
             && let Err(at) = manifest.entries.binary_search_by(find)
         {
             // Its home does not know which nodes need it.
-            manifest.entries.insert(at, Entry { path: data.at.clone(), kind: Kind::Folder });
+            manifest.entries.insert(at, Entry::new(data.at.as_slice(), Kind::Folder));
         }
         let found = manifest.entries.binary_search_by(find).ok();
         let inside = [data.at.as_slice(), b"/"].concat();

@@ -25,7 +25,7 @@ async fn no_piece_is_lost_with_a_stream() {
     let (output, mut pieces) = mpsc::channel(PIECES_MAX);
     let (_user, input) = mpsc::channel(1);
     let input = UserInput { pieces: input, taken: watch::Sender::new(None) };
-    let home = tokio::spawn(run(Attachment { output: Some(output), input }, receiver, inbox));
+    let home = tokio::spawn(run(Attachment { output: Some(output), input }, receiver, inbox, None));
     let (near, far) = pipe();
     orders.send(connected(near)).await.unwrap();
     let (mut reader, mut writer) = split(far);
@@ -63,7 +63,7 @@ async fn no_piece_is_lost_with_a_stream() {
 async fn the_last_order_is_sent() {
     for _ in 0..50 {
         let (orders, receiver) = mpsc::channel(ORDERS_MAX);
-        let home = tokio::spawn(run(Attachment::awaited(), receiver, Inbox::new().0));
+        let home = tokio::spawn(run(Attachment::awaited(), receiver, Inbox::new().0, None));
         let (near, far) = pipe();
         orders.send(connected(near)).await.unwrap();
         let (mut reader, _writer) = split(far);

@@ -181,14 +181,16 @@ fn check_size<'a>(words: impl Iterator<Item = &'a ByteBuf>) -> Result<(), ApiErr
 }
 
 /// Checks the results that a user wants: this node remembers them for as long as the job runs.
-pub(super) fn check_results(Results { root, wanted, named, .. }: &Results) -> Result<(), ApiError> {
-    let count = wanted.patterns.len().max(named.len());
+pub(super) fn check_results(results: &Results) -> Result<(), ApiError> {
+    let Results { root, wanted, named, unsent, .. } = results;
+    let count = wanted.patterns.len().max(named.len()).max(unsent.len());
     if count > PATTERNS_MAX {
         let message = format!("{count} results are too many: the limit is {PATTERNS_MAX}");
         return Err(ApiError::new("too_many_results", message).hint("name the folder they are in"));
     }
     let texts = wanted.patterns.iter().chain(named).map(String::len).sum::<usize>();
-    let size = texts + wanted.folder.len() + root.as_os_str().len();
+    let unsent = unsent.iter().map(|path| path.len()).sum::<usize>();
+    let size = texts + unsent + wanted.folder.len() + root.as_os_str().len();
     if size > RESULTS_MAX {
         let message = format!(
             "the names of the results have {size} bytes, but the limit is {RESULTS_MAX}: name the \
@@ -199,13 +201,14 @@ pub(super) fn check_results(Results { root, wanted, named, .. }: &Results) -> Re
     Ok(())
 }
 
-/// The results that a later attempt of a job gets, if it may run on another node.
+/// The results that a later attempt of a job gets, if there may be one.
 pub(super) fn carried(draft: &Draft, results: Option<&Results>) -> Option<Carried> {
     let may_leave = match &draft.gang {
         Some(gang) => gang.leaves_lost_nodes,
         None => draft.command.contact_limit.is_some() && draft.array.is_none(),
     };
-    let results = results.filter(|_| may_leave && draft.command.files.is_some())?;
+    let starts_again = may_leave || draft.start.retries > 0 && draft.array.is_none();
+    let results = results.filter(|_| starts_again && draft.command.files.is_some())?;
     Some(Carried { wanted: results.wanted.clone(), latest: None, before: None })
 }
 

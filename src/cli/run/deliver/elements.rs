@@ -14,7 +14,6 @@ use crate::cli::notice::Notice;
 use crate::cli::run::results::{Arriving, Received};
 use crate::content::Receipt;
 use crate::model::array::Array;
-use crate::model::files::Manifest;
 use crate::model::text::printable;
 
 /// Most notes about single files and elements.
@@ -43,7 +42,7 @@ pub(super) async fn receive(
     journal.as_ref().map_or(Ok(()), File::lock)?;
     let before = journal.as_ref().and_then(|it| serde_json::from_reader(BufReader::new(it)).ok());
     let mut progress: Progress = before.unwrap_or_default();
-    let arriving = || Arriving::new(results.clone(), &Manifest::default());
+    let arriving = || Arriving::new(results.clone());
     let (mut failed, mut failure) = (BTreeSet::new(), None);
     for index in (0..).map_while(|position| array.indexes.get(position)) {
         let id = format!("{}.{index}", job.id);

@@ -75,7 +75,7 @@ pub(in crate::cli::run) fn hashed(root: &Path, scan: Scan) -> Result<Manifest, F
     let contents = map_parallel(&scan.found, |(), _, found| content(root, found, &known))?;
     let (mut fresh, mut is_new) = (Vec::new(), false);
     let mut manifest = Manifest::default();
-    for (Found { path, what }, content) in scan.found.into_iter().zip(contents) {
+    for (Found { path, what, modified }, content) in scan.found.into_iter().zip(contents) {
         let kind = match what {
             What::Folder => Kind::Folder,
             What::Link(to) => Kind::Link(to.into()),
@@ -86,7 +86,7 @@ pub(in crate::cli::run) fn hashed(root: &Path, scan: Scan) -> Result<Manifest, F
                 Kind::File { hash, size, executable, private }
             }
         };
-        manifest.entries.push(Entry { path: path.into(), kind });
+        manifest.entries.push(Entry { path: path.into(), kind, modified });
     }
     if let Some(cache) = cache.filter(|_| is_new) {
         // Only the next time takes longer if this fails.

@@ -1,17 +1,20 @@
 //! Lists the files of a project, and what is left out.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirEntry, Metadata};
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry, FileType, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::earlier::{Chosen, Earlier, RESULTS_MAX};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::cli::exit::Failure;
 use crate::content::map_parallel;
-use crate::model::files::{ENTRIES_MAX, join, portable_link};
+use crate::model::files::{ENTRIES_MAX, join, portable_link, split};
+use crate::model::folder::resolve;
 
 /// Files and folders that are looked at to find out how large those that are left out are.
 const MEASURED_MAX: usize = 20_000;
@@ -20,12 +23,25 @@ const MEASURED_MAX: usize = 20_000;
 /// then.
 const OPEN_MAX: usize = 64;
 
+/// How the reason begins for which a link is left out.
+pub(in crate::cli::run) const LINK_TO: &str = "link to ";
+
+/// Folders with keys. A link in a data set that somebody else has made must not send them.
+const PRIVATE: [&str; 4] = [".aws", ".config", ".gnupg", ".ssh"];
+const SYSTEM: [&str; 3] = ["/etc", "/proc", "/sys"];
+
 /// What a project consists of.
 #[derive(Debug, Default)]
 pub(in crate::cli::run) struct Scan {
     /// Ordered by path, as in a manifest.
     pub(super) found: Vec<Found>,
     pub(in crate::cli::run) left_out: Vec<LeftOut>,
+    /// What git ignores, and was looked at because it may be an earlier result.
+    pub(super) ignored: BTreeSet<Vec<u8>>,
+    /// The folders of a project that have a `.git` which is not sent, the topmost first.
+    pub(super) repositories: Vec<Vec<u8>>,
+    /// What has become of the earlier results.
+    pub(in crate::cli::run) results: Chosen,
 }
 
 /// One file, folder or link.
@@ -34,6 +50,8 @@ pub(super) struct Found {
     /// Relative to the project.
     pub(super) path: Vec<u8>,
     pub(super) what: What,
+    /// In nanoseconds since 1970.
+    pub(super) modified: Option<i64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -58,7 +76,7 @@ pub(super) struct Stamp {
 pub(in crate::cli::run) struct LeftOut {
     /// Relative to the project; ends with `/` if it is a folder.
     pub(in crate::cli::run) path: String,
-    at: PathBuf,
+    pub(super) at: PathBuf,
     /// Why, for the user; empty if nobody would miss it.
     pub(in crate::cli::run) why: String,
 }
@@ -75,13 +93,12 @@ impl Scan {
     }
 
     /// Adds these files, with their paths in the project, if they are still there.
-    fn add_files(&mut self, files: Vec<(Vec<u8>, DirEntry)>) -> Result<(), Failure> {
-        let found = map_parallel(&files, |(), _, (_, entry)| match entry.metadata() {
-            Ok(found) => Ok(Some(What::file(&found))),
+    fn add_files(&mut self, files: &[(Vec<u8>, DirEntry)]) -> Result<(), Failure> {
+        let found = map_parallel(files, |(), _, (path, entry)| match entry.metadata() {
+            Ok(found) => Ok(Some(Found::new(path.clone(), &found))),
             Err(error) => unless_gone(&entry.path(), Err(error)),
         })?;
-        let found = files.into_iter().zip(found);
-        self.found.extend(found.filter_map(|((path, _), what)| Some(Found { path, what: what? })));
+        self.found.extend(found.into_iter().flatten());
         Ok(())
     }
 
@@ -92,19 +109,22 @@ impl Scan {
         let folders: BTreeSet<&[u8]> = folders.filter(|path| !path.is_empty()).collect();
         self.found.retain(|found| !folders.contains(found.path.as_slice()));
         let places = folders.into_iter().map(<[u8]>::to_vec);
-        self.found.extend(places.map(|path| Found { path, what: What::Folder }));
+        self.found.extend(places.map(|path| Found { path, what: What::Folder, modified: None }));
         self.found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
     }
 }
 
-impl What {
-    fn file(found: &Metadata) -> Self {
-        let (executable, private) = (found.mode() & 0o100 != 0, found.mode() & 0o004 == 0);
-        Self::File { stamp: Stamp::of(found), executable, private }
-    }
-}
-
 impl Found {
+    /// A file or a folder.
+    fn new(path: Vec<u8>, found: &Metadata) -> Self {
+        let stamp = Stamp::of(found);
+        let executable = found.mode() & 0o100 != 0;
+        let private = found.mode() & 0o004 == 0;
+        let what =
+            if found.is_dir() { What::Folder } else { What::File { stamp, executable, private } };
+        Self { path, what, modified: stamp.modified.try_into().ok() }
+    }
+
     /// `None` if this is no file.
     pub(super) fn stamp(&self) -> Option<&Stamp> {
         match &self.what {
@@ -126,22 +146,28 @@ impl Stamp {
     }
 }
 
-/// Lists the files of the project in this folder, with places for this data.
-pub(in crate::cli::run) fn scan(root: &Path, data: &[&Path]) -> Result<Scan, Failure> {
-    let mut scan = list(root, data, true)?;
+/// Lists the files of the project in this folder, with places for this data, and with the results
+/// of earlier jobs.
+pub(in crate::cli::run) fn scan(
+    root: &Path,
+    data: &[&Path],
+    earlier: Option<&Earlier>,
+) -> Result<Scan, Failure> {
+    let mut scan = list(root, data, earlier, true)?;
     scan.add_places(data);
     Ok(scan)
 }
 
 /// Lists the files in a folder with data, also those that git ignores.
 pub(in crate::cli::run) fn scan_data(root: &Path) -> Result<Scan, Failure> {
-    list(root, &[], false)
+    list(root, &[], None, false)
 }
 
 /// One file of a folder.
 pub(in crate::cli::run) fn only_file(root: &Path, name: &str) -> Result<Scan, Failure> {
-    let what = What::file(&root.join(name).metadata()?);
-    Ok(Scan { found: vec![Found { path: name.into(), what }], ..Scan::default() })
+    let found = Found::new(name.into(), &root.join(name).metadata()?);
+    // The same program has the same manifest on all machines.
+    Ok(Scan { found: vec![Found { modified: None, ..found }], ..Scan::default() })
 }
 
 /// A project that has only places for this data.
@@ -151,74 +177,201 @@ pub(in crate::cli::run) fn only_places(data: &[&Path]) -> Scan {
     scan
 }
 
-fn list(root: &Path, data: &[&Path], is_project: bool) -> Result<Scan, Failure> {
-    let data: Vec<PathBuf> = data.iter().map(|data| root.join(data)).collect();
+/// A search through a project, or through a folder with data.
+struct Search<'a> {
+    root: &'a Path,
+    is_project: bool,
+    /// The places of data in the project.
+    data: Vec<PathBuf>,
+    earlier: Option<&'a Earlier>,
+    scan: Scan,
+    /// The folders that were not listed yet.
+    folders: Vec<Folder>,
+    /// The files that were not looked at yet.
+    files: Vec<(Vec<u8>, DirEntry)>,
+    /// How many files and folders were looked at only because they may be earlier results.
+    results_seen: usize,
+    /// Whether a link to a folder was followed. Behind it, `..` leads somewhere else.
+    has_followed: bool,
+}
+
+/// A folder in which files are searched.
+struct Folder {
+    at: PathBuf,
+    rules: Rc<Rules>,
+    /// Why all that is in it is left out, except for data.
+    left_out: Option<&'static str>,
+}
+
+fn list(
+    root: &Path,
+    data: &[&Path],
+    earlier: Option<&Earlier>,
+    is_project: bool,
+) -> Result<Scan, Failure> {
     let rules = if is_project { Rules::of_git(root) } else { Rules::of_data(root) };
-    let mut scan = Scan::default();
-    // The last part is why all that is in a folder is left out, except for data.
-    let mut folders = vec![(root.to_owned(), rules, None)];
-    let (mut files, mut listed) = (Vec::new(), 0);
-    while let Some((folder, rules, above)) = folders.pop() {
-        let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let Some(entries) = unless_gone(&folder, entries)? else { continue };
-        let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
-        let rules = Rules::in_folder(&rules, &folder, has(OWN), is_project && has(GIT));
-        let inside = folder.strip_prefix(root).unwrap_or(&folder).as_os_str().as_bytes();
-        for entry in entries {
-            let at = entry.path();
-            let path = join(inside, entry.file_name().as_bytes());
-            let Some(kind) = unless_gone(&at, entry.file_type())? else { continue };
-            let mut leave_out = |why: String| {
-                let end = if kind.is_dir() { "/" } else { "" };
-                let path = format!("{}{end}", String::from_utf8_lossy(&path));
-                scan.left_out.push(LeftOut { path, at: at.clone(), why });
-            };
-            let has_data = data.iter().any(|data| data.starts_with(&at));
-            if has_data && (data.contains(&at) || !kind.is_dir()) {
-                continue;
-            }
-            let decide = || rules.decide(&at, kind.is_dir());
-            let decision = above.map_or_else(decide, Decision::LeaveOut);
-            if let Decision::LeaveOut(why) = decision {
-                match has_data {
-                    true => folders.push((at.clone(), Rc::clone(&rules), Some(why))),
-                    false => leave_out(why.to_owned()),
-                }
-                continue;
-            }
-            let what = if kind.is_dir() {
-                let is_ignored = decision == Decision::SendTracked;
-                let rules = if is_ignored { rules.only_tracked() } else { Rc::clone(&rules) };
-                folders.push((at.clone(), rules, None));
-                What::Folder
-            } else if kind.is_symlink() {
-                let Some(to) = unless_gone(&at, fs::read_link(&at))? else { continue };
-                let to = to.as_os_str().as_bytes();
-                let Some(portable) = portable_link(root.as_os_str().as_bytes(), &path, to) else {
-                    leave_out(format!("link to {}", String::from_utf8_lossy(to)));
-                    continue;
-                };
-                What::Link(portable)
-            } else if kind.is_file() {
-                files.push((path, entry));
-                continue;
-            } else {
-                leave_out("not a file".into());
-                continue;
-            };
-            scan.found.push(Found { path, what });
-        }
+    let mut search = Search {
+        root,
+        is_project,
+        data: data.iter().map(|data| root.join(data)).collect(),
+        earlier,
+        scan: Scan::default(),
+        folders: vec![Folder { at: root.to_owned(), rules, left_out: None }],
+        files: Vec::new(),
+        results_seen: 0,
+        has_followed: false,
+    };
+    let mut listed = 0;
+    while let Some(folder) = search.folders.pop() {
+        search.list(folder)?;
         listed += 1;
         if listed % OPEN_MAX == 0 {
-            scan.add_files(std::mem::take(&mut files))?;
+            search.scan.add_files(&std::mem::take(&mut search.files))?;
         }
-        if scan.found.len() + files.len() > ENTRIES_MAX {
+        if search.scan.found.len() + search.files.len() > ENTRIES_MAX {
             return Err(too_many(root, is_project));
         }
     }
-    scan.add_files(files)?;
+    let Search { mut scan, files, results_seen, .. } = search;
+    scan.add_files(&files)?;
     scan.found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+    if let Some(earlier) = earlier {
+        earlier.choose(root, &mut scan, results_seen > RESULTS_MAX);
+    }
     Ok(scan)
+}
+
+impl Search<'_> {
+    fn list(&mut self, mut folder: Folder) -> Result<(), Failure> {
+        let entries = fs::read_dir(&folder.at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let Some(entries) = unless_gone(&folder.at, entries)? else { return Ok(()) };
+        let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
+        let has_git = self.is_project && has(GIT);
+        folder.rules = Rules::in_folder(&folder.rules, &folder.at, has(OWN), has_git);
+        let inside = folder.at.strip_prefix(self.root).unwrap_or(&folder.at);
+        for entry in entries {
+            let path = join(inside.as_os_str().as_bytes(), entry.file_name().as_bytes());
+            self.add(&folder, path, entry)?;
+        }
+        Ok(())
+    }
+
+    /// Adds what has this path in the project, or notes why it is left out.
+    fn add(&mut self, folder: &Folder, path: Vec<u8>, entry: DirEntry) -> Result<(), Failure> {
+        let at = entry.path();
+        let Some(mut kind) = unless_gone(&at, entry.file_type())? else { return Ok(()) };
+        let has_data = self.data.iter().any(|data| data.starts_with(&at));
+        if has_data && (self.data.contains(&at) || !kind.is_dir()) {
+            return Ok(());
+        }
+        let mut rules = Rc::clone(&folder.rules);
+        match self.decide(folder, &path, &at, kind) {
+            None => return Ok(()),
+            Some(Decision::LeaveOut(why)) if has_data => {
+                self.folders.push(Folder { at, rules, left_out: Some(why) });
+                return Ok(());
+            }
+            Some(Decision::LeaveOut(why)) => {
+                if self.is_project && why.is_empty() && entry.file_name() == ".git" {
+                    self.scan.repositories.push(split(&path).0.to_vec());
+                }
+                self.leave_out(&path, at, kind, why.to_owned());
+                return Ok(());
+            }
+            Some(Decision::SendTracked) => rules = rules.only_tracked(),
+            Some(Decision::Send) => {}
+        }
+        if kind.is_symlink() {
+            let Some(to) = unless_gone(&at, fs::read_link(&at))? else { return Ok(()) };
+            if let Some(to) = self.portable(&path, &at, &to) {
+                let modified =
+                    entry.metadata().ok().and_then(|it| Stamp::of(&it).modified.try_into().ok());
+                self.scan.found.push(Found { path, what: What::Link(to), modified });
+                return Ok(());
+            }
+            let Some(found) = self.follow(&path, &at) else {
+                self.leave_out(&path, at, kind, format!("{LINK_TO}{}", to.to_string_lossy()));
+                return Ok(());
+            };
+            kind = found.file_type();
+            if kind.is_file() {
+                self.scan.found.push(Found::new(path, &found));
+                return Ok(());
+            }
+            self.has_followed = true;
+        }
+        if kind.is_dir() {
+            let Some(found) = unless_gone(&at, at.metadata())? else { return Ok(()) };
+            self.scan.found.push(Found::new(path, &found));
+            self.folders.push(Folder { at, rules, left_out: None });
+        } else if kind.is_file() {
+            self.files.push((path, entry));
+        } else {
+            self.leave_out(&path, at, kind, "not a file".into());
+        }
+        Ok(())
+    }
+
+    /// What the rules say, except that earlier results are sent also if git ignores them. `None`
+    /// for one of too many results.
+    fn decide(
+        &mut self,
+        folder: &Folder,
+        path: &[u8],
+        at: &Path,
+        kind: FileType,
+    ) -> Option<Decision> {
+        let decision = match (folder.left_out, folder.rules.decide(at, kind.is_dir())) {
+            (_, own @ Decision::LeaveOut(OWN)) | (None, own) => own,
+            (Some(why), _) => Decision::LeaveOut(why),
+        };
+        let Some(earlier) = self.earlier else { return Some(decision) };
+        let is_ignored = decision == Decision::LeaveOut(GIT);
+        let is_wanted = is_ignored && earlier.wants(path, !kind.is_file());
+        if is_wanted || earlier.is_result(path) || self.scan.ignored.contains(split(path).0) {
+            self.results_seen += 1;
+            if self.results_seen > RESULTS_MAX {
+                return None;
+            }
+        }
+        if !is_wanted {
+            return Some(decision);
+        }
+        self.scan.ignored.insert(path.to_vec());
+        Some(Decision::SendTracked)
+    }
+
+    /// The target that a link gets in the job. `None` if it leads out of the folder that is sent.
+    fn portable(&self, path: &[u8], at: &Path, to: &Path) -> Option<Vec<u8>> {
+        let root = self.root.as_os_str().as_bytes();
+        let portable = portable_link(root, path, to.as_os_str().as_bytes())?;
+        let is_same = || {
+            let target = resolve(split(path).0, &portable).unwrap_or_default();
+            at.canonicalize().ok() == self.root.join(OsStr::from_bytes(&target)).canonicalize().ok()
+        };
+        (!self.has_followed || is_same()).then_some(portable)
+    }
+
+    /// What a link leads to, if that is sent in its place: in data, such as a snapshot in the cache
+    /// of Hugging Face, and where `--out` names the link.
+    fn follow(&self, path: &[u8], at: &Path) -> Option<Metadata> {
+        if self.is_project && !self.earlier?.names(path) {
+            return None;
+        }
+        let target = at.canonicalize().ok()?;
+        let is_above = at.parent()?.canonicalize().ok()?.starts_with(&target);
+        let is_private = target.iter().any(|name| PRIVATE.iter().any(|it| name == *it))
+            || SYSTEM.iter().any(|folder| target.starts_with(folder))
+            || PRIVATE.iter().any(|name| target.join(name).exists());
+        let found = target.metadata().ok().filter(|found| found.is_dir() || found.is_file());
+        found.filter(|_| !is_above && !is_private)
+    }
+
+    fn leave_out(&mut self, path: &[u8], at: PathBuf, kind: FileType, why: String) {
+        let end = if kind.is_dir() { "/" } else { "" };
+        let path = format!("{}{end}", String::from_utf8_lossy(path));
+        self.scan.left_out.push(LeftOut { path, at, why });
+    }
 }
 
 fn too_many(root: &Path, is_project: bool) -> Failure {
@@ -272,174 +425,4 @@ impl LeftOut {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::os::unix::fs::{PermissionsExt as _, symlink};
-    use std::os::unix::net::UnixListener;
-
-    use super::*;
-    use crate::model::files::{Entry, Kind};
-
-    fn write(root: &Path, files: &[(&str, &str)]) {
-        for (path, text) in files {
-            let path = root.join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
-    }
-
-    fn paths(scan: &Scan) -> Vec<&str> {
-        let files = scan.found.iter().filter(|found| found.what != What::Folder);
-        files.map(|found| str::from_utf8(&found.path).unwrap()).collect()
-    }
-
-    /// There is no git repository here.
-    #[test]
-    fn what_git_ignores_is_left_out_and_can_be_brought_back() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        write(
-            root,
-            &[
-                (".gitignore", "data/\n*.log\n/build\n"),
-                (".gpuvineignore", "!keep.log\nnotes/\n!data/\n"),
-                ("a.log", ""),
-                ("keep.log", ""),
-                ("src/.gitignore", "!b.log\ntmp\n"),
-                ("src/a.log", ""),
-                ("src/b.log", ""),
-                ("src/tmp/x", ""),
-                ("src/build", ""),
-                ("build/x", ""),
-                ("data/x.csv", "12345"),
-                ("notes/x", ""),
-                ("train.py", ""),
-                (".git/config", ""),
-                (".gpuvine-job-8-1-0", "half"),
-                ("__pycache__/x.pyc", ""),
-                ("env/pyvenv.cfg", ""),
-            ],
-        );
-        let found = scan(root, &[]).unwrap();
-        assert_eq!(
-            paths(&found),
-            [
-                ".gitignore",
-                ".gpuvineignore",
-                "data/x.csv",
-                "keep.log",
-                "src/.gitignore",
-                "src/b.log",
-                "src/build",
-                "train.py"
-            ]
-        );
-        let mut left: Vec<_> =
-            found.left_out.iter().map(|it| (it.path.as_str(), it.why.as_str())).collect();
-        left.sort_unstable();
-        let expected = [
-            (".git/", ""),
-            (".gpuvine-job-8-1-0", ""),
-            ("__pycache__/", ""),
-            ("a.log", GIT),
-            ("build/", GIT),
-            ("env/", "virtual environment"),
-            ("notes/", OWN),
-            ("src/a.log", GIT),
-            ("src/tmp/", GIT),
-        ];
-        assert_eq!(left, expected);
-    }
-
-    #[test]
-    fn what_git_tracks_is_sent_even_if_a_rule_matches_it() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        let git = |line: &[&str]| {
-            let mut git = std::process::Command::new("git");
-            let done = git.arg("-C").arg(root).args(line).output().unwrap();
-            assert!(done.status.success(), "{done:?}");
-        };
-        write(
-            root,
-            &[
-                (".gitignore", "data/\n*.ckpt\n"),
-                (".gpuvineignore", "large.ckpt\n"),
-                ("data/.gitignore", "!*\n"),
-                ("data/a/tracked", ""),
-                ("data/a/x", ""),
-                ("data/b/x", ""),
-                ("large.ckpt", ""),
-                ("tracked.ckpt", ""),
-                ("x.ckpt", ""),
-            ],
-        );
-        git(&["init", "-q"]);
-        git(&["add", "-f", "tracked.ckpt", "large.ckpt", "data/a/tracked"]);
-        let found = scan(root, &[]).unwrap();
-        let expected = [".gitignore", ".gpuvineignore", "data/a/tracked", "tracked.ckpt"];
-        assert_eq!(paths(&found), expected);
-    }
-
-    #[test]
-    fn a_file_that_is_gone_is_not_sent_and_a_private_one_stays_private() {
-        let root = tempfile::tempdir().unwrap();
-        write(root.path(), &[("gone", ""), ("private", ""), ("public", "")]);
-        for (name, mode) in [("private", 0o640), ("public", 0o644)] {
-            let mode = fs::Permissions::from_mode(mode);
-            fs::set_permissions(root.path().join(name), mode).unwrap();
-        }
-        let found = scan(root.path(), &[]).unwrap();
-        let gone = root.path().join("gone");
-        fs::remove_file(&gone).unwrap();
-        assert!(matches!(unless_gone(&gone, fs::read_link(&gone)), Ok(None)));
-        let manifest = super::super::hashed(root.path(), found).unwrap();
-        let is_private = |entry: &Entry| matches!(entry.kind, Kind::File { private: true, .. });
-        let files = manifest.entries.iter().map(|it| (it.path.as_slice(), is_private(it)));
-        let expected: [(&[u8], bool); 2] = [(b"private", true), (b"public", false)];
-        assert_eq!(files.collect::<Vec<_>>(), expected);
-    }
-
-    #[test]
-    fn only_files_folders_and_links_within_the_project_are_sent() {
-        let root = tempfile::tempdir().unwrap();
-        write(root.path(), &[("a/x", "1")]);
-        symlink("a/x", root.path().join("inside")).unwrap();
-        symlink("/mnt/data", root.path().join("outside")).unwrap();
-        let _socket = UnixListener::bind(root.path().join("socket")).unwrap();
-        let found = scan(root.path(), &[]).unwrap();
-        assert_eq!(paths(&found), ["a/x", "inside"]);
-        let mut left: Vec<_> =
-            found.left_out.iter().map(|it| (it.path.as_str(), it.why.as_str())).collect();
-        left.sort_unstable();
-        assert_eq!(left, [("outside", "link to /mnt/data"), ("socket", "not a file")]);
-    }
-
-    #[test]
-    fn a_project_has_empty_places_for_data_and_the_data_all_of_its_files() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        write(
-            root,
-            &[
-                (".gitignore", "data/\n"),
-                ("data/other", ""),
-                ("data/set/.gitignore", "*"),
-                ("data/set/.git/config", ""),
-                ("data/set/a/x", ""),
-                ("main.py", ""),
-                ("tracked/x", ""),
-            ],
-        );
-        symlink("/mnt/disk", root.join("linked")).unwrap();
-        let data = ["data/set", "linked", "outside", "tracked"].map(Path::new);
-        let found = scan(root, &data).unwrap();
-        let all = found.found.iter().map(|found| str::from_utf8(&found.path).unwrap());
-        let expected =
-            [".gitignore", "data", "data/set", "linked", "main.py", "outside", "tracked"];
-        assert_eq!(all.collect::<Vec<_>>(), expected);
-        assert_eq!(paths(&found), [".gitignore", "main.py"]);
-        let left: Vec<_> = found.left_out.iter().map(|it| it.path.as_str()).collect();
-        assert_eq!(left, ["data/other"]);
-        assert_eq!(paths(&scan_data(&root.join("data/set")).unwrap()), [".gitignore", "a/x"]);
-    }
-}
+mod tests;

@@ -88,7 +88,7 @@ impl Place {
 }
 
 fn manifest(root: &Path) -> Manifest {
-    hashed(root, scan(root, &[]).unwrap()).unwrap()
+    hashed(root, scan(root, &[], None).unwrap()).unwrap()
 }
 
 #[track_caller]

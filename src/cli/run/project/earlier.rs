@@ -1,0 +1,150 @@
+//! The results of earlier jobs. A job finds them in its `--out` paths, as it would on this machine,
+//! so that it can resume from a checkpoint.
+//!
+//! It gets all of them or none: with only a part, a program could mix two runs. What it does not get
+//! is protected from it ([`Results::unsent`](crate::api::Results::unsent)).
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use serde_bytes::ByteBuf;
+
+use super::scan::{Found, LINK_TO, LeftOut, Scan, What};
+use crate::content::Selection;
+use crate::model::files::{is_in_or_at, join, split};
+use crate::model::folder::PATTERNS_MAX;
+
+/// Most bytes that are sent without `--upload-max`. Each run copies all of them on its node.
+const BYTES_MAX: u64 = 5_000_000_000;
+
+/// Most files and folders.
+pub(in crate::cli::run) const RESULTS_MAX: usize = 100_000;
+
+/// Most bytes of the paths that are protected. The daemon stores them for a detached job.
+const UNSENT_BYTES_MAX: usize = 4096;
+
+/// Which earlier results a job gets.
+#[derive(Debug)]
+pub(in crate::cli::run) struct Earlier {
+    all: Selection,
+    /// Without the patterns that also mean the code, such as `.`.
+    specific: Selection,
+    /// `None` for `--fresh`.
+    pub(in crate::cli::run) bytes_max: Option<u64>,
+}
+
+/// What has become of them.
+#[derive(Clone, Debug, Default)]
+pub(in crate::cli::run) struct Chosen {
+    pub(in crate::cli::run) files: BTreeSet<Vec<u8>>,
+    pub(in crate::cli::run) bytes: u64,
+    /// Whether there are more than [`RESULTS_MAX`], so that not all were counted.
+    pub(in crate::cli::run) are_too_many: bool,
+    pub(in crate::cli::run) are_sent: bool,
+    /// What the job does not get of its `--out` paths.
+    pub(in crate::cli::run) unsent: Vec<ByteBuf>,
+}
+
+impl Earlier {
+    /// For a job with these patterns, which starts in the folder `start` of its project.
+    pub(in crate::cli::run) fn new(
+        patterns: &[String],
+        start: &Path,
+        is_fresh: bool,
+        upload_max: Option<u64>,
+    ) -> Option<Self> {
+        let any_file = join(start.as_os_str().as_bytes(), b"any-file");
+        let is_specific = |pattern: &&String| {
+            Selection::new(std::slice::from_ref(pattern)).is_ok_and(|one| !one.has(&any_file))
+        };
+        let specific: Vec<String> = patterns.iter().filter(is_specific).cloned().collect();
+        Some(Self {
+            all: Selection::new(patterns).ok()?,
+            specific: Selection::new(&specific).ok()?,
+            bytes_max: (!is_fresh).then_some(upload_max.unwrap_or(BYTES_MAX)),
+        })
+    }
+
+    /// Whether a path is in the `--out` paths.
+    fn has(&self, path: &[u8]) -> bool {
+        self.all.has(path)
+    }
+
+    /// Whether a path is a result, and not code, whatever git says about it.
+    pub(super) fn is_result(&self, path: &[u8]) -> bool {
+        self.specific.has(path)
+    }
+
+    pub(super) fn names(&self, path: &[u8]) -> bool {
+        self.all.names(path)
+    }
+
+    /// Whether to look at something that git ignores. `--out .` does not send `.env`.
+    pub(super) fn wants(&self, path: &[u8], may_be_folder: bool) -> bool {
+        let selection = if split(path).1.starts_with(b".") { &self.specific } else { &self.all };
+        selection.has(path) || may_be_folder && selection.reaches(path)
+    }
+
+    /// Removes the earlier results from a scan if they are not sent.
+    pub(super) fn choose(&self, root: &Path, scan: &mut Scan, are_too_many: bool) {
+        let is_earlier =
+            |path: &[u8]| scan.ignored.contains(path) || self.is_result(path) && !is_script(path);
+        let earlier = scan.found.iter().filter(|found| is_earlier(&found.path));
+        let sizes = earlier.filter_map(|found| Some((&found.path, found.stamp()?.size)));
+        let bytes = sizes.clone().map(|(_, size)| size).sum();
+        let files = sizes.map(|(path, _)| path.clone()).collect();
+        let are_sent = !are_too_many && self.bytes_max.is_some_and(|max| bytes <= max);
+        let stays = |found: &Found| match found.what {
+            _ if !is_earlier(&found.path) => true,
+            // A command may write `runs/log` without creating `runs`.
+            What::Folder if self.names(&found.path) => true,
+            _ => are_sent && self.has(&found.path),
+        };
+        let mut kept: BTreeSet<Vec<u8>> = BTreeSet::new();
+        let mut unsent: Vec<Vec<u8>> = Vec::new();
+        // A folder comes after what is in it.
+        for found in scan.found.iter().rev() {
+            if stays(found) || kept.contains(&found.path) {
+                kept.extend([found.path.clone(), split(&found.path).0.to_vec()]);
+            } else if self.has(&found.path) {
+                unsent.push(found.path.clone());
+            }
+        }
+        scan.found.retain(|found| kept.contains(&found.path));
+        unsent.extend(scan.left_out.iter().filter_map(|it| self.protected(root, it)));
+        let unsent = self.shorten(unsent, are_too_many);
+        scan.results = Chosen { files, bytes, are_too_many, are_sent, unsent };
+    }
+
+    /// The path of something that the rules leave out, if a result could replace it.
+    fn protected(&self, root: &Path, left_out: &LeftOut) -> Option<Vec<u8>> {
+        let path = left_out.at.strip_prefix(root).ok()?.as_os_str().as_bytes();
+        let is_meant = self.has(path) || left_out.path.ends_with('/') && self.all.reaches(path);
+        // Replacing a link loses no file.
+        let is_missed = !left_out.why.is_empty() && !left_out.why.starts_with(LINK_TO);
+        (is_meant && is_missed).then(|| path.to_vec())
+    }
+
+    /// The topmost of these paths. If they are too many, all `--out` paths are protected.
+    fn shorten(&self, mut paths: Vec<Vec<u8>>, is_incomplete: bool) -> Vec<ByteBuf> {
+        paths.sort_unstable();
+        let mut topmost: Vec<ByteBuf> = Vec::new();
+        let mut bytes = 0;
+        for path in paths {
+            if topmost.len() <= PATTERNS_MAX && !topmost.iter().any(|it| is_in_or_at(&path, it)) {
+                bytes += path.len();
+                topmost.push(path.into());
+            }
+        }
+        if is_incomplete || topmost.len() > PATTERNS_MAX || bytes > UNSENT_BYTES_MAX {
+            return self.all.literals().map(|path| path.to_vec().into()).collect();
+        }
+        topmost
+    }
+}
+
+/// An experiment may have its code next to its results.
+fn is_script(path: &[u8]) -> bool {
+    path.ends_with(b".py") || path.ends_with(b".sh")
+}

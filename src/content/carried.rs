@@ -1,0 +1,112 @@
+//! The results that the next attempt of a job gets. A file that is not whole keeps its place there
+//! with its last whole version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use serde_bytes::ByteBuf;
+
+use super::collect::may_exist;
+use super::store::Store;
+use super::whole::Interrupted;
+use crate::model::cbor;
+use crate::model::files::{Entry, FileHash, Kind, Manifest, split};
+
+/// What a node has said about the results of a task.
+pub(crate) struct Latest<'a> {
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) left_out: &'a [(ByteBuf, String)],
+    /// Whether the task has ended without success.
+    pub(crate) has_failed: bool,
+}
+
+impl Latest<'_> {
+    /// The results for the next attempt, if the last ones were `before` and the job has the files
+    /// `given`.
+    pub(crate) fn merge(&self, before: &Manifest, given: &Manifest) -> Manifest {
+        let interrupted = self.has_failed.then(|| Interrupted::new(self.manifest));
+        let is_worse = |entry: &Entry| {
+            let old = before.find(&entry.path).or_else(|| given.find(&entry.path));
+            let Some(((_, old), (_, new))) =
+                old.and_then(|it| it.kind.content()).zip(entry.kind.content())
+            else {
+                return false;
+            };
+            new < old && self.manifest.growing.binary_search(&entry.path).is_ok()
+                || interrupted.is_some_and(|it| it.has_cut(entry, old))
+        };
+        let (worse, new): (Vec<&Entry>, Vec<&Entry>) =
+            self.manifest.entries.iter().partition(|entry| is_worse(entry));
+        let stays = before.entries.iter().filter(|entry| may_exist(&entry.path, self.left_out));
+        let older = worse.iter().filter_map(|entry| before.find(&entry.path));
+        // The last one with a path counts.
+        let all = stays.chain(older).chain(new).map(|entry| (&entry.path, entry));
+        let all: BTreeMap<&ByteBuf, &Entry> = all.collect();
+        let entries = without_orphans(all.into_values().cloned());
+        Manifest { entries, removed: self.manifest.removed.clone(), growing: Vec::new() }
+    }
+}
+
+/// Of entries in the order of a manifest, those whose folder is among them.
+pub(super) fn without_orphans(entries: impl Iterator<Item = Entry>) -> Vec<Entry> {
+    let mut folders = BTreeSet::from([Vec::new()]);
+    let has_folder = |entry: &Entry| {
+        let has_folder = folders.contains(split(&entry.path).0);
+        if has_folder && entry.kind == Kind::Folder {
+            folders.insert(entry.path.to_vec());
+        }
+        has_folder
+    };
+    entries.filter(has_folder).collect()
+}
+
+impl Store {
+    /// A stored manifest, decoded. `None` if it is not here.
+    pub(crate) async fn read(&self, hash: FileHash) -> io::Result<Option<Arc<Manifest>>> {
+        let Some(bytes) = self.manifest(hash).await? else { return Ok(None) };
+        self.decode(hash, bytes).await.map(Some)
+    }
+
+    /// Adds a manifest that names only contents of stored ones. Returns when it is on the disk.
+    pub(crate) async fn add_merged(&self, manifest: Manifest) -> io::Result<FileHash> {
+        manifest.check().map_err(io::Error::other)?;
+        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
+        let hash = super::hash(&bytes);
+        if self.manifest(hash).await?.is_none() {
+            self.add(hash, (bytes, Arc::new(manifest))).await;
+        }
+        match self.saved(hash).await {
+            true => Ok(hash),
+            false => Err(io::Error::other("the disk does not keep them")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn manifest(files: &[(&str, u64)]) -> Manifest {
+        let file = |(path, size): &(&str, u64)| {
+            let hash = FileHash([0; 32]);
+            Entry::new(*path, Kind::File { hash, size: *size, executable: false, private: false })
+        };
+        files.iter().map(file).collect::<Vec<_>>().into()
+    }
+
+    #[test]
+    fn a_file_that_is_not_whole_keeps_its_last_whole_version() {
+        let given = manifest(&[("given", 9_000)]);
+        let before = manifest(&[("cut", 9_000), ("deleted", 1), ("m.csv", 9), ("open", 5)]);
+        let mut now = manifest(&[("cut", 10), ("given", 10), ("m.csv", 3), ("new", 1)]);
+        now.growing = vec![b"m.csv".to_vec().into()];
+        let left_out = [(b"open".to_vec().into(), "the job is writing it".to_owned())];
+        let merge = |has_failed| {
+            Latest { manifest: &now, left_out: &left_out, has_failed }.merge(&before, &given)
+        };
+        let whole = [("cut", 10), ("given", 10), ("m.csv", 9), ("new", 1), ("open", 5)];
+        assert_eq!(merge(false), manifest(&whole));
+        assert_eq!(merge(true), manifest(&[("cut", 9_000), ("m.csv", 9), ("new", 1), ("open", 5)]));
+    }
+}

@@ -1,0 +1,200 @@
+//! Reads the files that were found, and serves those that are whole.
+
+use std::fs::File;
+use std::io::{self, Read, Seek as _};
+use std::sync::Arc;
+
+use rustix::fs::{Stat, fstat};
+
+use super::{CollectError, Collected, Source};
+use crate::content::serve::Serve;
+use crate::content::stamp::changed;
+use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_log, is_record};
+use crate::content::{hash, hash_file};
+use crate::model::cbor;
+use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
+use crate::runtime::{Lane, modified, open_below, open_file_below};
+
+/// Why a file of a running task is left out.
+const BEING_WRITTEN: &str = "the job is writing it";
+
+/// Why a file of a lost task is left out.
+const DOUBTFUL: &str = "it may be incomplete, because the job was lost soon after it was written; \
+                        `gpuvine cp` gets it as it is";
+
+/// A file that can be sent.
+struct Taken {
+    hash: FileHash,
+    size: u64,
+    modified: i64,
+    is_growing: bool,
+    /// See [`Collected::kept`].
+    kept: Option<File>,
+}
+
+impl Source {
+    /// Reads all files that were found, and leaves out those that are not whole. `go_on` is told how
+    /// many bytes are left, and says whether somebody still waits. Blocks.
+    pub(crate) fn read(
+        &self,
+        found: &mut Collected,
+        mut go_on: impl FnMut(u64) -> bool,
+    ) -> Result<Manifest, CollectError> {
+        let mut left = found.bytes;
+        let mut failed = Vec::new();
+        let mut watch = Watch::new(self.writers == Writers::Running { takes_idle: true });
+        for (path, entry) in &mut found.files {
+            let Kind::File { hash, size, .. } = &mut entry.kind else { continue };
+            let before = left;
+            left -= *size;
+            let go_on = |read| go_on(before.saturating_sub(read));
+            let real = found.aliases.get(path).unwrap_or(path);
+            match self.take(real, found.last_change, &mut watch, go_on) {
+                Ok(taken) => {
+                    *hash = taken.hash;
+                    *size = taken.size;
+                    entry.modified = Some(taken.modified);
+                    found.growing.extend(taken.is_growing.then(|| entry.path.clone()));
+                    found.kept.extend(taken.kept.map(|file| (path.clone(), file)));
+                }
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error.into()),
+                Err(error) => failed.push((path.clone(), error.to_string())),
+            }
+        }
+        for folder in std::mem::take(&mut found.checkpoints) {
+            if self.is_being_filled(&folder, found, &failed) {
+                failed.retain(|(path, _)| !is_in_or_at(path, &folder));
+                found.leave_out(&folder, BEING_WRITTEN);
+            }
+        }
+        for (path, why) in failed {
+            found.leave_out(&path, &why);
+        }
+        Ok(found.manifest()?)
+    }
+
+    /// Reads one file. `last_change` is that of all files.
+    fn take(
+        &self,
+        path: &[u8],
+        last_change: i64,
+        watch: &mut Watch,
+        go_on: impl FnMut(u64) -> bool,
+    ) -> io::Result<Taken> {
+        let (mut file, about) = open_file_below(&self.top.folder, path, self.owner)?;
+        let (version, about) = match self.writers {
+            Writers::Running { .. } => watch.look(&self.top.folder, path, &file)?,
+            Writers::Lost { last_output }
+                if last_change.max(last_output) - about.st_ctime < UNFLUSHED_SECS =>
+            {
+                if !is_log(path) && !is_record(path) {
+                    return Err(io::Error::other(DOUBTFUL));
+                }
+                (Version::Growing, about)
+            }
+            Writers::Lost { .. } | Writers::None => (Version::AsItIs, about),
+        };
+        let mut is_growing = matches!(version, Version::Growing);
+        let may_change = matches!(version, Version::Closed);
+        let is_copy = matches!(version, Version::Copied(_));
+        match version {
+            Version::Open => return Err(io::Error::other(BEING_WRITTEN)),
+            Version::Copied(copy) => file = copy,
+            Version::Closed | Version::AsItIs | Version::Growing => file.rewind()?,
+        }
+        let (hash, size) = hash_start(&file, &about, go_on)?;
+        if may_change && changed(&fstat(&file)?) != changed(&about) {
+            if !is_record(path) {
+                return Err(io::Error::other(BEING_WRITTEN));
+            }
+            is_growing = true;
+        }
+        let is_running = matches!(self.writers, Writers::Running { .. });
+        let kept = (is_running && watch.keeps(&about) || is_copy).then_some(file);
+        Ok(Taken { hash, size, modified: modified(&about), is_growing, kept })
+    }
+
+    /// Whether the task is saving a checkpoint into this folder. One with a log in it is the folder
+    /// of a whole run.
+    fn is_being_filled(
+        &self,
+        folder: &[u8],
+        found: &Collected,
+        failed: &[(Vec<u8>, String)],
+    ) -> bool {
+        let is_inside = |path: &[u8]| split(path).0 == folder;
+        let start = [folder, b"/"].concat();
+        let below = found.files.range(start..).take_while(|(path, _)| is_in_or_at(path, folder));
+        let mut inside = below.map(|(path, _)| path).filter(|path| is_inside(path));
+        if inside.any(|path| is_log(path) || found.growing.iter().any(|it| it == path))
+            || !found.files.contains_key(folder)
+        {
+            return false;
+        }
+        let now = open_below(&self.top.folder, folder).and_then(|open| Ok(fstat(open)?));
+        now.ok().map(|now| modified(&now)) != found.folders.get(folder).copied()
+            || failed.iter().any(|(path, why)| is_inside(path) && why == BEING_WRITTEN)
+    }
+
+    /// Serves the files of a manifest, as long as they are not changed.
+    pub(crate) fn serve(
+        self,
+        found: Collected,
+        manifest: Manifest,
+        disk: Lane,
+    ) -> (FileHash, Serve) {
+        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
+        let hash = hash(&bytes);
+        let Collected { aliases, kept, .. } = found;
+        let open = move |entry: &Entry| {
+            if let Some(mut file) = kept.get(entry.path.as_slice()) {
+                file.rewind()?;
+                return file.try_clone();
+            }
+            let path = aliases.get(entry.path.as_slice()).unwrap_or(&entry.path);
+            open_file_below(&self.top.folder, path, self.owner).map(|(file, _)| file)
+        };
+        (hash, Serve { bytes, manifest: Arc::new(manifest), open: Arc::new(open), disk })
+    }
+}
+
+impl Collected {
+    /// The manifest of the files, once they were read.
+    pub(crate) fn manifest(&self) -> Result<Manifest, ManifestError> {
+        let manifest = Manifest {
+            entries: self.files.values().cloned().collect(),
+            removed: self.removed.clone(),
+            growing: self.growing.clone(),
+        };
+        manifest.check().map(|()| manifest)
+    }
+}
+
+/// The hash and the length of a file as it was: it may grow all the time.
+fn hash_start(
+    file: &File,
+    about: &Stat,
+    go_on: impl FnMut(u64) -> bool,
+) -> io::Result<(FileHash, u64)> {
+    let file = file.take(about.st_size.cast_unsigned());
+    hash_file(WhileWanted { file, read: 0, go_on })
+}
+
+/// Reads a file until nobody waits for it any more.
+pub(in crate::content) struct WhileWanted<F, G> {
+    pub(in crate::content) file: F,
+    pub(in crate::content) read: u64,
+    pub(in crate::content) go_on: G,
+}
+
+impl<F: Read, G: FnMut(u64) -> bool> Read for WhileWanted<F, G> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !(self.go_on)(self.read) {
+            // `Interrupted` would be tried again.
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let len = self.file.read(buffer)?;
+        self.read += len as u64;
+        Ok(len)
+    }
+}

@@ -1,0 +1,137 @@
+//! Adds to the files that have only grown. Only their new bytes are sent, and a program that has one
+//! open, such as TensorBoard or `tail -f`, reads on.
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, Stat, fstat, futimens, openat, statat, unlinkat,
+};
+
+use super::{Destination, check_room, explain};
+use crate::content::fetch::{FetchError, receive_all, while_wanted};
+use crate::content::incoming::{Incoming, Target};
+use crate::content::stamp::{changed, timestamps};
+use crate::model::files::{Entry, Kind, Manifest, split};
+use crate::runtime::{Lane, Space};
+use crate::wire::stream::Ends;
+
+/// A file here that may be the beginning of one that arrives.
+struct Shorter {
+    destination: Destination,
+    folder: OwnedFd,
+    name: Vec<u8>,
+    file: File,
+    /// As it was before it was read.
+    about: Stat,
+}
+
+impl Destination {
+    /// Extends the files that are the beginning of their new versions. Others stay as they are.
+    pub(super) async fn append_all(
+        &self,
+        manifest: &Arc<Manifest>,
+        ends: &mut Ends,
+        disk: &Lane,
+    ) -> Result<(), FetchError> {
+        let mut next = 0;
+        while self.guard.is_some() {
+            let (this, all) = (self.clone(), Arc::clone(manifest));
+            let find = disk.run(move || this.next_shorter(&all, next));
+            let Some((index, incoming)) = while_wanted(&mut ends.0, find).await?? else { break };
+            receive_all(incoming, ends, disk).await?;
+            next = index + 1;
+        }
+        Ok(())
+    }
+
+    /// The first entry from this index on that has a shorter file here, ready for the rest.
+    fn next_shorter(
+        &self,
+        manifest: &Arc<Manifest>,
+        from: u32,
+    ) -> io::Result<Option<(u32, Incoming<Shorter>)>> {
+        for (index, entry) in (0..).zip(&manifest.entries).skip(from as usize) {
+            let Some(shorter) = self.shorter(entry) else { continue };
+            let mut hasher = blake3::Hasher::new();
+            hasher.update_reader((&shorter.file).take(shorter.about.st_size.cast_unsigned()))?;
+            return Ok(Some((
+                index,
+                Incoming::rest(shorter, Arc::clone(manifest), index, hasher)?,
+            )));
+        }
+        Ok(None)
+    }
+
+    fn shorter(&self, entry: &Entry) -> Option<Shorter> {
+        let (_, size) = entry.kind.content()?;
+        if self.has_arrived_before(&entry.path, &entry.kind) {
+            return None;
+        }
+        let folder = self.folder(split(&entry.path).0, false).ok()?;
+        let name = self.free_name(&folder, &entry.path, entry)?;
+        let found = statat(&folder, name.as_slice(), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        // Another name of the file may be a backup.
+        let is_alone =
+            FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_nlink == 1;
+        if !is_alone || found.st_size.cast_unsigned() >= size {
+            return None;
+        }
+        let flags = OFlags::RDWR | OFlags::APPEND | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = openat(&folder, name.as_slice(), flags, Mode::empty()).ok()?.into();
+        Some(Shorter { destination: self.clone(), folder, name, file, about: found })
+    }
+}
+
+/// The new bytes wait in a file of their own until it is certain that they continue the old ones.
+impl Target for Shorter {
+    type New = ();
+
+    fn missing(&mut self, _: &Manifest) -> io::Result<Vec<u32>> {
+        Ok(Vec::new())
+    }
+
+    fn create(&mut self, entry: &Entry) -> io::Result<(File, ())> {
+        let create = || {
+            let size = entry.kind.content().map_or(0, |(_, size)| size);
+            let new_bytes = size.saturating_sub(self.about.st_size.cast_unsigned());
+            check_room(new_bytes.saturating_mul(2), Space::of_open(&self.folder)?.room())?;
+            let name = self.destination.new_name();
+            let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let file = openat(&self.folder, name.as_slice(), flags, Mode::RUSR)?;
+            unlinkat(&self.folder, name.as_slice(), AtFlags::empty())?;
+            Ok((file.into(), ()))
+        };
+        create().map_err(|error| explain(&entry.path, &error))
+    }
+
+    fn keep(&mut self, entry: &Entry, mut new: File, (): ()) -> io::Result<()> {
+        if changed(&fstat(&self.file)?) != changed(&self.about) {
+            return Ok(());
+        }
+        new.rewind()?;
+        let appended = io::copy(&mut new, &mut self.file);
+        let (kind, modified) = match &appended {
+            Ok(_) => (entry.kind.clone(), entry.modified),
+            Err(_) => {
+                self.file.set_len(self.about.st_size.cast_unsigned())?;
+                // Not that of the entry, so that the next transfer tries again.
+                (Kind::Folder, None)
+            }
+        };
+        if let Some(modified) = modified {
+            let _ = futimens(&self.file, &timestamps(modified));
+        }
+        self.destination.note(&self.folder, &self.name, &entry.path, &kind)?;
+        appended.map(|_| ()).map_err(|error| explain(&entry.path, &error))
+    }
+
+    /// The file here is not the beginning of the new one.
+    fn skips_changed(&self) -> bool {
+        true
+    }
+
+    fn discard(&mut self, (): ()) {}
+}

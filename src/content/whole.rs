@@ -1,0 +1,256 @@
+//! Decides whether a file of a task is whole, so that half a checkpoint never replaces a good one.
+//!
+//! A file is whole if no process has it open for writing and it does not change while it is read.
+//! Logs are the exception: they are open for as long as their job runs, and users want to follow
+//! them.
+
+mod lease;
+
+use std::cell::OnceCell;
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Mode, OFlags, Stat, fstat, openat};
+
+use self::lease::Lease;
+use crate::clock;
+use crate::model::files::{Entry, Manifest, split};
+use crate::model::time::Duration;
+use crate::runtime::SECOND;
+
+/// A file that was changed within so many seconds may be replaced before it is sent.
+const ACTIVE_SECS: i64 = 10;
+
+/// How long one search waits, in all, for moments at which active files are closed.
+const PATIENCE: Duration = Duration::from_millis(300);
+const LOOK_AGAIN: Duration = Duration::from_micros(200);
+
+/// Most active files that one search keeps open, and most bytes that it copies of them. The task
+/// waits while a file is copied.
+const KEPT_MAX: usize = 64;
+const COPIED_MAX: u64 = 128 * 1024 * 1024;
+
+/// Linux writes data to the disk within 35 s, unless the disk is busy.
+pub(super) const UNFLUSHED_SECS: i64 = 120;
+
+/// A folder for one checkpoint is filled within so many seconds.
+const FILLED_WITHIN_SECS: i64 = 600;
+
+/// A file that has lost more bytes than this is cut. Checkpoints of one model differ by less.
+const SHRINKS_BY_MAX: u64 = 1024;
+
+/// Several processes may have been saving when a task ended.
+const LAST_WITHIN: i64 = 5 * SECOND;
+
+/// Who may have left a file incomplete.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Writers {
+    /// Nobody: the task has ended, or the files are not those of a task.
+    #[default]
+    None,
+    /// The task is running.
+    Running {
+        /// Whether an open file counts as whole once it is not active.
+        takes_idle: bool,
+    },
+    /// The task was lost with its supervisor or its machine.
+    Lost {
+        /// When it last printed something, in seconds since 1970.
+        last_output: i64,
+    },
+}
+
+/// What can be sent of a file.
+pub(super) enum Version {
+    /// All of it, unless it changes while it is read.
+    Closed,
+    /// All of it, from this copy.
+    Copied(File),
+    /// What it has at this moment.
+    AsItIs,
+    /// What it has so far, but only to extend an earlier version.
+    Growing,
+    /// Nothing.
+    Open,
+}
+
+/// One search through the files of a running task. All methods block.
+pub(super) struct Watch {
+    takes_idle: bool,
+    patience: Duration,
+    kept: usize,
+    copied: u64,
+    /// The files that are open for writing, by device and inode, and whether only to append.
+    open: OnceCell<HashMap<(u64, u64), bool>>,
+}
+
+impl Watch {
+    pub(super) const fn new(takes_idle: bool) -> Self {
+        Self { takes_idle, patience: PATIENCE, kept: 0, copied: 0, open: OnceCell::new() }
+    }
+
+    /// What can be sent of an open file in the folder `top`, and how it was at that moment.
+    pub(super) fn look(
+        &mut self,
+        top: &OwnedFd,
+        path: &[u8],
+        file: &File,
+    ) -> io::Result<(Version, Stat)> {
+        loop {
+            let lease = Lease::take(file);
+            let about = fstat(file)?;
+            let version = match lease {
+                _ if is_log(path) => Version::AsItIs,
+                Ok(Some(_lease)) => self.copy(top, file, &about),
+                Err(_) if self.is_appended(&about).is_none() => Version::Closed,
+                _ if is_record(path) || self.is_appended(&about) == Some(true) => Version::Growing,
+                _ if self.takes_idle && !is_active(&about) => Version::Closed,
+                Ok(None) if is_active(&about) && !self.patience.is_zero() => {
+                    self.wait();
+                    continue;
+                }
+                _ => Version::Open,
+            };
+            return Ok((version, about));
+        }
+    }
+
+    /// Whether to keep a file open until it is sent. Then the task may replace or delete it.
+    pub(super) fn keeps(&mut self, about: &Stat) -> bool {
+        let keeps = self.kept < KEPT_MAX && is_active(about);
+        self.kept += usize::from(keeps);
+        keeps
+    }
+
+    fn wait(&mut self) {
+        let before = clock::now();
+        #[expect(clippy::disallowed_methods, reason = "no event says that a lease can be taken")]
+        std::thread::sleep(LOOK_AGAIN);
+        self.patience = self.patience.saturating_sub(clock::now().since(before));
+    }
+
+    /// Copies an active file, which the task may write again at any moment.
+    fn copy(&mut self, top: &OwnedFd, file: &File, about: &Stat) -> Version {
+        let size = about.st_size.cast_unsigned();
+        if size > COPIED_MAX - self.copied || self.kept >= KEPT_MAX || !is_active(about) {
+            return Version::Closed;
+        }
+        self.copied += size;
+        let copy = || -> io::Result<File> {
+            let mut copy = unnamed_file(top)?;
+            io::copy(&mut file.take(size), &mut copy)?;
+            copy.rewind()?;
+            Ok(copy)
+        };
+        // The disk may be full.
+        copy().map_or(Version::Closed, Version::Copied)
+    }
+
+    /// Whether a file is open only to append. `None` if it is not open for writing.
+    fn is_appended(&self, about: &Stat) -> Option<bool> {
+        let open = self.open.get_or_init(|| open_for_writing(about.st_uid));
+        open.get(&(about.st_dev, about.st_ino)).copied()
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn unnamed_file(folder: &OwnedFd) -> io::Result<File> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    Ok(openat(folder, ".", flags, Mode::RUSR)?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn unnamed_file(_: &OwnedFd) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+fn is_active(about: &Stat) -> bool {
+    clock::wall().secs().cast_signed() - about.st_ctime < ACTIVE_SECS
+}
+
+/// The files that processes of a user have open for writing, and whether all of them only append.
+fn open_for_writing(user: u32) -> HashMap<(u64, u64), bool> {
+    let mut open = HashMap::new();
+    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();
+    for process in entries(Path::new("/proc")) {
+        if !process.metadata().is_ok_and(|about| about.uid() == user) {
+            continue;
+        }
+        for descriptor in entries(&process.path().join("fdinfo")) {
+            let info = fs::read_to_string(descriptor.path()).unwrap_or_default();
+            let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
+            let flags = flags.and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok());
+            let flags = OFlags::from_bits_retain(flags.unwrap_or(0));
+            if !flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
+                continue;
+            }
+            if let Ok(file) = fs::metadata(process.path().join("fd").join(descriptor.file_name())) {
+                let is_appended = open.entry((file.dev(), file.ino())).or_insert(true);
+                *is_appended &= flags.contains(OFlags::APPEND);
+            }
+        }
+    }
+    open
+}
+
+/// The part of a file's name after its last dot, or all of it.
+fn extension(path: &[u8]) -> &[u8] {
+    split(path).1.rsplit(|byte| *byte == b'.').next().unwrap_or_default()
+}
+
+/// Whether a name is that of a log. Any part of a log is useful, also if a new run has begun it
+/// again.
+pub(super) fn is_log(path: &[u8]) -> bool {
+    matches!(extension(path), b"log" | b"out" | b"err" | b"stdout" | b"stderr")
+}
+
+/// Whether a name is that of a file to which programs add records, without `O_APPEND`.
+pub(super) fn is_record(path: &[u8]) -> bool {
+    matches!(extension(path), b"csv" | b"tsv" | b"jsonl" | b"txt" | b"wandb" | b"events")
+        || split(path).1.starts_with(b"events.")
+}
+
+/// Whether a folder may be one checkpoint of several files that is still being filled: it is new,
+/// and numbered like `checkpoint-500`.
+#[cfg(target_os = "linux")]
+pub(super) fn is_new_checkpoint(path: &[u8], folder: &OwnedFd) -> bool {
+    use rustix::fs::{StatxFlags, statx};
+
+    let created = statx(folder, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME);
+    let now = clock::wall().secs().cast_signed();
+    split(path).1.iter().any(u8::is_ascii_digit)
+        && created.is_ok_and(|about| now - about.stx_btime.tv_sec < FILLED_WITHIN_SECS)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn is_new_checkpoint(_: &[u8], _: &OwnedFd) -> bool {
+    false
+}
+
+/// The results of a task that has ended without success. It may have been saving a file then.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Interrupted {
+    /// The modification time of the last result that is no log.
+    last: Option<i64>,
+}
+
+impl Interrupted {
+    pub(super) fn new(results: &Manifest) -> Self {
+        let is_saved = |entry: &&Entry| {
+            entry.kind.content().is_some() && !is_log(&entry.path) && !is_record(&entry.path)
+        };
+        Self { last: results.entries.iter().filter(is_saved).filter_map(|it| it.modified).max() }
+    }
+
+    /// Whether a file was written last, and looks like the beginning of one that had so many bytes.
+    pub(super) fn has_cut(self, entry: &Entry, before: u64) -> bool {
+        let Some((_, size)) = entry.kind.content() else { return false };
+        let is_last = entry.modified >= self.last.map(|last| last.saturating_sub(LAST_WITHIN));
+        let is_shorter = size < before && (size == 0 || before - size > SHRINKS_BY_MAX);
+        is_last && is_shorter && !is_log(&entry.path) && !is_record(&entry.path)
+    }
+}
