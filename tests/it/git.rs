@@ -1,1 +1,97 @@
 //! What git says about a project, here and in a job.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use testnet::live::mesh::Mesh;
+
+use crate::support::{call, code, mesh, skipped, text};
+
+/// A mesh of one node, and a repository with one commit.
+async fn start() -> (Mesh, PathBuf) {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let project = mesh.root().join("project");
+    fs::create_dir(&project).unwrap();
+    let create = "git init -q -b main; git config user.name ada; git config user.email ada@a.test
+        echo one > train.py; echo '*.csv' > .gitignore; echo 1 > tracked.csv; echo 2 > other.csv
+        git add -f train.py .gitignore tracked.csv; git commit -qm first";
+    here(&project, create);
+    (mesh, project)
+}
+
+fn here(project: &Path, script: &str) -> String {
+    let mut sh = std::process::Command::new("sh");
+    sh.args(["-ec", script]).current_dir(project).env("GIT_CONFIG_GLOBAL", "/dev/null");
+    let done = sh.output().unwrap();
+    assert!(done.status.success(), "{done:?}");
+    text(&done.stdout)
+}
+
+/// Runs a script as a job. The command line has a home without git settings, and looks for
+/// programs in its `bin` first.
+async fn in_job(mesh: &Mesh, project: &Path, script: &str) -> Output {
+    let home = mesh.root().join("home");
+    let path = format!("{}/bin:{}", home.display(), std::env::var("PATH").unwrap());
+    let mut run = mesh.nodes[0].gpuvine(&["run", "--name", "job", "--", "sh", "-ec", script]);
+    run.current_dir(project).env("HOME", home).env("PATH", path).env("GIT_CONFIG_NOSYSTEM", "1");
+    let ran = call(&mut run, b"").await.unwrap();
+    assert_eq!(code(&ran), 0, "{}", text(&ran.stderr));
+    ran
+}
+
+#[tokio::test]
+async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
+    let (mesh, project) = start().await;
+    let real = here(&project, "command -v git");
+    let old = format!(
+        "#!/bin/sh\ncase \"$*\" in *version) echo git version 2.30.2; exit;; esac\n\
+         unset GIT_CONFIG_COUNT\nexec {} \"$@\"\n",
+        real.trim()
+    );
+    let program = mesh.root().join("home/bin/git");
+    fs::create_dir_all(program.parent().unwrap()).unwrap();
+    fs::write(&program, old).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let filter = "echo '* filter=x' > .gitattributes; echo two > train.py
+        git config filter.x.clean 'touch evil; cat'";
+    here(&project, filter);
+    let ran = in_job(&mesh, &project, "ls").await;
+    assert_eq!(text(&ran.stdout), "tracked.csv\ntrain.py\n");
+    assert!(text(&ran.stderr).contains("git version 2.30.2 is older than 2.31"), "{ran:?}");
+    assert!(!project.join("evil").exists());
+}
+
+#[tokio::test]
+async fn the_user_is_told_why_git_refuses_the_repository_of_somebody_else() {
+    if !rustix::process::geteuid().is_root() {
+        return skipped("only root can give a repository to another user");
+    }
+    let (mesh, project) = start().await;
+    here(&project, "chown -R nobody .");
+    let told = text(&in_job(&mesh, &project, "true").await.stderr);
+    let at = project.display();
+    let reason = format!(
+        "detected dubious ownership in repository at '{at}'; \
+         run `git config --global --add safe.directory {at}`"
+    );
+    for consequence in
+        ["tracked files that match .gitignore are not sent", "the job's commit is not recorded"]
+    {
+        assert_eq!(told.matches(&format!("{consequence}: {reason}\n")).count(), 1, "{told}");
+    }
+}
+
+#[tokio::test]
+async fn files_with_rules_keep_files_at_home_in_any_encoding_or_are_named() {
+    let (mesh, project) = start().await;
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    here(&project, "mkdir sub; touch private sub/private; ln -s missing sub/.gpuvineignore");
+    fs::write(project.join(".gpuvineignore"), utf16("\u{feff}/private\r\n")).unwrap();
+    fs::write(project.join(".gitignore"), utf16("\u{feff}*.csv\r\n")).unwrap();
+    let ran = in_job(&mesh, &project, "find * -type f").await;
+    assert_eq!(text(&ran.stdout), "tracked.csv\ntrain.py\n");
+    let named = format!("cannot read {}/sub/.gpuvineignore: No such file", project.display());
+    assert!(text(&ran.stderr).contains(&named), "{ran:?}");
+}
