@@ -1,0 +1,168 @@
+"""Real daemons with simulated GPUs on 127.0.0.1, and the processes that tests start."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import psutil
+
+# Seconds that anything may take. The slowest step installs torch.
+PATIENCE = 900
+
+# What a machine may need to reach PyPI and the Hugging Face Hub.
+NETWORK = {
+    name: value
+    for name, value in os.environ.items()
+    if name.startswith(("HF_HUB_", "SSL_CERT_"))
+    or name.endswith("_CA_BUNDLE")
+    or name.lower() in ("hf_endpoint", "http_proxy", "https_proxy", "no_proxy")
+}
+
+# What a program prints when it has saved a checkpoint and waits to be interrupted.
+PAUSED = "paused\n"
+
+# Supervisors of tasks leave their daemon. As a subreaper, this parent keeps them in its tree.
+MACHINE = """
+import contextlib, ctypes, os, sys
+ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)
+os.spawnv(os.P_NOWAIT, sys.argv[1], sys.argv[1:])
+with contextlib.suppress(ChildProcessError):
+    while True:
+        os.wait()
+"""
+
+
+def until(what, find, patience=PATIENCE):
+    """Returns the first true value of `find`."""
+    deadline = time.monotonic() + patience
+    while not (found := find()):
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.2)
+    return found
+
+
+class Process:
+    """A running command whose output can be read at any time."""
+
+    def __init__(self, command, folder, env, logs):
+        self.command = [str(word) for word in command]
+        files = Path(tempfile.mkdtemp(dir=logs))
+        self.files = files / "stdout", files / "stderr"
+        with self.files[0].open("w") as stdout, self.files[1].open("w") as stderr:
+            self.popen = subprocess.Popen(
+                self.command,
+                cwd=folder,
+                env=env,
+                stdin=subprocess.PIPE,
+                stdout=stdout,
+                stderr=stderr,
+                start_new_session=True,
+            )
+
+    @property
+    def stdout(self):
+        return self.files[0].read_text(errors="replace")
+
+    @property
+    def stderr(self):
+        return self.files[1].read_text(errors="replace")
+
+    def __repr__(self):
+        return f"{' '.join(self.command)}\n{self.stdout[-3000:]}\n{self.stderr[-5000:]}"
+
+    def until_printed(self, text):
+        def is_printed():
+            has_ended = self.popen.poll() is not None
+            found = text in self.stdout or text in self.stderr
+            assert found or not has_ended, f"ended before it printed {text!r}: {self}"
+            return found
+
+        until(f"{self.command} prints {text!r}", is_printed)
+        return self
+
+    def resume(self):
+        """Lets a program continue that waits for a line of input."""
+        self.popen.stdin.write(b"\n")
+        self.popen.stdin.flush()
+
+    def wait(self):
+        code = self.popen.wait(PATIENCE)
+        self.popen.stdin.close()
+        return code
+
+    def output(self):
+        """The standard output of a command that must succeed."""
+        code = self.wait()
+        assert code == 0, f"exit code {code}: {self}"
+        return self.stdout
+
+    def output_without_pause(self):
+        """A program that should have resumed pauses again if it finds no checkpoint."""
+        until(
+            f"{self.command} ends", lambda: self.popen.poll() is not None or PAUSED in self.stdout
+        )
+        assert PAUSED not in self.stdout, f"it has not resumed: {self}"
+        return self.output()
+
+    def kill(self):
+        """Ends the command and all its descendants at once, as a crash of their machine does."""
+        if self.popen.poll() is None:
+            top = psutil.Process(self.popen.pid)
+            stopped = []
+            while new := [it for it in [top, *top.children(recursive=True)] if it not in stopped]:
+                for process in new:
+                    with contextlib.suppress(psutil.NoSuchProcess):
+                        process.suspend()
+                stopped += new
+            for process in stopped:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.kill()
+        self.wait()
+
+
+class Mesh:
+    """A laptop without GPUs, on which commands are typed, and the servers that have joined it."""
+
+    def __init__(self, root):
+        self.root = root
+        self.program = Path(os.environ["GPUVINE_BIN"]).resolve()
+        self.env = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(root / "home"), **NETWORK}
+        self.daemons = {}
+        self.processes = []
+        for folder in ("home", "logs"):
+            (root / folder).mkdir()
+
+    def start(self, command, folder="/", env=None):
+        process = Process(command, folder, {**self.env, **(env or {})}, self.root / "logs")
+        self.processes.append(process)
+        return process
+
+    def gpuvine(self, *arguments, folder="/"):
+        # The command line sends its own uv to nodes that have none.
+        command = [self.program, "--dir", self.root / "laptop", *arguments]
+        return self.start(command, folder, {"PATH": os.environ["PATH"]})
+
+    def ask(self, *arguments):
+        return json.loads(self.gpuvine("--json", *arguments).output())
+
+    def add(self, name, gpus="sim:4xA100-80G"):
+        up = [self.program, "--dir", self.root / name, "--json", "up", "--name", name]
+        up += ["--gpus", gpus, "--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns"]
+        if self.daemons:
+            up += ["--join", self.gpuvine("invite", "--user", "ada").output().strip()]
+        else:
+            self.gpuvine("init", "--user", "ada").output()
+        self.daemons[name] = self.start([sys.executable, "-c", MACHINE, *up]).until_printed("}\n")
+        until(f"{name} has joined", lambda: len(self.ask("nodes")) == len(self.daemons))
+
+    def stop(self):
+        for process in self.processes:
+            process.kill()
+        for name, daemon in self.daemons.items():
+            # pytest shows this if the test has failed.
+            print(f"--- log of {name}\n{daemon.stderr[-3000:]}")
