@@ -8,4 +8,10 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      # tests/real installs torch twice, which needs 15 GB.
+      - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: bash .ci/run
