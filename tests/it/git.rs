@@ -42,6 +42,48 @@ async fn in_job(mesh: &Mesh, project: &Path, script: &str) -> Output {
 }
 
 #[tokio::test]
+async fn git_gives_a_job_the_same_answers_as_here() {
+    let (mesh, project) = start().await;
+    let questions = "git rev-parse HEAD; git rev-parse --abbrev-ref HEAD; git log -1; git diff
+        git describe --tags --always --dirty; git status --porcelain; git remote get-url origin";
+    for change in [
+        "git remote add origin git@a.test:ada/x.git",
+        "git tag -a v1 -m one; echo two > train.py; touch new; rm tracked.csv",
+        "git commit -qam second; git checkout -q --detach",
+    ] {
+        here(&project, change);
+        let ran = in_job(&mesh, &project, questions).await;
+        assert_eq!(text(&ran.stdout), here(&project, questions), "after {change}");
+    }
+    let ran = in_job(&mesh, &project, "git rev-parse --show-toplevel; pwd -P").await;
+    let printed = text(&ran.stdout);
+    assert_eq!(printed.lines().next(), printed.lines().nth(1));
+}
+
+#[tokio::test]
+async fn git_works_in_a_submodule_of_a_job() {
+    let (mesh, project) = start().await;
+    let add = "git clone -q . ../library; git commit -qm second --allow-empty
+        git -c protocol.file.allow=always submodule -q add \"$PWD/../library\" lib
+        git commit -qm library; echo two > lib/train.py";
+    here(&project, add);
+    let questions = "git status --porcelain; git diff; cd lib; git rev-parse HEAD; git diff";
+    let ran = in_job(&mesh, &project, questions).await;
+    assert_eq!(text(&ran.stdout), here(&project, questions));
+}
+
+#[tokio::test]
+async fn a_job_learns_nothing_from_git_about_a_file_that_is_not_sent() {
+    let (mesh, project) = start().await;
+    let hide = "echo SECRET-1 > key; echo key > .gpuvineignore; git add .; git commit -qm key
+        echo SECRET-2 > key; git remote add origin https://ada:SECRET@a.test/x";
+    here(&project, hide);
+    let questions = "git status --porcelain; git cat-file --batch-all-objects --batch > all
+        cat all .git/config | grep -ac SECRET || true";
+    assert_eq!(text(&in_job(&mesh, &project, questions).await.stdout), "0\n");
+}
+
+#[tokio::test]
 async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
     let (mesh, project) = start().await;
     let real = here(&project, "command -v git");
