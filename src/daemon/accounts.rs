@@ -2,7 +2,7 @@
 
 use std::ffi::CString;
 use std::io;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -29,6 +29,8 @@ pub(crate) struct Accounts {
     default: TaskUser,
     /// Whether a task runs as the account with the name of the job's owner, if it exists.
     of_owners: bool,
+    /// The user that the membership of this node names, if it names one.
+    node_user: Option<String>,
 }
 
 /// The account of one task.
@@ -42,7 +44,7 @@ pub(crate) struct TaskUser {
 impl Accounts {
     /// Reads the accounts from the configuration. Fails if it names an account that does not exist
     /// or that this daemon cannot use.
-    pub(crate) fn new(config: &Config) -> Result<Self> {
+    pub(crate) fn new(config: &Config, node_user: Option<String>) -> Result<Self> {
         let own = || TaskUser { account: None, variables: unix_users::account() };
         let named = config.task_user.as_deref();
         let default = match named {
@@ -69,7 +71,7 @@ impl Accounts {
                 TaskUser::new(user)
             }
         };
-        Ok(Self { default, of_owners: config.owner_accounts })
+        Ok(Self { default, of_owners: config.owner_accounts, node_user })
     }
 
     /// The account for a task of this owner.
@@ -89,6 +91,15 @@ impl Accounts {
             Refusal::CannotStart { why, elsewhere: true }
         })?;
         Ok(user.unwrap_or_else(|| self.default.clone()))
+    }
+
+    /// Whether the tasks of an owner get the home directory of the account that they run as. They
+    /// do if it is the owner's own account; all other owners would share it.
+    pub(crate) fn is_at_home(&self, owner: &str, runs_as: &TaskUser) -> bool {
+        let value = |name: &str| runs_as.variables.iter().find(|it| it.0 == name.as_bytes());
+        let has_name = value("USER").is_some_and(|(_, user)| user == owner.as_bytes());
+        let runs_node = runs_as.account.is_none() && self.node_user.as_deref() == Some(owner);
+        (has_name || runs_node) && value("HOME").is_some()
     }
 
     /// The account for tasks whose owner has none here; `None` for the daemon's own user.
@@ -114,9 +125,7 @@ impl TaskUser {
         if has_home {
             variables.push(variable("HOME", user.dir.into_os_string().into_vec()));
         }
-        if user.shell.file_name().is_some_and(|name| name.as_bytes() != b"nologin") {
-            variables.push(variable("SHELL", user.shell.into_os_string().into_vec()));
-        }
+        variables.push(unix_users::shell(&user.shell));
         let account = Account { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups };
         Self { account: Some(account), variables }
     }

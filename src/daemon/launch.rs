@@ -1,6 +1,7 @@
 //! Starts the task of a lease, follows it to its end, and finds it again after a restart.
 
 mod adoption;
+mod spec;
 
 use std::ffi::OsStr;
 use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -13,7 +14,7 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::accounts::{Accounts, TaskUser};
+use super::accounts::Accounts;
 use super::files::{Files, Wanted};
 use super::gpus::Gpus;
 use super::inbox::Inbox;
@@ -32,9 +33,8 @@ use crate::model::stream::{Offer, Progress};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant};
 use crate::runtime::environment::team::TeamContext;
-use crate::runtime::environment::{TaskContext, environment, short_path};
 use crate::runtime::{
-    Backend as _, Ending, Event, Lane, ProcessBackend, Project, Recovered, Start, StartError, Task,
+    Backend as _, Ending, Event, Lane, ProcessBackend, Recovered, Start, StartError, Task,
     TaskFiles, Unsaved, spare_folder,
 };
 use crate::wire::codec;
@@ -209,13 +209,22 @@ impl Launcher {
             }
             false => None,
         };
+        let has_home = offer.command.env.iter().any(|(name, _)| name == b"HOME")
+            || self.accounts.is_at_home(&offer.owner, &user);
+        let home = match has_home {
+            true => None,
+            false => {
+                let home = self.files.home(&cache_user, user.account.clone()).await;
+                Some(bytes(home.map_err(StartError::Refused)?))
+            }
+        };
         // If this node is lost, its job starts elsewhere, so its home has to agree first.
         let (confirmed, team) =
             self.ask_home(record, &mut offer, starting).await.map_err(StartError::Refused)?;
         let (task, about) = (record.task, codec::encode(record));
         let gpus = (&gpus[..], gpu_files.filter(|_| self.backend.supervisors.isolates()));
         let spec = self.spec(record, gpus, offer, user, team.as_ref());
-        let start = Start { cache, data, home_confirmed: confirmed, ..spec };
+        let start = Start { cache, home, data, home_confirmed: confirmed, ..spec };
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await
     }
@@ -262,60 +271,6 @@ impl Launcher {
             Err(error) => Ok(matches!(error.kind(), NotFound | NotADirectory)),
         });
         matches!(timeout(DIRECTORY_FOUND_WITHIN, look).await, Ok(Ok(true)))
-    }
-
-    fn spec(
-        &self,
-        record: &LeaseRecord,
-        (gpus, gpu_files): (&[(GpuUuid, u32)], Option<Vec<PathBuf>>),
-        mut offer: Offer,
-        runs_as: TaskUser,
-        team: Option<&TeamContext>,
-    ) -> Start {
-        let task = record.task;
-        let work = self.files.work(task);
-        if let Some(files) = &offer.command.files {
-            let project = Project::place(&work);
-            // Without a slash at the end.
-            let folder = project.join(OsStr::from_bytes(&files.folder)).components().collect();
-            let folder = bytes(folder);
-            // Scripts for Slurm go there.
-            offer.command.env.insert(0, (ByteBuf::from("SLURM_SUBMIT_DIR"), folder.clone()));
-            offer.command.chdir = Some(folder);
-        }
-        let context = TaskContext {
-            task,
-            batch: offer.batch.as_ref(),
-            team,
-            restarts: offer.restarts,
-            job_name: &offer.name,
-            owner: &offer.owner,
-            node_name: &self.name,
-            node: self.me,
-            home_name: &offer.home_name,
-            gpus,
-            hides_other_gpus: gpu_files.as_ref().is_some_and(|files| !files.is_empty()),
-            machine: offer.machine,
-            share_bytes: record.share_bytes,
-            work: &work,
-            account: &runs_as.variables,
-        };
-        let (short_path, env) = (short_path(&context), environment(&context, &offer.command.env));
-        Start {
-            folder: bytes(self.files.folder(task)),
-            env,
-            account: runs_as.account,
-            command: offer.command,
-            output_max: self.output_max,
-            grace_ms: self.grace_ms(),
-            batch: offer.batch,
-            machine: offer.machine,
-            gpu_files: gpu_files.map(|files| files.into_iter().map(bytes).collect()),
-            host_file: team.map(TeamContext::host_file),
-            hosts: team.map(TeamContext::hosts).unwrap_or_default(),
-            short_path: Some(short_path),
-            ..Start::default()
-        }
     }
 
     /// Follows a running task: feeds its input and reports its end.

@@ -110,7 +110,8 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (inbox, requests) = Inbox::new();
     let (links_in, links) = watch::channel(Links::default());
     let job_files = Files::open(&config, &member.key, &net, &links, &inbox)?;
-    let (launcher, isolation) = launcher(&config, me, &name, &inbox, (job_files, gpus)).await?;
+    let (launcher, isolation) =
+        launcher(&config, &member, &name, &inbox, (job_files, gpus)).await?;
     tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
     let executor = Executor { launcher: Arc::clone(&launcher) };
     let (changes_in, changes) = watch::channel(1);
@@ -275,7 +276,7 @@ fn network(
 /// The launcher and, if tasks are not isolated, the reason.
 async fn launcher(
     config: &Config,
-    me: NodeId,
+    member: &Identity,
     name: &str,
     inbox: &Inbox,
     (job_files, gpus): (Files, Gpus),
@@ -285,7 +286,7 @@ async fn launcher(
     let files = TaskFiles::open(tasks.clone())
         .with_context(|| format!("cannot create {}", tasks.display()))?;
     let backend = ProcessBackend::new(files.clone(), program);
-    let accounts = Accounts::new(config)?;
+    let accounts = Accounts::new(config, member.own.user())?;
     let isolation = isolate(config, &backend.supervisors, accounts.default()).await;
     let launcher = Launcher {
         backend,
@@ -295,7 +296,7 @@ async fn launcher(
         table: Table::default(),
         ports: super::team::Ports::default(),
         directories: Lane::new(DIRECTORY_THREADS),
-        me,
+        me: member.key.id(),
         name: name.to_owned(),
         accounts,
         output_max: config.output_max_bytes,

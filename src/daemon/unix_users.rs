@@ -4,6 +4,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::sync::OnceLock;
 
 use nix::unistd::{Uid, User};
@@ -39,14 +40,24 @@ pub(super) fn account() -> Vec<Variable> {
         |name: &str, value: &OsStr| (ByteBuf::from(name), ByteBuf::from(value.as_bytes()));
     let Some(user) = user(rustix::process::geteuid().as_raw()) else {
         let home = std::env::var_os("HOME").unwrap_or_else(|| "/".into());
-        return vec![variable("HOME", &home)];
+        return vec![variable("HOME", &home), shell(Path::new(""))];
     };
     vec![
         variable("USER", OsStr::new(&user.name)),
         variable("LOGNAME", OsStr::new(&user.name)),
         variable("HOME", user.dir.as_os_str()),
-        variable("SHELL", user.shell.as_os_str()),
+        shell(&user.shell),
     ]
+}
+
+/// SHELL for an account with this shell. Accounts that cannot log in get a usual one, because
+/// programs run commands with it.
+pub(super) fn shell(of_account: &Path) -> Variable {
+    let works =
+        |shell: &&Path| !shell.ends_with("nologin") && !shell.ends_with("false") && shell.is_file();
+    let shell = [of_account, Path::new("/bin/bash")].into_iter().find(works);
+    let shell = shell.unwrap_or_else(|| Path::new("/bin/sh"));
+    (ByteBuf::from("SHELL"), ByteBuf::from(shell.as_os_str().as_bytes()))
 }
 
 /// Looks up a user. Blocks as long as the directory server needs.

@@ -1,4 +1,5 @@
-//! What the jobs of each user have installed on this node, for their next jobs.
+//! What the jobs of each user keep on this node for their next jobs: a home, and a cache with what
+//! they have installed.
 //!
 //! Each user has a folder of their own, which no task of another user can see: what is installed
 //! there is executed. The supervisor of a task that uses it keeps it locked.
@@ -54,6 +55,15 @@ impl TaskFiles {
         let opened = self.disk.run(move || open(&root, &name, account.as_ref()));
         in_time(opened).await.map_err(node_failure)
     }
+
+    /// The home of a user, for tasks that run as this account. Creates it if it does not exist.
+    pub(crate) async fn home(
+        &self,
+        user: &str,
+        account: Option<Account>,
+    ) -> Result<PathBuf, Refusal> {
+        self.cache(&format!("home of {user}"), account).await
+    }
 }
 
 /// The name of a folder for tasks that run as this account. Names of users may contain anything,
@@ -87,6 +97,8 @@ fn open(root: &Path, name: &str, account: Option<&Account>) -> io::Result<PathBu
     if let Some(account) = account {
         chown(&folder, Some(account.uid), Some(account.gid))?;
     }
+    // A task may have closed it, also to this daemon.
+    fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
     touch(&File::open(&folder)?)?;
     Ok(folder)
 }

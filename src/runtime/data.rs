@@ -115,10 +115,21 @@ impl SharedData {
         Path::new(WORK).join(PROJECT).join(OsStr::from_bytes(&self.at))
     }
 
-    /// Keeps it from being removed, for a task with this folder. The path leads through the mount
-    /// or the link; a relative one would lead to the empty folder below the mount.
+    /// Whether it is what prepares the task, such as an image, and not data that the user named.
+    #[cfg(target_os = "linux")]
+    pub(super) fn is_tool(&self) -> bool {
+        self.at.starts_with(b".gpuvine-")
+    }
+
+    /// Its folder, relative to that of a task. Supervisors cannot use its absolute path.
+    pub(super) fn seen_from(&self, task: &Path) -> io::Result<PathBuf> {
+        let below = self.folder().strip_prefix(task.parent().unwrap_or(task));
+        Ok(Path::new("..").join(below.map_err(io::Error::other)?))
+    }
+
+    /// Keeps it from being removed, for the task with this folder, which must be the current one.
     pub(super) fn lock(&self, task: &Path) -> io::Result<File> {
-        let folder = File::open(task.join(self.place()))?;
+        let folder = File::open(self.seen_from(task)?)?;
         folder.try_lock_shared()?;
         Ok(folder)
     }

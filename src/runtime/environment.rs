@@ -1,9 +1,10 @@
-//! The environment variables of a task. It inherits none from the daemon.
+//! The environment variables of a task. From the daemon, it inherits only `network.rs`.
 //!
 //! The user's variables override a small base. Ours override the user's, so that users cannot give
 //! themselves GPUs by setting a variable. The names are those that scripts already read: CUDA's and
 //! the container runtime's, Slurm's, and `GPUVINE_*` for the same values.
 
+pub(super) mod network;
 pub(crate) mod team;
 
 use std::collections::HashSet;
@@ -13,6 +14,7 @@ use std::sync::LazyLock;
 use serde_bytes::ByteBuf;
 
 use crate::model::array::Batch;
+use crate::model::files::PROJECT_DIR;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::machine_need::MachineNeed;
 use crate::model::task::TaskId;
@@ -40,6 +42,8 @@ pub(crate) struct TaskContext<'a> {
     pub(crate) batch: Option<&'a Batch>,
     /// The other tasks, if the job runs on several nodes.
     pub(crate) team: Option<&'a TeamContext>,
+    /// A port that no other task of the node has got, if the job runs on one node.
+    pub(crate) port: Option<u16>,
     /// How often the job has run before.
     pub(crate) restarts: u64,
     pub(crate) job_name: &'a str,
@@ -67,7 +71,6 @@ const AMD_CHOICES: [&str; 3] =
 
 /// The environment of a task. `user` has the variables that the user set.
 pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<Variable> {
-    let work = ByteBuf::from(context.work.as_os_str().as_bytes());
     let mut variables: Vec<Variable> = vec![
         path(context),
         pair("LANG", "C.UTF-8"),
@@ -77,16 +80,13 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
         // that in versions 4 and 5.
         pair("OMPI_MCA_ras", "^slurm"),
         pair("PRTE_MCA_ras", "^slurm"),
-        (ByteBuf::from("TMPDIR"), work.clone()),
-        // All nodes of a Ray cluster use the folder of the first one, and create sockets there.
-        (ByteBuf::from("RAY_TMPDIR"), short_path(context)),
-        // For accounts without a home directory: many programs keep caches there.
-        (ByteBuf::from("HOME"), work),
     ];
     if context.team.is_some() {
         variables.push(pair("OMPI_MCA_orte_default_hostfile", NO_MPIRUN));
         variables.push(pair("PRTE_MCA_prte_default_hostfile", NO_MPIRUN));
     }
+    // Otherwise `torchrun` takes port 29500 in every job.
+    variables.extend(context.port.map(|port| pair("PET_MASTER_PORT", &port)));
     if context.machine.cpus > 0 {
         // Otherwise libraries start a thread for each CPU of the node.
         variables.push(pair("OMP_NUM_THREADS", &context.machine.cpus));
@@ -100,9 +100,12 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
         variables.push(pair("XLA_PYTHON_CLIENT_PREALLOCATE", "false"));
         variables.push(pair("TF_FORCE_GPU_ALLOW_GROWTH", "true"));
     }
+    variables.extend(network::inherited(user));
     // They would choose other GPUs. CUDA_VISIBLE_DEVICES works for AMD, too.
     let chooses = |name: &[u8]| AMD_CHOICES.iter().any(|choice| choice.as_bytes() == name);
-    let user = user.iter().filter(|(name, _)| !chooses(name));
+    // The supervisor sets it to the path that the task really gets.
+    let is_claim = |name: &[u8]| name == PROJECT_DIR.as_bytes();
+    let user = user.iter().filter(|(name, _)| !chooses(name) && !is_claim(name));
     variables.extend(context.account.iter().chain(user).cloned().chain(ours(context)));
     // The last value of a variable counts. Users may set hundreds of thousands.
     let mut seen = HashSet::new();
@@ -112,7 +115,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables
 }
 
-/// A path that leads to the private folder of a task while it runs. It is the same on all nodes of
+/// Where a task gets a link to its temporary folder, if it needs one. It is the same on all nodes of
 /// a job, and short: the path of a Unix socket may have 107 bytes.
 pub(crate) fn short_path(context: &TaskContext<'_>) -> ByteBuf {
     let job = context.team.map_or(context.task.job, |it| it.team.job);
@@ -282,6 +285,7 @@ mod tests {
             task: TaskId { job: JobId::from_bits(1), attempt: Attempt(2), rank: 0 },
             batch,
             team: None,
+            port: None,
             restarts: 1,
             job_name: "train",
             owner: "ada",
@@ -350,9 +354,9 @@ mod tests {
 
     #[test]
     fn the_state_folder_may_have_any_name() {
-        let work = std::path::Path::new(std::ffi::OsStr::from_bytes(b"/w\xff"));
+        let work = std::path::Path::new(std::ffi::OsStr::from_bytes(b"/w\xff/tasks/1/work"));
         let variables = environment_of(None, &[], &[], work);
-        assert_eq!(value(&variables, "TMPDIR"), b"/w\xff");
+        assert!(value(&variables, "PATH").ends_with(b":/w\xff/bin"));
     }
 
     #[test]

@@ -26,28 +26,25 @@ const PACKED_MAX: u64 = 8 * 1024;
 /// The private folder, in which a task runs unless its user names another.
 pub(super) const WORK: &str = "work";
 
-/// Where tasks have a short path to their private folder, and how its name begins.
+/// The temporary folder of a task, which ends with it.
+pub(super) const TEMPORARY: &str = "tmp";
+
+/// Folders for the mounts of a task, which end with it.
+pub(super) const SCRATCH: &str = "scratch";
+
+/// The path at which a task has seen its copy of the project, if that is the user's path. Absolute
+/// links that the task has made begin with it.
+pub(super) const SHOWN_AT: &str = "shown-at";
+
+/// Where tasks have a short path to their temporary folder, and how its name begins.
 pub(super) const SHORT_PATHS: &str = "/tmp";
 pub(super) const SHORT_PATH: &str = "gpuvine-";
 
 /// Where a task has started in its copies of the job's files, in the folder of the task.
 pub(super) const START: &str = "start";
 
-/// What this program creates in the folder of a task with little output.
-const OURS: [&str; 12] = [
-    ABOUT,
-    BEGUN,
-    OUTCOME,
-    RESERVE,
-    SOCKET,
-    SPARE,
-    START,
-    WORK,
-    Output::Stdout.name(),
-    Output::Stderr.name(),
-    "stdout.times",
-    "stderr.times",
-];
+/// What this program creates in the folder of a task, besides the files of its outputs.
+const OURS: [&str; 9] = [ABOUT, BEGUN, OUTCOME, RESERVE, SHOWN_AT, SOCKET, SPARE, START, WORK];
 
 /// The tasks that have a folder in this one.
 pub(super) fn tasks(root: &Path) -> Vec<TaskId> {
@@ -62,8 +59,12 @@ pub(super) fn make(folder: &Path) -> io::Result<()> {
 }
 
 /// The outputs of a task, if they are small and complete and the task left no other files.
-/// Removes its private folder in that case.
+/// Removes its private folder in that case, and always what has ended with the task.
 pub(super) fn pack(folder: &Path, totals: Offsets) -> Option<Outputs> {
+    for ended in [TEMPORARY, SCRATCH].map(|name| folder.join(name)) {
+        // They have contents only if the supervisor was killed. What stays goes with the folder.
+        let _ = or_nothing(fs::remove_dir(&ended)).or_else(|_| remove(&ended));
+    }
     if totals.stdout.saturating_add(totals.stderr) > PACKED_MAX || !has_only_ours(folder).ok()? {
         return None;
     }
@@ -102,7 +103,8 @@ pub(super) fn bytes(folder: &Path) -> u64 {
 fn has_only_ours(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();
-        if !name.to_str().is_some_and(|name| OURS.contains(&name)) {
+        let is_output = |name: &str| Output::ALL.iter().any(|it| name.starts_with(it.name()));
+        if !name.to_str().is_some_and(|name| OURS.contains(&name) || is_output(name)) {
             return Ok(false);
         }
     }
@@ -110,7 +112,7 @@ fn has_only_ours(folder: &Path) -> io::Result<bool> {
 }
 
 /// Removes links that lead to folders of tasks that are gone. A supervisor that was killed leaves
-/// them behind, see `supervisor/short_path.rs`.
+/// them behind, see `supervisor/temporary.rs`.
 pub(super) fn remove_dead_links(links: &Path, root: &Path) {
     for entry in fs::read_dir(links).into_iter().flatten().flatten() {
         let is_ours = || entry.file_name().to_str().is_some_and(|it| it.starts_with(SHORT_PATH));

@@ -3,7 +3,10 @@
 //! Their versions may differ: an updated daemon finds the supervisors of the old one. Add new
 //! messages as new variants at the end.
 
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::AsyncReadExt as _;
@@ -66,8 +69,9 @@ pub(super) enum ToSupervisor {
 pub(crate) struct Start {
     /// The task's folder.
     pub(crate) folder: serde_bytes::ByteBuf,
-    /// The command. Its own variables are ignored, because `env` is complete.
+    /// The command. Its own variables only say what the user has set.
     pub(crate) command: TaskSpec,
+    /// The environment. The supervisor adds the paths that depend on its mounts.
     pub(crate) env: Vec<Variable>,
     /// Bytes kept of each output.
     pub(crate) output_max: u64,
@@ -82,6 +86,10 @@ pub(crate) struct Start {
     /// What the tasks of this user keep on the node, if the task needs it.
     #[serde(default)]
     pub(crate) cache: Option<serde_bytes::ByteBuf>,
+    /// The home that its user has on the node, if the task does not get that of its account. HOME
+    /// in `env` stays that of the account, where the node's installers are found.
+    #[serde(default)]
+    pub(crate) home: Option<serde_bytes::ByteBuf>,
     /// What the task only reads.
     #[serde(default)]
     pub(crate) data: Vec<SharedData>,
@@ -100,7 +108,8 @@ pub(crate) struct Start {
     /// The nodes of its job as lines for `/etc/hosts`, if there are several.
     #[serde(default)]
     pub(crate) hosts: String,
-    /// Leads to its private folder while it runs. See [`environment::short_path`].
+    /// Where a link to its temporary folder is made, if it needs one. See
+    /// [`environment::short_path`].
     ///
     /// [`environment::short_path`]: super::environment::short_path
     #[serde(default)]
@@ -111,6 +120,33 @@ pub(crate) struct Start {
     /// [`ProcessBackend::unconfined`]: super::ProcessBackend::unconfined
     #[serde(default)]
     pub(crate) adopted: Option<ForeignProcess>,
+}
+
+impl Start {
+    /// The task's folder.
+    pub(super) fn folder(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.folder))
+    }
+
+    /// The value of a variable of the task.
+    pub(super) fn variable(&self, name: &str) -> Option<&OsStr> {
+        let found = self.env.iter().find(|variable| variable.0 == name.as_bytes());
+        found.map(|(_, value)| OsStr::from_bytes(value))
+    }
+
+    /// Sets a variable of the task.
+    pub(super) fn set(&mut self, name: &str, value: &Path) {
+        self.env.retain(|variable| variable.0 != name.as_bytes());
+        self.env
+            .push((name.as_bytes().to_vec().into(), value.as_os_str().as_bytes().to_vec().into()));
+    }
+
+    /// Sets a variable of the task, unless its user has.
+    pub(super) fn set_default(&mut self, name: &str, value: &Path) {
+        if self.variable(name).is_none() {
+            self.set(name, value);
+        }
+    }
 }
 
 /// Supervisor to daemon.

@@ -14,6 +14,8 @@ mod child;
 mod context;
 mod control;
 mod directory;
+mod end;
+mod flush;
 #[cfg_attr(not(target_os = "linux"), path = "supervisor/no_login.rs")]
 mod login;
 mod output_pipes;
@@ -21,15 +23,13 @@ mod running;
 #[cfg_attr(not(target_os = "linux"), path = "supervisor/no_sandbox.rs")]
 mod sandbox;
 mod server;
-mod short_path;
 mod signals;
+mod temporary;
 mod timer;
 mod unsaved;
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
@@ -39,21 +39,22 @@ use rustix::time::Timespec;
 
 use self::batch::Elements;
 use self::child::Child;
-use self::context::SupervisorContext;
+use self::context::{Entered, SupervisorContext};
 use self::control::Control;
 use self::output_pipes::Drain;
 use self::running::Running;
-use self::short_path::ShortPath;
+use self::sandbox::Sandbox;
 use self::signals::{Signals, drain};
 use self::timer::Timer;
 use super::control_groups::{ControlGroups, Group};
-use super::folder::{Ending, OUTCOME, SOCKET, save};
+use super::folder::SOCKET;
 use super::open_files;
 use super::protocol::{Start, ToDaemon, ToSupervisor, node_failure};
 use crate::clock;
 use crate::model::grant::Refusal;
 use crate::model::stream::{Offsets, Output};
 use crate::model::task::Outcome;
+use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, earliest};
 
 /// Bytes written to an output file at once.
@@ -119,28 +120,26 @@ fn run_tasks(
     // A supervisor may be created before there is a task, so that the task need not wait for it.
     // Without a task, it ends together with its daemon.
     while let Some(mut start) = control.next_start()? {
-        let short_path = ShortPath::new(&start);
-        if !matches!(short_path, Ok(Some(_))) {
-            // Somebody else may have created it.
-            start.env.retain(|(name, _)| name != b"RAY_TMPDIR");
-        }
         // Take the task before anything is started: a daemon that restarts cancels tasks that no
         // supervisor has taken, and relies on them never starting.
         let started = context
-            .enter_folder(&start)
+            .enter_folder(&mut start)
             .map_err(|error| Refusal::CannotStart {
                 why: format!("the node cannot prepare the task's folder: {error}"),
                 elsewhere: true,
             })
-            .and_then(|locks| {
-                short_path.as_ref().map_err(Clone::clone)?;
+            .and_then(|entered| {
                 context.limit(&start).map_err(node_failure)?;
                 let [stdout, stderr] = Output::ALL.map(|it| Drain::new(it, start.output_max));
                 let mut outputs = [stdout.map_err(node_failure)?, stderr.map_err(node_failure)?];
+                if let Some(notice) = &entered.notice {
+                    let end = if start.command.terminal { "\r\n" } else { "\n" };
+                    outputs[1].append(&format!("gpuvine: {}{end}", printable(notice)));
+                }
                 let first = start.batch.as_ref().and_then(|batch| batch.iter().next());
-                Ok((locks, Child::spawn(&start, first, &mut outputs)?, outputs))
+                Ok((entered, Child::spawn(&start, first, &mut outputs)?, outputs))
             });
-        let (locks, child, outputs) = match started {
+        let (entered, child, outputs) = match started {
             Ok(started) => started,
             Err(refusal) => {
                 control.send(&ToDaemon::StartFailed(refusal));
@@ -148,8 +147,9 @@ fn run_tasks(
                 return Ok(());
             }
         };
-        let mut supervisor = Supervisor::new(&start, child, outputs, control, locks);
+        let mut supervisor = Supervisor::new(&start, child, outputs, control, entered);
         supervisor.group = context.group.as_ref();
+        supervisor.sandbox = context.sandbox.as_mut();
         supervisor.control.send(&ToDaemon::Started);
         control = supervisor.run(&signals)?;
         if start.machine.is_some() {
@@ -168,11 +168,11 @@ struct Supervisor<'a> {
     start: &'a Start,
     running: Running,
     group: Option<&'a Group>,
+    sandbox: Option<&'a mut Sandbox>,
     /// Standard output and standard error.
     outputs: [Drain; 2],
     control: Control,
-    /// Locked files. They show the next daemon that the supervisor is running.
-    locks: Vec<File>,
+    entered: Entered,
     /// Where the next daemon connects after the current one is gone.
     listener: Option<UnixListener>,
     /// When to try to listen again after a failure, such as a full disk.
@@ -193,15 +193,16 @@ impl<'a> Supervisor<'a> {
         child: Child,
         outputs: [Drain; 2],
         control: Control,
-        locks: Vec<File>,
+        entered: Entered,
     ) -> Self {
         Self {
             start,
             running: Running::new(child, Duration::from_millis(start.grace_ms)),
             group: None,
+            sandbox: None,
             outputs,
             control,
-            locks,
+            entered,
             listener: None,
             listen_at: None,
             reported: Offsets::default(),
@@ -438,27 +439,5 @@ impl<'a> Supervisor<'a> {
                 }
             }
         }
-    }
-
-    /// All processes are gone. Reads what is left in the pipes and reports the outcome.
-    fn finish(mut self, outcome: Outcome) -> std::io::Result<Control> {
-        for output in &mut self.outputs {
-            output.read_rest();
-            output.unsaved.finish(&mut self.control);
-        }
-        let totals = self.totals();
-        let ending = Ending { outcome: outcome.clone(), totals, at: Some(clock::wall()) };
-        // If this fails, a connected daemon still gets the outcome.
-        let saved = save(Path::new(OUTCOME), &ending);
-        // Unlock the files: the task is no longer supervised.
-        self.locks.clear();
-        std::env::set_current_dir("/")?;
-        self.control.send_last(&ToDaemon::Totals(totals));
-        self.control.send_last(&ToDaemon::Gone(outcome));
-        self.control.finish();
-        if self.listener.is_some() {
-            self.control.lose();
-        }
-        saved.map(|()| self.control)
     }
 }

@@ -193,11 +193,9 @@ async fn a_task_that_uses_too_much_memory_says_so() {
         assert_eq!(code(&output), 137, "{told}");
     }
     // What earlier tasks have left in memory does not count.
-    let left = "head -c 100M /dev/zero > /dev/shm/$GPUVINE_JOB_ID; echo $GPUVINE_JOB_ID";
-    let output = gpuvine(alpha, &["run", "-q", "--", "sh", "-c", left], b"").await;
-    let file = format!("/dev/shm/{}", text(&output.stdout).trim());
+    let left = "head -c 100M /dev/zero > /dev/shm/left";
+    assert_eq!(code(&gpuvine(alpha, &["run", "-q", "--", "sh", "-c", left], b"").await), 0);
     let output = gpuvine(alpha, &["run", "-q", "--mem", "64M", "--", "true"], b"").await;
-    std::fs::remove_file(file).unwrap();
     assert_eq!(code(&output), 0, "{}", text(&output.stderr));
     mesh.stop().await.unwrap();
 }

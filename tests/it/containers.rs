@@ -108,9 +108,9 @@ async fn a_job_runs_in_a_container_as_it_would_without_one() {
     let data = mesh.root().join("set");
     fs::create_dir(&data).unwrap();
     fs::write(data.join("x"), "data").unwrap();
-    let line = ["--data", data.to_str().unwrap(), "--", "sh", "-c", "cat set/x; touch set/y"];
+    let line = ["--data", data.to_str().unwrap(), "--", "sh", "-c", "touch set/y && cat set/x"];
     let (code, output, errors) = run(alpha, &root, &line, b"").await;
-    assert!(code == 1 && output == "data" && errors.contains("Read-only"), "{output}{errors}");
+    assert!(code == 0 && output == "data", "{output}{errors}");
     // Before the fix, it was 1.
     let (code, _, errors) = run(alpha, &root, &["--", "nonesuch"], b"").await;
     assert_eq!((code, &*errors), (127, "gpuvine: nonesuch: command not found\n"));
@@ -140,6 +140,31 @@ fn only_apptainer(mesh: &Mesh) -> Option<[String; 2]> {
     let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs::set_permissions(bin.join("apptainer"), executable).unwrap();
     Some(["-e".into(), format!("PATH={}", bin.display())])
+}
+
+#[tokio::test]
+async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
+    each_kind(async |mesh| {
+        let alpha = &mesh.nodes[0];
+        let Some(root) = project(mesh) else { return };
+        if alpha.output(&["run", "-G0", "--", "id", "-u"]).await.unwrap() != "65534\n" {
+            // The job would write to the real home of whoever runs the tests.
+            return;
+        }
+        let script = "PATH=/bin; pwd -P; echo > $TMPDIR/x && cd; \
+                      busybox mkdir -p .cache && echo run >> .cache/runs; cat .cache/runs";
+        let apptainer = only_apptainer(mesh);
+        let engines = [Some(Default::default()), apptainer].into_iter().flatten();
+        for (earlier, options) in engines.enumerate() {
+            let mut line = vec!["-e", "GPUVINE_PROJECT_DIR=/Users/ada/a, b:c"];
+            line.extend(options.iter().map(String::as_str).filter(|it| !it.is_empty()));
+            line.extend(["--", "/bin/sh", "-c", script]);
+            let (code, output, errors) = run(alpha, &root, &line, b"").await;
+            let expected = format!("/Users/ada/a, b:c\n{}", "run\n".repeat(earlier + 1));
+            assert_eq!((code, output), (0, expected), "{errors}");
+        }
+    })
+    .await;
 }
 
 /// It was built here, and no registry has it.

@@ -86,7 +86,7 @@ async fn a_command_joins_a_running_job_from_any_machine_of_its_user() {
     let job = sleeper(laptop, &["-e", "FOO=bar"]).await;
     for node in [laptop, pc] {
         let script = "echo $FOO $CUDA_VISIBLE_DEVICES $GPUVINE_JOB_ID $GPUVINE_NODE; \
-                      [ $PWD = $TMPDIR ] && echo there >&2; exit 7";
+                      [ ${PWD##*/} = work ] && echo there >&2; exit 7";
         let output = gpuvine(node, &["exec", &job, "--", "sh", "-c", script], b"").await;
         assert_eq!(text(&output.stdout), format!("bar 0 {job} gpu\n"), "{output:?}");
         assert_eq!((code(&output), text(&output.stderr)), (7, "there\n".into()));

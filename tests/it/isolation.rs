@@ -39,9 +39,10 @@ for process in /proc/[0-9]*; do
     ls "$process/root/$DIR" "$process/cwd/" "$process/fd/" && got "the files of $process"
     tr '\0' ' ' < "$process/cmdline" | grep -e ' up' -e sleep && got "$process is not mine"
 done
-[ "$(ls "$DIR/tasks")" = "$(basename "$(dirname "$TMPDIR")")" ] || got "others' folders"
+ls -d "$DIR"/tasks/*/* | grep -vx -e "$PWD" -e "$HOME" && got "others' folders"
+ls "$DIR/tasks" | grep -vx -e caches -e "$GPUVINE_TASK" && got "others' tasks"
 ls "$DIR/tasks/"*/stdout && got "output files"
-touch "$DIR/x" || touch "$DIR/tasks/x" || touch "$TMPDIR/../x" && got "a place beside its folder"
+touch "$DIR/x" || touch "$DIR/tasks/x" || touch ../x && got "a place beside its folder"
 umount -l "$DIR" && got "what was covered"
 unshare -Urm sh -c 'umount -l "$DIR"; cat "$DIR/mesh.key"' && got "what was covered, as root"
 mv "$(dirname "$DIR")" "$(dirname "$DIR").moved" && got "another folder in place of its own"
@@ -131,7 +132,7 @@ async fn a_task_reaches_nothing_but_its_own() {
         said.next_line().await.unwrap();
         // What jobs of others have installed.
         let caches = alpha.dir.join("tasks/caches");
-        std::fs::create_dir(caches).unwrap();
+        std::fs::create_dir_all(caches.join("of-others")).unwrap();
         // The socket of the API may be anywhere, and be writable for everyone.
         let api = mesh.root().join("api");
         std::fs::hard_link(alpha.dir.join("gpuvine.sock"), &api).unwrap();
@@ -145,7 +146,7 @@ async fn a_task_reaches_nothing_but_its_own() {
         assert_eq!(text(&output.stdout), "the end\n", "{}", text(&output.stderr));
         assert!(text(&output.stderr).contains("tasks and other containers cannot use"));
         // What a task must be able to do.
-        let script = "test $(ulimit -Hn) != 40 && echo kept > file && cat $TMPDIR/file && echo said > /dev/stderr \
+        let script = "test $(ulimit -Hn) != 40 && echo kept > file && cat file && echo said > /dev/stderr \
             && cat /proc/self/status > /dev/null && pwd && id -u";
         let output = gpuvine(alpha, &["run", "-q", "--", "sh", "-c", script], b"").await;
         assert_eq!(code(&output), 0, "{}", text(&output.stderr));
@@ -375,8 +376,7 @@ async fn a_job_of_another_machine_does_not_belong_to_an_account_with_the_name_of
     mesh.stop().await.unwrap();
 }
 
-/// Before the fix, each task was process 2. Two jobs with PyTorch then used the same file in
-/// `/dev/shm`, and one of them could abort.
+/// Programs name files after their process id, and the tasks of a user share a home.
 #[tokio::test]
 async fn tasks_that_run_at_the_same_time_have_different_process_ids() {
     if !Path::new("/proc/sys/kernel/ns_last_pid").exists() {

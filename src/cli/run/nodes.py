@@ -23,6 +23,11 @@ SIGNALS = {signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.
 
 bin = os.path.dirname(__file__)
 work = os.path.realpath(os.path.dirname(bin))
+# The copy has a second path on the nodes that show it where the project is on the user's machine.
+project = copy_of_project = os.path.join(work, "project")
+with contextlib.suppress(KeyError, OSError):
+    if os.path.samefile(os.environ["GPUVINE_PROJECT_DIR"], copy_of_project):
+        project = os.path.realpath(os.environ["GPUVINE_PROJECT_DIR"])
 # The commands of the job do not need it.
 key = os.environ.pop("GPUVINE_JOB_KEY", "").encode()
 
@@ -34,6 +39,11 @@ def tell(what):
 def fail(why):
     tell(why)
     sys.exit(1)
+
+
+def moved(path: str, old: str, new: str) -> str:
+    """The same place below the folder `new`, if the path is below `old`."""
+    return new + path[len(old):] if f"{path}/".startswith(f"{old}/") else path
 
 
 def proof(*values):
@@ -137,7 +147,7 @@ def serve(caller):
         changes.update((name, None) for name in own.keys() - variables.keys())
         # Output comes back if it is redirected. Otherwise it is that of the other node's task.
         copied = [output for output in [1, 2] if outputs[output - 1] != own_outputs[output - 1]]
-        inside = os.path.relpath(folder, work)
+        inside = os.path.relpath(moved(folder, project, copy_of_project), work)
         folder = folder if inside.startswith("..") else [inside]
         send(rank, [command, changes, folder, copied], caller)
 
@@ -269,7 +279,7 @@ def run(stream, command, changes, folder, copied):
     try:
         if isinstance(folder, list):
             # The script may have created it.
-            folder = os.path.join(work, *folder)
+            folder = moved(os.path.join(work, *folder), copy_of_project, project)
             os.makedirs(folder, exist_ok=True)
         if command[0] == "srun":
             command[0] = f"{bin}/srun"

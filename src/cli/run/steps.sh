@@ -48,7 +48,7 @@ unset GPUVINE_JOB_KEY MASTER_PORT PET_NNODES PET_NODE_RANK PET_MASTER_ADDR PET_M
 t=$(cd "$TMPDIR" && pwd -P) s=$(cd "$RAY_TMPDIR/" && pwd -P) w=$(pwd -P)
 if [ "$s" = "$t" ]; then
     case $w/ in "$t"/*) cd "$RAY_TMPDIR${w#"$t"}" || exit ;; esac
-    d=${SLURM_SUBMIT_DIR#"$TMPDIR"}
+    d=${SLURM_SUBMIT_DIR#"$t"}
     [ "$d" = "$SLURM_SUBMIT_DIR" ] || export SLURM_SUBMIT_DIR="$RAY_TMPDIR$d"
 fi
 exec "$@"

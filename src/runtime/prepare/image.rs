@@ -17,9 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use super::places::Place;
 use super::{PrepareError, os, value};
+use crate::model::files::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{IMAGE_FOLDER, Image};
-use crate::runtime::folders::WORK;
+use crate::runtime::environment::network::CERTIFICATES;
+use crate::runtime::folders::{SHORT_PATH, SHORT_PATHS, WORK};
 use crate::runtime::processes::MARK;
 use crate::runtime::programs::find_program;
 use crate::runtime::protocol::Start;
@@ -59,7 +61,8 @@ impl Container {
         let gpus: Vec<String> = gpus.map(str::to_owned).collect();
         let engine = engine(path, !gpus.is_empty())?;
         let is_set = |name: &&str| start.command.env.iter().any(|it| it.0 == name.as_bytes());
-        let unset = podman::ACCOUNT_VARIABLES.into_iter().filter(|name| !is_set(name));
+        let of_node = podman::ACCOUNT_VARIABLES.into_iter().chain(CERTIFICATES);
+        let unset = of_node.filter(|name| !is_set(name));
         let of_gpus = podman::GPU_VARIABLES.into_iter().filter(|_| Path::new(NVIDIA).exists());
         let unset = unset.chain(of_gpus).map(str::to_owned).collect();
         let work = Path::new(os(&start.folder)).join(WORK);
@@ -88,6 +91,34 @@ impl Container {
         let command = enter(&self, cache, &place.folder, line)?;
         Ok((command, place))
     }
+
+    /// The folders of the task that the container gets, at the same paths.
+    fn folders(&self) -> io::Result<Vec<PathBuf>> {
+        let project = std::env::var_os(PROJECT_DIR).map(PathBuf::from);
+        let temporary = temporary_link().map(|(_, folder)| folder);
+        let mut folders = vec![self.work.clone()];
+        for folder in project.into_iter().chain([std::env::current_dir()?]).chain(temporary) {
+            if !folders.iter().any(|above| folder.starts_with(above)) {
+                folders.push(folder);
+            }
+        }
+        Ok(folders)
+    }
+}
+
+/// TMPDIR and the folder that it leads to, if it is a link that the supervisor has made.
+fn temporary_link() -> Option<(PathBuf, PathBuf)> {
+    let link = std::env::temp_dir();
+    link.strip_prefix(SHORT_PATHS).ok()?.to_str()?.strip_prefix(SHORT_PATH)?;
+    let folder = link.read_link().ok()?;
+    Some((link, folder))
+}
+
+/// The value of `--mount` that shows a folder at the same path. Both engines read it as a line of
+/// CSV, so the path may have commas and colons.
+fn bind_option(folder: &Path) -> String {
+    let folder = folder.to_string_lossy().replace('"', "\"\"");
+    format!("type=bind,\"source={folder}\",\"destination={folder}\"")
 }
 
 /// The program that runs containers here.

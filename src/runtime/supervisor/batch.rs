@@ -83,6 +83,7 @@ impl Supervisor<'_> {
             // If this fails, the element gets a new one.
             let _ = fs::rename(folder, folder_of(index));
         }
+        self.entered.temporary.empty();
         let Ok(child) = Child::spawn(self.start, Some(index), &mut self.outputs) else {
             return false;
         };
@@ -149,14 +150,10 @@ mod tests {
         async fn start(&self, indexes: &str, command: TaskSpec) -> Task {
             let indexes = indexes.parse::<crate::model::array::Indexes>().unwrap();
             let count = indexes.len();
-            let work = self.files.work(TASK).into_os_string().into_vec();
             let start = Start {
                 folder: self.files.folder(TASK).into_os_string().into_vec().into(),
                 command,
-                env: vec![
-                    (b"PATH".to_vec().into(), b"/usr/bin:/bin".to_vec().into()),
-                    (b"TMPDIR".to_vec().into(), work.into()),
-                ],
+                env: vec![(b"PATH".to_vec().into(), b"/usr/bin:/bin".to_vec().into())],
                 output_max: 1 << 20,
                 grace_ms: 10_000,
                 batch: Some(Batch {
@@ -197,7 +194,7 @@ mod tests {
     #[tokio::test]
     async fn elements_run_one_after_the_other_each_in_a_folder_of_its_own() {
         let node = Node::new().await;
-        let text = "[ $PWD = $TMPDIR ] && ls && echo $SLURM_ARRAY_TASK_ID >&2 && \
+        let text = "mkdir $TMPDIR/own && ls && echo $SLURM_ARRAY_TASK_ID >&2 && \
                     printf %$(($GPUVINE_ARRAY_INDEX))d 0; \
                     [ $GPUVINE_ARRAY_INDEX = 5 ] && touch result; exit $GPUVINE_ARRAY_INDEX";
         let ended = end(node.start("2-8:3", script(text)).await).await;

@@ -301,11 +301,10 @@ fn in_task(process: &mut Command, start: &Start, index: Option<u32>) {
     let os = OsStr::from_bytes;
     let work = Path::new(os(&start.folder)).join(WORK);
     let private = index.map_or_else(|| work.clone(), |index| work.join(index.to_string()));
-    // For an element of an array, TMPDIR and HOME name its own folder, too.
-    let value = |value| if value == work.as_os_str() { private.as_os_str() } else { value };
     let of_element = index.map(|index| of_element(index, &start.env));
     let env = start.env.iter().chain(of_element.iter().flatten());
-    process.env_clear().envs(env.map(|(name, set)| (os(name), value(os(set)))));
+    process.env_clear().envs(env.map(|(name, set)| (os(name), os(set))));
+    process.envs(start.home.as_ref().map(|home| ("HOME", os(home))));
     process.current_dir(start.command.chdir.as_ref().map_or(&*private, |it| Path::new(os(it))));
 }
 

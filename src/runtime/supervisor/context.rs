@@ -2,15 +2,18 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Permissions};
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{PermissionsExt as _, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::sandbox::{self, Sandbox};
+use super::temporary::Temporary;
+use crate::model::files::PROJECT_DIR;
 use crate::runtime::control_groups::{ControlGroups, Group};
+use crate::runtime::copies::Project;
 use crate::runtime::environment::team::HOST_FILE;
-use crate::runtime::folder::{append_trail, reserve, take_task};
-use crate::runtime::folders::WORK;
+use crate::runtime::folder::{append_trail, reserve, save, take_task};
+use crate::runtime::folders::{SHOWN_AT, WORK};
 use crate::runtime::processes::Trail;
 use crate::runtime::protocol::Start;
 
@@ -22,6 +25,16 @@ pub(super) struct SupervisorContext {
     trail: Trail,
     /// Limits the tasks.
     pub(super) group: Option<Group>,
+}
+
+/// What a supervisor keeps while a task runs.
+pub(super) struct Entered {
+    /// Locked files. They show the next daemon that the supervisor is running, and keep what the
+    /// task uses from being removed.
+    pub(super) locks: Vec<File>,
+    pub(super) temporary: Temporary,
+    /// A message for the user, before the output of the command.
+    pub(super) notice: Option<String>,
 }
 
 impl SupervisorContext {
@@ -47,14 +60,12 @@ impl SupervisorContext {
         Ok(Some(Self { sandbox: Some(sandbox), trail, group }))
     }
 
-    /// Enters a task's folder and takes the task. Returns the locks that this process must keep
-    /// while the task runs.
-    pub(super) fn enter_folder(&mut self, start: &Start) -> std::io::Result<Vec<File>> {
-        let folder = Path::new(OsStr::from_bytes(&start.folder));
-        let cache = start.cache.as_ref().map(|cache| Path::new(OsStr::from_bytes(cache)));
+    /// Enters a task's folder and takes the task. Completes `start` with the paths that the task
+    /// gets.
+    pub(super) fn enter_folder(&mut self, start: &mut Start) -> std::io::Result<Entered> {
         match &mut self.sandbox {
-            Some(sandbox) => sandbox.show(folder, cache, start)?,
-            None => std::env::set_current_dir(folder)?,
+            Some(sandbox) => sandbox.show(start)?,
+            None => std::env::set_current_dir(start.folder())?,
         }
         let begun = take_task(Path::new("."))?;
         append_trail(&begun, &self.trail)?;
@@ -73,15 +84,55 @@ impl SupervisorContext {
             }
         }
         let mut locks = vec![begun];
-        if let Some(cache) = cache {
-            let cache = File::open(cache)?;
-            cache.try_lock_shared()?;
-            locks.push(cache);
+        for kept in start.cache.iter().chain(&start.home) {
+            let kept = File::open(OsStr::from_bytes(kept))?;
+            kept.try_lock_shared()?;
+            locks.push(kept);
         }
         for data in &start.data {
-            locks.push(data.lock(folder)?);
+            locks.push(data.lock(start.folder())?);
         }
-        Ok(locks)
+        let mut temporary = Temporary::create(start)?;
+        let is_private = self.sandbox.as_mut().map_or(Ok(false), |it| it.make_private(start))?;
+        let notice = self.place_project(start, is_private)?;
+        temporary.name(start, is_private)?;
+        Ok(Entered { locks, temporary, notice })
+    }
+
+    /// Lets a task with files start in them, at the path that they have on the user's machine if
+    /// that is possible. Returns a message for the user if an isolated task does not get that path.
+    fn place_project(
+        &mut self,
+        start: &mut Start,
+        has_private_tmp: bool,
+    ) -> std::io::Result<Option<String>> {
+        let Some(files) = &start.command.files else { return Ok(None) };
+        let mut project = Project::place(&start.folder().join(WORK));
+        let mut notice = None;
+        // The first value is that of `-e`, with which users can do without the path.
+        let wanted = start.command.env.iter().find(|(name, _)| name == PROJECT_DIR.as_bytes());
+        let wanted = wanted.map(|(_, path)| path).filter(|path| !path.is_empty());
+        if let (Some(sandbox), Some(wanted)) = (&mut self.sandbox, wanted) {
+            let path: PathBuf = Path::new(OsStr::from_bytes(wanted)).components().collect();
+            match sandbox.show_project(start, &path, has_private_tmp) {
+                Ok(()) => {
+                    save(Path::new(SHOWN_AT), wanted)?;
+                    project = path;
+                }
+                Err(why) => {
+                    let (path, project) = (path.display(), project.display());
+                    notice = Some(format!("the project is in {project}, not in {path}: {why}"));
+                }
+            }
+        }
+        // Without a slash at the end.
+        let folder: PathBuf = project.join(OsStr::from_bytes(&files.folder)).components().collect();
+        start.set(PROJECT_DIR, &project);
+        start.set("PWD", &folder);
+        // Scripts for Slurm go there.
+        start.set_default("SLURM_SUBMIT_DIR", &folder);
+        start.command.chdir = Some(folder.into_os_string().into_vec().into());
+        Ok(notice)
     }
 
     /// Keeps what the task asks for, and limits it to that.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
+use crate::runtime::account::Account;
 use crate::runtime::control_groups::ControlGroups;
 use crate::runtime::protocol::Start;
 
@@ -28,7 +29,19 @@ impl Sandbox {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn show(&mut self, _: &Path, _: Option<&Path>, _: &Start) -> io::Result<()> {
+    pub(super) fn show(&mut self, _: &Start) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub(super) fn make_private(&mut self, _: &Start) -> io::Result<bool> {
+        match *self {}
+    }
+
+    pub(super) fn show_project(&mut self, _: &Start, _: &Path, _: bool) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub(super) fn finish(&mut self, _: &Path, _: Option<&Account>) -> io::Result<()> {
         match *self {}
     }
 

@@ -3,24 +3,33 @@
 //! The supervisor is the first process of a PID namespace. So no process of a task can escape it, a
 //! task cannot kill it, and when it ends, the kernel ends all the others. In its mount namespace,
 //! `/proc` shows only that PID namespace. An empty file system covers the node's state folder and
-//! contains only the private folder of the current task, and the cache of its user if the task
-//! needs it. Data that the task reads is mounted in its private folder. The supervisor accesses
-//! the real state folder through a descriptor that it opened before. A task can open only the
-//! device files of its own GPUs (`gpu_files.rs`).
+//! contains only the private folder of the current task, and the home and the cache of its user.
+//! Data that the task reads is mounted in its private folder. The supervisor accesses the real
+//! state folder through a descriptor that it opened before. A task can open only the device files
+//! of its own GPUs (`gpu_files.rs`), has its own `/tmp` (`private.rs`), and finds its project at
+//! the user's path (`project_path.rs`).
+//!
+//! Each task gets a copy of the supervisor's mount namespace, so all its mounts end at once.
 //!
 //! Without root, a user namespace gives the permission to do this. Tasks lose that permission when
 //! they are executed, and mounts in their own namespaces cannot uncover anything (`MNT_LOCKED`).
 
 mod gpu_files;
+mod mirror;
+mod mounts;
+mod overlay;
+mod private;
+mod project_path;
 
-use std::ffi::OsString;
-use std::fs;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::ForkResult;
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, StatVfsMountFlags, mkdirat, openat, statvfs, unlinkat,
@@ -28,11 +37,14 @@ use rustix::fs::{
 use rustix::process::{DumpableBehavior, fchdir, set_dumpable_behavior, umask};
 
 pub(super) use self::gpu_files::hide_other_gpus;
+use self::mirror::Mirror;
 use super::login::replace;
 use super::server::fork_alone;
+use crate::runtime::account::Account;
 use crate::runtime::control_groups::ControlGroups;
 use crate::runtime::environment::team::with_hosts;
-use crate::runtime::folders::WORK;
+use crate::runtime::folder::make_dir;
+use crate::runtime::folders::{SCRATCH, TEMPORARY, WORK, remove};
 use crate::runtime::programs::shown_program;
 use crate::runtime::protocol::Start;
 
@@ -58,8 +70,8 @@ pub(super) fn enter_namespaces() -> io::Result<bool> {
 }
 
 /// Lets the process ids of this namespace begin far from those of other supervisors. Programs name
-/// files in `/tmp` and `/dev/shm` after their id: the OpenMP library of PyTorch aborts if another
-/// process is creating the same file. `outer` is the id of this process on the machine.
+/// files after their id, also in a home that several tasks share. `outer` is the id of this process
+/// on the machine.
 pub(super) fn spread_process_ids(outer: u32) -> io::Result<()> {
     let max = fs::read_to_string("/proc/sys/kernel/pid_max")?;
     let max: u64 = max.trim().parse().map_err(io::Error::other)?;
@@ -80,14 +92,16 @@ pub(super) struct Sandbox {
     tasks: OwnedFd,
     /// The same folder as tasks see it. Only this process can write to it.
     shown: OwnedFd,
-    /// The folders that are mounted there: the folder with all tasks, and paths below it.
-    mounted: Vec<(PathBuf, PathBuf)>,
-    /// The files that the current task does not see, such as those of other GPUs.
-    hidden: Vec<PathBuf>,
-    /// Folders to hide that do not exist yet. Checked again for each task.
+    /// The mount points of the current task there, each after its parent.
+    mount_points: Vec<PathBuf>,
+    /// The state folder, without links in its path.
+    state: PathBuf,
+    /// The mount namespace without the mounts of a task.
+    base: File,
+    /// The mirror in the namespace of the current task, if it has one.
+    mirror: Option<Mirror>,
+    /// Folders to hide that did not exist at first. Checked again for each task.
     absent: Vec<PathBuf>,
-    /// Number of mounts while no private folder is mounted.
-    mounts: usize,
     /// The resource limits of this process, which its tasks inherit.
     limits: Vec<u8>,
 }
@@ -112,6 +126,7 @@ impl Sandbox {
             groups.mounts().try_for_each(|mount| mount_read_only(mount, mount))?;
         }
         let real = open_folder(tasks)?;
+        let state = tasks.parent().unwrap_or(tasks).canonicalize()?;
         let program = shown_program(tasks);
         // Without it, tasks can run.
         let real_program = open_folder(&program).ok();
@@ -131,86 +146,142 @@ impl Sandbox {
             mount_read_only(Path::new("."), &program)?;
             std::env::set_current_dir("/")?;
         }
-        let (mounts, limits) = (count_mounts()?, limits()?);
-        let (mounted, hidden) = (Vec::new(), Vec::new());
-        Ok(Self { tasks: real, shown, mounted, hidden, absent, mounts, limits })
+        let sandbox = Self {
+            tasks: real,
+            shown,
+            mount_points: Vec::new(),
+            state,
+            base: File::open("/proc/self/ns/mnt")?,
+            mirror: None,
+            absent,
+            limits: limits()?,
+        };
+        sandbox.renew()?;
+        Ok(sandbox)
     }
 
-    /// Enters the folder of a task, and makes its private folder, its cache and its data visible to
-    /// it. Hides the GPUs that it has not got.
-    pub(super) fn show(
-        &mut self,
-        folder: &Path,
-        cache: Option<&Path>,
-        start: &Start,
-    ) -> io::Result<()> {
-        let (Some(name), Some(root)) = (folder.file_name(), folder.parent()) else {
-            return Err(io::ErrorKind::InvalidInput.into());
-        };
-        self.absent = empty(std::mem::take(&mut self.absent))?;
+    /// Enters a new mount namespace for the next task, and the folder with all tasks in it.
+    fn renew(&self) -> io::Result<()> {
+        // Only the current folder moves to the new namespace; descriptors do not.
         fchdir(&self.tasks)?;
-        self.mount(root, Path::new(name).join(WORK))?;
-        if let Some(cache) = cache {
-            self.mount(root, cache.strip_prefix(root).map_err(io::Error::other)?.to_owned())?;
+        unshare(CloneFlags::CLONE_NEWNS).map_err(with_context("cannot create namespaces"))
+    }
+
+    /// Enters the folder of a task, and makes its private folder, its home, its cache and its data
+    /// visible to it. Hides the GPUs that it has not got.
+    pub(super) fn show(&mut self, start: &Start) -> io::Result<()> {
+        let folder = start.folder();
+        std::env::set_current_dir(folder.file_name().ok_or(io::ErrorKind::InvalidInput)?)?;
+        empty(self.absent.clone())?;
+        self.mount(start, &folder.join(WORK))?;
+        for kept in start.cache.iter().chain(&start.home) {
+            self.mount(start, OsStr::from_bytes(kept).as_ref())?;
         }
-        for data in &start.data {
-            let from = data.folder().strip_prefix(root).map_err(io::Error::other)?;
-            let (place, work) = (folder.join(data.place()), folder.join(WORK));
-            if !place.starts_with(work) {
+        for (number, data) in start.data.iter().enumerate() {
+            let (from, place) = (data.seen_from(folder)?, folder.join(data.place()));
+            if !place.starts_with(folder.join(WORK)) {
                 return Err(io::ErrorKind::InvalidInput.into());
             }
-            mount_read_only(from, &place)?;
+            let account = start.account.as_ref();
+            if data.is_tool() || overlay::mount_writable(&from, &place, number, account).is_err() {
+                mount_read_only(&from, &place)?;
+            }
         }
         if let Some(own) = &start.gpu_files {
             hide_other_gpus(own)?;
         }
-        std::env::set_current_dir(name)?;
-        // Most programs need only addresses, and can run without it.
         if !start.hosts.is_empty()
             && let Ok(machine) = fs::read_to_string(HOSTS)
-            && replace(HOSTS, with_hosts(&machine, &start.hosts).into()).is_ok()
         {
-            self.hidden.push(HOSTS.into());
+            // Most programs need only addresses, and can run without it.
+            let _ = replace(HOSTS, with_hosts(&machine, &start.hosts).into());
         }
         Ok(())
     }
 
-    /// Makes a folder visible that is below the one with all tasks, which is the current folder.
-    fn mount(&mut self, root: &Path, private: PathBuf) -> io::Result<()> {
-        let folders: Vec<&Path> = private.ancestors().filter(|it| *it != Path::new("")).collect();
-        with_umask(|| {
-            let make = |it: &&Path| mkdirat(&self.shown, *it, Mode::from_raw_mode(0o755));
-            Ok(folders.iter().rev().try_for_each(make)?)
-        })?;
-        mount(Some(&private), &root.join(&private), None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-        self.mounted.push((root.to_owned(), private));
-        Ok(())
+    /// Gives the task its own `/tmp` and `/dev/shm`. Returns whether `/tmp` is its own.
+    pub(super) fn make_private(&mut self, start: &Start) -> io::Result<bool> {
+        let mut needed = private::named_paths(start);
+        needed.extend([self.state.clone(), start.folder().to_owned()]);
+        let is_private = private::cover_shared(start, needed)?;
+        if !is_private {
+            self.mount(start, &start.folder().join(TEMPORARY))?;
+        }
+        Ok(is_private)
     }
 
-    /// Hides the private folders of an ended task, and shows all GPUs again.
+    /// Shows the copy of the task's project at this path.
     ///
     /// # Errors
-    /// Also if the limits or the number of mounts have changed, because of the system or a task
-    /// that ran as root. The next task then needs a new sandbox.
-    pub(super) fn clear(&mut self) -> io::Result<()> {
-        for (root, private) in self.mounted.drain(..) {
-            umount2(&root.join(&private), MntFlags::MNT_DETACH)?;
-            for folder in private.ancestors().filter(|folder| *folder != Path::new("")) {
-                unlinkat(&self.shown, folder, AtFlags::REMOVEDIR)?;
+    /// Why that is not possible. The task can run without it.
+    pub(super) fn show_project(
+        &mut self,
+        start: &Start,
+        path: &Path,
+        has_private_tmp: bool,
+    ) -> io::Result<()> {
+        let needed = private::named_paths(start);
+        self.mirror = project_path::show(start, path, &self.state, &needed, has_private_tmp)?;
+        Ok(())
+    }
+
+    /// Makes a folder visible that is below the one with all tasks. The task's folder must be the
+    /// current one.
+    fn mount(&mut self, start: &Start, path: &Path) -> io::Result<()> {
+        let root = start.folder().parent().ok_or(io::ErrorKind::InvalidInput)?;
+        let private = path.strip_prefix(root).map_err(io::Error::other)?;
+        let mut folder = PathBuf::new();
+        for name in private {
+            folder.push(name);
+            if !self.mount_points.contains(&folder) {
+                with_umask(|| Ok(mkdirat(&self.shown, &folder, Mode::from_raw_mode(0o755))?))?;
+                self.mount_points.push(folder.clone());
             }
         }
-        for file in self.hidden.drain(..) {
-            umount2(&file, MntFlags::MNT_DETACH)?;
+        mounts::bind(&Path::new("..").join(private), path)
+    }
+
+    /// Removes the scratch folders of a task that has no process left, after keeping what belongs
+    /// to the node. This process stays in the task's folder.
+    pub(super) fn finish(&mut self, folder: &Path, account: Option<&Account>) -> io::Result<()> {
+        if !Path::new(SCRATCH).exists() {
+            return Ok(());
         }
-        gpu_files::show_all()?;
+        // Removing them while they have mounts would remove files of the node.
+        setns(&self.base, CloneFlags::CLONE_NEWNS)?;
+        fchdir(&self.tasks)?;
+        std::env::set_current_dir(folder.file_name().unwrap_or_default())?;
+        let kept = self.mirror.take().map_or(Ok(()), |mirror| mirror.write_back(account));
+        // The daemon tries again when it archives the task.
+        let _ = remove(Path::new(SCRATCH));
+        kept
+    }
+
+    /// Ends all mounts of an ended task, and with them its shared memory.
+    ///
+    /// # Errors
+    /// Also if a task has changed the limits of this process. The next task then needs a new
+    /// sandbox.
+    pub(super) fn clear(&mut self) -> io::Result<()> {
+        setns(&self.base, CloneFlags::CLONE_NEWNS)?;
+        for folder in self.mount_points.drain(..).rev() {
+            unlinkat(&self.shown, folder, AtFlags::REMOVEDIR)?;
+        }
         if limits()? != self.limits {
             return Err(io::Error::other("a task has changed the limits of its supervisor"));
         }
-        if rustix::process::geteuid().is_root() && count_mounts()? != self.mounts {
-            return Err(io::Error::other("a task has left mounts behind"));
-        }
-        Ok(())
+        self.renew()
     }
+}
+
+/// Creates a folder in that of the task, which is the current one, for a mount that ends with the
+/// task.
+fn scratch(name: &str) -> io::Result<PathBuf> {
+    if !Path::new(SCRATCH).exists() {
+        make_dir(Path::new(SCRATCH))?;
+    }
+    let folder = Path::new(SCRATCH).join(name);
+    make_dir(&folder).map(|()| folder)
 }
 
 /// Makes a folder visible in another place, where nobody can change what is in it. That mount ends
@@ -257,10 +328,6 @@ fn pin(folder: &Path) -> io::Result<()> {
 
 fn limits() -> io::Result<Vec<u8>> {
     fs::read("/proc/self/limits")
-}
-
-fn count_mounts() -> io::Result<usize> {
-    Ok(fs::read("/proc/self/mountinfo")?.iter().filter(|byte| **byte == b'\n').count())
 }
 
 fn open_folder(path: &Path) -> io::Result<OwnedFd> {

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use super::{ARCHIVES, Container, NVIDIA, qualified};
+use super::{ARCHIVES, CERTIFICATES, Container, NVIDIA, bind_option, qualified};
 use crate::runtime::prepare::{PrepareError, run};
 
 /// Exists if the node has GPUs of AMD.
@@ -50,9 +50,19 @@ pub(super) fn enter(
     }
     let mut command = apptainer();
     let folder = std::env::current_dir()?;
-    // Tasks of root have fewer privileges than Apptainer would ask for.
-    command.args(["exec", "--no-privs", "--writable-tmpfs", "--home"]).arg(&container.work);
-    command.arg("--bind").arg(&folder).arg("--pwd").arg(&folder);
+    // Tasks of root have fewer privileges than Apptainer would ask for, and no task can use the
+    // setuid starter that Apptainer prefers where it is installed.
+    command.args(["exec", "--no-privs", "--userns", "--writable-tmpfs", "--home"]);
+    let home = std::env::var_os("HOME").filter(|home| Path::new(home).is_dir());
+    command.arg(home.unwrap_or_else(|| container.work.clone().into()));
+    for folder in container.folders()? {
+        command.arg("--mount").arg(bind_option(&folder));
+    }
+    command.arg("--pwd").arg(&folder);
+    // The files that they name are not in the image.
+    for name in CERTIFICATES.iter().filter(|name| container.unset.iter().any(|it| it == *name)) {
+        command.env_remove(name);
+    }
     // Without FUSE, the image cannot be mounted, and is unpacked.
     command.args(File::options().write(true).open("/dev/fuse").is_err().then_some("--unsquash"));
     // It sees the device files that the task sees: those of its own GPUs.

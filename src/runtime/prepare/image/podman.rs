@@ -15,14 +15,15 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-use super::{Container, is_archive, qualified};
+use super::{Container, bind_option, is_archive, qualified, temporary_link};
+use crate::runtime::folders::SHORT_PATHS;
 use crate::runtime::prepare::{PrepareError, run};
 
 /// Variables that describe an account of the node. A container has its own, unless the user sets
@@ -44,6 +45,18 @@ const PROGRAM: &str = "/proc/self/exe";
 
 /// The home directory of root in most images.
 const HOME: &str = "/root";
+
+/// Caches in a home directory that last longer than a container. The rest of the home is that of
+/// the image. Where the image has `.cache`, the folders in it still get their links.
+const CACHES: [&str; 6] =
+    [".cache", ".cache/huggingface", ".cache/pip", ".cache/torch", ".cache/uv", ".triton"];
+
+/// What podman says if the file system of the state folder cannot hold images, as with NFS.
+const UNFIT_STORAGE: [[&str; 2]; 2] =
+    [["lsetxattr", "operation not supported"], ["overlay", "is not supported over"]];
+
+const UNFIT_STORAGE_HINT: &str = "the file system of its state folder cannot hold images, as with \
+                                  NFS: start its daemon with `--dir` on a local disk";
 
 /// Whether podman can give GPUs to containers.
 pub(super) fn knows_gpus() -> bool {
@@ -73,7 +86,7 @@ pub(super) fn enter(
         let output = run(command, "starting the container".into())?;
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-            false => Err(PrepareError::new(what(), &output)),
+            false => Err(failure(what(), &output)),
         }
     };
     let mut create = podman(place)?;
@@ -93,7 +106,12 @@ pub(super) fn enter(
         serde_json::from_str(&made).map_err(io::Error::from)?;
     let config: Config = serde_json::from_slice(&fs::read(config)?).map_err(io::Error::from)?;
     let folder = std::env::current_dir()?;
+    let caches = caches().into_iter().map(|(name, folder)| (Path::new(HOME).join(name), folder));
+    let links: Vec<_> = caches.chain(temporary_link()).collect();
     join(process)?;
+    // Small images have none.
+    let _ = fs::create_dir(SHORT_PATHS);
+    links.iter().for_each(|(link, target)| add_link(link, target));
     std::env::set_current_dir(folder)?;
     // First the one that would remove the files of the container.
     for pid in [monitor, process] {
@@ -162,12 +180,23 @@ fn image(
     }
     let pulled = run(&mut pull, format!("getting the image {name}"))?;
     if !pulled.status.success() {
-        return Err(PrepareError::new(format!("get the image {name}"), &pulled));
+        return Err(failure(format!("get the image {name}"), &pulled));
     }
     // An archive may name its image differently, or not at all.
     let image = String::from_utf8_lossy(&pulled.stdout).trim().to_owned();
     let entrypoint = entrypoint(&image)?.unwrap_or_default();
     Ok((image, entrypoint))
+}
+
+/// Why podman has failed. Prints what it said.
+fn failure(what: String, output: &Output) -> PrepareError {
+    let error = PrepareError::new(what.clone(), output);
+    let said = String::from_utf8_lossy(&output.stderr).to_lowercase();
+    let is_said = |words: &[&str; 2]| words.iter().all(|word| said.contains(word));
+    match UNFIT_STORAGE.iter().any(is_said) {
+        true => PrepareError::Node { what, why: UNFIT_STORAGE_HINT.into() },
+        false => error,
+    }
 }
 
 /// Podman with images and containers in this folder. What describes running containers is in
@@ -198,15 +227,25 @@ fn add_options(container: &Container, command: &mut Command) -> io::Result<()> {
     let shm_bytes = container.image.shm_bytes.unwrap_or(0);
     command.arg(format!("--shm-size={shm_bytes}b"));
     command.args(container.gpus.iter().map(|gpu| format!("--device=nvidia.com/gpu={gpu}")));
-    let current = std::env::current_dir()?;
-    let elsewhere = Some(&current).filter(|folder| !folder.starts_with(&container.work));
-    for folder in [&container.work].into_iter().chain(elsewhere) {
-        let mut volume = folder.clone().into_os_string();
-        volume.push(":");
-        volume.push(folder);
-        command.arg("--volume").arg(volume);
+    let caches = caches().into_iter().map(|(_, folder)| folder);
+    for folder in container.folders()?.into_iter().chain(caches) {
+        command.arg("--mount").arg(bind_option(&folder));
     }
     Ok(())
+}
+
+/// The caches in the task's home that a container gets: their names, and their folders.
+fn caches() -> Vec<(&'static str, PathBuf)> {
+    let Some(home) = std::env::var_os("HOME").map(PathBuf::from) else { return Vec::new() };
+    let caches = CACHES.into_iter().map(|name| (name, home.join(name)));
+    caches.filter(|(_, folder)| fs::create_dir_all(folder).is_ok()).collect()
+}
+
+/// Creates a link in the container, unless its image has something there.
+fn add_link(link: &Path, target: &Path) {
+    // Programs work without it, but download again.
+    let _ = link.parent().map(fs::create_dir_all);
+    let _ = symlink(target, link);
 }
 
 /// Containers need namespaces.
@@ -264,6 +303,19 @@ fn become_root((uid, gid): (u32, u32)) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_state_folder_on_nfs_is_a_problem_of_the_node() {
+        let is_of_node = |said: &str| {
+            let output = Output { status: Default::default(), stdout: vec![], stderr: said.into() };
+            matches!(failure("pull".into(), &output), PrepareError::Node { .. })
+        };
+        assert!(is_of_node(
+            "Error: writing blob: adding layer with blob \"sha256:31e3\": processing tar \
+             file(lsetxattr /bin: operation not supported): exit status 1\n"
+        ));
+        assert!(!is_of_node("Error: reading manifest x in docker.io/a/b: manifest unknown\n"));
+    }
 
     #[test]
     fn a_container_gets_its_gpus_by_their_names_in_cdi() {

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use serde_bytes::ByteBuf;
 
@@ -36,12 +36,6 @@ pub(in crate::runtime::supervisor) fn hide_other_gpus(own: &[ByteBuf]) -> io::Re
         mount(none, &file, none, flags, none).map_err(with_context("cannot hide a GPU"))?;
     }
     Ok(())
-}
-
-/// Shows all files again.
-pub(super) fn show_all() -> io::Result<()> {
-    let mut hidden = PLACES.into_iter().flat_map(numbered).filter(is_hidden);
-    Ok(hidden.try_for_each(|file| umount2(&file, MntFlags::MNT_DETACH))?)
 }
 
 fn is_hidden(file: &PathBuf) -> bool {

@@ -1,0 +1,73 @@
+//! The end of a task: keeps its results, removes what ends with it, and reports its outcome.
+
+use std::io;
+use std::path::Path;
+
+use super::control::Control;
+use super::{Supervisor, flush};
+use crate::clock;
+use crate::model::exit_status::ExitStatus;
+use crate::model::task::Outcome;
+use crate::model::text::printable;
+use crate::runtime::folder::{Ending, OUTCOME, save};
+use crate::runtime::protocol::ToDaemon;
+
+impl Supervisor<'_> {
+    /// All processes are gone. Reads what is left in the pipes and reports the outcome.
+    pub(super) fn finish(mut self, mut outcome: Outcome) -> io::Result<Control> {
+        self.entered.temporary.empty();
+        let (folder, account) = (self.start.folder(), self.start.account.as_ref());
+        if let Some(Err(error)) = self.sandbox.as_mut().map(|it| it.finish(folder, account)) {
+            outcome = failed_instead(outcome, &error.to_string());
+        }
+        for output in &mut self.outputs {
+            output.read_rest();
+            output.unsaved.finish(&mut self.control);
+        }
+        let has_results = flush::results();
+        let save = |outcome: &Outcome, totals| {
+            let ending = Ending { outcome: outcome.clone(), totals, at: Some(clock::wall()) };
+            save(Path::new(OUTCOME), &ending)
+        };
+        // If only saving the ending of a task without results fails, a connected daemon gets it.
+        let mut saved = Ok(());
+        let flushed = has_results.and_then(|has_results| match has_results {
+            true => save(&outcome, self.totals()).and_then(|()| flush::ending()),
+            false => {
+                saved = save(&outcome, self.totals());
+                Ok(())
+            }
+        });
+        if let Err(error) = flushed {
+            let why = format!("its node cannot write its results to the disk: {error}");
+            outcome = failed_instead(outcome, &why);
+            saved = save(&outcome, self.totals());
+        }
+        let totals = self.totals();
+        // Unlock the files: the task is no longer supervised.
+        drop(self.entered);
+        std::env::set_current_dir("/")?;
+        self.control.send_last(&ToDaemon::Totals(totals));
+        self.control.send_last(&ToDaemon::Gone(outcome));
+        self.control.finish();
+        if self.listener.is_some() {
+            self.control.lose();
+        }
+        saved.map(|()| self.control)
+    }
+}
+
+/// The outcome of a task whose files are not safe. A command that has failed keeps its own.
+fn failed_instead(mut outcome: Outcome, why: &str) -> Outcome {
+    let failed = Outcome::failed(printable(why));
+    match &mut outcome {
+        Outcome::Exited { code: 0 } => return failed,
+        Outcome::Batch { ended } => {
+            for element in ended.iter_mut().filter(|element| element.status.exit_code() == 0) {
+                element.status = ExitStatus::from(&failed);
+            }
+        }
+        _ => {}
+    }
+    outcome
+}

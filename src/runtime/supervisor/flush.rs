@@ -1,0 +1,113 @@
+//! Writes the results of an ended task to the disk, so that they survive a loss of power.
+
+use std::ffi::CStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fsync, openat, statat};
+
+use crate::model::files::join;
+use crate::runtime::copies::{Copies, DEPTH_MAX, PROJECT, open_below};
+use crate::runtime::folder::{OUTCOME, open_read};
+use crate::runtime::folders::WORK;
+
+/// Most files and folders that are flushed one by one. For more, one flush of the whole file system
+/// is faster, although it also waits for the files of other tasks.
+const ONE_BY_ONE_MAX: usize = 64;
+
+/// Python writes it in most jobs, and it is no result.
+const BYTECODE: &CStr = c"__pycache__";
+
+/// What a task has created or changed.
+struct Written {
+    /// The files that it was given.
+    copies: Option<Copies>,
+    /// The files and the folders above them.
+    open: Vec<OwnedFd>,
+}
+
+/// Flushes what the task of the current folder has written in its copy of the project, or else in
+/// its private folder. Returns whether there was anything.
+pub(super) fn results() -> io::Result<bool> {
+    let task: OwnedFd = File::open(".")?.into();
+    let mut written = Written { copies: None, open: Vec::new() };
+    if written.find(&task).is_err() {
+        // Also if the task has closed a folder to its own user, or has moved its project.
+        return file_system(&task).map(|()| true);
+    }
+    if written.open.is_empty() {
+        return Ok(false);
+    }
+    written.open.iter().try_for_each(fsync)?;
+    // A daemon needs the record of the task and its output to hand the results out.
+    for entry in fs::read_dir(".")? {
+        let entry = entry?;
+        let kind = entry.file_type()?;
+        if kind.is_file() || entry.file_name() == WORK {
+            open_read(&entry.path())?.sync_all()?;
+        }
+    }
+    fsync(task)?;
+    File::open("..")?.sync_all().map(|()| true)
+}
+
+/// Flushes the ending that was just saved in the current folder.
+pub(super) fn ending() -> io::Result<()> {
+    open_read(Path::new(OUTCOME))?.sync_all()?;
+    File::open(".")?.sync_all()
+}
+
+impl Written {
+    fn find(&mut self, task: &OwnedFd) -> io::Result<()> {
+        self.copies = Copies::load(Path::new("."))?;
+        let mut top = open_below(task, WORK.as_bytes())?;
+        if self.copies.is_some() {
+            top = open_below(&top, PROJECT.as_bytes())?;
+        }
+        self.find_in(top, b"", 0)
+    }
+
+    /// Adds what is new in a folder, and then the folder. Follows no link.
+    fn find_in(&mut self, folder: OwnedFd, path: &[u8], depth: usize) -> io::Result<()> {
+        let before = self.open.len();
+        let mut has_new_link = false;
+        for entry in Dir::read_from(&folder)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if [c".", c"..", BYTECODE].contains(&name) {
+                continue;
+            }
+            if self.open.len() > ONE_BY_ONE_MAX || depth > DEPTH_MAX {
+                return Err(io::ErrorKind::QuotaExceeded.into());
+            }
+            let path = join(path, name.to_bytes());
+            let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            let open = || openat(&folder, name, flags, Mode::empty());
+            match FileType::from_raw_mode(found.st_mode) {
+                FileType::Directory => self.find_in(open()?, &path, depth + 1)?,
+                _ if self.copies.as_ref().is_some_and(|it| it.has_unchanged(&path, &found)) => {}
+                FileType::RegularFile => self.open.push(open()?),
+                FileType::Symlink => has_new_link = true,
+                _ => {}
+            }
+        }
+        if has_new_link || self.open.len() > before {
+            self.open.push(folder);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn file_system(folder: &OwnedFd) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(folder)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn file_system(_: &OwnedFd) -> io::Result<()> {
+    rustix::fs::sync();
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! Adds a path to a folder of the node, for one task only.
+//!
+//! The task sees a folder of its own in that place. Each entry of the real folder is mounted in it,
+//! so the files below are those of the node. What the task creates directly in the mirror is copied
+//! to the real folder at its end, if the task could have created it there.
+
+use std::ffi::OsString;
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use nix::mount::{MsFlags, mount};
+use rustix::fs::{FsWord, fstatfs};
+use rustix::process::{chroot, fchdir};
+
+use super::mounts::{bind, give, make_own, path_of, show_entry};
+use super::{open_folder, scratch};
+use crate::runtime::account::Account;
+use crate::runtime::environment::PATH;
+use crate::runtime::folders::SCRATCH;
+use crate::runtime::supervisor::temporary::names;
+
+/// The name of the mirror among the task's scratch folders.
+const MIRROR: &str = "mirror";
+
+/// Most entries of a folder that gets a mirror. Each takes a mount.
+const ENTRIES_MAX: usize = 2_000;
+
+/// The type of the automounter's file system, which lists only what is mounted at the moment.
+const AUTOFS: FsWord = 0x0187;
+
+/// What the task's user may do in a folder of the node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rights {
+    pub(super) enter: bool,
+    pub(super) list: bool,
+    pub(super) create: bool,
+}
+
+/// A mirror that was mounted.
+#[derive(Debug)]
+pub(super) struct Mirror {
+    /// The real folder, if the task's user may create files in it.
+    writable: Option<PathBuf>,
+    /// The entries of the real folder.
+    shown: Vec<OsString>,
+    /// The path that was added.
+    added: PathBuf,
+}
+
+impl Mirror {
+    /// Covers the folder `real`, which is at `place`, with a mirror that has `content` at the
+    /// relative path `added`. A folder that the task cannot enter appears empty.
+    pub(super) fn mount(
+        (real, place): (&OwnedFd, PathBuf),
+        rights: Rights,
+        (content, added): (&Path, PathBuf),
+        account: Option<&Account>,
+    ) -> io::Result<Self> {
+        let shown = if rights.enter { entries(real, &place)? } else { Vec::new() };
+        let mirror = scratch(MIRROR)?;
+        bind(&mirror, &mirror)?;
+        make_way(&mirror, &added, account)?;
+        bind(content, &mirror.join(&added))?;
+        shown.iter().try_for_each(|name| show_entry(real, name, &mirror))?;
+        match rights {
+            Rights { create: true, .. } => give(&mirror, account, 0o755)?,
+            Rights { enter: true, list: false, .. } => give(&mirror, None, 0o111)?,
+            _ => give(&mirror, None, 0o555)?,
+        }
+        let (task, top) = (open_folder(Path::new("."))?, open_folder(&mirror)?);
+        mount(Some(&mirror), &path_of(real), None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
+        if place.parent().is_none() {
+            // A mount on `/` does not change the root of a process.
+            fchdir(top)?;
+            let changed = chroot(".");
+            fchdir(task)?;
+            changed?;
+        }
+        Ok(Self { writable: Some(place).filter(|_| rights.create), shown, added })
+    }
+
+    /// Copies what the task has created in the mirror to the real folder, as the task's user. This
+    /// process must be in the task's folder, and must have left the task's mount namespace.
+    pub(super) fn write_back(&self, account: Option<&Account>) -> io::Result<()> {
+        let Some(real) = &self.writable else { return Ok(()) };
+        let mirror = Path::new(SCRATCH).join(MIRROR);
+        fs::set_permissions(&mirror, Permissions::from_mode(0o700))?;
+        let task = open_folder(Path::new("."))?;
+        std::env::set_current_dir(mirror)?;
+        let copy = || self.copy_new(real);
+        let copied = account.map_or_else(copy, |account| account.call(copy).flatten());
+        fchdir(task)?;
+        copied.map_err(|error| {
+            io::Error::other(format!("cannot keep its new files in {}: {error}", real.display()))
+        })
+    }
+
+    /// Copies the new entries of the current folder.
+    fn copy_new(&self, real: &Path) -> io::Result<()> {
+        // A folder on the way stays if the task has put something into it.
+        self.added.ancestors().for_each(|folder| _ = fs::remove_dir(folder));
+        let mut new = names(Path::new("."))?;
+        new.retain(|name| self.shown.binary_search(name).is_err());
+        if new.is_empty() {
+            return Ok(());
+        }
+        let mut copy = Command::new("cp");
+        copy.env("PATH", PATH).args(["-RPp", "--"]).args(new).arg(real);
+        let copied = copy.stdin(Stdio::null()).output()?;
+        let said = String::from_utf8_lossy(&copied.stderr);
+        match copied.status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(said.lines().next().unwrap_or_default())),
+        }
+    }
+}
+
+/// The names in a folder of the node, in order.
+fn entries(real: &OwnedFd, place: &Path) -> io::Result<Vec<OsString>> {
+    let cannot = |why: &str| io::Error::other(format!("{} {why}", place.display()));
+    if fstatfs(real)?.f_type == AUTOFS {
+        return Err(cannot("belongs to an automounter"));
+    }
+    let entries = fs::read_dir(path_of(real)).map_err(|_| cannot("cannot be listed"))?;
+    let names = entries.take(ENTRIES_MAX + 1).map(|entry| Ok(entry?.file_name()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    if names.len() > ENTRIES_MAX {
+        return Err(cannot(&format!("has more than {ENTRIES_MAX} entries")));
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// Creates all folders of a relative path in a folder that no task has used yet.
+pub(super) fn make_way(top: &Path, way: &Path, account: Option<&Account>) -> io::Result<()> {
+    let mut folder = top.to_owned();
+    way.iter().try_for_each(|name| {
+        folder.push(name);
+        make_own(&folder, account)
+    })
+}
