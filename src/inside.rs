@@ -24,6 +24,7 @@ use self::place::Place;
 use crate::model::access::{Command, ToTask, ToUser};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::ProtocolError;
+use crate::runtime::PREPARE;
 use crate::wire::stream::{StreamError, split};
 
 /// Serves one user. The arguments say where the task's command runs; see
@@ -94,9 +95,15 @@ async fn run_task(command: &[OsString]) -> Result<u8, StreamError> {
     let ToTask::Resize(size) = reader.message().await? else {
         return Err(ProtocolError("a terminal must get its size first").into());
     };
+    let beginning = match command {
+        [_, purpose, pipe, ..] if purpose == PREPARE => {
+            pipe.to_str().and_then(|it| it.parse().ok())
+        }
+        _ => None,
+    };
     let args = command.iter().map(|arg| ByteBuf::from(arg.as_bytes())).collect();
     let command = Command { args, env: Vec::new(), terminal: Some(size) };
-    let mut sink = Sink::Task(output, Ending::new()?);
+    let mut sink = Sink::Task(output, Ending::new()?, beginning);
     let outcome = command::run(command, &Place::Here(Vec::new()), reader, &mut sink).await?;
     Ok(outcome
         .map_or(1, |outcome| u8::try_from(ExitStatus::from(&outcome).exit_code()).unwrap_or(1)))

@@ -1,6 +1,6 @@
 //! Watches the disk of the state folder. While it is full, the node accepts no new tasks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::inbox::Inbox;
 use crate::core::node::Input;
@@ -9,6 +9,19 @@ use crate::runtime::Space;
 
 /// Time between two checks. In that time a task can write a few gigabytes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Logs and returns a warning if the state folder is on NFS.
+pub(super) fn network_warning(folder: &Path) -> Option<String> {
+    #[cfg(target_os = "linux")]
+    let is_on_nfs = rustix::fs::statfs(folder).ok()?.f_type == rustix::fs::NFS_SUPER_MAGIC;
+    #[cfg(not(target_os = "linux"))]
+    let is_on_nfs = false;
+    let warning = format!(
+        "{} is on NFS, where podman cannot store images: use --dir with a folder on a local disk",
+        folder.display()
+    );
+    is_on_nfs.then_some(warning).inspect(|warning| tracing::warn!("{warning}"))
+}
 
 /// Tells the event loop when the disk becomes full and when it has space again.
 pub(super) async fn watch(folder: PathBuf, inbox: Inbox) {

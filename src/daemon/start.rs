@@ -181,7 +181,8 @@ fn diagnostics(config: &Config, member: &Identity, admitted: bool) -> Diagnostic
     let is_endorsed = credential.as_ref().is_some_and(|known| known.endorsed.is_some());
     let inviters = if is_endorsed { BTreeSet::new() } else { inviters(config, peers) };
     let limits = user_limits::allowed(&config.gpus_per_user, member.key.id(), member.own.rights());
-    let notes = notes.iter().cloned().chain(limits.err()).collect();
+    let notes = notes.iter().cloned().chain(limits.err());
+    let notes = notes.chain(disk::network_warning(&config.paths.dir)).collect();
     Diagnostics::new(notes, (!admitted).then_some((member.mesh, inviters)))
 }
 

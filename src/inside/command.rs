@@ -3,6 +3,7 @@
 
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
+use std::os::fd::RawFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
@@ -53,8 +54,9 @@ struct Started {
 pub(super) enum Sink {
     /// The user's stream.
     User(Writer),
-    /// The output of the task, which is stored like any other.
-    Task(Sender, Ending),
+    /// The output of the task, which is stored like any other. If the command is prepared first,
+    /// also the pipe whose end tells the supervisor that it has begun.
+    Task(Sender, Ending, Option<RawFd>),
 }
 
 /// Passes SIGTERM on to the command of a task. Interactive shells ignore it, but not the end of
@@ -94,7 +96,7 @@ impl Sink {
         match self {
             // The supervisor signals all processes that joined the task.
             Self::User(_) => None,
-            Self::Task(_, ending) => ending.next().await,
+            Self::Task(_, ending, _) => ending.next().await,
         }
     }
 
@@ -105,7 +107,7 @@ impl Sink {
                 writer.put::<ToUser>(&Frame::Data { output: Some(output), offset: 0, bytes });
                 writer.send().await
             }
-            Self::Task(pipe, _) => Ok(pipe.write_all(bytes).await?),
+            Self::Task(pipe, ..) => Ok(pipe.write_all(bytes).await?),
         }
     }
 
@@ -129,6 +131,10 @@ pub(super) async fn run(
         Ok(started) => started,
         Err(error) => return fail(&command, &error, sink).await.map(Some),
     };
+    if let Sink::Task(.., Some(beginning)) = sink {
+        // The command has inherited it. If this fails, preparing counts as never finished.
+        let _ = nix::unistd::close(*beginning);
+    }
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let (tell, mut taken) = watch::channel(0);
     // The user waits for the first number: earlier versions send none.

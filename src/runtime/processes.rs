@@ -177,6 +177,11 @@ pub(super) fn running(root: &Path, node: &str) -> BTreeSet<String> {
 
 /// All running descendants of a process.
 pub(super) fn descendants(of: u32) -> Vec<Pid> {
+    family(of).into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// The same, each after its parent and with that parent.
+pub(super) fn family(of: u32) -> Vec<(Pid, Pid)> {
     let mut children: BTreeMap<u32, Vec<(u32, bool)>> = BTreeMap::new();
     for pid in all() {
         if let Some(Stat { parent, lives, .. }) = Stat::of(pid) {
@@ -189,7 +194,7 @@ pub(super) fn descendants(of: u32) -> Vec<Pid> {
         for (pid, lives) in children.remove(&parent).unwrap_or_default() {
             next.push(pid);
             if lives {
-                found.extend(to_pid(pid));
+                found.extend(to_pid(pid).zip(to_pid(parent)));
             }
         }
     }
@@ -286,33 +291,32 @@ pub(super) fn signal(pids: &[Pid], signal: Signal) {
     }
 }
 
-/// How a process reacts to SIGINT, if it does not handle SIGTERM.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OnInterrupt {
-    Handles,
-    Ends,
+/// What a process does with signals.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dispositions {
+    /// A bit for each signal.
+    handled: u64,
+    ignored: u64,
 }
 
-/// `None` if it handles SIGTERM or ignores SIGINT.
-pub(super) fn on_interrupt(pid: Pid) -> Option<OnInterrupt> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let has = |set: &str, signal: Signal| {
-        let set = status.lines().find_map(|line| line.strip_prefix(set)?.strip_prefix(':'));
-        let set = set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0);
-        set >> (signal.as_raw() - 1) & 1 == 1
-    };
-    match has("SigCgt", Signal::INT) {
-        _ if has("SigCgt", Signal::TERM) || has("SigIgn", Signal::INT) => None,
-        true => Some(OnInterrupt::Handles),
-        false => Some(OnInterrupt::Ends),
+impl Dispositions {
+    /// A process that has ended handles and ignores nothing.
+    pub(super) fn of(pid: Pid) -> Self {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let set = |name: &str| {
+            let set = status.lines().find_map(|line| line.strip_prefix(name));
+            set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok()).unwrap_or(0)
+        };
+        Self { handled: set("SigCgt:"), ignored: set("SigIgn:") }
     }
-}
 
-/// Sends SIGTERM to a process group. Returns whether the group exists.
-pub(super) fn end_group(group: Pid) -> bool {
-    let found = kill_process_group(group, Signal::TERM).is_ok();
-    // A stopped process handles SIGTERM only after it continues.
-    found && kill_process_group(group, Signal::CONT).is_ok()
+    pub(super) const fn handles(self, signal: Signal) -> bool {
+        self.handled >> (signal.as_raw() - 1) & 1 == 1
+    }
+
+    pub(super) const fn ignores(self, signal: Signal) -> bool {
+        self.ignored >> (signal.as_raw() - 1) & 1 == 1
+    }
 }
 
 /// All process ids of the machine.

@@ -24,6 +24,7 @@ mod running;
 mod sandbox;
 mod server;
 mod signals;
+mod stopping;
 mod temporary;
 mod timer;
 mod unsaved;
@@ -251,6 +252,9 @@ impl<'a> Supervisor<'a> {
             drain(&signals.children);
             self.accept();
             self.on_control();
+            if self.timer.is_preparing() && self.running.child.has_begun() {
+                self.timer.begin(&self.start.command, clock::now());
+            }
             self.running.child.feed();
             if let Some(taken) = self.running.child.newly_taken_stdin() {
                 self.control.send(&ToDaemon::StdinTaken(taken));
@@ -294,7 +298,7 @@ impl<'a> Supervisor<'a> {
         fds.extend(self.listener.iter().map(|listener| PollFd::new(listener, PollFlags::IN)));
         fds.extend(self.control.poll_fd());
         fds.extend(self.outputs.iter().filter_map(Drain::poll_fd));
-        fds.extend(self.running.child.poll_fd());
+        fds.extend(self.running.child.poll_fds());
         // After a suspend, another node may already run the job.
         let alarm = self.timer.contact_deadline().and_then(clock::alarm);
         fds.extend(alarm.iter().map(|alarm| PollFd::new(alarm, PollFlags::IN)));
@@ -323,7 +327,10 @@ impl<'a> Supervisor<'a> {
             timer::warn(running.child.pid, warning);
         }
         if let Some(secs) = self.timer.take_limit(now) {
-            running.end_as(Outcome::time_limit_reached(secs));
+            running.end_as(match self.timer.is_preparing() {
+                true => timer::unprepared_after(secs),
+                false => Outcome::time_limit_reached(secs),
+            });
         }
         if let Some((kill_at, outcome)) = self.timer.take_contact_limit(now) {
             self.is_stopping = true;
@@ -410,10 +417,7 @@ impl<'a> Supervisor<'a> {
                 ToSupervisor::Stop(grace_ms) => {
                     self.is_stopping = true;
                     let grace = Duration::from_millis(grace_ms);
-                    match self.start.command.watched {
-                        true => self.running.interrupt(grace),
-                        false => self.running.end(grace),
-                    }
+                    self.running.end(grace, self.start.command.watched);
                 }
                 ToSupervisor::Read(output, upto) => {
                     self.outputs[output as usize].unsaved.read(upto);

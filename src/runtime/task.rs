@@ -180,7 +180,7 @@ impl Task {
 }
 
 impl TaskControl {
-    /// Ends the task: SIGTERM to its process group, then SIGKILL to all its processes after
+    /// Ends the task: asks its processes to end, then sends SIGKILL to all its processes after
     /// `grace`. Fails if the supervisor is gone, and with it the task.
     pub(crate) async fn stop(&self, grace: Duration) -> io::Result<()> {
         let millis = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);

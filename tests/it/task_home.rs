@@ -1,10 +1,12 @@
-//! The home, the temporary folders, the project path and the network settings of a task.
+//! The environment of a task: its home, its temporary folders, the path of its project, its network
+//! settings, and how it ends.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use testnet::live::mesh::{Mesh, Node, Program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
@@ -310,5 +312,193 @@ async fn two_jobs_on_one_node_get_different_ports_for_torchrun() {
     assert_ne!(first, second.trim());
     assert_eq!(printed(alpha, "/", &["-ePET_MASTER_PORT=7"], "echo $PET_MASTER_PORT").await, "7\n");
     cancel(alpha, run).await;
+    mesh.stop().await.unwrap();
+}
+
+/// Saves on the signal in its argument. That takes a while and needs its worker, which SIGTERM and
+/// SIGINT would end, as with a `DataLoader`.
+const TRAINER: &str = r#"
+import multiprocessing, signal, sys, time
+def work(pipe):
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    while True:
+        pipe.send(pipe.recv())
+near, far = multiprocessing.Pipe()
+worker = multiprocessing.get_context("fork").Process(target=work, args=[far], daemon=True)
+worker.start()
+far.close()
+signals = []
+if sys.argv[1] == "TERM":
+    signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
+try:
+    print("ready")
+    while not signals:
+        time.sleep(0.01)
+except KeyboardInterrupt:
+    signals.append(1)
+for _ in range(50):
+    near.send("batch")
+    near.recv()
+    time.sleep(0.01)
+print("saved after", len(signals))
+"#;
+
+/// Runs so many trainers with this command line, and stops the job when all are ready.
+async fn stop_trainers(node: &Node, root: &Path, line: &[&str], trainers: usize, interrupt: bool) {
+    let mut run = node.gpuvine(&[&["run", "-q", "-G0", "--name", "first"], line].concat());
+    run.current_dir(root).stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut run = run.spawn().unwrap();
+    let mut said = BufReader::new(run.stdout.take().unwrap()).lines();
+    let mut expect = async |expected: &str| {
+        for _ in 0..trainers {
+            assert_eq!(said.next_line().await.unwrap().as_deref(), Some(expected), "{line:?}");
+        }
+    };
+    expect("ready").await;
+    match interrupt {
+        true => {
+            let pid = Pid::from_raw(run.id().unwrap().cast_signed()).unwrap();
+            kill_process(pid, Signal::INT).unwrap();
+        }
+        false => drop(node.output(&["cancel", "first"]).await.unwrap()),
+    }
+    expect("saved after 1").await;
+    run.wait().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of stop signals: it needs python3");
+    }
+    let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let files = [("train.py", TRAINER), ("train.sh", "python3 train.py TERM\necho next\n")];
+    let root = project(&mesh, "project", &files);
+    let mut scripts = vec![
+        "exec python3 train.py TERM",
+        "python3 train.py TERM; echo next",
+        "bash train.sh | tee log",
+        "trap 'true' TERM EXIT; python3 train.py TERM; true",
+        "trap 'kill $!; wait $!' TERM; python3 train.py TERM & wait",
+        "timeout 1000 python3 train.py TERM; true",
+        "exec python3 -c 'import os; os.system(\"python3 train.py TERM\")'",
+    ];
+    scripts.extend(on_all_nodes("uv").then_some("uv run --no-project bash train.sh"));
+    for script in scripts {
+        stop_trainers(alpha, &root, &["--", "bash", "-c", script], 1, false).await;
+    }
+    let interrupted = ["--", "bash", "-c", "python3 train.py INT | tee log; echo next"];
+    stop_trainers(alpha, &root, &interrupted, 1, true).await;
+    let copies = ["--ntasks-per-node", "2", "--", "bash", "train.sh"];
+    stop_trainers(alpha, &root, &copies, 2, false).await;
+    let steps = ["-N2", "--", "sh", "-c", "srun python3 train.py TERM; true"];
+    stop_trainers(alpha, &root, &steps, 2, false).await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_trainer_saves_at_its_time_limit_and_other_processes_are_asked_before_they_are_killed() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of stop signals: it needs python3");
+    }
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = project(&mesh, "project", &[("train.py", TRAINER)]);
+    let output = script(&mesh.nodes[0], &root, &["-t3s"], "python3 train.py TERM; true").await;
+    assert_eq!((code(&output), text(&output.stdout)), (124, "ready\nsaved after 1\n".into()));
+    // The main process never ends.
+    let stubborn = "exec python3 -c 'import os, signal, time\n\
+                    signal.signal(15, lambda *_: print(name))\n\
+                    name = \"main\" if os.fork() else \"worker\"\ntime.sleep(1000)'";
+    let output = script(&mesh.nodes[0], &root, &["-t3s"], stubborn).await;
+    assert_eq!((code(&output), text(&output.stdout)), (124, "main\nworker\n".into()));
+    mesh.stop().await.unwrap();
+}
+
+/// Runs a program of the system, and returns whether it has succeeded.
+fn system(line: &str) -> bool {
+    Command::new("sh").args(["-c", line]).status().is_ok_and(|status| status.success())
+}
+
+/// A copy of the image of a disk has what the disk has after a loss of power.
+#[tokio::test]
+async fn the_results_of_a_job_that_has_succeeded_are_on_the_disk() {
+    let mut mesh = Mesh::empty().unwrap();
+    let top = mesh.root().display().to_string();
+    let mount = "truncate -s 400M disk && /sbin/mkfs.ext4 -q disk && mkdir alpha after && \
+                 mount -o loop,commit=600 disk alpha";
+    if !rustix::process::geteuid().is_root() || !system(&format!("cd {top} && {mount}")) {
+        return skipped("a test of a loss of power: it needs root, mkfs.ext4 and a loop device");
+    }
+    mesh.add(&program(), "alpha", &["--gpus", "none"]).await.unwrap();
+    let root = project(&mesh, "project", &[("model", "of yesterday")]);
+    let few = "mkdir runs; seq 9999 > runs/new; seq 9999 > model";
+    let many =
+        "mkdir runs; for name in $(seq 99) new; do seq 9999 > runs/$name; done; cp runs/1 model";
+    let mut found = Vec::new();
+    for write in [few, many] {
+        let task =
+            printed(&mesh.nodes[0], &root, &[], &format!("{write}; echo $GPUVINE_TASK")).await;
+        let check = format!(
+            "cd {top} && cp disk copy && mount -o loop copy after || exit\n\
+             (cd after/tasks/{} && grep -q exited outcome && test -s begun && cd work/project && \
+             seq 9999 | cmp - model && cmp model runs/new)\n\
+             code=$?; umount after; exit $code",
+            task.trim()
+        );
+        found.push(system(&check));
+    }
+    system(&format!("umount --lazy {top}/alpha"));
+    mesh.stop().await.unwrap();
+    assert_eq!(found, [true, true]);
+}
+
+/// A project whose packages are installed by this script, in the place of uv. Returns the option
+/// with which a job finds it.
+fn with_installer(mesh: &Mesh, script: &str) -> (std::path::PathBuf, String) {
+    let uv = format!("#!/bin/sh\n{script}\nPATH=/usr/local/bin:/usr/bin:/bin exec uv \"$@\"\n");
+    let bin = project(mesh, "bin", &[("uv", &uv)]);
+    open_to_all(&bin.join("uv"));
+    let root = project(mesh, "project", &[("requirements.txt", "# nothing\n")]);
+    (root, format!("-ePATH={}:/usr/local/bin:/usr/bin:/bin", bin.display()))
+}
+
+#[tokio::test]
+async fn preparing_does_not_count_towards_the_time_limit() {
+    if !["uv", "python3"].into_iter().all(on_all_nodes) {
+        return skipped("a test of the time limit: it needs uv and python3");
+    }
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let (root, path) = with_installer(&mesh, "case \"$*\" in *install*) sleep 3; esac");
+    let options = [&path, "--deps", "requirements.txt", "-t2s"];
+    let output = script(&mesh.nodes[0], &root, &options, "echo begun; sleep 1000").await;
+    assert_eq!((code(&output), text(&output.stdout)), (124, "begun\n".into()), "{output:?}");
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn packages_are_fetched_through_the_proxy_of_the_daemon() {
+    if !["uv", "python3"].into_iter().all(on_all_nodes) {
+        return skipped("a test of proxies: it needs uv and python3");
+    }
+    let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let variable = format!("http_proxy=http://{}", proxy.local_addr().unwrap());
+    let prefix = vec![variable.into(), "NO_PROXY=lab".into(), program().path.into()];
+    let mesh = Mesh::start(&Program { path: "env".into(), prefix }, &[("alpha", "none")]).await;
+    let mesh = mesh.unwrap();
+    let alpha = &mesh.nodes[0];
+    let own =
+        printed(alpha, "/", &["-eHTTP_PROXY=x"], "echo $http_proxy$HTTP_PROXY $NO_PROXY").await;
+    assert_eq!(own, "x lab\n");
+    let root = project(&mesh, "project", &[("requirements.txt", "six\n")]);
+    let index = format!("-eUV_DEFAULT_INDEX=http://{}/simple", proxy.local_addr().unwrap());
+    let options = ["--deps", "requirements.txt", &index];
+    let asked = async { BufReader::new(proxy.accept().await?.0).lines().next_line().await };
+    let request = tokio::select! {
+        request = asked => request.unwrap().unwrap(),
+        output = script(alpha, &root, &options, "true") => panic!("{output:?}"),
+    };
+    // Only a proxy is told the whole address.
+    assert!(request.starts_with("GET http://127.0.0.1:"), "{request}");
     mesh.stop().await.unwrap();
 }

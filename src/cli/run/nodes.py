@@ -20,6 +20,9 @@ STRANGERS_MAX = 100
 # For how many seconds the first node and another one look for each other.
 LOST_AFTER = 300
 SIGNALS = {signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
+# The same as in supervisor/stopping.rs.
+SHELLS = ["ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "sh", "tcsh", "zsh"]
+LAUNCHERS = ["dumb-init", "micromamba", "pixi", "timeout", "uv"]
 
 bin = os.path.dirname(__file__)
 work = os.path.realpath(os.path.dirname(bin))
@@ -323,10 +326,37 @@ def follow(stream, process, kill_wait):
 
 
 def kill(process, number):
-    if process.poll() is None:
-        if number in [signal.SIGINT, signal.SIGTERM]:
-            running[process] = running.get(process) or time.monotonic()
+    if process.poll() is not None:
+        return
+    if number not in [signal.SIGINT, signal.SIGTERM]:
         os.killpg(process.pid, number)
+        return
+    running[process] = running.get(process) or time.monotonic()
+    # As on the first node, the workers of a program get it only when that has ended.
+    asked = with_wrapped(process.pid)
+    for pid in asked:
+        with contextlib.suppress(OSError):
+            os.kill(pid, number)
+    start(kill_rest, process.pid, asked)
+
+
+def with_wrapped(pid: int) -> list:
+    """A process and, if it is a shell or a launcher, the commands that it runs."""
+    with contextlib.suppress(OSError):
+        name = os.path.basename(os.readlink(f"/proc/{pid}/exe"))
+        lists = Path(f"/proc/{pid}/task").glob("*/children") if name in SHELLS + LAUNCHERS else []
+        children = [int(child) for listed in lists for child in listed.read_text().split()]
+        wrapped = [found for child in children for found in with_wrapped(child)]
+        return wrapped if wrapped and name in LAUNCHERS else [pid, *wrapped]
+    return []
+
+
+def kill_rest(group: int, asked: list) -> None:
+    """Ends what is left of a process group when these processes have ended."""
+    while any(map(is_running, asked)):
+        time.sleep(0.05)
+    with contextlib.suppress(OSError):
+        os.killpg(group, signal.SIGTERM)
 
 
 def on_signal(number, _):

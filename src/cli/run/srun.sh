@@ -271,8 +271,8 @@ start() {
     run "$@" &
     started="$started $!"
 }
-# gpuvine sends signals to all processes, but a script only to `srun`, which then has to pass them on.
-# This process has ended if all got one.
+# gpuvine sends signals to `srun` and to its commands, but a script only to `srun`, which then has to
+# pass them on. This process has ended if all got one.
 watch() {
     $reset sleep 1000000000 </dev/null >/dev/null 2>&1 &
     watched=$!

@@ -155,9 +155,16 @@ impl Child {
         }
     }
 
+    /// Whether nothing has to be prepared for the command any more. It then gets its input.
+    pub(super) fn has_begun(&mut self) -> bool {
+        let has_begun = self.beginning.as_mut().is_none_or(Beginning::has_begun);
+        self.holds_input &= !has_begun;
+        has_begun
+    }
+
     /// Writes as much input as the pipe takes.
     pub(super) fn feed(&mut self) {
-        if self.holds_input && !self.beginning.as_mut().is_none_or(Beginning::has_begun) {
+        if self.holds_input {
             return;
         }
         while let Some(stdin) = &mut self.stdin {
@@ -191,18 +198,13 @@ impl Child {
         })
     }
 
-    /// Waits for room in the input pipe, if input is queued; or for the end of a process that is no
-    /// child.
-    pub(super) fn poll_fd(&self) -> Option<PollFd<'_>> {
-        if let Some(adopted) = &self.adopted {
-            return adopted.poll_fd();
-        }
-        let beginning = self.beginning.as_ref().filter(|_| self.holds_input);
-        if let Some(waits) = beginning.and_then(Beginning::poll_fd) {
-            return Some(waits);
-        }
-        let stdin = self.stdin.as_ref().filter(|_| !self.pending.is_empty())?;
-        Some(PollFd::new(stdin, PollFlags::OUT))
+    /// Waits for the beginning of the command, for room in the input pipe if input is queued, and
+    /// for the end of a process that is no child.
+    pub(super) fn poll_fds(&self) -> impl Iterator<Item = PollFd<'_>> {
+        let beginning = self.beginning.as_ref().and_then(Beginning::poll_fd);
+        let stdin = self.stdin.as_ref().filter(|_| !self.pending.is_empty() && !self.holds_input);
+        let stdin = stdin.map(|stdin| PollFd::new(stdin, PollFlags::OUT));
+        [self.adopted.as_ref().and_then(Adopted::poll_fd), beginning, stdin].into_iter().flatten()
     }
 }
 

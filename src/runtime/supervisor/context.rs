@@ -31,7 +31,7 @@ pub(super) struct SupervisorContext {
 pub(super) struct Entered {
     /// Locked files. They show the next daemon that the supervisor is running, and keep what the
     /// task uses from being removed.
-    pub(super) locks: Vec<File>,
+    _locks: Vec<File>,
     pub(super) temporary: Temporary,
     /// A message for the user, before the output of the command.
     pub(super) notice: Option<String>,
@@ -96,7 +96,7 @@ impl SupervisorContext {
         let is_private = self.sandbox.as_mut().map_or(Ok(false), |it| it.make_private(start))?;
         let notice = self.place_project(start, is_private)?;
         temporary.name(start, is_private)?;
-        Ok(Entered { locks, temporary, notice })
+        Ok(Entered { _locks: locks, temporary, notice })
     }
 
     /// Lets a task with files start in them, at the path that they have on the user's machine if

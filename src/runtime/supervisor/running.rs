@@ -1,15 +1,14 @@
 //! A command that was started, its descendants, and how they are ended. Does not block.
 
-use rustix::process::{Pid, Signal, WaitOptions, getpgid, wait};
+use rustix::process::{Signal, WaitOptions, wait};
 
 use super::adopted::Adopted;
 use super::child::Child;
+use super::stopping::Stopping;
 use crate::clock;
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant, earliest};
-use crate::runtime::processes::{
-    OnInterrupt, descendants, end_group, kill_descendants, on_interrupt, signal, stuck,
-};
+use crate::runtime::processes::{descendants, kill_descendants, stuck};
 
 /// How often SIGKILL is repeated while processes are left, and when they count as stuck.
 const KILL_AGAIN: Duration = Duration::from_secs(1);
@@ -26,11 +25,8 @@ pub(super) struct Running {
     outcome: Option<Outcome>,
     /// Whether any of its processes is left.
     alive: bool,
-    /// Whether it was sent SIGTERM. A second one could interrupt its cleanup: Python raises another
-    /// exception.
-    is_asked_to_end: bool,
-    /// When to send SIGTERM, after SIGINT.
-    terminate_at: Option<Instant>,
+    /// Set once its processes are asked to end.
+    stopping: Option<Stopping>,
     /// When to send SIGKILL.
     kill_at: Option<Instant>,
     /// When SIGKILL was first sent, and whether processes have survived it.
@@ -46,8 +42,7 @@ impl Running {
             over_time: None,
             outcome: None,
             alive: true,
-            is_asked_to_end: false,
-            terminate_at: None,
+            stopping: None,
             kill_at: None,
             killed_at: None,
             stuck: false,
@@ -66,13 +61,17 @@ impl Running {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let stuck_at = self.killed_at.filter(|_| !self.stuck).map(|at| at + STUCK_AFTER);
-        earliest([self.terminate_at, self.kill_at, stuck_at])
+        let stopping = self.stopping.as_ref().filter(|_| self.child.adopted.is_none());
+        earliest([stopping.and_then(|it| it.look_at), self.kill_at, stuck_at])
     }
 
-    /// Sends SIGKILL when it is due. Returns a message, once, if processes survive that.
+    /// Sends the signals that are due. Returns a message, once, if processes survive SIGKILL.
     pub(super) fn on_time(&mut self, now: Instant) -> Option<String> {
-        if self.terminate_at.take_if(|at| *at <= now).is_some() {
-            signal(&self.handling_interrupts(), Signal::TERM);
+        if let (Some(stopping), Some(kill_at), None) =
+            (&mut self.stopping, self.kill_at, &self.child.adopted)
+            && stopping.look_at.is_some_and(|at| at <= now)
+        {
+            stopping.look(self.outcome.is_none().then_some(self.child.pid), now, kill_at);
         }
         if self.kill_at.is_some_and(|at| at <= now) {
             match &mut self.child.adopted {
@@ -95,7 +94,12 @@ impl Running {
     pub(super) fn reap(&mut self) -> bool {
         let mut ended = false;
         loop {
-            match wait(WaitOptions::NOHANG) {
+            let reaped = wait(WaitOptions::NOHANG);
+            if let (Ok(Some(_)), Some(stopping)) = (&reaped, &mut self.stopping) {
+                // It may have left orphans.
+                stopping.look_at = stopping.look_at.map(|_| clock::now());
+            }
+            match reaped {
                 // After it was reaped, its process id may be reused.
                 Ok(Some((pid, status))) if pid == self.child.pid && self.outcome.is_none() => {
                     let outcome = match (status.exit_status(), status.terminating_signal()) {
@@ -121,76 +125,33 @@ impl Running {
         }
         let leaves_some = ended && self.alive;
         if leaves_some {
-            self.end_the_rest();
+            // Also if none is found: a process that is forking is easily missed.
+            self.end(self.grace, false);
         }
         leaves_some
-    }
-
-    /// Ends the processes that the command has left behind: SIGTERM, later SIGKILL.
-    fn end_the_rest(&mut self) {
-        let mut left = descendants(std::process::id());
-        if std::mem::replace(&mut self.is_asked_to_end, true) {
-            left.retain(|pid| getpgid(Some(*pid)) != Ok(self.child.pid));
-        }
-        signal(&left, Signal::TERM);
-        // Even if none was found: a process that is forking is easily missed.
-        self.kill_by(clock::now() + self.grace);
     }
 
     /// Ends the command because it has reached a limit. Its outcome says so, unless it was already
     /// told to end.
     pub(super) fn end_as(&mut self, outcome: Outcome) {
-        if !self.has_ended() && !self.is_asked_to_end {
+        if !self.has_ended() && self.stopping.is_none() {
             self.over_time = Some(outcome);
         }
-        self.end(self.grace);
+        self.end(self.grace, false);
     }
 
-    /// Ends everything because a user who watches it wants that. Programs that handle only SIGINT,
-    /// such as Python, get that, so that they can save their work. After half of `grace`, they get
-    /// SIGTERM.
-    pub(super) fn interrupt(&mut self, grace: Duration) {
-        if grace.is_zero() || self.is_asked_to_end || self.handling_interrupts().is_empty() {
-            self.end(grace);
-            return;
-        }
-        self.is_asked_to_end = true;
-        // Bash ends only if SIGINT has ended its child, and else starts the next command.
-        let (interrupted, others): (Vec<Pid>, Vec<Pid>) =
-            self.group().into_iter().partition(|pid| on_interrupt(*pid).is_some());
-        signal(&others, Signal::TERM);
-        signal(&interrupted, Signal::INT);
+    /// Ends everything: asks the processes, and sends SIGKILL after `grace`. With `interrupts`,
+    /// programs that handle only SIGINT get that, and SIGTERM after half of `grace`.
+    pub(super) fn end(&mut self, grace: Duration, interrupts: bool) {
         let now = clock::now();
-        self.terminate_at = Some(now + grace / 2);
-        self.kill_by(now + grace);
-    }
-
-    /// The processes of the command's group.
-    fn group(&self) -> Vec<Pid> {
-        let mut group = descendants(std::process::id());
-        group.retain(|pid| getpgid(Some(*pid)) == Ok(self.child.pid));
-        group
-    }
-
-    /// Those that handle SIGINT and not SIGTERM.
-    fn handling_interrupts(&self) -> Vec<Pid> {
-        let handles = |pid: &Pid| on_interrupt(*pid) == Some(OnInterrupt::Handles);
-        self.group().into_iter().filter(handles).collect()
-    }
-
-    /// Ends everything: SIGTERM, and SIGKILL after `grace`.
-    pub(super) fn end(&mut self, grace: Duration) {
         // Users, terminals and restarted daemons may all request the same stop.
-        let is_first =
-            grace > Duration::ZERO && !std::mem::replace(&mut self.is_asked_to_end, true);
-        match &mut self.child.adopted {
-            Some(adopted) if is_first => adopted.signal(Signal::TERM),
-            None if is_first && !end_group(self.child.pid) => {
-                signal(&descendants(std::process::id()), Signal::TERM);
+        if self.stopping.is_none() && !grace.is_zero() {
+            self.stopping = Some(Stopping::new(now, interrupts));
+            if let Some(adopted) = &mut self.child.adopted {
+                adopted.signal(Signal::TERM);
             }
-            _ => {}
         }
-        self.kill_by(clock::now() + grace);
+        self.kill_by(now + grace);
     }
 
     pub(super) fn kill_by(&mut self, at: Instant) {

@@ -15,13 +15,13 @@ pub(super) struct Signals {
 
 impl Signals {
     pub(super) fn new() -> std::io::Result<Self> {
-        use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+        use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
         let (children, write) = UnixStream::pair()?;
         children.set_nonblocking(true)?;
         signal_hook::low_level::pipe::register(SIGCHLD, write)?;
         let terminated = Arc::new(AtomicBool::new(false));
         signal_hook::flag::register(SIGTERM, Arc::clone(&terminated))?;
-        for ignored in [SIGHUP, SIGINT] {
+        for ignored in [SIGHUP, SIGINT, SIGQUIT] {
             // A handler instead of SIG_IGN, which the task would inherit.
             signal_hook::flag::register(ignored, Arc::new(AtomicBool::new(false)))?;
         }

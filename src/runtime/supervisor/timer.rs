@@ -3,8 +3,12 @@
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::model::contact::ContactLimit;
-use crate::model::task::{Outcome, TaskSpec, Warning};
+use crate::model::task::{Outcome, TaskSpec, Unprepared, Warning};
 use crate::model::time::{Duration, Instant, earliest};
+
+/// A task with a time limit may be prepared for as long as that limit, and at least for so many
+/// seconds. A download that hangs must not keep its GPUs for ever.
+const PREPARING_SECS: u64 = 3600;
 
 /// What is still to come: the signal before the time limit, and the limit with its seconds.
 #[derive(Debug)]
@@ -13,11 +17,32 @@ pub(super) struct Timer {
     limit: Option<(Instant, u64)>,
     /// When the home was last known to be the home, and how long the task continues without it.
     contact: Option<(Instant, ContactLimit)>,
+    /// Whether the limit is that for installing packages or getting an image.
+    is_preparing: bool,
 }
 
 impl Timer {
-    /// The command started `now`.
+    /// The command started `now`, or what prepares it.
     pub(super) fn new(command: &TaskSpec, now: Instant) -> Self {
+        let begun = Self::begun(command, now);
+        if !command.needs_installation() {
+            return begun;
+        }
+        let secs = command.time_limit.map(|limit| limit.secs.max(PREPARING_SECS));
+        let limit = secs.map(|secs| (now + Duration::from_secs(secs), secs));
+        Self { warning: None, limit, is_preparing: true, ..begun }
+    }
+
+    pub(super) const fn is_preparing(&self) -> bool {
+        self.is_preparing
+    }
+
+    /// The command was prepared, and begins `now`.
+    pub(super) fn begin(&mut self, command: &TaskSpec, now: Instant) {
+        *self = Self { contact: self.contact, ..Self::begun(command, now) };
+    }
+
+    fn begun(command: &TaskSpec, now: Instant) -> Self {
         let limit = command.time_limit;
         let at = |secs| now + Duration::from_secs(secs);
         let warning = limit.and_then(|limit| {
@@ -28,6 +53,7 @@ impl Timer {
             warning,
             limit: limit.map(|limit| (at(limit.secs), limit.secs)),
             contact: command.contact_limit.map(|limit| (now, limit)),
+            is_preparing: false,
         }
     }
 
@@ -77,6 +103,13 @@ impl Timer {
     pub(super) fn take_limit(&mut self, now: Instant) -> Option<u64> {
         self.limit.take_if(|(at, _)| *at <= now).map(|(_, secs)| secs)
     }
+}
+
+/// The outcome of a task that was not prepared within so many seconds.
+pub(super) fn unprepared_after(secs: u64) -> Outcome {
+    let time = humantime::format_duration(Duration::from_secs(secs));
+    let why = format!("its packages or its image were not ready after {time}");
+    Outcome::unprepared(why, Unprepared::Request)
 }
 
 /// Sends the signal before the time limit to a command that is running.
@@ -139,6 +172,17 @@ mod tests {
         let (kill_at, outcome) = timer.take_contact_limit(at(9_000)).unwrap();
         assert!(kill_at == at(1_175) && outcome.is_lost());
         assert_eq!((timer.take_contact_limit(at(9_999)), timer.deadline()), (None, None));
+    }
+
+    #[test]
+    fn preparing_has_a_limit_of_its_own() {
+        let at = |secs| Instant::ZERO + Duration::from_secs(secs);
+        let packages = Some(b"uv.lock".to_vec().into());
+        let command = TaskSpec { packages, ..limited(TimeLimit { secs: 8, warning: None }) };
+        let mut timer = Timer::new(&command, at(0));
+        assert_eq!(timer.deadline(), Some(at(PREPARING_SECS)));
+        timer.begin(&command, at(7));
+        assert_eq!(timer.deadline(), Some(at(15)));
     }
 
     #[test]

@@ -1,0 +1,189 @@
+//! Decides which processes of a task are asked to end, and when.
+//!
+//! The main process is asked first, as with Docker: a trainer needs its workers while it saves.
+//! Each other process is asked when its parent has ended, and at the latest shortly before SIGKILL.
+//! A wrapper, such as a shell, would not pass the signal on, so its children are asked with it.
+//! No process gets SIGTERM twice: that could interrupt its cleanup.
+
+use std::collections::HashSet;
+use std::fs;
+use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, getpid};
+
+use crate::model::time::{Duration, Instant};
+use crate::runtime::processes::{Dispositions, family, signal};
+
+/// Programs that run scripts. They get the signal, so that they start no further command.
+const SHELLS: [&str; 10] =
+    ["ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "sh", "tcsh", "zsh"];
+
+/// Programs that run one command and end with it. They get no signal, because they would pass it on
+/// a second time, or to the workers as well.
+const LAUNCHERS: [&str; 5] = ["dumb-init", "micromamba", "pixi", "timeout", "uv"];
+
+/// Time between two looks at the processes. Only the end of a child wakes a supervisor.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// How long before SIGKILL all processes are asked, unless the grace period is short.
+const ALL_BEFORE: Duration = Duration::from_secs(1);
+
+/// A task whose processes are being asked to end.
+pub(super) struct Stopping {
+    since: Instant,
+    /// When to look next. `None` when all were asked.
+    pub(super) look_at: Option<Instant>,
+    /// Whether programs that handle only SIGINT get that, as by Ctrl-C in a terminal.
+    interrupts: bool,
+    asked: HashSet<Pid>,
+    /// The children of those. They are asked when they are orphans.
+    heirs: HashSet<Pid>,
+    /// The children of shells that can pass the signal on. They are asked at half time.
+    deferred: HashSet<Pid>,
+    /// Programs such as `tee`. Their writer would fail without them, and they end with it.
+    readers: HashSet<Pid>,
+}
+
+/// The processes of the task at one moment, each after its parent, with that parent.
+struct Tree(Vec<(Pid, Pid)>);
+
+impl Stopping {
+    pub(super) fn new(now: Instant, interrupts: bool) -> Self {
+        Self {
+            since: now,
+            look_at: Some(now),
+            interrupts,
+            asked: HashSet::new(),
+            heirs: HashSet::new(),
+            deferred: HashSet::new(),
+            readers: HashSet::new(),
+        }
+    }
+
+    /// Asks the processes whose turn it is. `main` is the command, unless it has ended.
+    pub(super) fn look(&mut self, main: Option<Pid>, now: Instant, kill_at: Instant) {
+        let tree = Tree(family(std::process::id()));
+        let grace = kill_at.since(self.since);
+        let is_half_time = now >= self.since + grace / 2;
+        if is_half_time && std::mem::take(&mut self.interrupts) {
+            let interrupted = |pid: &Pid| self.asked.contains(pid) && handles_only_interrupts(*pid);
+            signal(&tree.all().filter(interrupted).collect::<Vec<_>>(), Signal::TERM);
+        }
+        if now + ALL_BEFORE.min(grace / 5) >= kill_at {
+            let rest: Vec<Pid> = tree.all().filter(|pid| !self.asked.contains(pid)).collect();
+            signal(&rest, Signal::TERM);
+            self.look_at = None;
+            return;
+        }
+        let due = self.due(&tree, main, is_half_time);
+        let due = self.with_wrapped(&tree, due);
+        self.ask(due);
+        let children = tree.0.iter().filter(|(_, parent)| self.asked.contains(parent));
+        self.heirs.extend(children.map(|(child, _)| child));
+        self.look_at = Some(now + LOOK_EVERY.min(grace / 10));
+    }
+
+    /// The processes whose turn it is.
+    fn due(&self, tree: &Tree, main: Option<Pid>, is_half_time: bool) -> Vec<Pid> {
+        if let Some(main) = main.filter(|main| !self.asked.contains(main)) {
+            return vec![main];
+        }
+        // Servers that the task has started are needed as long as one of its programs may save.
+        let may_save =
+            |pid: Pid| self.asked.contains(&pid) && !(is_half_time && is_one_of(pid, &SHELLS));
+        let is_saved = !tree.all().any(may_save);
+        let orphans = tree.children(getpid()).filter(|pid| is_saved || self.heirs.contains(pid));
+        let deferred = tree.all().filter(|pid| is_half_time && self.deferred.contains(pid));
+        orphans.chain(deferred).collect()
+    }
+
+    /// Those of these processes, and of the commands that they wrap, that get a signal now. All of
+    /// them count as asked.
+    fn with_wrapped(&mut self, tree: &Tree, mut due: Vec<Pid>) -> Vec<Pid> {
+        let mut found = Vec::new();
+        while let Some(pid) = due.pop() {
+            if self.readers.contains(&pid) || !self.asked.insert(pid) {
+                continue;
+            }
+            let children: Vec<Pid> = tree.children(pid).collect();
+            if !children.is_empty() && is_one_of(pid, &LAUNCHERS) {
+                due.extend(children);
+                continue;
+            }
+            found.push(pid);
+            if is_one_of(pid, &SHELLS) {
+                match can_pass_on(pid, &children) {
+                    true => self.deferred.extend(children),
+                    false => due.extend(children),
+                }
+            }
+        }
+        found
+    }
+
+    /// Sends each process its signal, except to those that read the output of one that handles it.
+    fn ask(&mut self, mut due: Vec<Pid>) {
+        let interrupts = self.interrupts && due.iter().any(|pid| handles_only_interrupts(*pid));
+        let signal_for = |pid: Pid| {
+            let set = Dispositions::of(pid);
+            // Bash ends only if SIGINT has ended its child, and else starts the next command.
+            let takes_it = !set.handles(Signal::TERM) && !set.ignores(Signal::INT);
+            if interrupts && takes_it { Signal::INT } else { Signal::TERM }
+        };
+        let handles = |pid: &Pid| Dispositions::of(*pid).handles(signal_for(*pid));
+        let (mut writers, mut others): (Vec<Pid>, Vec<Pid>) =
+            due.iter().copied().partition(handles);
+        while let Some(writer) = writers.pop() {
+            let outputs = [1, 2].map(|output| pipe(writer, output));
+            let reads = |pid: &mut Pid| pipe(*pid, 0).is_some_and(|it| outputs.contains(&Some(it)));
+            for reader in others.extract_if(.., reads) {
+                self.asked.remove(&reader);
+                self.readers.insert(reader);
+                writers.push(reader);
+            }
+        }
+        due.retain(|pid| !self.readers.contains(pid));
+        // All are chosen first: what a process handles changes when its shell gets a signal.
+        let chosen: Vec<(Pid, Signal)> = due.iter().map(|pid| (*pid, signal_for(*pid))).collect();
+        for (pid, chosen) in chosen {
+            signal(&[pid], chosen);
+        }
+    }
+}
+
+impl Tree {
+    fn all(&self) -> impl Iterator<Item = Pid> {
+        self.0.iter().map(|(pid, _)| *pid)
+    }
+
+    fn children(&self, of: Pid) -> impl Iterator<Item = Pid> {
+        self.0.iter().filter(move |(_, parent)| *parent == of).map(|(pid, _)| *pid)
+    }
+}
+
+/// Whether a shell runs a `trap` for SIGTERM at once, as in `trap 'kill $!' TERM; train & wait`.
+/// While a command is in the foreground, it does not. Shells let all others ignore SIGQUIT.
+fn can_pass_on(shell: Pid, children: &[Pid]) -> bool {
+    let is_in_background = |child: &Pid| Dispositions::of(*child).ignores(Signal::QUIT);
+    Dispositions::of(shell).handles(Signal::TERM) && children.iter().all(is_in_background)
+}
+
+/// Python is such a program: it raises `KeyboardInterrupt`, and can then save its work.
+fn handles_only_interrupts(pid: Pid) -> bool {
+    let set = Dispositions::of(pid);
+    set.handles(Signal::INT) && !set.handles(Signal::TERM)
+}
+
+/// Whether a process runs one of these programs. The name of the process may be that of a script.
+fn is_one_of(pid: Pid, programs: &[&str]) -> bool {
+    let path = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    // After an update of the system.
+    programs.contains(&name.trim_end_matches(" (deleted)"))
+}
+
+/// The pipe that a process has open with this number, if it is one.
+fn pipe(pid: Pid, descriptor: u8) -> Option<PathBuf> {
+    let file = fs::read_link(format!("/proc/{pid}/fd/{descriptor}")).ok()?;
+    file.to_str()?.starts_with("pipe:").then_some(file)
+}
