@@ -25,7 +25,6 @@ use crate::clock;
 use crate::content::CopyOwner;
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
-use crate::model::files::PROJECT_DIR;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
@@ -194,9 +193,7 @@ impl Launcher {
                 let places = (data.as_slice(), self.backend.supervisors.isolates());
                 let copied = self.job_files.prepare(files, places, home, &owner, starting);
                 let mut project = copied.await.map_err(StartError::Refused)?;
-                let path =
-                    offer.command.env.iter().rfind(|(name, _)| name == PROJECT_DIR.as_bytes());
-                project.seen_at = path.map(|(_, path)| path.clone()).unwrap_or_default();
+                project.seen_at = offer.command.project_path().cloned().unwrap_or_default();
                 Some(project)
             }
             None => None,

@@ -82,6 +82,14 @@ impl TaskSpec {
         data.map(|data| data.manifest).chain(self.installer)
     }
 
+    /// The path that its project has on the user's machine, as the job claims. The first value
+    /// counts, so that `-e` can replace the one that the command line adds.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn project_path(&self) -> Option<&serde_bytes::ByteBuf> {
+        let name = super::files::PROJECT_DIR.as_bytes();
+        self.env.iter().find(|variable| variable.0 == name).map(|(_, path)| path)
+    }
+
     /// Whether something has to be installed before it starts.
     pub fn needs_installation(&self) -> bool {
         self.packages.is_some() || self.image.is_some()

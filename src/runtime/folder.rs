@@ -14,7 +14,6 @@
 //! | `work/` | daemon | the task's private folder |
 //! | `work/project/` | daemon | copies of the job's files, if it has any |
 //! | `work/N/` | supervisor | that of element N, if the job is an array |
-//! | `shown-at` | supervisor, at the start | the path of the project as the task sees it |
 //! | `tmp/` | supervisor | the task's temporary folder |
 //! | `scratch/` | supervisor | folders for the task's mounts |
 //! | `spare/` | supervisor | an empty private folder, for the next element |

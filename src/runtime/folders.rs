@@ -32,10 +32,6 @@ pub(super) const TEMPORARY: &str = "tmp";
 /// Folders for the mounts of a task, which end with it.
 pub(super) const SCRATCH: &str = "scratch";
 
-/// The path at which a task has seen its copy of the project, if that is the user's path. Absolute
-/// links that the task has made begin with it.
-pub(super) const SHOWN_AT: &str = "shown-at";
-
 /// Where tasks have a short path to their temporary folder, and how its name begins.
 pub(super) const SHORT_PATHS: &str = "/tmp";
 pub(super) const SHORT_PATH: &str = "gpuvine-";
@@ -44,7 +40,7 @@ pub(super) const SHORT_PATH: &str = "gpuvine-";
 pub(super) const START: &str = "start";
 
 /// What this program creates in the folder of a task, besides the files of its outputs.
-const OURS: [&str; 9] = [ABOUT, BEGUN, OUTCOME, RESERVE, SHOWN_AT, SOCKET, SPARE, START, WORK];
+const OURS: [&str; 8] = [ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, START, WORK];
 
 /// The tasks that have a folder in this one.
 pub(super) fn tasks(root: &Path) -> Vec<TaskId> {

@@ -84,7 +84,8 @@ async fn a_hundred_tasks_leave_nothing_open() {
     // for the next tasks.
     let tasks = alpha.dir.join("tasks");
     let left = belonging(&tasks);
-    assert!(left.iter().all(|pid| !place(*pid).starts_with(&tasks)), "{left:?}");
+    let is_in_task = |pid: &u32| place(*pid).parent().is_some_and(|it| it.starts_with(&tasks));
+    assert!(!left.iter().any(is_in_task), "{left:?}");
     assert!(left.len() <= 1 + 1 + 8, "the daemon, a server, and what it keeps waiting: {left:?}");
     mesh.stop().await.unwrap();
 }

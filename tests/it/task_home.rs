@@ -240,8 +240,8 @@ async fn a_task_is_told_why_it_does_not_get_the_path_of_its_project() {
         symlink("/etc", &linked).unwrap();
         let look =
             "ls $GPUVINE_PROJECT_DIR; test -e /etc/passwd; test $GPUVINE_PROJECT_DIR = $(pwd -P)";
-        let system = ["/etc", "/usr/bin", "/proc/self", "/", "/tmp/../etc", "x"].map(Path::new);
-        for path in system.into_iter().chain([&*linked, mesh.root(), &alpha.dir.join("tasks")]) {
+        let system = ["/etc", "/usr/bin", "/proc/self", "/tmp/../etc", "x"].map(Path::new);
+        for path in system.into_iter().chain([&*linked, &alpha.dir.join("x")]) {
             let claim = format!("-eGPUVINE_PROJECT_DIR={}", path.display());
             let output = script(alpha, &root, &[&claim], look).await;
             assert_eq!(
@@ -252,8 +252,11 @@ async fn a_task_is_told_why_it_does_not_get_the_path_of_its_project() {
             let told = format!("/work/project, not in {}: ", path.display());
             assert!(text(&output.stderr).contains(&told), "{output:?}");
         }
-        let output = script(alpha, &root, &["-eGPUVINE_PROJECT_DIR="], look).await;
-        assert_eq!((code(&output), text(&output.stderr)), (0, String::new()));
+        for path in ["".as_ref(), "/".as_ref(), mesh.root()] {
+            let claim = format!("-eGPUVINE_PROJECT_DIR={}", path.display());
+            let output = script(alpha, &root, &[&claim], look).await;
+            assert_eq!((code(&output), text(&output.stderr)), (0, String::new()));
+        }
         // The node has the project too, with a virtual environment that is not sent.
         let files = [(".gitignore", "env/\n"), ("env/bin/python", "")];
         let shared = project(mesh, "shared", &files);

@@ -12,8 +12,8 @@ use crate::model::files::PROJECT_DIR;
 use crate::runtime::control_groups::{ControlGroups, Group};
 use crate::runtime::copies::Project;
 use crate::runtime::environment::team::HOST_FILE;
-use crate::runtime::folder::{append_trail, reserve, save, take_task};
-use crate::runtime::folders::{SHOWN_AT, WORK};
+use crate::runtime::folder::{append_trail, reserve, take_task};
+use crate::runtime::folders::WORK;
 use crate::runtime::processes::Trail;
 use crate::runtime::protocol::Start;
 
@@ -109,16 +109,14 @@ impl SupervisorContext {
         let Some(files) = &start.command.files else { return Ok(None) };
         let mut project = Project::place(&start.folder().join(WORK));
         let mut notice = None;
-        // The first value is that of `-e`, with which users can do without the path.
-        let wanted = start.command.env.iter().find(|(name, _)| name == PROJECT_DIR.as_bytes());
-        let wanted = wanted.map(|(_, path)| path).filter(|path| !path.is_empty());
-        if let (Some(sandbox), Some(wanted)) = (&mut self.sandbox, wanted) {
-            let path: PathBuf = Path::new(OsStr::from_bytes(wanted)).components().collect();
+        if let Some(path) = start.command.project_path().filter(|path| !path.is_empty())
+            && let path = Path::new(OsStr::from_bytes(path)).components().collect::<PathBuf>()
+            // A message with each job would not help a user whose project contains the node.
+            && !start.folder().starts_with(&path)
+            && let Some(sandbox) = &mut self.sandbox
+        {
             match sandbox.show_project(start, &path, has_private_tmp) {
-                Ok(()) => {
-                    save(Path::new(SHOWN_AT), wanted)?;
-                    project = path;
-                }
+                Ok(()) => project = path,
                 Err(why) => {
                     let (path, project) = (path.display(), project.display());
                     notice = Some(format!("the project is in {project}, not in {path}: {why}"));

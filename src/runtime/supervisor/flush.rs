@@ -9,7 +9,8 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fsync, openat, statat};
 
 use crate::model::files::join;
-use crate::runtime::copies::{Copies, DEPTH_MAX, PROJECT, open_below};
+use crate::runtime::below::open_below;
+use crate::runtime::copies::{Copies, DEPTH_MAX, PROJECT};
 use crate::runtime::folder::{OUTCOME, open_read};
 use crate::runtime::folders::WORK;
 
@@ -72,7 +73,7 @@ impl Written {
     /// Adds what is new in a folder, and then the folder. Follows no link.
     fn find_in(&mut self, folder: OwnedFd, path: &[u8], depth: usize) -> io::Result<()> {
         let before = self.open.len();
-        let mut has_new_link = false;
+        let mut has_new_name = false;
         for entry in Dir::read_from(&folder)? {
             let entry = entry?;
             let name = entry.file_name();
@@ -87,14 +88,17 @@ impl Written {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let open = || openat(&folder, name, flags, Mode::empty());
             match FileType::from_raw_mode(found.st_mode) {
-                FileType::Directory => self.find_in(open()?, &path, depth + 1)?,
+                FileType::Directory => {
+                    has_new_name |= self.copies.as_ref().is_some_and(|it| !it.has(&path));
+                    self.find_in(open()?, &path, depth + 1)?;
+                }
                 _ if self.copies.as_ref().is_some_and(|it| it.has_unchanged(&path, &found)) => {}
                 FileType::RegularFile => self.open.push(open()?),
-                FileType::Symlink => has_new_link = true,
+                FileType::Symlink => has_new_name = true,
                 _ => {}
             }
         }
-        if has_new_link || self.open.len() > before {
+        if has_new_name || self.open.len() > before {
             self.open.push(folder);
         }
         Ok(())
