@@ -279,6 +279,7 @@ pub(crate) async fn run(
     let mut results = results::wanted(&args, project.as_ref(), &places)?;
     let repository = project.as_ref().map(|project| project.root.clone());
     let repository = repository.filter(|root| root.join(".git").exists());
+    results::tell_unseen(&args, printer);
     let earlier = results::earlier(&args, project.as_ref(), results.as_ref());
     let command = args.command.clone();
     let upload = Upload {

@@ -26,7 +26,7 @@ use crate::runtime::SECOND;
 const ACTIVE_SECS: i64 = 10;
 
 /// How long one search waits, in all, for moments at which active files are closed.
-const PATIENCE: Duration = Duration::from_millis(300);
+const PATIENCE: Duration = Duration::from_millis(100);
 const LOOK_AGAIN: Duration = Duration::from_micros(200);
 
 /// Most active files that one search keeps open, and most bytes that it copies of them. The task

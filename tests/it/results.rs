@@ -440,7 +440,7 @@ async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     }
     fs::write(&go_on.path, "go\n").unwrap();
     let told = text(&gpuvine(laptop, &root, &["wait", "llama"]).await.stdout);
-    assert!(told.contains("received 4 files") && told.contains("kept your runs/edited"), "{told}");
+    assert!(told.contains("received 3 files") && told.contains("kept your runs/edited"), "{told}");
     assert_eq!(["edited", "kept", "log"].map(|it| read(runs.join(it))), ["mine", "mine", "2\n"]);
     assert_eq!(fs::read_dir(&runs).unwrap().count(), 5, "what the job has deleted is gone");
     mesh.stop().await.unwrap();

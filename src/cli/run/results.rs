@@ -99,6 +99,26 @@ pub(super) fn earlier(
     Earlier::new(&results?.wanted.patterns, start, args.fresh, max)
 }
 
+/// Tells a user which results a job will not find, although it would locally.
+pub(super) fn tell_unseen(args: &Args, printer: &Printer) {
+    if args.out.is_empty() || args.quiet {
+        return;
+    }
+    let named = printable(&args.out.join(", "));
+    if !args.after.is_empty() {
+        printer.message(&format!(
+            "the job gets {named} as it is now, without the results of the jobs that it waits \
+             for; if it needs them, submit it after `gpuvine wait`"
+        ));
+    }
+    if args.array.is_some() && (args.retries.is_some() || args.restart_on.is_some()) {
+        printer.message(&format!(
+            "an element that starts again gets {named} as it is now, without its own checkpoints; \
+             if it needs them, submit one job for each index"
+        ));
+    }
+}
+
 /// Protects the earlier results that a job does not get, and tells its user about them before it
 /// starts. `chosen` is `None` if no project is sent.
 pub(super) fn note_earlier(

@@ -16,6 +16,7 @@ use crate::content::collect::may_exist;
 use crate::content::stamp::FileTime;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, join, split};
+use crate::runtime::modified;
 
 /// One of these files, as it was written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,7 +85,11 @@ impl Destination {
         }
         let here = name.map_or_else(|| path.to_vec(), |name| join(split(path).0, name));
         let is_own = self.is_own(&here);
-        if let Some(name) = name {
+        let has_time = |name: &&[u8]| {
+            let found = statat(folder, *name, AtFlags::SYMLINK_NOFOLLOW);
+            entry.modified.is_none() || found.ok().map(|found| modified(&found)) == entry.modified
+        };
+        if let Some(name) = name.filter(|name| !has_time(name)) {
             set_time(folder, name, entry);
             if is_own {
                 return self.note(folder, name, path, &entry.kind);
