@@ -135,6 +135,7 @@ pub struct StartOptions {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begin: Option<WallTime>,
     /// Only after these jobs, without those that have ended as expected. At most [`AFTER_MAX`].
+    /// Emptied if the job is rejected because one of them has failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<After>,
     /// How often it is started again after it has failed. At most [`RETRIES_MAX`].
@@ -170,7 +171,7 @@ pub struct After {
 pub enum ExpectedEnd {
     /// In any way.
     Any,
-    /// Not with success: it failed, was cancelled or never ran.
+    /// Not with success, and not because it was cancelled or not needed.
     Failure,
     /// With exit code 0.
     Success,
@@ -184,6 +185,16 @@ impl ExpectedEnd {
             Self::Failure => !success,
             Self::Success => success,
         }
+    }
+
+    /// The same for a job that may have been called off.
+    fn is_met(self, success: bool, called_off: bool) -> bool {
+        self.includes(success) && !(called_off && self == Self::Failure)
+    }
+
+    /// The same for the record of an ended job.
+    fn is_met_by(self, ended: &JobRecord) -> bool {
+        self.is_met(ended.has_succeeded(), ended.was_called_off())
     }
 }
 
@@ -290,6 +301,21 @@ impl JobRecord {
         let success = Outcome::Exited { code: 0 };
         let ended = matches!(&self.state, JobState::Ended { outcome, .. } if *outcome == success);
         ended && !self.cancelled
+    }
+
+    /// Whether the job has ended with neither a success nor a failure: it was cancelled, or never
+    /// started because of another job that had not failed either.
+    pub(crate) fn was_called_off(&self) -> bool {
+        let only_cancelled =
+            |it: &ArrayProgress| it.cancelled > 0 && it.failed == 0 && it.rejection.is_none();
+        match &self.state {
+            JobState::Rejected { why: Rejection::Cancelled, .. } => true,
+            JobState::Rejected { .. } => self.cancelled || !self.spec.start.after.is_empty(),
+            JobState::Ended { .. } => {
+                self.cancelled || self.progress.as_deref().is_some_and(only_cancelled)
+            }
+            _ => false,
+        }
     }
 }
 

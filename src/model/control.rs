@@ -152,6 +152,9 @@ pub enum Message {
         job: JobId,
         /// Whether it succeeded; `None` if it has not ended, as far as the node knows.
         succeeded: Option<bool>,
+        /// Whether it was cancelled or not needed. Earlier versions count that as a failure.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        called_off: bool,
     },
     /// Sent by a node that was taken for the controller but is not.
     NotController {

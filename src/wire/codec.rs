@@ -230,6 +230,7 @@ mod tests {
                 Message::Control(control::Message::JobEnd {
                     job: attempt.job,
                     succeeded: Some(true),
+                    called_off: false,
                 }),
             ),
             (

@@ -115,6 +115,8 @@ pub enum Input {
         job: JobId,
         /// Whether it succeeded; `None` if it has not ended.
         succeeded: Option<bool>,
+        /// Whether it was cancelled or not needed, so that it has not failed either.
+        called_off: bool,
     },
     /// The task has ended.
     Ended {
@@ -332,8 +334,8 @@ impl Jobs {
             }
             Input::Controller(leadership) => self.on_controller(leadership, now, out),
             Input::Deadline => self.on_deadline(now, at, out),
-            Input::EndKnown { from, job, succeeded } => {
-                self.on_end_known(from, job, succeeded, now, at, out);
+            Input::EndKnown { from, job, succeeded, called_off } => {
+                self.on_end_known(from, job, (succeeded, called_off), now, at, out);
             }
             Input::Ended { task, outcome, at } => self.on_ended(task, outcome, now, at, out),
             Input::LastElement { task, last } => self.on_last_element(task, last, out),

@@ -706,30 +706,6 @@ fn a_hold_survives_a_change_of_the_home() {
     }
 }
 
-/// Before the fix, such a job waited for ever.
-#[test]
-fn a_new_home_asks_others_about_the_jobs_that_come_first() {
-    let other = JobId::from_bits(8);
-    for (succeeded, starts) in [(Some(true), true), (Some(false), false), (None, false)] {
-        let after = vec![After { job: other, end: ExpectedEnd::Success }];
-        let start = StartOptions { after, ..StartOptions::default() };
-        let spec = JobSpec { start, detached: true, origin: Some(node(9)), ..spec() };
-        let record = JobRecord { spec, ..Home::with_job().record().clone() };
-        let mut home = Home { jobs: Jobs::new(node(HOME)), now: Instant::ZERO, at: AT };
-        let leadership = Leadership { term: Term(1), controller: node(CONTROLLER) };
-        home.handle(Input::Controller(Some(leadership)));
-        home.handle(Input::Adopt(Box::new(record)));
-        assert_eq!(home.pass(Duration::ZERO), [ask_end(other, &[])]);
-        let effects = home.handle(Input::EndKnown { from: node(5), job: other, succeeded });
-        assert_eq!(requests(&effects).len(), usize::from(starts));
-        assert_eq!(home.state().is_ended(), succeeded == Some(false));
-        if succeeded.is_none() {
-            (0..70).for_each(|_| drop(home.pass(Duration::from_mins(1))));
-            assert!(matches!(home.state(), JobState::Rejected { .. }), "nobody knows it");
-        }
-    }
-}
-
 fn any_input() -> impl Strategy<Value = Input> {
     let attempt = 1u64..3;
     prop_oneof![

@@ -198,7 +198,10 @@ impl Node {
     pub(super) fn answer_end(&mut self, to: NodeId, job: JobId, turn: &mut Turn<'_>) {
         let known = self.jobs.end_of(job).or_else(|| self.replicas.end_of(job));
         if let Some(succeeded) = known {
-            self.say(to, control::Message::JobEnd { job, succeeded }, turn);
+            let own = self.jobs.end_of(job).and_then(|_| self.jobs.find(job));
+            let held = || self.replicas.was_called_off(job);
+            let called_off = own.map_or_else(held, jobs::JobRecord::was_called_off);
+            self.say(to, control::Message::JobEnd { job, succeeded, called_off }, turn);
         }
     }
 }

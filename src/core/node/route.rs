@@ -427,9 +427,10 @@ impl Node {
                 self.on_acknowledged(from, tasks, via, turn);
             }
             control::Message::Changed(report) => self.learn(report, turn),
-            control::Message::JobEnd { job, succeeded } => {
+            control::Message::JobEnd { job, succeeded, called_off } => {
                 if self.peer_rights.may(from, Action::HoldJobs) {
-                    self.tell_jobs(jobs::Input::EndKnown { from, job, succeeded }, turn);
+                    let known = jobs::Input::EndKnown { from, job, succeeded, called_off };
+                    self.tell_jobs(known, turn);
                 }
             }
             control::Message::NotController { follows } => {

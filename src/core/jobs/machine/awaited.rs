@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeSet, btree_map};
 
-use super::blocked::{never, unknown};
+use super::blocked::Never;
 use super::{Effect, Jobs};
-use crate::core::jobs::Rejection;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::time::{Duration, Instant, WallTime};
@@ -75,7 +74,7 @@ impl Jobs {
         if question.tries >= ASKS_MAX {
             self.stop_asking(job);
             for dependent in dependents {
-                self.reject(dependent, Rejection::Refused { why: unknown(job) }, at, out);
+                self.never_start(dependent, Never::unknown(job), at, out);
             }
             return;
         }
@@ -94,12 +93,13 @@ impl Jobs {
         self.set_due(job, Some(now + UNKNOWN));
     }
 
-    /// Another node knows a job, and whether it has succeeded, or that it has not ended.
+    /// Another node knows a job, and whether it has succeeded or was called off, or that it has not
+    /// ended.
     pub(super) fn on_end_known(
         &mut self,
         from: NodeId,
         job: JobId,
-        succeeded: Option<bool>,
+        (succeeded, called_off): (Option<bool>, bool),
         now: Instant,
         at: WallTime,
         out: &mut Outbox<Effect>,
@@ -121,10 +121,10 @@ impl Jobs {
         for dependent in self.dependents(job) {
             let Some(entry) = self.jobs.get_mut(&dependent) else { continue };
             let after = &mut entry.record.spec.start.after;
-            if let Some(wrong) = after.iter().find(|it| it.job == job && !it.end.includes(success))
-            {
-                let why = never(wrong.end, &job.to_string());
-                self.reject(dependent, Rejection::Refused { why }, at, out);
+            let mut expected = after.iter().filter(|it| it.job == job).map(|it| it.end);
+            if let Some(end) = expected.find(|end| !end.is_met(success, called_off)) {
+                let never = Never::after(end, &job.to_string(), success, called_off);
+                self.never_start(dependent, never, at, out);
                 continue;
             }
             after.retain(|after| after.job != job);

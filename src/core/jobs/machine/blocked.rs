@@ -32,8 +32,8 @@ impl Jobs {
         let Some(entry) = self.jobs.get(&job) else { return };
         let blocked = match self.why_not(entry, at) {
             Ok(blocked) => blocked,
-            Err(why) => {
-                self.reject(job, Rejection::Refused { why }, at, out);
+            Err(never) => {
+                self.never_start(job, never, at, out);
                 return;
             }
         };
@@ -91,7 +91,7 @@ impl Jobs {
     }
 
     /// Why a waiting job may not start yet, or an error if it never may.
-    fn why_not(&self, entry: &Entry, at: WallTime) -> Result<Option<Blocked>, String> {
+    fn why_not(&self, entry: &Entry, at: WallTime) -> Result<Option<Blocked>, Never> {
         let record = &entry.record;
         if record.held {
             return Ok(Some(Blocked::Held));
@@ -111,16 +111,37 @@ impl Jobs {
                 None if entry.blocked != blocked || record.spec.origin.is_some() => {
                     return Ok(blocked);
                 }
-                None => return Err(unknown(*job)),
+                None => return Err(Never::unknown(*job)),
                 Some(other) => &other.record,
             };
-            if !end.includes(ended.has_succeeded()) {
+            if !end.is_met_by(ended) {
                 let name = format!("{job} ({})", ended.spec.name);
-                return Err(never(*end, &name));
+                return Err(Never::after(
+                    *end,
+                    &name,
+                    ended.has_succeeded(),
+                    ended.was_called_off(),
+                ));
             }
         }
         let begin = record.spec.start.begin.filter(|begin| *begin > at);
         Ok(begin.map(Blocked::NotBefore))
+    }
+
+    /// Rejects a job because of one that had to end first.
+    pub(super) fn never_start(
+        &mut self,
+        job: JobId,
+        never: Never,
+        at: WallTime,
+        out: &mut Outbox<Effect>,
+    ) {
+        self.set_blocked(job, None);
+        if let Some(entry) = self.jobs.get_mut(&job).filter(|_| never.is_failure) {
+            // Without conditions left, the job counts as failed for those that wait for it.
+            entry.record.spec.start.after.clear();
+        }
+        self.reject(job, Rejection::Refused { why: never.why }, at, out);
     }
 
     /// Removes the jobs that have ended as expected from the record of one that waits for them: its
@@ -129,7 +150,7 @@ impl Jobs {
         let Some(entry) = self.jobs.get(&job) else { return };
         let is_open = |after: &After| {
             let ended = self.jobs.get(&after.job).filter(|other| other.recorded);
-            ended.is_none_or(|other| !after.end.includes(other.record.has_succeeded()))
+            ended.is_none_or(|other| !after.end.is_met_by(&other.record))
         };
         let after = &entry.record.spec.start.after;
         let open: Vec<After> = after.iter().copied().filter(is_open).collect();
@@ -180,17 +201,26 @@ impl Jobs {
     }
 }
 
-/// Why a job never starts after another one that nobody knows.
-pub(super) fn unknown(job: JobId) -> String {
-    format!("job {job} had to end first, but no node knows it")
+/// Why a job never starts after another one.
+pub(super) struct Never {
+    why: String,
+    /// Whether the other one has failed.
+    is_failure: bool,
 }
 
-/// Why a job never starts after another one, which has not ended as expected.
-pub(super) fn never(expected: ExpectedEnd, job: &str) -> String {
-    match expected {
-        ExpectedEnd::Failure => format!("job {job} had to fail first, but succeeded"),
-        ExpectedEnd::Any | ExpectedEnd::Success => {
-            format!("job {job} had to succeed first, but did not")
-        }
+impl Never {
+    /// No node knows the other job.
+    pub(super) fn unknown(job: JobId) -> Self {
+        Self { why: format!("job {job} had to end first, but no node knows it"), is_failure: false }
+    }
+
+    /// The other job has not ended as expected.
+    pub(super) fn after(expected: ExpectedEnd, job: &str, success: bool, called_off: bool) -> Self {
+        let how = match expected {
+            ExpectedEnd::Failure if success => "fail first, but succeeded",
+            ExpectedEnd::Failure => "fail first, but was cancelled or not needed",
+            ExpectedEnd::Any | ExpectedEnd::Success => "succeed first, but did not",
+        };
+        Self { why: format!("job {job} had to {how}"), is_failure: !success && !called_off }
     }
 }

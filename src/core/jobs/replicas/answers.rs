@@ -7,6 +7,12 @@ use crate::model::replica::{Message, Replica};
 use crate::model::time::Instant;
 
 impl Replicas {
+    /// Whether a job whose record this node stores has ended with neither a success nor a failure.
+    pub(crate) fn was_called_off(&self, job: JobId) -> bool {
+        let replica = self.held.get(job).and_then(Register::replica);
+        replica.and_then(record).is_some_and(|record| record.was_called_off())
+    }
+
     pub(super) fn on_received(
         &mut self,
         from: NodeId,
@@ -38,7 +44,9 @@ impl Replicas {
                 // Jobs of this node may wait for it.
                 if let Some(succeeded) = self.end_of(job).flatten() {
                     let succeeded = Some(succeeded);
-                    out.push(Effect::Tell(JobInput::EndKnown { from: me, job, succeeded }));
+                    let called_off = self.was_called_off(job);
+                    let known = JobInput::EndKnown { from: me, job, succeeded, called_off };
+                    out.push(Effect::Tell(known));
                 }
             }
             return;

@@ -138,7 +138,12 @@ fn a_job_starts_after_one_that_has_got_another_home() {
     let asked = home.pass(Duration::ZERO);
     assert!(asked.contains(&ask_end(JobId::from_bits(7), &[])), "{asked:?}");
     let from = node(5);
-    let ended = Input::EndKnown { from, job: JobId::from_bits(7), succeeded: Some(true) };
+    let ended = Input::EndKnown {
+        from,
+        job: JobId::from_bits(7),
+        succeeded: Some(true),
+        called_off: false,
+    };
     assert_eq!(requests(&home.handle(ended)).len(), 1);
 }
 
@@ -206,7 +211,8 @@ fn home_that_waits_for(others: impl Iterator<Item = u64>) -> Home {
 fn one_question_is_enough_for_all_jobs_that_wait_for_the_same_one() {
     let mut home = home_that_waits_for([7; 20].into_iter());
     let job = JobId::from_bits(7);
-    let answer = |from, succeeded| Input::EndKnown { from: node(from), job, succeeded };
+    let answer =
+        |from, succeeded| Input::EndKnown { from: node(from), job, succeeded, called_off: false };
     assert_eq!(home.pass(Duration::ZERO), [ask_end(job, &[])]);
     for _ in 0..59 {
         assert!([5, 6].iter().all(|from| home.handle(answer(*from, None)).is_empty()));
@@ -243,4 +249,106 @@ fn nobody_is_asked_about_a_job_that_this_home_knows() {
     home.handle(Input::Submit(Box::new(spec), Vec::new()));
     let effects = home.pass(Duration::from_mins(1));
     assert!(!effects.contains(&ask_end(JobId::from_bits(7), &[])), "{effects:?}");
+}
+
+/// A home with job 7, and jobs 8 and 9, of which each waits for the one before it.
+fn waiting_for(ends: [ExpectedEnd; 2]) -> Home {
+    let mut home = Home::with_job();
+    for (id, end) in (8..).zip(ends) {
+        let after = vec![After { job: JobId::from_bits(id - 1), end }];
+        let start = StartOptions { after, ..StartOptions::default() };
+        let spec = JobSpec { id: JobId::from_bits(id), detached: true, start, ..spec() };
+        home.handle(Input::Submit(Box::new(spec), Vec::new()));
+    }
+    home
+}
+
+/// Stores the ends of jobs 7 and 8, if they have ended. Returns the jobs that request GPUs then.
+fn started_next(home: &mut Home) -> Vec<u64> {
+    let mut started = Vec::new();
+    for job in [7, 8].map(JobId::from_bits) {
+        let ended = home.jobs.find(job).unwrap().state.is_ended();
+        home.handle(Input::Stored { job, ended });
+        started.extend(requests(&home.pass(Duration::ZERO)).iter().map(|it| it.job.bits()));
+    }
+    started
+}
+
+fn is_rejected(home: &Home, job: u64) -> bool {
+    matches!(home.jobs.find(JobId::from_bits(job)).unwrap().state, JobState::Rejected { .. })
+}
+
+#[test]
+fn a_cancelled_job_has_not_failed() {
+    use ExpectedEnd::{Any, Failure, Success};
+    for has_started in [false, true] {
+        for (ends, started) in
+            [([Failure, Failure], &[][..]), ([Success, Failure], &[]), ([Failure, Any], &[9])]
+        {
+            let mut home = waiting_for(ends);
+            if has_started {
+                home.hear(Message::Granted(grant(1)));
+                home.handle(Input::Accepted { task: task(1), since: AT });
+            }
+            home.handle(Input::Cancel { job: JobId::from_bits(7), now: false });
+            if has_started {
+                let outcome = Outcome::Exited { code: 143 };
+                home.handle(Input::Ended { task: task(1), outcome, at: AT });
+            }
+            assert_eq!(started_next(&mut home), started, "{ends:?}, {has_started}");
+            assert!(is_rejected(&home, 8));
+            assert_eq!(is_rejected(&home, 9), started.is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_success_ends_a_whole_chain_of_jobs_that_wait_for_failures() {
+    let mut home = waiting_for([ExpectedEnd::Failure; 2]);
+    home.hear(Message::Granted(grant(1)));
+    home.handle(Input::Accepted { task: task(1), since: AT });
+    home.handle(Input::Ended { task: task(1), outcome: Outcome::Exited { code: 0 }, at: AT });
+    assert_eq!(started_next(&mut home), [0; 0]);
+    assert!(is_rejected(&home, 8) && is_rejected(&home, 9));
+}
+
+#[test]
+fn a_job_that_was_cancelled_at_another_home_has_not_failed() {
+    for called_off in [false, true] {
+        let mut home = waiting_for([ExpectedEnd::Failure; 2]);
+        let job = JobId::from_bits(7);
+        home.handle(Input::Moved(job));
+        let known = Input::EndKnown { from: node(5), job, succeeded: Some(false), called_off };
+        assert_eq!(requests(&home.handle(known)).is_empty(), called_off);
+        assert_eq!(is_rejected(&home, 8), called_off);
+    }
+}
+
+/// Before the fix, such a job waited for ever.
+#[test]
+fn a_new_home_asks_others_about_the_jobs_that_come_first() {
+    let other = JobId::from_bits(8);
+    for (succeeded, starts) in [(Some(true), true), (Some(false), false), (None, false)] {
+        let after = vec![After { job: other, end: ExpectedEnd::Success }];
+        let start = StartOptions { after, ..StartOptions::default() };
+        let spec = JobSpec { start, detached: true, origin: Some(node(9)), ..spec() };
+        let record = JobRecord { spec, ..Home::with_job().record().clone() };
+        let mut home = Home { jobs: Jobs::new(node(HOME)), now: Instant::ZERO, at: AT };
+        let leadership = Leadership { term: Term(1), controller: node(CONTROLLER) };
+        home.handle(Input::Controller(Some(leadership)));
+        home.handle(Input::Adopt(Box::new(record)));
+        assert_eq!(home.pass(Duration::ZERO), [ask_end(other, &[])]);
+        let effects = home.handle(Input::EndKnown {
+            from: node(5),
+            job: other,
+            succeeded,
+            called_off: false,
+        });
+        assert_eq!(requests(&effects).len(), usize::from(starts));
+        assert_eq!(home.state().is_ended(), succeeded == Some(false));
+        if succeeded.is_none() {
+            (0..70).for_each(|_| drop(home.pass(Duration::from_mins(1))));
+            assert!(matches!(home.state(), JobState::Rejected { .. }), "nobody knows it");
+        }
+    }
 }

@@ -16,6 +16,8 @@ pub(super) struct Rule {
     released: BTreeSet<JobId>,
     /// The ended jobs, and whether they succeeded.
     ended: BTreeMap<JobId, bool>,
+    /// Those of them that their user has cancelled. They have not failed.
+    cancelled: BTreeSet<JobId>,
     /// What each job waits or waited for. Its record has only what is left.
     after: BTreeMap<JobId, BTreeMap<JobId, ExpectedEnd>>,
     stale: StaleMachines,
@@ -31,7 +33,7 @@ impl Invariant for Rule {
             }
             // It may be the next home of the jobs that wait for this one.
             Fact::Held { record } => {
-                self.ended.insert(record.spec.id, record.has_succeeded());
+                self.see_end(record);
                 Ok(())
             }
             Fact::Synced { record, .. } => self.see_record(record),
@@ -48,13 +50,27 @@ impl Invariant for Rule {
 }
 
 impl Rule {
+    fn see_end(&mut self, record: &JobRecord) {
+        self.ended.insert(record.spec.id, record.has_succeeded());
+        match record.cancelled && record.state.is_ended() {
+            true => self.cancelled.insert(record.spec.id),
+            false => self.cancelled.remove(&record.spec.id),
+        };
+    }
+
+    /// Whether a job has ended so that another one may start.
+    fn allows(&self, job: JobId, end: ExpectedEnd) -> bool {
+        let is_no_failure = end == ExpectedEnd::Failure && self.cancelled.contains(&job);
+        self.ended.get(&job).is_some_and(|success| end.includes(*success)) && !is_no_failure
+    }
+
     fn see_record(&mut self, record: &JobRecord) -> Result<(), String> {
         let (job, start) = (record.spec.id, &record.spec.start);
         if record.held {
             self.held.insert(job);
         }
         if record.state.is_ended() {
-            self.ended.insert(job, record.has_succeeded());
+            self.see_end(record);
         }
         self.after.entry(job).or_default().extend(start.after.iter().map(|it| (it.job, it.end)));
         let JobState::Running { since, .. } = &record.state else { return Ok(()) };
@@ -62,8 +78,7 @@ impl Rule {
             return Err(format!("{} started too early, at {since}", record.attempt));
         }
         let mut after = self.after[&job].iter();
-        let wrong =
-            after.find(|(job, end)| self.ended.get(job).is_none_or(|how| !end.includes(*how)));
+        let wrong = after.find(|(job, end)| !self.allows(**job, **end));
         match wrong.filter(|_| !self.stale.include_home(job)) {
             Some(after) => Err(format!("{} runs, but not {after:?}", record.attempt)),
             None => Ok(()),
