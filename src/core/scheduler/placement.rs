@@ -24,6 +24,7 @@ mod closeness;
 mod explain;
 mod filter;
 mod gang;
+mod names;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +35,7 @@ use self::closeness::{choose, misses_nvlink};
 pub use self::explain::{Choice, explain};
 use self::filter::is_true;
 pub use self::gang::{count_able_nodes, count_nodes, feasible_on, place_on_each};
+pub use self::names::matches_model;
 use crate::model::card::card_memory;
 use crate::model::id::{GpuUuid, Incarnation, LeaseSeq, NodeId};
 use crate::model::report::{Gpu, GpuHealth, NodeState, Report};
@@ -372,28 +374,6 @@ fn is_wanted(need: &Need, gpu: &Gpu) -> bool {
     (need.gpus <= 1 || !gpu.uuid.is_slice())
         && need.memory_bytes.is_none_or(|least| card_memory(gpu.memory_bytes) >= least)
         && need.model.as_deref().is_none_or(|model| matches_model(model, &gpu.model))
-}
-
-/// Whether a GPU's model name contains the requested text, ignoring case and separators:
-/// `rtx-4090`, `RTX_4090` and `rtx4090` all match `NVIDIA GeForce RTX 4090`.
-pub fn matches_model(asked: &str, model: &str) -> bool {
-    // Slurm writes `a100_3g.20gb` for a slice of an `A100-SXM4-40GB MIG 3g.20gb`.
-    asked.split('_').all(|part| {
-        let starts = |(at, _)| begins_with(&model[at..], part);
-        plain(part).next().is_none() || model.char_indices().any(starts)
-    })
-}
-
-/// Whether a text begins with another, ignoring case and separators. Called for every GPU in the
-/// mesh with every request, so it does not allocate.
-fn begins_with(text: &str, beginning: &str) -> bool {
-    let mut text = plain(text);
-    plain(beginning).all(|wanted| text.next() == Some(wanted))
-}
-
-/// The characters of a model name that are compared.
-fn plain(text: &str) -> impl Iterator<Item = char> {
-    text.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase)
 }
 
 /// The closest match to a need that no node can fill, on the requested node if there is one.

@@ -1,6 +1,6 @@
 //! Whether a condition that users write is true of GPUs and their node.
 
-use super::matches_model;
+use super::names::{contains, matches_model};
 use crate::model::card::card_memory;
 use crate::model::filter::{Comparison, Filter, Number, Text};
 use crate::model::id::NodeId;
@@ -22,7 +22,8 @@ pub(super) fn is_true(filter: &Filter, report: &Report, gpu: Option<&Gpu>) -> bo
         }
         Filter::Text(what, how, text) => {
             let is_it = |found: &String| match how {
-                Comparison::Contains => matches_model(text, found),
+                Comparison::Contains if *what == Text::Model => matches_model(text, found),
+                Comparison::Contains => contains(text, found),
                 _ => text == found,
             };
             match what {
@@ -69,6 +70,7 @@ mod tests {
             "desk ~ ROOM & desk = 'room 3'",
             // It has no such label.
             "row != 1",
+            "model !~ a10 & !a10 & desk ~ oom",
         ] {
             assert!(is_true_of(&node, condition), "{condition}");
             assert!(!is_true_of(&node, &format!("!({condition})")), "{condition}");

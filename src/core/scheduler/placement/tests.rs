@@ -156,12 +156,13 @@ fn reservations_never_share_a_gpu_and_leave_the_rest_open() {
 
 proptest! {
     #[test]
-    fn a_model_matches_if_what_counts_of_it_contains_what_counts_of_the_asked(
+    fn a_name_contains_a_text_whatever_its_case_and_separators(
         asked in "[aA1 -]{0,3}", model in "[aAbB1 _-]{0,8}",
     ) {
         let kept = |text: &str| text.replace([' ', '-', '_'], "").to_lowercase();
         let expected = asked.split('_').all(|part| kept(&model).contains(&kept(part)));
-        prop_assert_eq!(matches_model(&asked, &model), expected);
+        prop_assert_eq!(names::contains(&asked, &model), expected);
+ prop_assert!(expected || !matches_model(&asked, &model));
     }
 
     #[test]
