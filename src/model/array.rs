@@ -19,7 +19,7 @@ pub const PLACES_MAX: usize = 2_000;
 /// Most elements of an array.
 pub const ELEMENTS_MAX: u64 = 1_000_000;
 
-/// Most ranges in the indexes of an array.
+/// Most ranges in the indexes of an array. Earlier versions cannot read more.
 const RANGES_MAX: usize = 64;
 
 /// Most elements of one batch.
@@ -58,8 +58,11 @@ pub enum ParseArrayError {
     /// Two elements have the same index.
     #[error("index {0} is in the array twice")]
     Duplicate(u32),
-    /// There are more than [`RANGES_MAX`] ranges or [`ELEMENTS_MAX`] elements.
-    #[error("the array has more than {ELEMENTS_MAX} elements or {RANGES_MAX} ranges")]
+    /// There are more than [`ELEMENTS_MAX`] elements, or they need more than [`RANGES_MAX`] ranges.
+    #[error(
+        "the array has more than {ELEMENTS_MAX} elements, or its indexes do not fit into \
+         {RANGES_MAX} evenly spaced ranges: split it into several arrays"
+    )]
     TooLarge,
     /// A part of it cannot be read.
     #[error("`{0}` is not a range of indexes; examples: 0-99, 1,3,5, 0-20:4, 0-99%10")]
@@ -191,20 +194,47 @@ impl FromStr for Indexes {
     type Err = ParseArrayError;
 
     fn from_str(text: &str) -> Result<Self, ParseArrayError> {
-        let ranges: Result<Vec<Range>, ParseArrayError> = text.split(',').map(range).collect();
-        let indexes = Self::try_from(ranges?)?;
-        let mut all: Vec<u32> = indexes.0.iter().flat_map(|range| range.iter()).collect();
-        all.sort_unstable();
-        match all.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(ParseArrayError::Duplicate(pair[0])),
-            None => Ok(indexes),
+        // A list that a shell loop has written ends with a comma.
+        let text = text.trim();
+        let parts = text.strip_suffix(',').unwrap_or(text).split(',');
+        let mut ranges = parts.map(range).collect::<Result<Vec<_>, _>>()?;
+        if ranges.iter().map(|range| range.len()).sum::<u64>() > ELEMENTS_MAX {
+            return Err(ParseArrayError::TooLarge);
+        }
+        let typed: Vec<u32> = ranges.iter().flat_map(|range| range.iter()).collect();
+        let mut sorted = typed.clone();
+        sorted.sort_unstable();
+        if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(ParseArrayError::Duplicate(pair[0]));
+        }
+        // Daemons refuse more ranges. The elements keep their order if that is possible.
+        for indexes in [typed, sorted] {
+            if ranges.len() > RANGES_MAX {
+                ranges = joined(&indexes);
+            }
+        }
+        Self::try_from(ranges)
+    }
+}
+
+/// Joins indexes that rise by equal steps into ranges.
+fn joined(indexes: &[u32]) -> Vec<Range> {
+    let mut ranges: Vec<Range> = Vec::new();
+    for &index in indexes {
+        match ranges.last_mut().filter(|range| range.last < index) {
+            Some(range) if range.first == range.last || index - range.last == range.step => {
+                range.step = index - range.last;
+                range.last = index;
+            }
+            _ => ranges.push(Range { first: index, last: index, step: 1 }),
         }
     }
+    ranges
 }
 
 fn range(text: &str) -> Result<Range, ParseArrayError> {
     let unreadable = || ParseArrayError::Unreadable(text.to_owned());
-    let number = |text: &str| text.parse::<u32>().map_err(|_| unreadable());
+    let number = |text: &str| text.trim().parse::<u32>().map_err(|_| unreadable());
     let (bounds, step) = text.split_once(':').unwrap_or((text, "1"));
     let (first, last) = bounds.split_once('-').unwrap_or((bounds, bounds));
     let range = Range { first: number(first)?, last: number(last)?, step: number(step)? };
@@ -233,7 +263,7 @@ impl FromStr for Array {
         let Some((indexes, at_once)) = text.split_once('%') else {
             return Ok(Self { indexes: text.parse()?, at_once: None });
         };
-        let at_once = at_once.parse().ok().filter(|number| *number > 0);
+        let at_once = at_once.trim().parse().ok().filter(|number| *number > 0);
         let at_once = at_once.ok_or_else(|| ParseArrayError::Unreadable(text.to_owned()))?;
         Ok(Self { indexes: indexes.parse()?, at_once: Some(at_once) })
     }
@@ -375,6 +405,21 @@ mod tests {
             assert!(wrong.parse::<Array>().is_err(), "{wrong}");
         }
         assert_eq!("0-9,4".parse::<Array>(), Err(ParseArrayError::Duplicate(4)));
+    }
+
+    #[test]
+    fn a_long_list_becomes_ranges_that_every_version_reads() {
+        let list = |indexes: &[u32]| indexes.iter().map(|it| format!("{it}, ")).collect::<String>();
+        let joined = |indexes: &[u32]| list(indexes).parse::<Array>().map(|it| it.to_string());
+        let hundred: Vec<u32> = (0..100).collect();
+        assert_eq!(joined(&hundred).unwrap(), "0-99");
+        assert_eq!(joined(&[&hundred[50..], &hundred[..50]].concat()).unwrap(), "50-99,0-49");
+        let falling: Vec<u32> = (0..100).rev().map(|index| index * 5).collect();
+        assert_eq!(joined(&falling).unwrap(), "0-495:5");
+        let squares: Vec<u32> = (0..129).map(|index| index * index).collect();
+        assert_eq!(indexes(&joined(&squares[..128]).unwrap()), squares[..128]);
+        assert_eq!(joined(&squares), Err(ParseArrayError::TooLarge));
+        assert_eq!(joined(&[&hundred[..], &[7]].concat()), Err(ParseArrayError::Duplicate(7)));
     }
 
     /// Before the fix, a step of 0 in a replicated record ended the daemons that held it.
