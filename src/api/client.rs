@@ -151,7 +151,7 @@ impl Client {
     /// # Errors
     /// See [`Client::status`].
     pub async fn gpus(&self) -> Result<Vec<GpuView>, ClientError> {
-        self.get("/v1/gpus").await
+        self.get("/v1/gpus?live=false").await
     }
 
     /// The GPUs of the mesh with their current utilization. Takes up to a second.

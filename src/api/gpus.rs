@@ -27,12 +27,13 @@ pub struct GpuView {
     /// Whether that is the memory of the machine, which its programs use, too.
     #[serde(default)]
     pub unified_memory: bool,
-    /// Free memory in bytes. Only with `live=true`, and only if the node answered.
+    /// Free memory in bytes. With `live=true` the current value, if the node answered; otherwise
+    /// the last known one.
     #[serde(default)]
     pub memory_free_bytes: Option<u64>,
     /// Utilization in percent, under the same conditions.
     pub utilization: Option<u8>,
-    /// Facts from its driver, under the same conditions.
+    /// Facts from its driver. Only with `live=true`, and only if the node answered.
     #[serde(default)]
     pub details: Option<GpuDetails>,
     /// Its state.

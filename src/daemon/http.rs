@@ -10,6 +10,7 @@ mod drain;
 mod elements;
 mod files;
 mod folder;
+mod gpus;
 mod hangup;
 mod jobs;
 mod logs;
@@ -73,6 +74,7 @@ pub(super) struct Api {
     accesses: Places,
     /// Limits the number of requests that are passed on to other nodes.
     forwarded: remote::Forwarded,
+    last_load: gpus::LastLoad,
 }
 
 impl Api {
@@ -135,8 +137,8 @@ struct Parameters {
     taken: bool,
     /// Where a job is submitted.
     directory: String,
-    /// Whether to measure the current load of the GPUs.
-    live: bool,
+    /// Whether to measure the current load of the GPUs. `None`: unless that was done recently.
+    live: Option<bool>,
     /// The last change that the client knows.
     since: u64,
     /// What the user calls a new job.
@@ -224,7 +226,7 @@ fn router(api: Api) -> Router {
         .route("/v1/expel", post(mesh::expel))
         .route("/v1/explain", post(why::explain))
         .route("/v1/files/{manifest}", post(files::receive))
-        .route("/v1/gpus", get(mesh::gpus))
+        .route("/v1/gpus", get(gpus::gpus))
         .route("/v1/jobs", get(jobs::list).post(jobs::submit))
         .route("/v1/tasks/{job}/end", post(tasks::end))
         .route("/v1/jobs/{job}/revision", put(revision::put))
@@ -270,7 +272,17 @@ pub(super) async fn serve(
     let readers = Arc::new(Semaphore::new(logs::READERS_MAX));
     let forwarded = remote::Forwarded::default();
     let accesses = Places::default();
-    let api = Api { inbox, streams, changes, deliveries, revisions, readers, accesses, forwarded };
+    let api = Api {
+        inbox,
+        streams,
+        changes,
+        deliveries,
+        revisions,
+        readers,
+        accesses,
+        forwarded,
+        last_load: gpus::LastLoad::default(),
+    };
     let remote = remote::router(api.clone()).into_make_service_with_connect_info::<Peer>();
     let local = router(api).into_make_service_with_connect_info::<Peer>();
     let remote = axum::serve(RemoteClients(remote_clients), remote).into_future();

@@ -133,6 +133,27 @@ pub(super) fn gpus(snapshot: &Snapshot, load: &GpuLoad) -> Vec<GpuView> {
     nodes.flat_map(|node| node.gpus().iter().map(|it| gpu(node, it, load))).collect()
 }
 
+/// All GPUs, with the last answers about their load, or else with what their reports imply. Clients
+/// of earlier versions need numbers there.
+pub(super) fn gpus_as_last_known(snapshot: &Snapshot, last: &GpuLoad) -> Vec<GpuView> {
+    let view = |node: &NodeSnapshot, reported: &Gpu| {
+        let mut answers = last.get(&node.report().node).into_iter().flatten();
+        let answer = answers.find(|answer| answer.uuid == reported.uuid);
+        let free = match reported.memory_free_bytes {
+            0 => reported.memory_bytes.saturating_sub(reported.foreign_bytes),
+            of_earlier_version => of_earlier_version,
+        };
+        let utilization = answer.and_then(|it| it.utilization).or(reported.utilization);
+        GpuView {
+            memory_free_bytes: Some(answer.and_then(|it| it.memory_free_bytes).unwrap_or(free)),
+            utilization: Some(utilization.unwrap_or(0)),
+            ..gpu(node, reported, &GpuLoad::new())
+        }
+    };
+    let nodes = snapshot.in_join_order().into_iter();
+    nodes.flat_map(|node| node.gpus().iter().map(move |it| view(node, it))).collect()
+}
+
 fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &GpuLoad) -> GpuView {
     let of_node = load.get(&node.report().node).into_iter().flatten();
     let load = of_node.into_iter().find(|load| load.uuid == gpu.uuid);

@@ -1,25 +1,21 @@
-//! Requests about the mesh: status, nodes, GPUs, and waiting for a change.
+//! Requests about the mesh: status, nodes, and waiting for a change.
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Query, State};
 
 use super::{Api, Parameters, Peer, stopping};
-use crate::api::{Addresses, ApiError, Changes, GpuView, NodeView, Status};
+use crate::api::{Addresses, ApiError, Changes, NodeView, Status};
 use crate::auth::Expulsion;
 use crate::core::policy::Action;
 use crate::daemon::inbox::Request;
-use crate::daemon::views::{self, GpuLoad};
+use crate::daemon::views;
 use crate::model::cbor;
 use crate::model::signed::Signed;
-use crate::model::stream::{ToExecutor, ToHome};
 use crate::model::time::Duration;
 
 /// Maximum time to wait for a change. After that the answer is that nothing has changed.
 const WAIT: Duration = Duration::from_secs(60);
-
-/// How long nodes may take to say how busy their GPUs are.
-const LOAD_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn status(State(api): State<Api>) -> Result<Json<Status>, ApiError> {
     api.ask(Request::Status).await.map(Json)
@@ -29,22 +25,6 @@ pub(super) async fn nodes(State(api): State<Api>) -> Result<Json<Vec<NodeView>>,
     let mut users = api.ask(Request::Users).await?;
     users.extend(api.streams.own.user().map(|user| (api.streams.me, user)));
     Ok(Json(views::nodes(&api.ask(Request::Snapshot).await?, &users)))
-}
-
-pub(super) async fn gpus(
-    State(api): State<Api>,
-    Query(Parameters { live, .. }): Query<Parameters>,
-) -> Result<Json<Vec<GpuView>>, ApiError> {
-    // Before the query: this also updates the core's view of this node's GPUs.
-    let mut load = GpuLoad::new();
-    if live {
-        for (node, answer) in api.streams.ask(LOAD_WITHIN, |_| Some(ToExecutor::Figures)).await {
-            if let ToHome::Figures(figures) = answer {
-                load.insert(node, figures);
-            }
-        }
-    }
-    Ok(Json(views::gpus(&api.ask(Request::Snapshot).await?, &load)))
 }
 
 pub(super) async fn addresses(State(api): State<Api>) -> Result<Json<Addresses>, ApiError> {

@@ -1,0 +1,59 @@
+//! The list of GPUs, with their load. The load changes all the time, so it is not in the reports
+//! of the nodes: they are asked for it.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use parking_lot::Mutex;
+
+use super::{Api, Parameters};
+use crate::api::{ApiError, GpuView};
+use crate::clock;
+use crate::daemon::inbox::Request;
+use crate::daemon::views::{self, GpuLoad};
+use crate::model::stream::{ToExecutor, ToHome};
+use crate::model::time::{Duration, Instant};
+
+/// How long nodes may take to say how busy their GPUs are.
+const LOAD_WITHIN: Duration = Duration::from_secs(1);
+
+/// Without `live`, the nodes are asked again if their last answers are older than this.
+const RECENT: Duration = Duration::from_secs(5);
+
+/// The last answer of each node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LastLoad(Arc<Mutex<Answers>>);
+
+#[derive(Debug, Default)]
+struct Answers {
+    /// When the nodes were last asked.
+    asked: Option<Instant>,
+    load: GpuLoad,
+}
+
+pub(super) async fn gpus(
+    State(api): State<Api>,
+    Query(Parameters { live, .. }): Query<Parameters>,
+) -> Result<Json<Vec<GpuView>>, ApiError> {
+    let is_old = || api.last_load.0.lock().asked.is_none_or(|at| at + RECENT <= clock::now());
+    let mut load = GpuLoad::new();
+    // Before the snapshot: this also updates the core's view of this node's GPUs.
+    if live.unwrap_or_else(is_old) {
+        for (node, answer) in api.streams.ask(LOAD_WITHIN, |_| Some(ToExecutor::Figures)).await {
+            if let ToHome::Figures(figures) = answer {
+                load.insert(node, figures);
+            }
+        }
+        let mut last = api.last_load.0.lock();
+        last.asked = Some(clock::now());
+        last.load.extend(load.clone());
+    }
+    let snapshot = api.ask(Request::Snapshot).await?;
+    let mut last = api.last_load.0.lock();
+    last.load.retain(|node, _| snapshot.nodes.get(node).is_some());
+    Ok(Json(match live {
+        Some(true) => views::gpus(&snapshot, &load),
+        _ => views::gpus_as_last_known(&snapshot, &last.load),
+    }))
+}
