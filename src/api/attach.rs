@@ -31,7 +31,7 @@ const READ_AHEAD: usize = HEAD + 64 * 1024;
 pub enum Frame {
     /// To the user: the job has ended, and all its output was sent.
     Ended(Box<JobView>),
-    /// To the user: these bytes of the output were discarded by the node.
+    /// To the user: these bytes of the output were discarded by the node, or are damaged.
     Gap(Gap),
     /// To the user: the job has changed.
     Job(Box<JobView>),
@@ -99,6 +99,9 @@ pub struct Gap {
     pub from: u64,
     /// Offset of the first byte after the gap.
     pub to: u64,
+    /// Whether they are damaged on the node's disk. Otherwise the node has discarded them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
 }
 
 impl From<Piece> for Frame {
@@ -106,7 +109,8 @@ impl From<Piece> for Frame {
         match piece {
             Piece::Data(Output::Stdout, bytes) => Self::Stdout(bytes),
             Piece::Data(Output::Stderr, bytes) => Self::Stderr(bytes),
-            Piece::Gap(output, from, to) => Self::Gap(Gap { output, from, to }),
+            Piece::Gap(output, from, to) => Self::Gap(Gap { output, from, to, damaged: false }),
+            Piece::Damaged(output, from, to) => Self::Gap(Gap { output, from, to, damaged: true }),
             Piece::Start(attempt) => Self::OutputStart(Position::start_of(attempt.0)),
         }
     }

@@ -463,10 +463,14 @@ pub fn denied(denied: Denied<'_>) -> String {
     }
 }
 
-/// Output that the node has discarded.
+/// Output that the node has discarded, or that is damaged.
 pub fn gap(gap: &Gap) -> String {
     let (Gap { from, to, .. }, output) = (gap, gap.output.name());
-    format!("bytes {from} to {to} of {output} are missing: the node has discarded them")
+    let why = match gap.damaged {
+        true => "damaged on the node's disk, and left out: check that disk",
+        false => "missing: the node has discarded them",
+    };
+    format!("bytes {from} to {to} of {output} are {why}")
 }
 
 /// An amount of memory, e.g. `80 GiB`.

@@ -53,7 +53,7 @@ impl LocalTask {
         match &self.archived {
             Some((_, Some(outputs))) => outputs.clone().into(),
             // A gap for the home, which may still want the outcome.
-            Some((Files::Removed { .. }, None)) => Outputs::default().into(),
+            Some((Files::Removed { .. }, None)) => TaskOutputs::removed(),
             _ => self.files.outputs(self.task),
         }
     }

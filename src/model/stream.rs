@@ -315,7 +315,7 @@ pub enum ToHome {
     },
     /// How busy the GPUs are now.
     Figures(Vec<GpuFigures>),
-    /// Output that is not kept any more: it exceeded the limits of the node.
+    /// Output that is not kept any more: it exceeded the limits of the node, or is damaged.
     Gap {
         /// Of which output.
         output: Output,
@@ -323,6 +323,9 @@ pub enum ToHome {
         from: u64,
         /// First byte that is not.
         to: u64,
+        /// Whether it is missing because it does not match its checksum.
+        #[serde(default, skip_serializing_if = "is_default")]
+        damaged: bool,
     },
     /// Only one element of the batch is left.
     LastElement(LastElement),

@@ -6,6 +6,7 @@
 
 mod cleaner;
 mod retention;
+mod tables;
 
 use std::fs::File;
 use std::io;
@@ -15,9 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use redb::ReadableDatabase as _;
 use redb::backends::FileBackend;
-use redb::{ReadableDatabase as _, ReadableTable as _};
-use redb::{TableDefinition, TableError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -25,23 +25,10 @@ use self::cleaner::NOTICES_MAX;
 pub(crate) use self::cleaner::Notice;
 pub(crate) use self::retention::Limits;
 use crate::clock;
-use crate::model::cbor::{decode, encode};
 use crate::model::replica::TaskHome;
 use crate::model::stream::Offsets;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, WallTime};
-
-/// Records by task, as CBOR.
-const TASKS: TableDefinition<'_, Key, &[u8]> = TableDefinition::new("tasks");
-
-/// Standard output and standard error of short tasks.
-const OUTPUTS: TableDefinition<'_, Key, Pair<'static>> = TableDefinition::new("outputs");
-
-/// Job and attempt.
-type Key = (u64, u64);
-
-/// Standard output and standard error, as stored in the database.
-type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// Size of the database's page cache in bytes.
 const CACHE: usize = 4 * 1024 * 1024;
@@ -135,30 +122,19 @@ impl Archive {
 
     /// The record of a task. An error does not mean that there is none.
     pub(super) fn record(&self, task: TaskId) -> Result<Option<Record>, redb::Error> {
-        without_panic(|| find(&self.database()?.begin_read()?, task))
+        without_panic(|| tables::record(&self.database()?.begin_read()?, task))
     }
 
-    /// The same, and the task's output if it is stored here.
+    /// The same, and the task's output if it is stored here. A damaged one is empty.
     pub(super) fn get(
         &self,
         task: TaskId,
     ) -> Result<Option<(Record, Option<Outputs>)>, redb::Error> {
-        without_panic(|| {
-            let read = self.database()?.begin_read()?;
-            let Some(record) = find(&read, task)? else { return Ok(None) };
-            let outputs = match record.files {
-                Files::Packed => read.open_table(OUTPUTS)?.get(key(task))?.map(|found| {
-                    let (stdout, stderr) = found.value();
-                    [stdout.to_vec(), stderr.to_vec()]
-                }),
-                _ => None,
-            };
-            Ok(Some((record, outputs)))
-        })
+        without_panic(|| tables::get(&self.database()?.begin_read()?, task))
     }
 
     fn for_each(&self, mut each: impl FnMut(&Record)) -> Result<(), redb::Error> {
-        self.or_set_aside(|| self.try_for_each(&mut each))
+        self.or_set_aside(|| tables::for_each(&self.database()?.begin_read()?, &mut each))
     }
 
     /// Does something that must not fail for ever. If the file is damaged, it does that with a new
@@ -187,18 +163,6 @@ impl Archive {
         std::fs::rename(&self.path, aside)
     }
 
-    fn try_for_each(&self, mut each: impl FnMut(&Record)) -> Result<(), redb::Error> {
-        let read = self.database()?.begin_read()?;
-        let tasks = match read.open_table(TASKS) {
-            Err(TableError::TableDoesNotExist(_)) => return Ok(()),
-            tasks => tasks?,
-        };
-        for entry in tasks.iter()? {
-            decode(entry?.1.value()).iter().for_each(&mut each);
-        }
-        Ok(())
-    }
-
     /// Writes changes in one durable commit. Can be retried after a failure, for example when the
     /// disk was full.
     fn write(&self, changes: &[Change]) -> Result<(), redb::Error> {
@@ -213,30 +177,7 @@ impl Archive {
         let mut write = self.database()?.begin_write()?;
         // Without this, redb reads the whole file after the daemon was killed.
         write.set_quick_repair(true);
-        {
-            let mut tasks = write.open_table(TASKS)?;
-            let mut outputs = write.open_table(OUTPUTS)?;
-            for change in changes {
-                match change {
-                    Change::Add(record, output) => {
-                        tasks.insert(key(record.task), encode(record).as_slice())?;
-                        if let Some([stdout, stderr]) = output {
-                            let output = (stdout.as_slice(), stderr.as_slice());
-                            outputs.insert(key(record.task), output)?;
-                        }
-                    }
-                    Change::Acknowledged(task) => {
-                        update(&mut tasks, *task, |record| record.acknowledged = true)?;
-                    }
-                    Change::Removed(task, why) => {
-                        outputs.remove(key(*task))?;
-                        let files = Files::Removed { why: why.clone() };
-                        update(&mut tasks, *task, |record| record.files = files)?;
-                    }
-                    Change::Forget(task) => drop(tasks.remove(key(*task))?),
-                }
-            }
-        }
+        tables::write(&write, changes)?;
         write.commit()?;
         Ok(())
     }
@@ -294,33 +235,6 @@ fn is_damage(error: &redb::Error) -> bool {
 fn open_private(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
-}
-
-/// A node runs at most one task of an attempt, so the rank is not part of the key.
-fn key(task: TaskId) -> Key {
-    (task.job.bits(), task.attempt.0)
-}
-
-fn find(read: &redb::ReadTransaction, task: TaskId) -> Result<Option<Record>, redb::Error> {
-    let tasks = match read.open_table(TASKS) {
-        Err(TableError::TableDoesNotExist(_)) => return Ok(None),
-        tasks => tasks?,
-    };
-    Ok(tasks.get(key(task))?.and_then(|found| decode(found.value()).ok()))
-}
-
-/// Changes the record of a task, if there is one.
-fn update(
-    tasks: &mut redb::Table<'_, Key, &'static [u8]>,
-    task: TaskId,
-    change: impl FnOnce(&mut Record),
-) -> Result<(), redb::Error> {
-    let found = tasks.get(key(task))?.and_then(|found| decode(found.value()).ok());
-    if let Some(mut record) = found {
-        change(&mut record);
-        tasks.insert(key(task), encode(&record).as_slice())?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -388,6 +302,33 @@ mod tests {
             let archive = Archive::new(path.clone());
             let used = archive.for_each(|_| ()).and_then(|()| archive.write(&add));
             used.unwrap_or_else(|error| panic!("{at}: {error}"));
+        }
+    }
+
+    #[test]
+    fn a_flipped_bit_in_a_record_is_repaired_and_one_in_an_output_is_noticed() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("ended.redb");
+        let task = TaskId { job: JobId::from_bits(1), attempt: Attempt(1), rank: 0 };
+        let outputs = [b"one\ntwo\n".to_vec(), Vec::new()];
+        let add = [Change::Add(Box::new(packed(task)), Some(outputs.clone()))];
+        Archive::new(path.clone()).write(&add).unwrap();
+        let whole = std::fs::read(&path).unwrap();
+        let find = |part: &[u8]| whole.windows(part.len()).position(|it| it == part).unwrap();
+        let after_flip = |at: usize| {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1 << (at % 8);
+            std::fs::write(&path, damaged).unwrap();
+            Archive::new(path.clone()).get(task).unwrap().unwrap()
+        };
+        assert_eq!(after_flip(find(&outputs[0])), (packed(task), Some(Outputs::default())));
+        let record = crate::model::cbor::encode(&packed(task));
+        let copies = whole.windows(record.len()).enumerate().filter(|(_, it)| *it == record);
+        let starts: Vec<usize> = copies.map(|(start, _)| start).collect();
+        assert_eq!(starts.len(), 2);
+        // With the checksums after it.
+        for at in starts.iter().flat_map(|start| (*start..start + record.len() + 36).step_by(5)) {
+            assert_eq!(after_flip(at), (packed(task), Some(outputs.clone())), "{at}");
         }
     }
 

@@ -3,20 +3,24 @@
 //! The first segment is called `stdout` or `stderr`. Later ones add their first offset to that
 //! name: `stdout.67108864`. Segments in the first half of the cap are kept. Of the others, the
 //! oldest are deleted, so the second half holds the latest output. Bytes that are in no segment
-//! were deleted or could not be written; readers are told exactly which.
+//! were deleted or could not be written; readers are told exactly which. The same applies to bytes
+//! that do not match their checksum.
 //!
 //! Readers need no lock, and can finish a segment that is deleted while they have it open.
 
+mod sums;
 mod tail;
 mod times;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use self::sums::{SegmentReader, SegmentWriter};
 use self::times::Times;
 use super::folder::{open_new, open_read};
+use super::folders::WORK;
 use crate::model::stream::{Offsets, Output};
 
 /// Number of segments in the cap. The first half of them is kept.
@@ -35,6 +39,12 @@ fn segment(first: &Path, start: u64) -> PathBuf {
         0 => first.to_owned(),
         _ => first.with_extension(start.to_string()),
     }
+}
+
+fn remove_segment(first: &Path, start: u64) {
+    let segment = segment(first, start);
+    let _ = fs::remove_file(&segment);
+    let _ = fs::remove_file(sums::path(&segment));
 }
 
 /// The first offsets of all segments, in ascending order.
@@ -63,6 +73,40 @@ pub(super) fn written(folder: &Path) -> Offsets {
     written
 }
 
+/// Lets `pack` take the outputs of an ended task out of its folder, if they are short and match
+/// their checksums. It finds no files of checksums there.
+pub(super) fn pack_checked<T>(
+    folder: &Path,
+    totals: Offsets,
+    pack: impl FnOnce() -> Option<T>,
+) -> Option<T> {
+    let mut removed = Vec::new();
+    let mut outputs = Output::ALL.into_iter().filter(|output| totals.get(*output) > 0);
+    let is_whole = outputs.all(|output| {
+        let total = totals.get(output);
+        let read = OutputReader::new(folder, output).read(0, total, &mut [0; sums::BLOCK]);
+        let path = sums::path(&folder.join(output.name()));
+        let is_whole = matches!(read, Ok(Chunk::Data(len)) if len as u64 == total);
+        let mut entry = Vec::new();
+        let read_entry = |file: File| file.take(64).read_to_end(&mut entry);
+        if is_whole && open_read(&path).and_then(read_entry).is_ok() {
+            removed.push((path, entry));
+        }
+        is_whole
+    });
+    // With results, the folder stays, and so must the checksums, also on a full disk.
+    let has_results = fs::read_dir(folder.join(WORK)).is_ok_and(|mut it| it.next().is_some());
+    if !is_whole || has_results {
+        return None;
+    }
+    removed.retain(|(path, _)| fs::remove_file(path).is_ok());
+    let packed = pack();
+    for (path, entry) in removed.iter().filter(|_| packed.is_none()) {
+        let _ = open_new(path).and_then(|file| file.write_all_at(entry, 0));
+    }
+    packed
+}
+
 /// Writes one output.
 #[derive(Debug)]
 pub(super) struct OutputWriter {
@@ -73,7 +117,7 @@ pub(super) struct OutputWriter {
     /// The first offsets of all segments, in ascending order.
     starts: Vec<u64>,
     /// The last segment. `None` if it cannot be written.
-    file: Option<File>,
+    file: Option<SegmentWriter>,
     total: u64,
     times: Times,
 }
@@ -81,7 +125,7 @@ pub(super) struct OutputWriter {
 impl OutputWriter {
     pub(super) fn create(folder: &Path, output: Output, cap: u64) -> io::Result<Self> {
         let first = folder.join(output.name());
-        let file = Some(open_new(&first)?);
+        let file = Some(SegmentWriter::create(&first)?);
         let size = (cap / SEGMENTS).max(SEGMENT_MIN);
         Ok(Self { first, size, starts: vec![0], file, total: 0, times: Times::new() })
     }
@@ -120,7 +164,7 @@ impl OutputWriter {
             Some(file) => file,
             None => {
                 self.make_room();
-                let file = open_new(&segment(&self.first, self.total))?;
+                let file = SegmentWriter::create(&segment(&self.first, self.total))?;
                 self.starts.push(self.total);
                 file
             }
@@ -144,7 +188,7 @@ impl OutputWriter {
         while let Some(start) = self.starts.get(kept).copied()
             && (start + half < self.total + self.size || self.starts.len() >= FILES_MAX)
         {
-            let _ = fs::remove_file(segment(&self.first, start));
+            remove_segment(&self.first, start);
             self.starts.remove(kept);
         }
     }
@@ -153,7 +197,7 @@ impl OutputWriter {
     fn abandon_segment(&mut self) {
         self.file = None;
         if self.start() == self.total && self.total > 0 {
-            let _ = fs::remove_file(segment(&self.first, self.total));
+            remove_segment(&self.first, self.total);
             self.starts.pop();
         }
     }
@@ -168,6 +212,8 @@ pub(crate) enum Chunk {
     Empty,
     /// The bytes up to this offset are lost.
     Gap(u64),
+    /// The bytes up to this offset do not match their checksum.
+    Damaged(u64),
 }
 
 /// Reads one output. There can be any number of readers, with or without a supervisor.
@@ -176,11 +222,13 @@ pub(crate) enum OutputReader {
     Files {
         /// The path of the first segment.
         first: PathBuf,
-        /// The segment that was read last, with its first offset.
-        open: Option<(u64, File)>,
+        /// The segment that was read last.
+        open: Option<SegmentReader>,
     },
-    /// The whole output; empty if it was removed.
+    /// The whole output, from the archive; empty if it is damaged.
     Memory(Vec<u8>),
+    /// The output was removed.
+    Removed,
 }
 
 impl OutputReader {
@@ -191,11 +239,17 @@ impl OutputReader {
     /// Reads from `offset` into the buffer. `total` is the latest known length of the output.
     pub(super) fn read(&mut self, offset: u64, total: u64, buffer: &mut [u8]) -> io::Result<Chunk> {
         loop {
-            if let Some(chunk) = self.read_open(File::read_at, offset, total, buffer)? {
+            let chunk = match self.read_open(File::read_at, offset, total, buffer) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                chunk => chunk?,
+            };
+            if let Some(chunk @ (Chunk::Data(_) | Chunk::Empty)) = chunk {
                 return Ok(chunk);
             }
-            let Self::Files { first, open } = self else {
-                return Ok(Chunk::Gap(total));
+            let (first, open) = match self {
+                Self::Files { first, open } => (first, open),
+                Self::Memory(_) => return Ok(Chunk::Damaged(total)),
+                Self::Removed => return Ok(Chunk::Gap(total)),
             };
             let starts = match segments(first) {
                 // The files of the task were removed.
@@ -203,17 +257,21 @@ impl OutputReader {
                 starts => starts?,
             };
             let (before, after) = starts.split_at(starts.partition_point(|start| *start <= offset));
-            let last = open.as_ref().map(|(start, _)| start);
+            let last = open.as_ref().map(|open| &open.start);
             match before.last().filter(|found| Some(*found) != last) {
-                Some(found) => match open_read(&segment(first, *found)) {
-                    Ok(file) => *open = Some((*found, file)),
+                Some(found) => match SegmentReader::open(&segment(first, *found), *found) {
+                    Ok(reader) => *open = Some(reader),
                     // It was just deleted.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 },
                 // All bytes before `total` were written or lost, so no file will get these.
                 None => {
-                    return Ok(Chunk::Gap(after.first().map_or(total, |next| total.min(*next))));
+                    let end = after.first().map_or(total, |next| total.min(*next));
+                    return Ok(match chunk {
+                        Some(Chunk::Damaged(to)) => Chunk::Damaged(to.min(end)),
+                        _ => Chunk::Gap(end),
+                    });
                 }
             }
         }
@@ -222,18 +280,19 @@ impl OutputReader {
     /// Like [`Self::read`], but reads only from the page cache, so it never waits for a disk. Also
     /// fails if the bytes are not cached or not in the open segment, or the system cannot tell.
     pub(super) fn read_cached(
-        &self,
+        &mut self,
         offset: u64,
         total: u64,
         buffer: &mut [u8],
     ) -> io::Result<Chunk> {
         let chunk = self.read_open(read_cached, offset, total, buffer)?;
+        let chunk = chunk.filter(|chunk| !matches!(chunk, Chunk::Damaged(_)));
         chunk.ok_or_else(|| io::ErrorKind::WouldBlock.into())
     }
 
     /// Reads from the open segment. `None` if the bytes are not there.
     fn read_open(
-        &self,
+        &mut self,
         read: Read,
         offset: u64,
         total: u64,
@@ -245,10 +304,10 @@ impl OutputReader {
         let len = usize::try_from(total - offset).unwrap_or(usize::MAX).min(buffer.len());
         let buffer = &mut buffer[..len];
         let filled = match self {
-            Self::Files { open, .. } => match open {
-                Some((start, file)) if *start <= offset => read(file, buffer, offset - start)?,
-                _ => 0,
-            },
+            Self::Files { open: Some(open), .. } if open.start <= offset => {
+                return open.read(read, offset, buffer);
+            }
+            Self::Files { .. } | Self::Removed => 0,
             Self::Memory(output) => {
                 let rest = usize::try_from(offset).ok().and_then(|from| output.get(from..));
                 io::Read::read(&mut rest.unwrap_or_default(), buffer)?
@@ -291,7 +350,7 @@ mod tests {
 
     /// Makes the next write fail, as on a full disk.
     fn fail(writer: &mut OutputWriter) {
-        writer.file = Some(File::open(&writer.first).unwrap());
+        writer.file.as_mut().unwrap().file = File::open(&writer.first).unwrap();
     }
 
     /// Reads everything. Missing bytes become `None`.
@@ -301,7 +360,9 @@ mod tests {
         loop {
             match reader.read(read.len() as u64, total, &mut buffer).unwrap() {
                 Chunk::Data(len) => read.extend(buffer[..len].iter().copied().map(Some)),
-                Chunk::Gap(to) => read.resize(usize::try_from(to).unwrap(), None),
+                Chunk::Gap(to) | Chunk::Damaged(to) => {
+                    read.resize(usize::try_from(to).unwrap(), None)
+                }
                 Chunk::Empty => return read,
             }
         }
@@ -318,6 +379,43 @@ mod tests {
         assert!(read == bytes);
         assert!(segments(&writer.first).unwrap().len() > 1);
         assert_eq!(written(folder.path()), Offsets { stdout: 100_000, stderr: 0 });
+    }
+
+    #[test]
+    fn a_flipped_bit_in_any_file_costs_one_block_and_no_byte_is_wrong() {
+        let (folder, mut writer, _) = files(SEGMENTS * 40_000);
+        let bytes: Vec<u8> = (0..251).cycle().take(90_000).collect();
+        assert!(bytes.chunks(7_777).all(|part| writer.append(part)));
+        let files: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|it| it.unwrap()).collect();
+        assert_eq!(files.len(), 6);
+        for path in files.iter().map(fs::DirEntry::path) {
+            let whole = fs::read(&path).unwrap();
+            for at in [0, 1, 3, 9, whole.len() / 2, whole.len() - 1] {
+                let mut damaged = whole.clone();
+                damaged[at] ^= 1 << (at % 8);
+                fs::write(&path, damaged).unwrap();
+                let read = all(&mut OutputReader::new(folder.path(), Output::Stdout), 90_000);
+                let mut pairs = read.iter().zip(&bytes);
+                assert!(pairs.all(|(read, byte)| read.is_none_or(|read| read == *byte)));
+                let lost = read.iter().filter(|byte| byte.is_none()).count();
+                assert!((1..=sums::BLOCK).contains(&lost), "{path:?} at {at}: {lost}");
+            }
+            fs::write(&path, whole).unwrap();
+        }
+    }
+
+    #[test]
+    fn output_without_checksums_is_read_as_it_is() {
+        let (_folder, mut writer, mut reader) = files(1 << 20);
+        assert!(!sums::path(&writer.first).exists());
+        assert!(writer.append(b"summed"));
+        // Its supervisor was killed before it wrote the checksum.
+        fs::write(&writer.first, "summed, more").unwrap();
+        assert_eq!(all(&mut reader, 12), b"summed, more".map(Some));
+        // A supervisor of an earlier version.
+        fs::remove_file(sums::path(&writer.first)).unwrap();
+        let mut reader = OutputReader::Files { first: writer.first, open: None };
+        assert_eq!(all(&mut reader, 12), b"summed, more".map(Some));
     }
 
     /// Each word contains its own offset, so that misplaced bytes are noticed.
@@ -350,6 +448,7 @@ mod tests {
                 }
                 match reader.read(offset, known, &mut buffer).unwrap() {
                     Chunk::Empty => std::hint::spin_loop(),
+                    Chunk::Damaged(to) => panic!("{offset} to {to} are not damaged"),
                     Chunk::Gap(to) => {
                         assert!(to > offset, "a gap goes forward");
                         (offset, gaps) = (to, gaps + 1);
@@ -421,7 +520,7 @@ mod tests {
             }
             let files = fs::read_dir(folder.path()).unwrap();
             let used: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
-            prop_assert!(used <= cap);
+            prop_assert!(used <= cap + cap / 500, "the checksums take a little more");
         }
     }
 }

@@ -31,9 +31,14 @@ impl TaskOutputs {
         Self { readers, archive: Some((archive, task, folder)) }
     }
 
+    /// Outputs that the node has discarded.
+    pub(crate) fn removed() -> Self {
+        Self { readers: [OutputReader::Removed, OutputReader::Removed], archive: None }
+    }
+
     /// See [`OutputReader::read_cached`].
     pub(super) fn read_cached(
-        &self,
+        &mut self,
         output: Output,
         offset: u64,
         total: u64,

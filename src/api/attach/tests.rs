@@ -18,7 +18,7 @@ fn frames() -> Vec<Frame> {
         Frame::StdinEof,
         Frame::Stdout(Bytes::from(vec![7; FRAME_MAX])),
         Frame::Stderr(Bytes::new()),
-        Frame::Gap(Gap { output: Output::Stdout, from: 1, to: 9 }),
+        Frame::Gap(Gap { output: Output::Stdout, from: 1, to: 9, damaged: true }),
         Frame::Job(job()),
         Frame::StdinTaken(Some(7)),
         Frame::StdinTaken(None),

@@ -205,8 +205,17 @@ impl ExecutorStream {
 
     /// The output is not kept up to this offset. Answers what to send.
     pub fn gap(&mut self, output: Output, to: u64) -> ToHome {
+        self.skip(output, to, false)
+    }
+
+    /// The stored output is damaged up to this offset. Answers what to send.
+    pub fn damaged(&mut self, output: Output, to: u64) -> ToHome {
+        self.skip(output, to, true)
+    }
+
+    fn skip(&mut self, output: Output, to: u64, damaged: bool) -> ToHome {
         let from = self.wanted[output as usize].replace(to).unwrap_or(to);
-        ToHome::Gap { output, from, to }
+        ToHome::Gap { output, from, to, damaged }
     }
 
     /// A frame of a home has arrived.

@@ -43,9 +43,18 @@ pub enum Piece {
     Data(Output, Bytes),
     /// The executor does not keep the bytes between these offsets.
     Gap(Output, u64, u64),
+    /// The bytes between these offsets are damaged on the executor's disk.
+    Damaged(Output, u64, u64),
     /// What follows is the output of this attempt, from its first byte on. Not sent for the first
     /// attempt.
     Start(Attempt),
+}
+
+impl Piece {
+    /// What [`ToHome::Gap`] says.
+    pub(crate) fn missing(output: Output, from: u64, to: u64, damaged: bool) -> Self {
+        if damaged { Self::Damaged(output, from, to) } else { Self::Gap(output, from, to) }
+    }
 }
 
 /// See the module.
@@ -176,8 +185,8 @@ impl HomeStream {
                 self.follow &= outcome.node_problem().is_some();
                 Input::Ended { task, outcome, at }
             }
-            ToHome::Gap { output, from, to } if from <= to => {
-                self.pass(task, output, (from, to), Piece::Gap(output, from, to))?;
+            ToHome::Gap { output, from, to, damaged } if from <= to => {
+                self.pass(task, output, (from, to), Piece::missing(output, from, to, damaged))?;
                 return Ok(None);
             }
             ToHome::LastElement(last) => Input::LastElement { task, last },

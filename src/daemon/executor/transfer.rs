@@ -130,11 +130,17 @@ impl Transfer {
             Chunk::Data(len) => len,
             // The task has not written so much. It cannot be: nothing is read before it is written.
             Chunk::Empty => return,
+            Chunk::Damaged(to) => {
+                let (task, name) = (self.task.task, output.name());
+                tracing::warn!(%task, name, from = at, to, "stored output is damaged");
+                self.writer.put(&Frame::Control(self.stream.damaged(output, to)));
+                return;
+            }
             Chunk::Gap(to) => {
                 let rest = self.task.unsaved.read(output, at, &mut buffer[HEADROOM..]);
                 let upto = match rest {
                     Chunk::Data(len) => at + len as u64,
-                    Chunk::Gap(from) => from.min(to),
+                    Chunk::Gap(from) | Chunk::Damaged(from) => from.min(to),
                     Chunk::Empty => to,
                 };
                 if let Some(control) = &self.task.control {

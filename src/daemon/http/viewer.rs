@@ -186,8 +186,8 @@ where
                     let end = offset + bytes.len() as u64;
                     self.pass(Piece::Data(output, bytes), output, offset, end).await?;
                 }
-                Frame::Control(ToHome::Gap { output, from, to }) => {
-                    self.pass(Piece::Gap(output, from, to), output, from, to).await?;
+                Frame::Control(ToHome::Gap { output, from, to, damaged }) => {
+                    self.pass(Piece::missing(output, from, to, damaged), output, from, to).await?;
                 }
                 Frame::Control(ToHome::TailStart(start))
                     if self.latest.take().is_some() || element.is_some() =>
@@ -201,7 +201,8 @@ where
                 Frame::Control(ToHome::Ended { .. } | ToHome::Enough) => return Ok(None),
                 Frame::Control(ToHome::Removed { why }) => return Ok(Some(why)),
                 Frame::Control(ToHome::Unknown) => {
-                    return Ok(Some("its node no longer has a record of the task".into()));
+                    let why = "its node no longer has a record of the task, or that is damaged";
+                    return Ok(Some(why.into()));
                 }
                 _ => return Err(ProtocolError("unexpected message on an output stream").into()),
             }

@@ -13,6 +13,7 @@ use crate::model::time::Duration;
 use crate::runtime::Space;
 use crate::runtime::caches::sweep;
 use crate::runtime::folders::{SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks};
+use crate::runtime::output::pack_checked;
 use crate::runtime::task_files::TaskFiles;
 
 /// Capacity of the notice queue.
@@ -178,7 +179,7 @@ impl Cleaner {
         if let Err(error) = self.files.remove_copies(task) {
             tracing::warn!(%task, %error, "cannot remove the copies of a job's files");
         }
-        let outputs = pack(&folder, record.totals);
+        let outputs = pack_checked(&folder, record.totals, || pack(&folder, record.totals));
         let files = match outputs {
             Some(_) => Files::Packed,
             None => Files::Folder { bytes: bytes(&folder) },

@@ -46,7 +46,7 @@ impl OutputReader {
             let rest = buffer.len() - usize::try_from(end - at).unwrap_or_default();
             at = match self.read(at, end, &mut buffer[rest..])? {
                 Chunk::Data(len) => at + len as u64,
-                Chunk::Gap(to) => to,
+                Chunk::Gap(to) | Chunk::Damaged(to) => to,
                 Chunk::Empty => end,
             };
         }

@@ -91,7 +91,9 @@ impl OutputReader {
 /// The offset of the part that a time is in, or of the next one. `None` if there is none.
 fn start(entries: &[Entry], time: u64) -> Option<u64> {
     let (before, after) = entries.split_at(entries.partition_point(|(begins, _)| *begins <= time));
-    let is_open = |(begins, _): &&Entry| time < begins + part(begins - entries[0].0);
+    let is_open = |(begins, _): &&Entry| {
+        time < begins.saturating_add(part(begins.saturating_sub(entries[0].0)))
+    };
     before.last().filter(is_open).or_else(|| after.first()).map(|(_, offset)| *offset)
 }
 
