@@ -29,6 +29,8 @@ pub mod replica;
 pub mod report;
 pub mod request;
 pub mod results;
+#[cfg(feature = "daemon")]
+pub(crate) mod secret;
 pub mod signed;
 pub mod stream;
 pub mod task;

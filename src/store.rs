@@ -15,6 +15,7 @@ mod location;
 mod log;
 mod queue;
 mod rows;
+mod scrub;
 pub mod secret;
 #[cfg(test)]
 mod tests;
@@ -358,7 +359,19 @@ fn is_caught_up(commits: &Sender) -> bool {
 
 /// The database's thread. Writes changes in groups, and calls back after each flush.
 fn serve(mut database: Database, mut counters: Counters, requests: &Receiver) {
-    while let Some(mut group) = requests.next() {
+    loop {
+        let next = match database.scrub_due() {
+            Some(due) => requests.next_within(due.since(clock::now())),
+            None => requests.next().ok_or(mpsc::RecvTimeoutError::Disconnected),
+        };
+        let mut group = match next {
+            Ok(group) => group,
+            Err(mpsc::RecvTimeoutError::Timeout) => {
+                database.compact_if_due(clock::now());
+                continue;
+            }
+            Err(mpsc::RecvTimeoutError::Disconnected) => break,
+        };
         let until = clock::now() + GROUP_WAIT;
         while !group.is_urgent
             && let Ok(later) = requests.next_within(until.since(clock::now()))
@@ -366,7 +379,11 @@ fn serve(mut database: Database, mut counters: Counters, requests: &Receiver) {
             group.merge(later);
         }
         write_group(group, &mut database, &mut counters, requests);
-        database.compact_if_due();
+        database.compact_if_due(clock::now());
+    }
+    // A daemon that stops leaves no secrets of ended jobs.
+    if let Some(due) = database.scrub_due() {
+        database.compact_if_due(due);
     }
 }
 

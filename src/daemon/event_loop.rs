@@ -7,6 +7,7 @@ mod adoption;
 mod files;
 mod jobs;
 mod submission;
+mod trace;
 
 use std::collections::BTreeMap;
 use std::str::FromStr as _;
@@ -149,10 +150,10 @@ impl EventLoop {
     /// Passes one input to the core and performs all resulting effects.
     pub(super) fn input(&mut self, input: Input) {
         let mut out = Outbox::new();
-        tracing::trace!(?input, "in");
+        tracing::trace!(input = %trace::without_bytes(&input), "in");
         self.node.handle(input, clock::now(), clock::wall(), &mut out);
         while let Some(effect) = out.pop() {
-            tracing::trace!(?effect, "out");
+            tracing::trace!(effect = %trace::without_bytes(&effect), "out");
             self.perform(effect);
         }
     }

@@ -1,7 +1,8 @@
 //! The database: jobs, peers, tickets and data about this node.
 //!
 //! It is read only at the start, so it is a log of changes (`log.rs`, `rows.rs`). When half of the
-//! log is out of date, the rest is written to a new one.
+//! log is out of date, the rest is written to a new one; also soon after a job with secrets has
+//! ended (`scrub.rs`).
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -12,11 +13,13 @@ use std::path::{Path, PathBuf};
 
 use super::log::{Damage, Log, NAMES, open_private};
 use super::rows::{Index, Key, commits, put};
+use super::scrub::Scrub;
 use super::{Loaded, PEERS_MAX, StoreError, StoreWrite, upgrade};
+use crate::clock;
 use crate::model::id::{Incarnation, JobId, NodeId, SpecHash, Term};
 use crate::model::replica::Holders;
 use crate::model::task::SharedSpec;
-use crate::model::time::WallTime;
+use crate::model::time::{Instant, WallTime};
 
 /// Bytes by which the log grows at least before it is compacted.
 const GROWTH_MIN: u64 = 1024 * 1024;
@@ -37,6 +40,7 @@ pub(super) struct Database {
     spec_of_job: HashMap<JobId, SpecHash>,
     /// When each peer was last seen.
     peers: HashMap<NodeId, WallTime>,
+    scrub: Scrub,
     /// Keeps other daemons out.
     lock: File,
 }
@@ -63,6 +67,7 @@ impl Database {
             specs,
             spec_of_job,
             peers,
+            scrub: Scrub::default(),
             lock,
         };
         if !Log::exists(&folder).map_err(fail)? {
@@ -111,6 +116,7 @@ impl Database {
         }
         jobs.sort_unstable_by_key(|record| record.spec.id);
         loaded.jobs = jobs;
+        self.scrub = Scrub::new(&loaded, index.has_old_registers);
         self.specs = self.spec_of_job.values().copied().collect();
         let used = self.specs.iter().filter_map(|hash| loaded.specs.get(hash));
         self.compact_at += used.map(|spec| 2 * spec.size() as u64).sum::<u64>();
@@ -207,6 +213,7 @@ impl Database {
         written.map_err(|source| StoreError::File { path: self.folder.clone(), source })?;
         self.specs.extend(new_specs);
         for change in changes {
+            self.scrub.written(change);
             match (change, change.key(), spec_of(change)) {
                 (StoreWrite::Peer(node, peer), ..) => _ = self.peers.insert(*node, peer.seen),
                 (_, Key::Job(job), Some(spec)) => _ = self.spec_of_job.insert(job, spec.hash()),
@@ -229,17 +236,26 @@ impl Database {
         Ok(self.log.insert(log))
     }
 
-    /// Removes what is out of date, if that is enough to be worth the time.
-    pub(super) fn compact_if_due(&mut self) {
-        let Some(size) = self.log.as_ref().map(Log::size).filter(|it| *it >= self.compact_at)
-        else {
+    /// When [`Self::compact_if_due`] has secrets of ended jobs to remove.
+    pub(super) fn scrub_due(&self) -> Option<Instant> {
+        self.scrub.due()
+    }
+
+    /// Removes what is out of date, if that is enough to be worth the time, or has secrets that
+    /// must be gone at this time.
+    pub(super) fn compact_if_due(&mut self, at: Instant) {
+        let size = self.log.as_ref().map_or(0, Log::size);
+        if size < self.compact_at && self.scrub.due().is_none_or(|due| at < due) {
             return;
-        };
-        self.compact_at = match self.compact() {
+        }
+        let began = clock::now();
+        let compacted = self.compact();
+        self.scrub.compacted(began, compacted.is_ok());
+        self.compact_at = match compacted {
             Ok(size) => 2 * size + GROWTH_MIN,
             Err(error) => {
                 tracing::warn!(%error, "cannot compact the database; trying again later");
-                size + size / 4
+                self.compact_at.max(size + size / 4)
             }
         };
     }

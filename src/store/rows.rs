@@ -70,7 +70,11 @@ pub(super) fn commits(
 
 /// Where the latest row of each key is: the place of its commit, and its position in it.
 #[derive(Default)]
-pub(super) struct Index(HashMap<Key, (u64, usize)>);
+pub(super) struct Index {
+    latest: HashMap<Key, (u64, usize)>,
+    /// Whether the log has rows of registers that later ones have replaced.
+    pub(super) has_old_registers: bool,
+}
 
 impl Index {
     /// Reads and repairs a log.
@@ -81,10 +85,11 @@ impl Index {
                 return check_format(decode(commit).map_err(io::Error::other)?);
             }
             for (position, (key, value)) in rows(commit)?.into_iter().enumerate() {
-                match value {
-                    Some(_) => index.0.insert(key, (at, position)),
-                    None => index.0.remove(&key),
+                let old = match value {
+                    Some(_) => index.latest.insert(key, (at, position)),
+                    None => index.latest.remove(&key),
                 };
+                index.has_old_registers |= old.is_some() && matches!(key, Key::Register(_));
             }
             Ok(())
         })?;
@@ -93,21 +98,21 @@ impl Index {
 
     /// Keeps some keys.
     pub(super) fn retain(&mut self, keeps: impl Fn(&Key) -> bool) {
-        self.0.retain(|key, _| keeps(key));
+        self.latest.retain(|key, _| keeps(key));
     }
 
     /// Whether the latest row of a key that can be read comes before this place.
     pub(super) fn is_before(&self, key: Key, place: u64) -> bool {
-        self.0.get(&key).is_some_and(|(at, _)| *at < place)
+        self.latest.get(&key).is_some_and(|(at, _)| *at < place)
     }
 
     /// The latest rows, in the order in which they were written.
     pub(super) fn rows(&self, log: &Log) -> impl Iterator<Item = io::Result<Row>> {
-        let places: BTreeSet<u64> = self.0.values().map(|(at, _)| *at).collect();
+        let places: BTreeSet<u64> = self.latest.values().map(|(at, _)| *at).collect();
         places.into_iter().flat_map(|at| match log.read(at).and_then(|commit| rows(&commit)) {
             Ok(rows) => {
                 let is_latest =
-                    |(position, row): &(_, Row)| self.0.get(&row.0) == Some(&(at, *position));
+                    |(position, row): &(_, Row)| self.latest.get(&row.0) == Some(&(at, *position));
                 rows.into_iter().enumerate().filter(is_latest).map(|(_, row)| Ok(row)).collect()
             }
             Err(error) => vec![Err(error)],
