@@ -25,6 +25,8 @@ mod notice;
 mod output;
 mod ranks;
 mod run;
+mod saved_text;
+mod secret;
 mod service;
 mod show;
 mod ssh;
@@ -124,6 +126,8 @@ enum Command {
     /// Run a command on GPUs in the mesh
     #[command(after_help = run::EXAMPLES)]
     Run(run::Args),
+    /// Keep tokens and passwords on this machine, and give them to your jobs
+    Secret(secret::Args),
     /// Manage the systemd service that runs the daemon
     Service(service::Args),
     /// Open a shell on GPUs in the mesh, or in a running job
@@ -223,6 +227,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
     let globals = &cli.globals;
     let submit = |args, detach| {
         let mut args = run::sources::complete(args, matches, printer)?;
+        run::sources::add_secrets(&mut args)?;
         args.detach |= detach;
         wait(run::run(args, globals, &globals.client()?, printer))
     };
@@ -256,6 +261,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Nodes(args) => wait(nodes::run(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Run(args) => submit(args, false),
+        Command::Secret(args) => secret::run(args, printer),
         Command::Service(args) => service::run(args, globals, printer),
         Command::Shell(args) => match args.job(matches)? {
             Some(job) => wait(exec::shell(&job, &globals.client()?)),

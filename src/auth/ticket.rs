@@ -21,6 +21,9 @@ pub const TICKET_TEXT_MAX: usize = 12 * 1024;
 const ADDRESSES_MAX: usize = 32;
 const CHECKSUM: usize = 4;
 
+/// Most places in a text at which a ticket is searched.
+const BEGINNINGS_MAX: usize = 8;
+
 /// An invitation into a mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
@@ -39,7 +42,7 @@ pub enum TicketError {
     #[error("this is not a ticket (a ticket begins with {PREFIX})")]
     NotATicket,
     /// Characters are missing or wrong.
-    #[error("the ticket is cut off or mistyped: paste all of it, without spaces")]
+    #[error("the ticket is cut off or mistyped: paste all of it")]
     Damaged,
     /// The checksum is correct but the content is unknown: another version wrote it.
     #[error("the ticket was made by another version of gpuvine")]
@@ -47,6 +50,33 @@ pub enum TicketError {
     /// The ticket is longer than any that this program makes.
     #[error("the ticket is too long")]
     TooLong,
+}
+
+impl Ticket {
+    /// Finds a ticket in other text, such as a mail that has wrapped and quoted it. The checksum
+    /// tells where it ends.
+    pub(crate) fn find_in(text: &str) -> Result<Self, TicketError> {
+        let is_part = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+        let mut joined = String::new();
+        let mut word_ends = Vec::new();
+        for word in text.split(|c| !is_part(c)).filter(|word| !word.is_empty()) {
+            joined.push_str(word);
+            word_ends.push(joined.len());
+        }
+        let mut error = TicketError::NotATicket;
+        for (start, _) in joined.match_indices(PREFIX).take(BEGINNINGS_MAX) {
+            error = TicketError::Damaged;
+            let is_near =
+                |end: &&usize| (start + PREFIX.len()..=start + TICKET_TEXT_MAX).contains(end);
+            for end in word_ends.iter().filter(is_near) {
+                match joined[start..*end].parse() {
+                    Err(TicketError::Damaged) => {}
+                    found => return found,
+                }
+            }
+        }
+        Err(error)
+    }
 }
 
 impl fmt::Display for Ticket {

@@ -10,7 +10,7 @@ use crate::auth::{Roles, TICKET_USES_MAX};
 use crate::clock;
 use crate::daemon::setup;
 use crate::model::text;
-use crate::model::time::{Duration, WallTime};
+use crate::model::time::{Duration, WallTime, parse_duration};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine invite --role node,submit --expires 2h")]
@@ -19,7 +19,7 @@ pub(crate) struct Args {
     #[arg(long, default_value = "node,submit", value_name = "ROLES")]
     role: Roles,
     /// How long the ticket is valid; machines that have joined remain members
-    #[arg(long, default_value = "24h", value_parser = humantime::parse_duration, value_name = "TIME")]
+    #[arg(long, default_value = "24h", value_parser = parse_duration, value_name = "TIME")]
     expires: Duration,
     /// How many machines can join with this ticket
     #[arg(long, default_value_t = 1, value_name = "N",

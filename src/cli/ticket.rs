@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fmt;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read, Write as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,11 @@ use std::process::Command;
 use std::str::FromStr;
 
 use super::exit::Failure;
+use super::saved_text::decoded;
 use crate::auth::{TICKET_TEXT_MAX, Ticket, TicketError};
 
-/// Most white space accepted around a ticket.
-const BLANKS_MAX: usize = 1_024;
+/// Most bytes of a text with a ticket in it, such as a mail.
+const TEXT_MAX: usize = 4 * TICKET_TEXT_MAX;
 
 /// A word of at least this many base64 characters may be a ticket or a part of one.
 const SECRET_MIN: usize = 32;
@@ -57,13 +58,13 @@ impl Join {
     /// Reads and parses the ticket.
     pub(crate) fn read(self, stdin: impl Read) -> Result<Ticket, Failure> {
         match self {
-            Self::File(path) => parse(&path.display().to_string(), open(&path)?),
+            Self::File(path) => parse(&path.display().to_string(), open(&path)?, false),
             // Also if the ticket was moved there, to hide it.
-            Self::Stdin => parse("--join", stdin),
+            Self::Stdin => parse("--join", stdin, io::stdin().is_terminal()),
             Self::Text(text) if !may_be_secret(&text) => {
                 Err(Failure::usage(format!("--join {text}: this is neither a file nor a ticket")))
             }
-            Self::Text(text) => parse("--join", text.as_bytes()),
+            Self::Text(text) => parse("--join", text.as_bytes(), false),
         }
     }
 
@@ -85,7 +86,7 @@ impl Join {
         };
         let arguments: Vec<OsString> = std::env::args_os().skip(1).map(hidden).collect();
         // The ticket fits in the pipe's buffer of 64 KiB, so the write does not block.
-        if found && ticket.len() <= TICKET_TEXT_MAX {
+        if found && ticket.len() <= TEXT_MAX {
             let again = || -> io::Result<Infallible> {
                 let (stdin, mut ticket_in) = io::pipe()?;
                 ticket_in.write_all(ticket.as_bytes())?;
@@ -128,19 +129,29 @@ fn open(path: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-/// Parses the first line that is not blank. Does not wait for the end of the input, because a user
-/// who pastes a ticket only presses Enter.
-fn parse(whence: &str, from: impl Read) -> Result<Ticket, Failure> {
+/// Reads lines until they contain a ticket. Does not wait for the end of the input, because a user
+/// who pastes a ticket only presses Enter. In a terminal, an empty line ends a ticket that is cut
+/// off, and two end any other text.
+fn parse(whence: &str, from: impl Read, is_terminal: bool) -> Result<Ticket, Failure> {
     let fail = |why: &dyn fmt::Display| Failure::usage(format!("{whence}: {why}"));
-    // Longer than any valid ticket, so that one that is too long is detected.
-    let limit = (TICKET_TEXT_MAX + BLANKS_MAX) as u64;
-    for line in BufReader::new(from.take(limit)).lines() {
-        let line = line.map_err(|error| fail(&error))?;
-        if !line.trim().is_empty() {
-            return line.parse().map_err(|error: TicketError| fail(&error));
+    let mut from = BufReader::new(from.take(TEXT_MAX as u64));
+    let mut bytes = Vec::new();
+    loop {
+        let len = from.read_until(b'\n', &mut bytes).map_err(|error| fail(&error))?;
+        let text = String::from_utf8_lossy(&decoded(&bytes)).into_owned();
+        let (error, end) = match Ticket::find_in(&text) {
+            Err(error @ TicketError::Damaged) => (error, "\n\n"),
+            Err(error @ TicketError::NotATicket) => (error, "\n\n\n"),
+            found => return found.map_err(|error| fail(&error)),
+        };
+        if bytes.len() >= TEXT_MAX {
+            return Err(fail(&TicketError::TooLong));
+        }
+        if len == 0 || is_terminal && text.ends_with(end) {
+            let is_empty = text.trim().is_empty();
+            return Err(if is_empty { fail(&"it contains no ticket") } else { fail(&error) });
         }
     }
-    Err(fail(&"it contains no ticket"))
 }
 
 #[cfg(test)]
@@ -172,6 +183,35 @@ mod tests {
         assert_eq!(read(&at[1..], "").unwrap(), ticket);
         assert_eq!(read(&at, "").unwrap(), ticket);
         assert_eq!(read("-", &format!("  {ticket}\r\n\n")).unwrap(), ticket);
+    }
+
+    #[test]
+    fn a_ticket_is_found_in_a_mail() {
+        let ticket = ticket();
+        let line = format!("gpuvine up --join {ticket}");
+        let wrapped = |width: usize, between: &str| {
+            let lines = line.as_bytes().chunks(width).map(|it| str::from_utf8(it).unwrap());
+            lines.collect::<Vec<_>>().join(between)
+        };
+        for text in [
+            line.clone(),
+            format!("\u{feff}$ sudo {line} --name gpu7"),
+            format!("Hi,\n\nrun `gpuvine up --join gpuvine1...` with \"{ticket}\".\n\nAda"),
+            format!("> {}\r\n> Ada", wrapped(72, "\r\n> ")),
+            wrapped(76, "=\n"),
+            wrapped(60, " \\\n  "),
+            wrapped(21, "\n\n"),
+        ] {
+            assert_eq!(read("-", &text).unwrap(), ticket, "{text}");
+        }
+        let utf16 = format!("\u{feff}{}\r\n", wrapped(72, "\r\n"));
+        let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(parse("x", utf16.as_slice(), false).unwrap(), ticket);
+        let cut = format!("{}\n\n", &line[..line.len() - 5]);
+        assert!(read("-", &cut).unwrap_err().contains("cut off"));
+        // Nothing more comes from a terminal, and a read would wait.
+        let mut typed = cut.as_bytes().chain(io::repeat(b'x'));
+        assert!(parse("x", &mut typed, true).unwrap_err().error.message.contains("cut off"));
     }
 
     #[test]

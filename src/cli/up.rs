@@ -60,7 +60,7 @@ fn serve(args: Args, globals: &Globals, printer: Printer) -> Result<Exit, Failur
     if let Some(join) = &join {
         join.hide();
         if matches!(join, Join::Stdin) && std::io::stdin().is_terminal() {
-            printer.message("paste the ticket and press Enter");
+            printer.message("paste the ticket and press Enter; if nothing happens, press it again");
         }
     }
     let ticket = join.map(|join| join.read(std::io::stdin())).transpose()?;

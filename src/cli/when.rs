@@ -5,10 +5,14 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::clock;
-use crate::model::time::WallTime;
+use crate::model::time::{WallTime, parse_duration};
 
 /// Parses a time in the past: `2h` is two hours ago, and `18:00` the last time it was 18:00.
 pub(super) fn past(text: &str) -> Result<WallTime, String> {
+    // Refuses `3M`. For a start time it means minutes, but people do look back for months.
+    if humantime::parse_duration(span(text, true)).is_ok() {
+        parse_duration(span(text, true))?;
+    }
     parse(text, &local(clock::wall()), true).ok_or_else(|| {
         format!("`{text}` is not a time; examples: 2h, 18:00, yesterday, 2026-12-01")
     })
@@ -34,10 +38,14 @@ fn local(time: WallTime) -> ZonedDateTime {
         .to_zoned_datetime(TimeZone::system())
 }
 
+/// The part of a text that may be a duration. Slurm writes `now-2hours`.
+fn span(text: &str, is_past: bool) -> &str {
+    text.trim().trim_start_matches("now").trim_start_matches(if is_past { '-' } else { '+' })
+}
+
 fn parse(text: &str, now: &ZonedDateTime, is_past: bool) -> Option<WallTime> {
     let text = text.trim();
-    // `now-2hours` as in Slurm.
-    let span = text.trim_start_matches("now").trim_start_matches(if is_past { '-' } else { '+' });
+    let span = span(text, is_past);
     let found = if let Ok(span) = humantime::parse_duration(&span.to_ascii_lowercase()) {
         if is_past { now.checked_sub(span).ok()? } else { now.checked_add(span).ok()? }
     } else if let Ok(time) = text.parse::<Timestamp>() {

@@ -10,6 +10,18 @@ use serde::{Deserialize, Serialize};
 
 pub use std::time::Duration;
 
+/// Parses a duration with units, such as `30m`, `1h 30m` or `7d`. `M` is refused, because people
+/// write it for minutes and for months.
+#[cfg(feature = "daemon")]
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        let [minutes, months] = ["m", "months"].map(|unit| text.replace('M', unit));
+        return Err(format!("`{text}` is ambiguous: write {minutes} for minutes, or {months}"));
+    }
+    humantime::parse_duration(&text.to_lowercase())
+        .map_err(|_| format!("`{text}` is not a duration; examples: 10s, 30m, 12h, 7d"))
+}
+
 /// Nanoseconds since an arbitrary zero. Only comparable within one start of a machine.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::STDIN;
 use crate::cli::exit::Failure;
+use crate::cli::saved_text::plain;
 use crate::model::text::printable;
 
 /// Longest script in bytes. It is one argument, and Linux allows 128 KiB for each.
@@ -86,12 +87,16 @@ impl Script {
         let path = command.map(PathBuf::from).filter(|path| is_input || path.is_file());
         let Some(path) = path else { return Ok(None) };
         let Ok(mut file) = File::open(&path) else { return Ok(None) };
-        let mut content = vec![0; 2];
-        if file.read_exact(&mut content).is_err() || content != b"#!" {
+        let mut content = Vec::new();
+        // Enough for a byte order mark and two characters of UTF-16.
+        let start = file.by_ref().take(6).read_to_end(&mut content);
+        if start.is_err() || !plain(&content).starts_with(b"#!") {
             let told = "standard input is not a script: the first line has to begin with `#!`";
             return if is_input { Err(Failure::usage(told)) } else { Ok(None) };
         }
         file.take(SCRIPT_MAX as u64).read_to_end(&mut content)?;
+        let is_too_long = content.len() > SCRIPT_MAX;
+        let content = plain(&content);
         let text = String::from_utf8_lossy(&content).into_owned();
         let mut lines = directives(&text).peekable();
         let is_for_slurm = lines.peek().is_some();
@@ -100,7 +105,7 @@ impl Script {
         }
         let variables = Some(named_variables(&text));
         let mut script = Self { path, content, is_for_slurm, variables, ..Self::default() };
-        if script.content.len() > SCRIPT_MAX {
+        if is_too_long || script.content.len() > SCRIPT_MAX {
             let told = format!("{} is longer than {SCRIPT_MAX} bytes", script.path.display());
             return Err(Failure::usage(told).hint("move a part of it to a file on the node"));
         }

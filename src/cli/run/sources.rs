@@ -3,23 +3,25 @@
 //! They are parsed like options on the command line, and as if they were typed before them. So all
 //! options work in files, and what the user types wins.
 
+mod job_file;
+
 use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
-use toml::{Table, Value};
 
 use super::Args;
-use super::interpreter::run_file;
+use super::interpreter::{run_file, warning};
 use super::project::{NO_PROJECT, Project};
 use super::sbatch::Script;
 use super::steps;
 use crate::cli::exit::Failure;
 use crate::cli::explain_numbers;
 use crate::cli::output::Printer;
-use crate::config;
+use crate::cli::secret;
 use crate::model::text::printable;
 
 /// Options and a command from one source.
@@ -39,7 +41,7 @@ pub(in crate::cli) fn complete(
 ) -> Result<Args, Failure> {
     let mut sources = Vec::new();
     if let Some(file) = args.file.take() {
-        sources = vec![job_file(&file)?, typed(matches)];
+        sources = vec![job_file::read(&file)?, typed(matches)];
         args = parse(&sources, &file)?;
         if args.file.is_some() {
             let told = format!("{}: a job file cannot name another one", file.display());
@@ -73,6 +75,7 @@ pub(in crate::cli) fn complete(
                  #!/bin/bash"
             ));
         }
+        warning(&args.command).iter().for_each(|warning| printer.message(warning));
         return Ok(args);
     };
     if !script.is_for_slurm {
@@ -105,6 +108,23 @@ pub(in crate::cli) fn complete(
     args.typed.clone_from(&args.command);
     args.command = script.command(args.command);
     Ok(args)
+}
+
+/// Adds the user's secrets to the variables of a job. Those of `-e` win.
+pub(in crate::cli) fn add_secrets(args: &mut Args) -> Result<(), Failure> {
+    for (name, value) in secret::all()? {
+        // `-e NAME` copies the variable from here. If there is none, it means the secret.
+        args.env.retain(|named| *named != *name || std::env::var_os(&name).is_some());
+        let has_name = |variable: &OsString| {
+            variable.as_bytes().split(|byte| *byte == b'=').next() == Some(name.as_bytes())
+        };
+        if !args.env.iter().any(has_name) {
+            let mut variable = OsString::from(format!("{name}="));
+            variable.push(value);
+            args.env.push(variable);
+        }
+    }
+    Ok(())
 }
 
 /// Tells the user what a script for Slurm does not get here.
@@ -212,44 +232,4 @@ fn parse(sources: &[Source], file: &Path) -> Result<Args, Failure> {
             }
         }
     })
-}
-
-fn job_file(path: &Path) -> Result<Source, Failure> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
-    let mut keys: Table = toml::from_str(&text)
-        .map_err(|error| Failure::usage(config::explain(path, &text, &error).to_string()))?;
-    let command = match keys.remove("command") {
-        None => Vec::new(),
-        Some(Value::Array(words)) => words.into_iter().map(|word| word_of(word).into()).collect(),
-        Some(script) => ["sh".into(), "-c".into(), word_of(script).into()].into(),
-    };
-    let options = keys.into_iter().flat_map(|(key, value)| option(&key, value));
-    Ok(Source { options: options.map(OsString::from).collect(), command })
-}
-
-/// A key of a job file, as options. Lists and tables repeat the option.
-fn option(key: &str, value: Value) -> Vec<String> {
-    match value {
-        Value::Boolean(true) => vec![format!("--{key}")],
-        Value::Boolean(false) => Vec::new(),
-        // `array = [1, 3]` is one option: `--array=1,3`.
-        Value::Array(values) if key == "array" => {
-            let indexes: Vec<String> = values.into_iter().map(word_of).collect();
-            vec![format!("--array={}", indexes.join(","))]
-        }
-        Value::Array(values) => values.into_iter().flat_map(|value| option(key, value)).collect(),
-        Value::Table(values) => {
-            let pair = |(name, value)| format!("--{key}={name}={}", word_of(value));
-            values.into_iter().map(pair).collect()
-        }
-        value => vec![format!("--{key}={}", word_of(value))],
-    }
-}
-
-fn word_of(value: Value) -> String {
-    match value {
-        Value::String(text) => text,
-        other => other.to_string(),
-    }
 }

@@ -293,6 +293,18 @@ fn a_mistake_in_a_job_file_is_one_line_with_the_key() {
         ),
         ("gpus = 2", ": the following required arguments were not provided: <COMMAND>..."),
         ("gpus = ", " line 1: "),
+        (
+            "\ngpus = [0, 1]",
+            " line 2: gpus takes a number of GPUs such as 2 or \"a100:2\", not [0, 1]",
+        ),
+        ("gres = []", " line 1: gres takes a number of GPUs"),
+        ("node = ['a', 'b']", " line 1: node takes one value, not ['a', 'b']"),
+        ("deps = false", " line 1: deps takes one value, not false"),
+        ("name = { a = 1 }", " line 1: name takes one value"),
+        ("detach = 'no'", " line 1: detach takes true or false, not 'no'"),
+        ("out = [['a']]", " line 1: out takes a value or a list of values"),
+        ("env.A.B = 1", " line 1: env takes a value or a list of values"),
+        ("command = ['a', ['b']]", " line 1: command takes a text or a list of words"),
     ] {
         std::fs::write(&path, text).unwrap();
         let told = complete(&["--file", &path]).unwrap_err().error.message;
