@@ -13,14 +13,12 @@ mod tail;
 mod times;
 
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use self::sums::{SegmentReader, SegmentWriter};
 use self::times::Times;
-use super::folder::{open_new, open_read};
-use super::folders::WORK;
 use crate::model::stream::{Offsets, Output};
 
 /// Number of segments in the cap. The first half of them is kept.
@@ -73,38 +71,13 @@ pub(super) fn written(folder: &Path) -> Offsets {
     written
 }
 
-/// Lets `pack` take the outputs of an ended task out of its folder, if they are short and match
-/// their checksums. It finds no files of checksums there.
-pub(super) fn pack_checked<T>(
-    folder: &Path,
-    totals: Offsets,
-    pack: impl FnOnce() -> Option<T>,
-) -> Option<T> {
-    let mut removed = Vec::new();
-    let mut outputs = Output::ALL.into_iter().filter(|output| totals.get(*output) > 0);
-    let is_whole = outputs.all(|output| {
-        let total = totals.get(output);
-        let read = OutputReader::new(folder, output).read(0, total, &mut [0; sums::BLOCK]);
-        let path = sums::path(&folder.join(output.name()));
-        let is_whole = matches!(read, Ok(Chunk::Data(len)) if len as u64 == total);
-        let mut entry = Vec::new();
-        let read_entry = |file: File| file.take(64).read_to_end(&mut entry);
-        if is_whole && open_read(&path).and_then(read_entry).is_ok() {
-            removed.push((path, entry));
-        }
-        is_whole
-    });
-    // With results, the folder stays, and so must the checksums, also on a full disk.
-    let has_results = fs::read_dir(folder.join(WORK)).is_ok_and(|mut it| it.next().is_some());
-    if !is_whole || has_results {
-        return None;
-    }
-    removed.retain(|(path, _)| fs::remove_file(path).is_ok());
-    let packed = pack();
-    for (path, entry) in removed.iter().filter(|_| packed.is_none()) {
-        let _ = open_new(path).and_then(|file| file.write_all_at(entry, 0));
-    }
-    packed
+/// Whether these are the outputs in a task's folder, and they match their checksums there.
+pub(super) fn are_intact(folder: &Path, outputs: &[Vec<u8>; 2]) -> bool {
+    Output::ALL.into_iter().zip(outputs).all(|(output, bytes)| {
+        let mut checked = vec![0; bytes.len()];
+        let read = OutputReader::new(folder, output).read(0, bytes.len() as u64, &mut checked);
+        bytes.is_empty() || read.is_ok_and(|it| it == Chunk::Data(bytes.len())) && checked == *bytes
+    })
 }
 
 /// Writes one output.

@@ -13,7 +13,7 @@ use crate::model::time::Duration;
 use crate::runtime::Space;
 use crate::runtime::caches::sweep;
 use crate::runtime::folders::{SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks};
-use crate::runtime::output::pack_checked;
+use crate::runtime::output::are_intact;
 use crate::runtime::task_files::TaskFiles;
 
 /// Capacity of the notice queue.
@@ -179,7 +179,8 @@ impl Cleaner {
         if let Err(error) = self.files.remove_copies(task) {
             tracing::warn!(%task, %error, "cannot remove the copies of a job's files");
         }
-        let outputs = pack_checked(&folder, record.totals, || pack(&folder, record.totals));
+        // Damaged output stays in the folder: the archive would give it a valid checksum.
+        let outputs = pack(&folder, record.totals).filter(|outputs| are_intact(&folder, outputs));
         let files = match outputs {
             Some(_) => Files::Packed,
             None => Files::Folder { bytes: bytes(&folder) },
