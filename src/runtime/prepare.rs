@@ -9,6 +9,7 @@ mod cuda;
 mod image;
 mod packages;
 mod places;
+mod python;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
@@ -22,6 +23,7 @@ pub(super) use self::beginning::Beginning;
 use self::image::Container;
 pub(crate) use self::packages::{INSTALLER, find_installer};
 use super::environment::Variable;
+use super::folders::WORK;
 use super::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
 use crate::model::grant::Refusal;
@@ -35,6 +37,9 @@ pub const PREPARE: &str = "__prepare";
 /// The argument before a description of a container.
 const IMAGE: &str = "--image";
 
+/// The argument that stands for the installer in a job without a list of packages.
+const NO_LIST: &str = "--no-list";
+
 /// The exit code if that fails, as with `podman run`.
 const FAILED: u8 = 125;
 
@@ -43,7 +48,7 @@ const SLOW: Duration = Duration::from_secs(1);
 
 /// What the tools say if the node has a problem, and the problem. Anything else is about what the
 /// user wants.
-const NODE_PROBLEMS: [(&str, &str); 14] = [
+const NODE_PROBLEMS: [(&str, &str); 23] = [
     ("no space left on device", "its disk is full"),
     ("disk quota exceeded", "a disk quota is used up there"),
     ("read-only file system", "its disk is read-only"),
@@ -55,6 +60,15 @@ const NODE_PROBLEMS: [(&str, &str); 14] = [
     ("i/o timeout", OFFLINE),
     ("tls handshake timeout", OFFLINE),
     ("connection reset by peer", OFFLINE),
+    ("network timeout", OFFLINE),
+    ("error sending request", OFFLINE),
+    ("could not connect to server", OFFLINE),
+    ("couldn't connect to server", OFFLINE),
+    ("timeout was reached", OFFLINE),
+    ("failed to establish a new connection", OFFLINE),
+    ("read timed out", OFFLINE),
+    ("status client error (408", OFFLINE),
+    ("status client error (429", "the package index lets it download no more now"),
     ("status server error (5", "the package index has a problem"),
     ("toomanyrequests", "the registry lets it download no more images now"),
     ("unresolvable cdi devices", "its GPUs are not described for containers"),
@@ -85,10 +99,14 @@ enum PrepareError {
 impl PrepareError {
     /// A tool has failed. Prints what it said.
     fn new(what: String, output: &Output) -> Self {
-        let told = replace_hint(&String::from_utf8_lossy(&output.stderr));
+        Self::printed(what, &replace_hint(&String::from_utf8_lossy(&output.stderr)))
+    }
+
+    /// Prints why a step has failed.
+    fn printed(what: String, told: &str) -> Self {
         // Nobody may be reading it.
         let _ = io::stderr().write_all(told.as_bytes());
-        Self::of(what, &told)
+        Self::of(what, told)
     }
 
     /// A tool has failed and has said this.
@@ -115,17 +133,27 @@ impl PrepareError {
     }
 }
 
-/// Replaces the hint of uv to add an option: users of a job cannot do that.
+/// Replaces the hint of uv to add an option: users of a job cannot do that. Leaves out the log that
+/// micromamba prints with some errors.
 fn replace_hint(told: &str) -> String {
     let is_hint = |line: &str| line.starts_with("hint: ") && line.contains("TLS certificates");
-    let lines = told.split('\n').map(|line| if is_hint(line) { CERTIFICATES } else { line });
+    let is_log = |line: &str| {
+        ["trace ", "debug ", "info "].iter().any(|level| line.starts_with(level))
+            && line.contains(" libmamba ")
+    };
+    let lines = told
+        .split('\n')
+        .filter(|line| !is_log(line))
+        .map(|line| if is_hint(line) { CERTIFICATES } else { line });
     lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The last message of a tool, in one line without decoration.
 fn last_message(told: &str) -> String {
     let is_start = |line: &&str| {
-        ["Error:", "error:", "\u{d7}"].iter().any(|start| line.trim_start().starts_with(start))
+        ["Error:", "error:", "ERROR:", "error    libmamba", "\u{d7}"]
+            .iter()
+            .any(|start| line.trim_start().starts_with(start))
     };
     let lines: Vec<&str> = told.lines().collect();
     let start = lines.iter().rposition(is_start).unwrap_or(0);
@@ -145,19 +173,24 @@ fn node() -> String {
 /// What to start in the place of the task's command, and how to hear of that. `None` if nothing has
 /// to be prepared. Runs as the task's user.
 pub(super) fn command(start: &Start) -> Result<Option<(Command, Beginning)>, Refusal> {
-    let Some(cache) = start.cache.as_ref().filter(|_| start.command.needs_installation()) else {
-        return Ok(None);
+    // The folder in which something is installed.
+    let cache = match start.cache.as_ref().filter(|_| start.command.needs_installation()) {
+        Some(cache) => Path::new(os(cache)).to_owned(),
+        None if start.command.terminal || python::may_be_used(&start.command.args) => {
+            Path::new(os(&start.folder)).join(WORK)
+        }
+        None => return Ok(None),
     };
     let beginning = Beginning::new().map_err(node_failure)?;
     let mut command = own_program(PREPARE).map_err(node_failure)?;
-    command.arg(beginning.argument()).arg(os(cache));
+    command.arg(beginning.argument()).arg(cache);
     match (&start.command.image, &start.command.packages) {
         (Some(image), _) => {
             let container = Container::new(start, image)?;
             command.arg(IMAGE).arg(serde_json::to_string(&container).map_err(node_failure)?)
         }
         (None, Some(list)) => command.arg(packages::installer(start, list)?).arg(os(list)),
-        (None, None) => return Ok(None),
+        (None, None) => command.arg(NO_LIST).arg(packages::any_uv(start)),
     };
     command.args(start.command.args.iter().map(|arg| os(arg)));
     Ok(Some((command, beginning)))
@@ -178,9 +211,13 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
     let [pipe, cache, tool, what, line @ ..] = arguments else { return ExitCode::from(FAILED) };
     let Ok(pipe) = beginning::take(pipe) else { return ExitCode::from(FAILED) };
     let cache = Path::new(cache);
+    let in_place = |(command, place)| (command, Some(place));
     let prepared = match tool.to_str() {
-        Some(IMAGE) => Container::read(what).and_then(|container| container.prepare(cache, line)),
-        _ => packages::install(tool, cache, Path::new(what), line),
+        Some(NO_LIST) => {
+            python::of_node(cache, what, line).map(|it| (it, None)).map_err(Into::into)
+        }
+        Some(IMAGE) => Container::read(what).and_then(|it| it.prepare(cache, line)).map(in_place),
+        _ => packages::install(tool, cache, Path::new(what), line).map(in_place),
     };
     match prepared {
         Ok((mut command, _place)) => {
@@ -201,18 +238,27 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
 
 /// Runs a program that prepares a task. If that takes long, tells the user what it does.
 fn run(command: &mut Command, what: String) -> io::Result<Output> {
+    telling(what, || output(command))
+}
+
+/// Runs a program without input, and collects what it prints.
+fn output(command: &mut Command) -> io::Result<Output> {
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).output()
+}
+
+/// Does a step of the preparation. If that takes long, tells the user what it is.
+fn telling<T>(what: String, step: impl FnOnce() -> T) -> T {
     let (done, is_done) = sync_channel::<()>(0);
     let talk = std::thread::spawn(move || {
         if is_done.recv_timeout(SLOW) == Err(RecvTimeoutError::Timeout) {
             tell(&format!("preparing the environment: {what}"));
         }
     });
-    let output =
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
+    let result = step();
     drop(done);
     // Only a process with one thread can enter a container.
     let _ = talk.join();
-    output
+    result
 }
 
 /// Prints a message for the user.

@@ -1,6 +1,10 @@
 //! Python packages that a job needs are installed on the node that runs it.
 //!
-//! The packages are in the projects, so that no test needs a network.
+//! The packages are in the projects or in a local index, so that no test needs a network.
+
+mod index;
+mod lists;
+mod tools;
 
 use std::fs;
 use std::path::{Path, PathBuf};

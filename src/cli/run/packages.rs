@@ -18,14 +18,36 @@ use crate::model::folder::resolve;
 use crate::model::text::printable;
 
 /// Files that list packages. The first one that is there counts.
-const LISTS: [&str; 2] = ["uv.lock", "requirements.txt"];
+const LISTS: [&str; 8] = [
+    "uv.lock",
+    "requirements.txt",
+    "poetry.lock",
+    "pixi.toml",
+    "pixi.lock",
+    "environment.yml",
+    "environment.yaml",
+    PYPROJECT,
+];
+
+const PYPROJECT: &str = "pyproject.toml";
 
 /// What commands contain that run Python.
 const SIGNS: [&str; 2] = ["python", ".py"];
 
-/// Programs of Python packages.
-const PROGRAMS: [&str; 7] =
-    ["accelerate", "dask", "deepspeed", "jupyter", "pytest", "ray", "torchrun"];
+/// Programs of Python packages, and those that manage them.
+const PROGRAMS: [&str; 11] = [
+    "accelerate",
+    "dask",
+    "deepspeed",
+    "jupyter",
+    "pip",
+    "pip3",
+    "pixi",
+    "pytest",
+    "ray",
+    "torchrun",
+    "uv",
+];
 
 /// The value of the option for the node's own Python.
 const NONE: &str = "none";
@@ -33,8 +55,8 @@ const NONE: &str = "none";
 /// The first line of inline metadata (PEP 723).
 const METADATA: &str = "# /// script";
 
-/// Most bytes of a script that are searched for inline metadata.
-const SCRIPT_MAX: u64 = 1024 * 1024;
+/// Most bytes of a file that are read to find out whether it is a list.
+const READ_MAX: u64 = 1024 * 1024;
 
 /// The file for a job with a project, relative to the folder in which the command starts. Only
 /// files that are sent count.
@@ -67,14 +89,66 @@ pub(super) fn of_project(
     if let Some(script) = script.filter(|script| has_metadata(&start.join(script))) {
         return Ok(Some(script.to_owned()));
     }
-    if !is_python(command) && !command.first().is_some_and(|file| is_sent(Path::new(file))) {
-        return Ok(None);
-    }
+    let mut scripts = command.iter().map(Path::new).enumerate();
+    let has_script = scripts.any(|(index, word)| {
+        (index == 0 || word.extension().is_some_and(|it| it == "sh")) && is_sent(word)
+    });
     // From the folder of the command up to that of the project.
     let up = |levels| (0..levels).map(|_| "..").collect::<PathBuf>();
     let folders = (0..=project.folder.components().count()).map(up);
-    let mut lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
-    Ok(lists.find(|list| is_sent(list)))
+    let projects = folders.clone().map(|folder| folder.join(PYPROJECT)).filter(|it| is_sent(it));
+    let projects = projects.map(|file| start.join(file));
+    if !is_python(command) && !has_script && !is_own_program(command, projects) {
+        return Ok(None);
+    }
+    let lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
+    let mut lists = lists.filter(|list| is_sent(list) && is_list(&start.join(list)));
+    let Some(nearest) = lists.next() else { return Ok(None) };
+    // A member of a uv workspace has its versions in the lock file of the workspace.
+    let has_member = |lock: &PathBuf| {
+        let folder = |list: &Path| start.join(list).parent()?.canonicalize().ok();
+        let member = || Some(folder(&nearest)?.strip_prefix(folder(lock)?).ok()?.to_owned());
+        let source = member().map(|member| format!(" = \"{}\" }}", member.display()));
+        let is_named = |source: String| {
+            std::fs::read_to_string(start.join(lock)).is_ok_and(|text| text.contains(&source))
+        };
+        nearest.ends_with(PYPROJECT) && lock.ends_with("uv.lock") && source.is_some_and(is_named)
+    };
+    Ok(Some(lists.find(has_member).unwrap_or(nearest)))
+}
+
+/// Whether a file with the name of a list is one: `pyproject.toml` may only configure tools, and
+/// other programs also have an `environment.yml`.
+fn is_list(file: &Path) -> bool {
+    let has_line = |starts: &[&str]| {
+        read(file).lines().any(|line| starts.iter().any(|it| line.trim_start().starts_with(it)))
+    };
+    if file.extension().is_some_and(|extension| extension == "yml" || extension == "yaml") {
+        return has_line(&["dependencies:"]);
+    }
+    if !file.ends_with(PYPROJECT) {
+        return true;
+    }
+    // If it is no valid TOML, the node says what is wrong with it.
+    let Ok(tables) = read(file).parse::<toml::Table>() else {
+        return has_line(&["[project]", "[tool.poetry"]);
+    };
+    let has_setup = ["setup.py", "setup.cfg"].iter().any(|it| file.with_file_name(it).exists());
+    tables.contains_key("project")
+        || tables.get("tool").is_some_and(|tools| tools.get("poetry").is_some())
+        || (tables.contains_key("build-system") && has_setup)
+}
+
+/// Whether the command is a program that one of these `pyproject.toml` files installs.
+fn is_own_program(command: &[OsString], files: impl Iterator<Item = PathBuf>) -> bool {
+    let Some(name) = command.first().and_then(|name| name.to_str()) else { return false };
+    let has_it = |tables: toml::Table| {
+        let poetry = tables.get("tool").and_then(|tools| tools.get("poetry"));
+        let mut about = tables.get("project").into_iter().chain(poetry);
+        about.any(|about| about.get("scripts").is_some_and(|all| all.get(name).is_some()))
+    };
+    let texts = files.map(|file| read(&file));
+    texts.filter(|text| text.contains("scripts")).filter_map(|text| text.parse().ok()).any(has_it)
 }
 
 /// The file for a job without a project, on the node.
@@ -108,12 +182,16 @@ fn is_python(command: &[OsString]) -> bool {
 }
 
 fn has_metadata(script: &Path) -> bool {
+    read(script).lines().any(|line| line.trim_ascii_end() == METADATA)
+}
+
+/// The start of a file without a byte order mark. Empty if it cannot be read.
+fn read(path: &Path) -> String {
     let mut text = Vec::new();
-    let read = File::open(script).and_then(|file| file.take(SCRIPT_MAX).read_to_end(&mut text));
-    read.is_ok()
-        && text
-            .split(|byte| *byte == b'\n')
-            .any(|line| line.trim_ascii_end() == METADATA.as_bytes())
+    let _ = File::open(path).and_then(|file| file.take(READ_MAX).read_to_end(&mut text));
+    // PowerShell writes UTF-16. Its ASCII is enough to recognize a list.
+    text.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+    String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').to_owned()
 }
 
 #[cfg(test)]
@@ -157,6 +235,19 @@ mod tests {
             find(Some("../../uv.lock"), "a/b", &all, &python).unwrap(),
             found("../../uv.lock")
         );
+        let write = |path: &str, text: &str| fs::write(root.path().join(path), text).unwrap();
+        let nested = ["a/pyproject.toml", "a/environment.yml", "uv.lock", "a/x.sh"];
+        write("a/pyproject.toml", "[tool.ruff]\n[build-system]\n");
+        write("a/environment.yml", "gravity: 9.81\n");
+        assert_eq!(find(None, "a", &nested, &["bash", "x.sh"]).unwrap(), found("../uv.lock"));
+        write("a/pyproject.toml", "\u{feff}[project]\r\nscripts = { train = 'a:b' }\r\n");
+        assert_eq!(find(None, "a", &nested, &["train"]).unwrap(), found("pyproject.toml"));
+        assert_eq!(find(None, "a", &nested, &["true"]).unwrap(), None);
+        write("uv.lock", "source = { editable = \"a\" }\n");
+        assert_eq!(find(None, "a", &nested, &python).unwrap(), found("../uv.lock"));
+        let wide = "\u{feff}dependencies:\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        fs::write(root.path().join("a/environment.yml"), wide.collect::<Vec<_>>()).unwrap();
+        assert_eq!(find(None, "a", &nested, &python).unwrap(), found("environment.yml"));
         for outside in ["other.txt", "../uv.lock", "/uv.lock"] {
             let told = find(Some(outside), "", &all, &python).unwrap_err().error.message;
             assert_eq!(told, format!("--deps {outside}: not one of the files that are sent"));

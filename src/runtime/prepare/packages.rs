@@ -1,7 +1,13 @@
-//! Installs Python packages with uv, into an environment of the task's own.
+//! Installs the packages of a job into an environment of the task's own.
 //!
-//! The environments are in the cache of the job's user, next to uv's own cache. So uv links files
-//! instead of copying them. The elements of an array share an environment.
+//! The environments are in the cache of the job's user, next to the caches of the installers. So
+//! these link files instead of copying them. The elements of an array share an environment.
+
+mod conda;
+mod installers;
+mod poetry;
+mod pyproject;
+mod requirements;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -9,92 +15,121 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 
+use toml::{Table, Value};
+
+use self::installers::Installer;
+pub(crate) use self::installers::{INSTALLER, find_installer};
 use super::places::Place;
-use super::{PrepareError, cuda, os, run, value};
+use super::python::Python;
+use super::{PrepareError, cuda, os, output, telling, value};
 use crate::model::grant::Refusal;
-use crate::runtime::account::Account;
-use crate::runtime::environment::{PATH, Variable};
 use crate::runtime::processes::MARK;
-use crate::runtime::programs::{find_program, is_for_this_machine};
+use crate::runtime::programs::find_program;
 use crate::runtime::protocol::Start;
 
-/// Where installers put programs of one user, in the home directory.
-const OF_USER: [&str; 2] = [".local/bin", ".cargo/bin"];
+/// Variables that a task gets besides its own.
+type Variables = Vec<(OsString, OsString)>;
 
-/// The folder in a project where uv is, if the node has none. Its name begins like those of files
-/// that never travel.
-pub(crate) const INSTALLER: &str = ".gpuvine-uv";
-
-/// The uv of this machine, as a program of this account with these variables finds it.
-pub(crate) fn find_installer(env: &[Variable], account: Option<&Account>) -> Option<PathBuf> {
-    let path = value(env, "PATH").unwrap_or_else(|| PATH.as_ref());
-    // Several users may share the home directory of an account.
-    let home = value(env, "HOME").map(Path::new).filter(|_| account.is_none());
-    let of_user = home.iter().flat_map(|home| OF_USER.map(|it| home.join(it)));
-    let path = std::env::join_paths(std::env::split_paths(path).chain(of_user)).ok()?;
-    find_program("uv".as_ref(), &path)
+/// The format of a list of packages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Script,
+    UvLock,
+    PoetryLock,
+    Pyproject,
+    Conda,
+    Pixi,
+    Requirements,
 }
 
-/// Finds uv, if this node can run a task that needs these packages.
-pub(super) fn installer(start: &Start, list: &[u8]) -> Result<PathBuf, Refusal> {
-    let (list, env) = (Path::new(os(list)), &start.env);
-    let has_gpus = value(env, "GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty());
-    if let Some(folder) = start.command.chdir.as_ref().filter(|_| has_gpus && is_lock(list)) {
+impl Format {
+    fn of(list: &Path) -> Self {
+        let name = list.file_name().unwrap_or_default().to_string_lossy();
+        match (&*name, list.extension().and_then(OsStr::to_str)) {
+            ("uv.lock", _) => Self::UvLock,
+            ("poetry.lock", _) => Self::PoetryLock,
+            ("pyproject.toml", _) => Self::Pyproject,
+            ("pixi.toml" | "pixi.lock", _) => Self::Pixi,
+            (_, Some("py")) => Self::Script,
+            (_, Some("yml" | "yaml")) => Self::Conda,
+            _ => Self::Requirements,
+        }
+    }
+
+    const fn installer(self) -> Installer {
+        match self {
+            Self::Conda => Installer::Micromamba,
+            Self::Pixi => Installer::Pixi,
+            _ => Installer::Uv,
+        }
+    }
+
+    /// How users add a package to such a list.
+    const fn how_to_add(self) -> &'static str {
+        match self {
+            Self::UvLock => "add its package with `uv add`",
+            Self::PoetryLock => "add its package with `poetry add`",
+            Self::Pixi => "add its package with `pixi add`",
+            _ => "add its package there",
+        }
+    }
+}
+
+/// The programs that could install the packages, as a search path, if this node can run a task that
+/// needs them.
+pub(super) fn installer(start: &Start, list: &[u8]) -> Result<OsString, Refusal> {
+    let list = Path::new(os(list));
+    let format = Format::of(list);
+    let has_gpus = value(&start.env, "GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty());
+    let has_lock = has_gpus && format == Format::UvLock;
+    if let Some(folder) = start.command.chdir.as_ref().filter(|_| has_lock) {
         cuda::check(&Path::new(os(folder)).join(list))?;
     }
-    let sent = || {
-        let sent = start.data.iter().find(|data| data.at == INSTALLER.as_bytes())?;
-        let file = Path::new(os(&start.folder)).join(sent.place()).join("uv");
-        is_for_this_machine(&file).then_some(file)
-    };
-    find_installer(env, start.account.as_ref()).or_else(sent).ok_or_else(|| {
-        let how = match start.account {
-            Some(_) => "install it there in /usr/local/bin",
-            None => "run `pipx install uv` there",
-        };
-        let why = format!(
-            "it has no uv, which installs Python packages: {how}, or submit the job with \
-             `--deps none`"
-        );
-        Refusal::CannotStart { why, elsewhere: true }
-    })
+    format.installer().candidates(start)
+}
+
+/// The copies of uv that a task without a list could use, as a search path. It may be empty.
+pub(super) fn any_uv(start: &Start) -> OsString {
+    Installer::Uv.candidates(start).unwrap_or_default()
+}
+
+/// One list that is installed into one place.
+struct Installation<'a> {
+    installer: PathBuf,
+    cache: &'a Path,
+    list: &'a Path,
+    /// For the environment, and for files that only the installer needs.
+    place: PathBuf,
+    /// Whether other tasks use the environment, with their own copies of the project.
+    is_shared: bool,
 }
 
 /// Installs the packages that a file lists, unless that was done for an earlier element of the same
 /// array. Returns the command that runs the command line `line` with them.
 pub(super) fn install(
-    uv: &OsStr,
+    candidates: &OsStr,
     cache: &Path,
     list: &Path,
     line: &[OsString],
 ) -> Result<(Command, Place), PrepareError> {
-    let array = std::env::var_os("GPUVINE_ARRAY_ID");
-    let name = array.clone().or_else(|| std::env::var_os(MARK)).unwrap_or_default();
+    let format = Format::of(list);
+    let installer = format.installer().choose(candidates)?;
+    let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| can_share(list));
+    let is_shared = array.is_some();
+    let name = array.or_else(|| std::env::var_os(MARK)).unwrap_or_default();
     let mut place = Place::take(cache, name)?;
-    let environment = place.folder.join("venv");
-    let mut variables = variables(cache, &environment);
-    if !place.is_ready {
-        for mut command in steps(uv, &environment, list, array.is_some()) {
-            command.envs(variables.iter().cloned());
-            // Otherwise uv leaves a lock file among the files of the task, and reads settings that
-            // other users may have written.
-            command.env("TMPDIR", &place.folder).env("XDG_CONFIG_HOME", &place.folder);
-            let output = run(&mut command, described(list))?;
-            if !output.status.success() {
-                let what = format!("install the packages of {}", list.display());
-                return Err(PrepareError::new(what, &output));
-            }
-        }
-    }
+    let installation =
+        Installation { installer, cache, list, place: place.folder.clone(), is_shared };
+    let mut variables = telling(described(list), || installation.complete(place.is_ready))?;
     place.share()?;
     if std::env::var_os("GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty())
-        && let Some(why) = cuda::check_installed(&environment)
+        && let Some(why) = cuda::check_installed(&installation.prefix(&variables))
     {
         return Err(PrepareError::Node { what: "use its GPUs for this job".into(), why });
     }
-    if array.is_some() {
+    if is_shared {
         // `uv run` would install the project of this element for all.
-        variables.push(("UV_NO_SYNC", "1".into()));
+        variables.push(("UV_NO_SYNC".into(), "1".into()));
     }
     let (program, arguments) = line.split_first().ok_or_else(|| io::Error::other("it is empty"))?;
     let mut command = Command::new(program);
@@ -102,61 +137,219 @@ pub(super) fn install(
     Ok((command, place))
 }
 
-fn variables(cache: &Path, folder: &Path) -> Vec<(&'static str, OsString)> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = [folder.join("bin")].into_iter().chain(std::env::split_paths(&path));
-    let path = std::env::join_paths(folders).unwrap_or(path);
-    vec![
-        ("PATH", path),
-        ("VIRTUAL_ENV", folder.into()),
-        // `uv run` and `uv sync` in the task use it, too.
-        ("UV_PROJECT_ENVIRONMENT", folder.into()),
-        ("UV_CACHE_DIR", cache.join("uv").into()),
-        ("UV_PYTHON_INSTALL_DIR", cache.join("python").into()),
-    ]
-}
-
-/// The calls of uv that install what a file lists.
-fn steps(uv: &OsStr, folder: &Path, list: &Path, is_shared: bool) -> Vec<Command> {
-    let call = |words: &[&str], last: &OsStr| {
-        let mut command = Command::new(uv);
-        command.arg("--quiet").args(words).arg(last);
-        command
+/// Whether the tasks of an array can share an environment. One that points into the project needs
+/// the project at the same path in all of them.
+fn can_share(list: &Path) -> bool {
+    let points_into_project = match Format::of(list) {
+        Format::Script | Format::UvLock => false,
+        Format::Requirements => requirements::is_editable(list),
+        _ => true,
     };
-    let parent = list.parent().unwrap_or_else(|| "".as_ref());
-    if list.extension().is_some_and(|extension| extension == "py") {
-        return vec![call(&["sync", "--active", "--script"], list.as_os_str())];
+    // Without a mount, the path leads through the task's own folder.
+    let is_of_task = |path: &Path| {
+        std::env::var_os(MARK).is_some_and(|task| path.iter().any(|part| part == task))
+    };
+    !points_into_project || std::env::current_dir().is_ok_and(|folder| !is_of_task(&folder))
+}
+
+impl Installation<'_> {
+    /// Installs everything unless the place is ready. Returns the variables for the command.
+    fn complete(&self, is_ready: bool) -> Result<Variables, PrepareError> {
+        let format = Format::of(self.list);
+        if !is_ready {
+            match format {
+                Format::Script => self.script(),
+                Format::UvLock => self.uv_lock(),
+                Format::PoetryLock | Format::Pyproject => pyproject::install(self),
+                Format::Conda | Format::Pixi => conda::install(self),
+                Format::Requirements => requirements::install(self),
+            }?;
+        }
+        let mut variables = self.variables();
+        if format.installer() != Installer::Uv {
+            variables.extend(conda::activate(self)?);
+            if !is_ready {
+                self.equip(&self.prefix(&variables))?;
+            }
+        }
+        Ok(variables)
     }
-    if !is_lock(list) {
-        let name = list.file_name().unwrap_or_default();
-        let mut steps = [
-            call(&["venv"], folder.as_os_str()),
-            call(&["pip", "install", "--requirements"], name),
+
+    /// The folder of the environment, which pixi chooses by itself.
+    fn prefix(&self, variables: &Variables) -> PathBuf {
+        let chosen = variables.iter().find(|(name, _)| name == "CONDA_PREFIX");
+        chosen.map_or_else(|| self.environment(), |(_, prefix)| prefix.into())
+    }
+
+    fn environment(&self) -> PathBuf {
+        self.place.join("venv")
+    }
+
+    /// The folder with the list.
+    fn folder(&self) -> PathBuf {
+        Path::new(".").join(self.list.parent().unwrap_or_else(|| "".as_ref()))
+    }
+
+    /// Variables for both the installer and the command.
+    fn variables(&self) -> Variables {
+        let installer = Format::of(self.list).installer();
+        let environment = self.environment();
+        let own = (installer == Installer::Uv).then(|| environment.join("bin"));
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut folders: Vec<_> = own.into_iter().chain([self.place.join("bin")]).collect();
+        // The command finds the same installer, also if it was sent or an old one is in its path.
+        let of_installer = self.installer.parent().map(Path::to_owned);
+        let first = find_program(installer.name().as_ref(), &path);
+        folders.extend(
+            of_installer.clone().filter(|_| first.as_ref().is_some_and(|it| *it != self.installer)),
+        );
+        folders.extend(std::env::split_paths(&path));
+        folders.extend(of_installer.filter(|_| first.is_none()));
+        let joined = std::env::join_paths(folders);
+        let mut variables = vec![
+            ("PATH", joined.unwrap_or(path).into()),
+            ("UV_CACHE_DIR", self.cache.join("uv")),
+            ("UV_PYTHON_INSTALL_DIR", self.cache.join("python")),
         ];
-        // Paths in the list are relative to it.
-        steps.iter_mut().for_each(|step| _ = step.current_dir(Path::new(".").join(parent)));
-        return steps.into();
+        match installer {
+            // `uv run` and `uv sync` in the task use it, too.
+            Installer::Uv => variables.extend([
+                ("VIRTUAL_ENV", environment.clone()),
+                ("UV_PROJECT_ENVIRONMENT", environment),
+            ]),
+            Installer::Micromamba => {
+                variables.push(("MAMBA_ROOT_PREFIX", self.cache.join("conda")))
+            }
+            Installer::Pixi => variables.extend([
+                ("PIXI_HOME", self.place.clone()),
+                ("PIXI_CACHE_DIR", self.cache.join("pixi")),
+            ]),
+        }
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        variables.chain(requirements::index_for_pip()).collect()
     }
-    let mut sync = call(&["sync"], "--locked".as_ref());
-    if is_shared {
-        // An editable project would be the copy of the first task.
-        sync.arg("--no-editable");
+
+    /// A call of a program that installs something.
+    fn program(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.envs(self.variables());
+        // Otherwise uv leaves a lock file among the files of the task, and reads settings that
+        // other users may have written.
+        command.env("TMPDIR", &self.place).env("XDG_CONFIG_HOME", &self.place);
+        command
     }
-    // Otherwise uv finds the project as `uv run` does: the command may start in a part of it.
-    if parent.components().any(|it| it != Component::ParentDir) {
-        sync.arg("--project").arg(parent);
+
+    /// A call of the installer that begins with these arguments.
+    fn call(&self, arguments: &[&str]) -> Command {
+        let mut command = self.program(&self.installer);
+        command.args(arguments);
+        command
     }
-    vec![sync]
+
+    /// Runs a step. Returns its output.
+    fn run(&self, command: &mut Command) -> Result<Vec<u8>, PrepareError> {
+        let output = output(command)?;
+        match output.status.success() {
+            true => Ok(output.stdout),
+            false => Err(PrepareError::new(self.what(), &output)),
+        }
+    }
+
+    fn what(&self) -> String {
+        format!("install the packages of {}", self.list.display())
+    }
+
+    /// Ends the job because of a mistake in its list.
+    fn mistake(&self, said: &str) -> PrepareError {
+        PrepareError::printed(self.what(), &format!("error: {said}\n"))
+    }
+
+    /// Creates an empty environment with uv.
+    fn create(&self, options: &[&str]) -> Result<(), PrepareError> {
+        let mut create = self.call(&["--quiet", "venv"]);
+        self.run(create.args(options).arg(self.environment()).current_dir(self.folder()))?;
+        self.equip(&self.environment())
+    }
+
+    /// Adds pip and the hint for failed imports to an environment.
+    fn equip(&self, prefix: &Path) -> Result<(), PrepareError> {
+        let format = Format::of(self.list);
+        let advice = format!(
+            "in the packages of {}: {}, or choose another list with --deps FILE",
+            self.list.display(),
+            format.how_to_add()
+        );
+        let python = Python { prefix, tools: &self.place.join("bin"), cache: self.cache };
+        Ok(python.equip(&advice)?)
+    }
+
+    /// `uv pip install` in the folder of the list, to which paths in the list are relative.
+    fn pip_install(&self) -> Command {
+        let mut command = self.call(&["--quiet", "pip", "install"]);
+        command.current_dir(self.folder());
+        command
+    }
+
+    fn script(&self) -> Result<(), PrepareError> {
+        self.run(self.call(&["--quiet", "sync", "--active", "--script"]).arg(self.list))?;
+        self.equip(&self.environment())
+    }
+
+    fn uv_lock(&self) -> Result<(), PrepareError> {
+        let mut sync = self.call(&["--quiet", "sync", "--locked"]);
+        if self.is_shared {
+            // An editable project would be the copy of the first task.
+            sync.arg("--no-editable");
+        }
+        // uv keeps what it has built from a folder while `pyproject.toml` is the same, so the job
+        // would get the code of an earlier job.
+        let kinds = ["directory", "editable"];
+        let copied = if self.is_shared { &kinds[..] } else { &kinds[..1] };
+        let lock = read_toml(self.list).unwrap_or_default();
+        for package in items(lock.get("package")) {
+            let is_copied = |source: &Value| copied.iter().any(|kind| source.get(kind).is_some());
+            if package.get("source").is_some_and(is_copied) {
+                sync.args(text(package, "name").map(|name| format!("--reinstall-package={name}")));
+            }
+        }
+        // Otherwise uv finds the project as `uv run` does: the command may start in a part of it.
+        if self.is_below() {
+            sync.arg("--project").arg(self.folder());
+        }
+        self.run(&mut sync)?;
+        self.equip(&self.environment())
+    }
+
+    /// Whether the list is in a folder below that of the command.
+    fn is_below(&self) -> bool {
+        self.folder().components().any(|part| matches!(part, Component::Normal(_)))
+    }
 }
 
-fn is_lock(list: &Path) -> bool {
-    list.file_name().is_some_and(|name| name == "uv.lock")
+/// Reads a TOML file. The error is one line for the user.
+fn read_toml(path: &Path) -> Result<Table, String> {
+    let name = path.strip_prefix(".").unwrap_or(path).display();
+    let text = fs::read_to_string(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+    text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        format!("{name}, line {}: {}", before.matches('\n').count() + 1, error.message())
+    })
 }
 
-/// For the user, while uv installs what a file lists.
+/// The items of a TOML array. None if the value is missing or something else.
+fn items(array: Option<&Value>) -> &[Value] {
+    array.and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+/// A string in a TOML table.
+fn text<'a>(table: &'a Value, key: &str) -> Option<&'a str> {
+    table.get(key)?.as_str()
+}
+
+/// For the user, while what a file lists is installed.
 fn described(list: &Path) -> String {
-    let text = is_lock(list).then(|| fs::read_to_string(list).ok()).flatten();
-    let count = text.map_or_else(String::new, |text| {
+    let text = (Format::of(list) == Format::UvLock).then(|| fs::read_to_string(list).ok());
+    let count = text.flatten().map_or_else(String::new, |text| {
         let count = text.lines().filter(|line| *line == "[[package]]").count();
         // One of them is the project.
         match count.saturating_sub(1) {

@@ -1,5 +1,7 @@
 //! Sends the program that installs the packages of a job, for nodes that lack it.
 
+use data_encoding::BASE64;
+
 use crate::api::Submit;
 use crate::cli::run::project::only_file;
 use crate::cli::run::upload::Upload;
@@ -8,7 +10,11 @@ use crate::runtime::{find_installer, is_for_this_machine};
 impl Upload<'_> {
     /// Sends this machine's uv, if it has one, for nodes that have none. Returns its manifest.
     pub(in crate::cli::run) async fn send_installer(self, submit: &Submit) -> Option<String> {
-        submit.packages.as_ref()?;
+        let list = BASE64.decode(submit.packages.as_ref()?.as_bytes()).ok()?;
+        if [&b".yml"[..], b".yaml", b"pixi.toml", b"pixi.lock"].iter().any(|it| list.ends_with(it))
+        {
+            return None;
+        }
         let variable = |name: &str| {
             let value = std::env::var_os(name)?.into_encoded_bytes();
             Some((name.as_bytes().to_vec().into(), value.into()))

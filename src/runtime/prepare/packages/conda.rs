@@ -1,0 +1,62 @@
+//! Conda packages: `environment.yml` by micromamba, and `pixi.toml` by pixi.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{Format, Installation, Variables};
+use crate::runtime::prepare::{PrepareError, os};
+
+/// Variables that differ in the shell that activates an environment, but not because of that.
+const OF_SHELL: [&str; 7] = ["_", "OLDPWD", "PS1", "PWD", "SHLVL", "TMPDIR", "XDG_CONFIG_HOME"];
+
+/// Runs the activation in its argument, and prints the resulting variables.
+const ACTIVATE: &str = r#"eval "$1" >&2; exec /usr/bin/env -0"#;
+
+pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
+    let mut command;
+    if Format::of(installation.list) == Format::Pixi {
+        // Otherwise the environment would be among the files of the job, and copied from the cache.
+        let folder = toml::Value::from(installation.environment().to_string_lossy().as_ref());
+        let settings = format!("detached-environments = {folder}\n");
+        fs::write(installation.place.join("config.toml"), settings)?;
+        command = installation.call(&["install", "--manifest-path"]);
+        command.arg(manifest(installation.list));
+    } else {
+        // With `--quiet`, micromamba would not print its errors either.
+        command = installation.call(&["create", "--yes", "--prefix"]);
+        command.arg(installation.environment()).current_dir(installation.folder());
+        command.arg("--file").arg(installation.list.file_name().unwrap_or_default());
+        // The pip of the environment would count what is in ~/.local as installed.
+        command.env("PYTHONNOUSERSITE", "1");
+    }
+    installation.run(&mut command).map(drop)
+}
+
+/// The file that describes a pixi project. `pixi.lock` stands for a `pyproject.toml` that does so.
+fn manifest(list: &Path) -> PathBuf {
+    let own = list.with_file_name("pixi.toml");
+    if own.exists() { own } else { list.with_file_name("pyproject.toml") }
+}
+
+/// The variables that activating the environment sets. Packages such as compilers and CUDA have
+/// scripts for that. `micromamba run` and `pixi run` would stay between the command and its
+/// signals.
+pub(super) fn activate(installation: &Installation<'_>) -> Result<Variables, PrepareError> {
+    let mut describe;
+    if Format::of(installation.list) == Format::Pixi {
+        describe = installation.call(&["shell-hook", "--shell", "bash", "--manifest-path"]);
+        describe.arg(manifest(installation.list));
+    } else {
+        describe = installation.call(&["shell", "activate", "--shell", "bash", "--prefix"]);
+        describe.arg(installation.environment());
+    }
+    let script = installation.run(&mut describe)?;
+    let mut shell = installation.program("/bin/bash".as_ref());
+    let all = installation.run(shell.args(["-c", ACTIVATE, "bash"]).arg(os(&script)))?;
+    let variables = all.split(|byte| *byte == 0).filter_map(|entry| {
+        let (name, value) = entry.split_at(entry.iter().position(|byte| *byte == b'=')?);
+        let is_of_shell = OF_SHELL.iter().any(|other| other.as_bytes() == name);
+        (!is_of_shell).then(|| (os(name).to_owned(), os(&value[1..]).to_owned()))
+    });
+    Ok(variables.collect())
+}

@@ -1,0 +1,208 @@
+//! Installs a requirements file as pip would.
+//!
+//! uv does it, because it is much faster, with the options that make it choose what pip chooses.
+//! pip itself takes over if uv refuses the file.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+
+use super::Installation;
+use crate::runtime::prepare::{PrepareError, output};
+
+/// Most files that are read for one list. Only the options in further ones are missed.
+const FILES_MAX: usize = 100;
+
+/// What uv says if no index knows a name. pip is not asked then: it does not read uv's settings,
+/// and could find a stranger's package of that name on PyPI.
+const UNKNOWN_NAME: &str = "was not found in the package registry";
+
+/// What uv says if it has understood the list. Its explanation is then better than that of pip.
+const NO_SOLUTION: &str = "No solution found";
+
+/// Variables of pip, and the options that uv needs for each word of their values.
+const OF_PIP: [(&str, &str); 4] = [
+    ("PIP_INDEX_URL", "--index-url"),
+    ("PIP_EXTRA_INDEX_URL", "--extra-index-url"),
+    ("PIP_FIND_LINKS", "--find-links"),
+    ("PIP_TRUSTED_HOST", "--allow-insecure-host"),
+];
+
+pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
+    installation.create(&[])?;
+    let lines = lines(installation.list);
+    let name = installation.list.file_name().unwrap_or_default();
+    let mut uv = installation.pip_install();
+    uv.arg("-r").arg(name).args(options(&lines, &|name| std::env::var(name).ok()));
+    // uv builds a folder again only if the command line names it. Otherwise the job would get the
+    // code of an earlier job.
+    let is_folder = |path: &&String| {
+        let plain = path.split('[').next().unwrap_or_default();
+        (plain == "." || plain.contains('/')) && installation.folder().join(plain).is_dir()
+    };
+    for words in &lines {
+        match &words[..] {
+            [path] if is_folder(&path) => uv.arg(path),
+            [option, path] if is_editable_option(option) && is_folder(&path) => {
+                uv.arg("-e").arg(path)
+            }
+            _ => continue,
+        };
+    }
+    let of_uv = output(&mut uv)?;
+    if of_uv.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&of_uv.stderr);
+    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let is_of_node = matches!(PrepareError::of(String::new(), &said), PrepareError::Node { .. });
+    if is_of_node || said.contains(UNKNOWN_NAME) {
+        return Err(PrepareError::new(installation.what(), &of_uv));
+    }
+    let mut pip = installation.program(&installation.environment().join("bin/python"));
+    pip.args([
+        "-m",
+        "pip",
+        "install",
+        "--quiet",
+        "--no-input",
+        "--disable-pip-version-check",
+        "-r",
+    ]);
+    // For pip, `-e .` in requirements/dev.txt means the folder in which it is called.
+    match installation.is_below() {
+        true => pip.arg(installation.list),
+        false => pip.arg(name).current_dir(installation.folder()),
+    };
+    let of_pip = output(&mut pip)?;
+    if of_pip.status.success() {
+        return Ok(());
+    }
+    let has_run = String::from_utf8_lossy(&of_pip.stderr).contains("ERROR: ");
+    let failed = if has_run && !said.contains(NO_SOLUTION) { &of_pip } else { &of_uv };
+    Err(PrepareError::new(installation.what(), failed))
+}
+
+/// Whether the list installs a folder as editable.
+pub(super) fn is_editable(list: &Path) -> bool {
+    lines(list).iter().filter_map(|words| words.first()).any(|word| is_editable_option(word))
+}
+
+fn is_editable_option(word: &str) -> bool {
+    word == "-e" || word == "--editable"
+}
+
+/// Lets pip in the job use the index that the job has named for uv.
+pub(super) fn index_for_pip() -> Option<(OsString, OsString)> {
+    let index = ["UV_DEFAULT_INDEX", "UV_INDEX_URL"].into_iter().find_map(std::env::var_os)?;
+    std::env::var_os("PIP_INDEX_URL").is_none().then(|| ("PIP_INDEX_URL".into(), index))
+}
+
+/// The options with which uv obeys these lines, and pip's variables, as pip does.
+fn options(lines: &[Vec<String>], variable: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
+    let has = |option: &str| lines.iter().any(|words| words.iter().any(|word| word == option));
+    let has_index = has("-i")
+        || has("--index-url")
+        || variable("UV_DEFAULT_INDEX").or_else(|| variable("UV_INDEX_URL")).is_some();
+    let mut options = Vec::new();
+    for (name, option) in OF_PIP {
+        let values = variable(name).filter(|_| !(has_index && option == "--index-url"));
+        let values = values.iter().flat_map(|values| values.split_whitespace());
+        options.extend(values.map(|value| format!("{option}={value}")));
+    }
+    let hosts = lines.iter().flat_map(|words| words.windows(2));
+    let hosts = hosts.filter(|pair| pair[0] == "--trusted-host");
+    options.extend(hosts.map(|pair| format!("--allow-insecure-host={}", pair[1])));
+    let has_several = has("--extra-index-url") || variable("PIP_EXTRA_INDEX_URL").is_some();
+    if has_several && variable("UV_INDEX_STRATEGY").is_none() {
+        // Otherwise uv looks only at the first index that has a package of that name.
+        options.push("--index-strategy=unsafe-best-match".into());
+    }
+    if has("--pre") {
+        options.push("--prerelease=allow".into());
+    }
+    if has("--require-hashes") {
+        options.push("--require-hashes".into());
+    }
+    let is_on = |value: String| ["1", "true", "yes", "on"].contains(&&*value.to_lowercase());
+    if variable("PIP_NO_INDEX").is_some_and(is_on) {
+        options.push("--no-index".into());
+    }
+    options
+}
+
+/// The words of each line of a list and of the files that it includes. An option and its value are
+/// two words. The installer reports files that cannot be read.
+fn lines(list: &Path) -> Vec<Vec<String>> {
+    let mut lines = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut files = vec![list.to_owned()];
+    while let Some(file) = files.pop().filter(|_| seen.len() < FILES_MAX) {
+        if !file.canonicalize().is_ok_and(|file| file.is_file() && seen.insert(file)) {
+            continue;
+        }
+        let text = decode(&fs::read(&file).unwrap_or_default());
+        for words in text.replace("\r\n", "\n").replace("\\\n", "").lines().map(words) {
+            if let [option, other] = &words[..]
+                && ["-r", "--requirement", "-c", "--constraint"].contains(&option.as_str())
+            {
+                files.push(file.parent().unwrap_or(&file).join(other));
+            }
+            lines.push(words);
+        }
+    }
+    lines
+}
+
+fn words(line: &str) -> Vec<String> {
+    let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+    let parts = words.flat_map(|word| {
+        let split = match word.strip_prefix('-') {
+            Some(name) if name.starts_with('-') => word.split_once('='),
+            Some(name) if name.len() > 1 => word.split_at_checked(2),
+            _ => None,
+        };
+        split.map_or_else(|| vec![word], |(option, value)| vec![option, value])
+    });
+    parts.map(|part| part.trim_matches(['"', '\'']).to_owned()).collect()
+}
+
+/// The text of a file. PowerShell writes UTF-16, and some editors begin UTF-8 with a mark, too.
+fn decode(bytes: &[u8]) -> String {
+    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_found_in_included_files_of_any_encoding() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name| root.path().join(name);
+        fs::create_dir(path("more")).unwrap();
+        fs::write(path("a.txt"), "\u{feff}-rmore/b.txt # --require-hashes\r\nsix\r\n").unwrap();
+        let wide = "\u{feff}--extra-index-url=x --trusted-host \\\r\n h\r\n-c ../a.txt\r\n--pre";
+        let wide: Vec<u8> = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(path("more/b.txt"), wide).unwrap();
+        let expected =
+            ["--allow-insecure-host=h", "--index-strategy=unsafe-best-match", "--prerelease=allow"];
+        assert_eq!(options(&lines(&path("a.txt")), &|_| None), expected);
+    }
+
+    #[test]
+    fn the_index_of_a_list_overrides_that_of_a_variable() {
+        let variable = |name: &str| (name == "PIP_INDEX_URL").then(|| "a".to_owned());
+        assert_eq!(options(&[words("six")], &variable), ["--index-url=a"]);
+        assert!(options(&[words("-i b")], &variable).is_empty());
+    }
+}

@@ -1,0 +1,142 @@
+//! What every Python environment of a job gets besides its packages: a pip that installs into it,
+//! and a hint after a failed import. A job without a list gets such an environment on top of the
+//! node's Python.
+//!
+//! This writes a few small files and starts no program. `python/startup.py` does the rest on
+//! demand.
+
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_bytes::ByteBuf;
+
+use super::node;
+use crate::model::text::printable;
+use crate::runtime::folders::remove;
+use crate::runtime::programs::{find_first, find_program};
+
+const STARTUP: &str = include_str!("python/startup.py");
+
+/// Python runs the lines of a `.pth` file that begin with `import` when it starts.
+const LOAD: &str = "import sys; sys.version_info >= (3, 7) and __import__('_gpuvine_job')\n";
+
+/// The environment of a job without a list, in the private folder of its task. Its name begins like
+/// those of files that never travel.
+const OF_NODE: &str = ".gpuvine-python";
+
+/// What commands contain that may run Python, themselves or as a script.
+const SIGNS: [&str; 3] = ["python", ".py", ".sh"];
+
+/// Programs that install Python packages.
+const PROGRAMS: [&str; 3] = ["pip", "pip3", "uv"];
+
+/// A virtual environment, or one of conda.
+pub(super) struct Python<'a> {
+    pub(super) prefix: &'a Path,
+    /// A folder that follows the environment's own programs in `PATH`.
+    pub(super) tools: &'a Path,
+    /// Where pip is unpacked if the node's Python lacks it.
+    pub(super) cache: &'a Path,
+}
+
+impl Python<'_> {
+    /// `advice` follows the name of a missing module.
+    pub(super) fn equip(&self, advice: &str) -> io::Result<()> {
+        // A conda environment may have no Python.
+        let Some(site) = site_packages(self.prefix) else { return Ok(()) };
+        let python = site.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
+        let program = self.prefix.join("bin/python3").to_string_lossy().into_owned();
+        let program = shlex::try_quote(&program).map_err(io::Error::other)?;
+        fs::create_dir_all(self.tools)?;
+        for name in ["pip", "pip3", &python.replace("python", "pip")] {
+            let file = self.tools.join(name);
+            fs::write(&file, format!("#!/bin/sh\nexec {program} -m pip \"$@\"\n"))?;
+            fs::set_permissions(file, fs::Permissions::from_mode(0o755))?;
+        }
+        // A string of JSON is one of Python, too.
+        let advice = serde_json::Value::from(printable(advice));
+        let cache = serde_json::Value::from(self.cache.to_string_lossy());
+        fs::write(
+            site.join("_gpuvine_job.py"),
+            format!("{STARTUP}\n\nstart({advice}, {cache})\n"),
+        )?;
+        fs::write(site.join("_gpuvine_job.pth"), LOAD)
+    }
+}
+
+/// The folder with the packages of an environment.
+pub(super) fn site_packages(prefix: &Path) -> Option<PathBuf> {
+    let folders = fs::read_dir(prefix.join("lib")).ok()?.flatten();
+    // Conda has a link `python3.1` to `python3.11`.
+    let folders = folders.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let folders = folders.filter(|entry| entry.file_name().to_string_lossy().starts_with("py"));
+    folders.map(|entry| entry.path().join("site-packages")).find(|site| site.is_dir())
+}
+
+/// Whether a command without a list may use Python, also in a line for a shell or in a script.
+pub(super) fn may_be_used(command: &[ByteBuf]) -> bool {
+    let is_sign = |word: &ByteBuf| {
+        let word = String::from_utf8_lossy(word);
+        SIGNS.iter().any(|sign| word.contains(sign))
+            || word.split(|c: char| !c.is_alphanumeric()).any(|word| PROGRAMS.contains(&word))
+    };
+    command.first().is_some_and(|program| program.starts_with(b"./")) || command.iter().any(is_sign)
+}
+
+/// The command that runs `line` with the node's Python, but installs packages only for this task.
+/// `work` is the private folder of the task, and `uv` a search path with copies of uv.
+pub(super) fn of_node(work: &Path, uv: &OsStr, line: &[OsString]) -> io::Result<Command> {
+    let (program, arguments) = line.split_first().ok_or_else(|| io::Error::other("it is empty"))?;
+    let mut folder = work.to_owned();
+    folder.extend(std::env::var_os("GPUVINE_ARRAY_INDEX"));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    // If that fails, for example on a full disk, the command may still work.
+    let path = cover(&folder.join(OF_NODE), &path, uv).ok().flatten().unwrap_or(path);
+    let (name, file) = find_first(program, &path);
+    let mut command = Command::new(file.as_deref().unwrap_or_else(|| name.as_ref()));
+    command.arg0(name).args(arguments).env("PATH", &path);
+    Ok(command)
+}
+
+/// Creates a virtual environment that also has the packages of the first Python in the search path.
+/// Returns the new search path, or `None` if that Python is in an environment that the user chose.
+fn cover(prefix: &Path, path: &OsStr, uv: &OsStr) -> io::Result<Option<OsString>> {
+    let Some(found) = find_program("python3".as_ref(), path) else { return Ok(None) };
+    let root = found.ancestors().nth(2).unwrap_or(&found);
+    let python = found.canonicalize()?;
+    // Only this name tells the version. Anything else is a wrapper, as with pyenv.
+    let name = python.file_name().and_then(|name| name.to_str());
+    let Some(name) = name.filter(|name| name.starts_with("python3.")) else { return Ok(None) };
+    if ["pyvenv.cfg", "conda-meta"].iter().any(|sign| root.join(sign).exists()) {
+        return Ok(None);
+    }
+    // An earlier element of the array may have left it.
+    remove(prefix)?;
+    let bin = prefix.join("bin");
+    fs::create_dir_all(prefix.join("lib").join(name).join("site-packages"))?;
+    fs::create_dir(&bin)?;
+    symlink("lib", prefix.join("lib64"))?;
+    let other = find_program("python".as_ref(), path).and_then(|it| it.canonicalize().ok());
+    let is_same = other.is_none_or(|other| other == python);
+    for link in [name, "python3"].into_iter().chain(is_same.then_some("python")) {
+        symlink(&python, bin.join(link))?;
+    }
+    if let Some(uv) = std::env::split_paths(uv).find(|file| file.is_absolute()) {
+        symlink(uv, bin.join("uv"))?;
+    }
+    let home = python.parent().unwrap_or(&python).display();
+    let settings = format!("home = {home}\ninclude-system-site-packages = true\n");
+    fs::write(prefix.join("pyvenv.cfg"), settings)?;
+    let advice = format!(
+        "in the Python of {}, and the job uses no list of packages: add its package to a \
+         requirements.txt, or name a list with --deps FILE",
+        node()
+    );
+    Python { prefix, tools: &bin, cache: prefix }.equip(&advice)?;
+    Ok(std::env::join_paths([bin].into_iter().chain(std::env::split_paths(path))).ok())
+}
