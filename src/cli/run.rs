@@ -312,7 +312,7 @@ pub(crate) async fn run(
         packages = packages::of_project(deps.as_deref(), &project, &sent.manifest, &command)?;
     }
     submit.packages = packages.map(|list| packages::announce(&list, printer, quiet));
-    if submit.packages.is_some() && submit.files.is_some() {
+    if submit.image.is_none() && submit.files.is_some() {
         submit.installer = upload.send_installer(&submit).await;
     }
     if submit.detached {

@@ -9,8 +9,19 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::process::Command;
 
 /// Variables that lead to installed packages.
-const OF_PACKAGES: [&str; 5] =
-    ["PATH", "VIRTUAL_ENV", "UV_PROJECT_ENVIRONMENT", "UV_CACHE_DIR", "UV_PYTHON_INSTALL_DIR"];
+const OF_PACKAGES: [&str; 11] = [
+    "PATH",
+    "CONDA_PREFIX",
+    "LD_LIBRARY_PATH",
+    "MAMBA_ROOT_PREFIX",
+    "PIP_INDEX_URL",
+    "PIXI_CACHE_DIR",
+    "PIXI_HOME",
+    "VIRTUAL_ENV",
+    "UV_PROJECT_ENVIRONMENT",
+    "UV_CACHE_DIR",
+    "UV_PYTHON_INSTALL_DIR",
+];
 
 /// The namespaces that a container may have, and the options of `nsenter` for them.
 const NAMESPACES: [(&str, &str); 5] =

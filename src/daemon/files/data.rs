@@ -74,7 +74,9 @@ impl Files {
         let variables: Vec<_> =
             wanted.command.env.iter().chain(wanted.variables).cloned().collect();
         let account = wanted.account.cloned();
-        let look = move || Ok(find_installer(&variables, account.as_ref()).is_some());
+        let list = wanted.command.packages.clone().map(|list| list.into_vec());
+        let look =
+            move || Ok(find_installer(list.as_deref(), &variables, account.as_ref()).is_some());
         // The search leads through folders that the user has named.
         let lane = self.folders.of(wanted.home, wanted.user).files;
         let has_one = lane.run(look).await.unwrap_or_default();

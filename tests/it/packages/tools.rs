@@ -95,3 +95,17 @@ async fn a_busy_or_silent_index_is_a_problem_of_the_node() {
         lab.mesh.stop().await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_node_gets_the_installer_that_a_job_needs() {
+    let Some(lab) = Lab::new(&["micromamba"]).await else { return };
+    let list = "channels: [URL/channel, nodefaults]\ndependencies: [python]\n";
+    for (file, installer) in [("environment.yml", "micromamba"), ("notes.txt", "uv")] {
+        let root = lab.project(installer, &[(file, list)]);
+        let line = format!("python -c '' && realpath \"$(command -v {installer})\"");
+        let line = ["-e", "PATH=/usr/bin:/bin", "-e", "HOME=/", "sh", "-c", &line];
+        let (code, path, told) = lab.run(&root, &line).await;
+        assert!(code == 0 && path.contains("/.gpuvine-uv/"), "{path} {told}");
+    }
+    lab.mesh.stop().await.unwrap();
+}

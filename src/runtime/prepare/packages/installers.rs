@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::Format;
 use crate::model::grant::Refusal;
 use crate::runtime::account::Account;
 use crate::runtime::environment::{PATH, Variable};
@@ -30,19 +31,24 @@ pub(super) enum Installer {
     Pixi,
 }
 
-/// The uv of this machine, as a program of this account with these variables finds it. One that is
-/// too old does not count.
+/// This machine's installer for a list, as a program of this account with these variables finds it.
+/// Without a list that is uv. One that is too old does not count.
 ///
 /// This runs outside of any task, so it starts only a uv in the machine's own folders to learn its
 /// version. One in a folder that only the variables name does not count either.
-pub(crate) fn find_installer(env: &[Variable], account: Option<&Account>) -> Option<PathBuf> {
+pub(crate) fn find_installer(
+    list: Option<&[u8]>,
+    env: &[Variable],
+    account: Option<&Account>,
+) -> Option<PathBuf> {
+    let installer = list.map_or(Installer::Uv, |list| Format::of(os(list).as_ref()).installer());
     let own = |name| std::env::var_os(name).filter(|_| account.is_none());
     let mut trusted = folders(own("PATH").as_deref(), own("HOME").as_deref());
     trusted.extend(std::env::split_paths(PATH));
     let is_trusted =
         |file: &PathBuf| trusted.iter().any(|folder| file.parent() == Some(folder.as_path()));
-    let mut found = Installer::Uv.found(env, account).filter(is_trusted);
-    found.find(|file| Installer::Uv.too_old(file, account).is_none())
+    let mut found = installer.found(env, account).filter(is_trusted);
+    found.find(|file| installer.too_old(file, account).is_none())
 }
 
 /// The folders in which installers are looked for.
