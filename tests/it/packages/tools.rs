@@ -3,9 +3,11 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use testnet::live::mesh::View;
+use testnet::live::mesh::{Mesh, Program, View};
 
 use super::index::Lab;
+use super::run;
+use crate::support::program;
 
 #[tokio::test]
 async fn every_way_to_install_in_a_job_installs_for_that_job_alone() {
@@ -107,5 +109,22 @@ async fn a_node_gets_the_installer_that_a_job_needs() {
         let (code, path, told) = lab.run(&root, &line).await;
         assert!(code == 0 && path.contains("/.gpuvine-uv/"), "{path} {told}");
     }
+    lab.mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn packages_come_through_the_proxy_of_the_daemon() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    let prefix = vec![format!("http_proxy={}", lab.url).into(), program().path.into()];
+    let mut behind = Mesh::empty().unwrap();
+    let proxied = Program { path: "/usr/bin/env".into(), prefix };
+    behind.add(&proxied, "beta", &["--gpus", "none"]).await.unwrap();
+    behind.nodes[0].update(&program());
+    // Nothing listens there, so only the proxy can answer.
+    let root = lab.project("project", &[("requirements.txt", "-i http://127.0.0.1:1/a\ntiny\n")]);
+    let line = ["--", "python", "-c", "import tiny; print(tiny.version)"];
+    let (code, printed, told) = run(&behind.nodes[0], &root, &line).await;
+    assert_eq!((code, &*printed), (0, "2.0\n"), "{told}");
+    behind.stop().await.unwrap();
     lab.mesh.stop().await.unwrap();
 }
