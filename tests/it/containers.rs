@@ -167,6 +167,28 @@ async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
     .await;
 }
 
+#[tokio::test]
+async fn a_program_behind_a_shell_keeps_its_container_while_it_saves() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let Some(root) = project(&mesh) else { return };
+    let train = "trap 'sleep 1; cat /secret; exit' TERM; echo ready; sleep 1000 & wait";
+    fs::write(root.join("train.sh"), train).unwrap();
+    for options in [Some(Default::default()), only_apptainer(&mesh)].into_iter().flatten() {
+        let options = options.iter().map(String::as_str).filter(|it| !it.is_empty());
+        let line = ["run", "-q", "-G0", "--name", "llama"].into_iter().chain(options).chain(OPTION);
+        let line = line.chain(["--", "/bin/sh", "-c", "PATH=/bin; sh train.sh; echo next"]);
+        let mut run = mesh.nodes[0].gpuvine(&line.collect::<Vec<_>>());
+        run.current_dir(&root).stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut run = run.spawn().unwrap();
+        let mut said = BufReader::new(run.stdout.take().unwrap()).lines();
+        assert_eq!(said.next_line().await.unwrap().as_deref(), Some("ready"));
+        mesh.nodes[0].output(&["cancel", "llama"]).await.unwrap();
+        assert_eq!(said.next_line().await.unwrap().as_deref(), Some("of the image"));
+        run.wait().await.unwrap();
+    }
+    mesh.stop().await.unwrap();
+}
+
 /// It was built here, and no registry has it.
 #[tokio::test]
 async fn an_image_that_only_the_user_has_is_sent() {

@@ -346,6 +346,12 @@ for _ in range(50):
 print("saved after", len(signals))
 "#;
 
+/// Passes SIGTERM on to the whole process group of its command, as the real one does.
+const TORCHRUN: &str = "import os, signal, subprocess, sys
+command = subprocess.Popen(sys.argv[1:], start_new_session=True)
+signal.signal(signal.SIGTERM, lambda *_: os.killpg(command.pid, signal.SIGTERM))
+command.wait()";
+
 /// Runs so many trainers with this command line, and stops the job when all are ready.
 async fn stop_trainers(node: &Node, root: &Path, line: &[&str], trainers: usize, interrupt: bool) {
     let mut run = node.gpuvine(&[&["run", "-q", "-G0", "--name", "first"], line].concat());
@@ -376,7 +382,11 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     }
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = &mesh.nodes[0];
-    let files = [("train.py", TRAINER), ("train.sh", "python3 train.py TERM\necho next\n")];
+    let files = [
+        ("train.py", TRAINER),
+        ("torchrun", TORCHRUN),
+        ("train.sh", "python3 train.py TERM\necho next\n"),
+    ];
     let root = project(&mesh, "project", &files);
     let mut scripts = vec![
         "exec python3 train.py TERM",
@@ -384,6 +394,7 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
         "bash train.sh | tee log",
         "trap 'true' TERM EXIT; python3 train.py TERM; true",
         "trap 'kill $!; wait $!' TERM; python3 train.py TERM & wait",
+        "python3 torchrun bash train.sh",
         "timeout 1000 python3 train.py TERM; true",
         "exec python3 -c 'import os; os.system(\"python3 train.py TERM\")'",
     ];
@@ -395,7 +406,7 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     stop_trainers(alpha, &root, &interrupted, 1, true).await;
     let copies = ["--ntasks-per-node", "2", "--", "bash", "train.sh"];
     stop_trainers(alpha, &root, &copies, 2, false).await;
-    let steps = ["-N2", "--", "sh", "-c", "srun python3 train.py TERM; true"];
+    let steps = ["-N2", "--", "sh", "-c", "srun python3 torchrun python3 train.py TERM; true"];
     stop_trainers(alpha, &root, &steps, 2, false).await;
     mesh.stop().await.unwrap();
 }

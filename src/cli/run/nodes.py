@@ -23,6 +23,7 @@ SIGNALS = {signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.
 # The same as in supervisor/stopping.rs.
 SHELLS = ["ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "sh", "tcsh", "zsh"]
 LAUNCHERS = ["dumb-init", "micromamba", "pixi", "timeout", "uv"]
+LAUNCHERS += ["accelerate", "torch.distributed.launch", "torch.distributed.run", "torchrun"]
 
 bin = os.path.dirname(__file__)
 work = os.path.realpath(os.path.dirname(bin))
@@ -344,6 +345,9 @@ def with_wrapped(pid: int) -> list:
     """A process and, if it is a shell or a launcher, the commands that it runs."""
     with contextlib.suppress(OSError):
         name = os.path.basename(os.readlink(f"/proc/{pid}/exe"))
+        if name.startswith("python"):
+            words = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")[1:]
+            name = os.path.basename(next((it for it in words if not it.startswith("-")), ""))
         lists = Path(f"/proc/{pid}/task").glob("*/children") if name in SHELLS + LAUNCHERS else []
         children = [int(child) for listed in lists for child in listed.read_text().split()]
         wrapped = [found for child in children for found in with_wrapped(child)]

@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fsync, openat, statat};
 use crate::model::files::join;
 use crate::runtime::below::open_below;
 use crate::runtime::copies::{Copies, DEPTH_MAX, PROJECT};
+use crate::runtime::environment::team::HOST_FILE;
 use crate::runtime::folder::{OUTCOME, open_read};
 use crate::runtime::folders::WORK;
 
@@ -84,6 +85,9 @@ impl Written {
                 return Err(io::ErrorKind::QuotaExceeded.into());
             }
             let path = join(path, name.to_bytes());
+            if self.copies.is_none() && path == HOST_FILE.as_bytes() {
+                continue;
+            }
             let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let open = || openat(&folder, name, flags, Mode::empty());

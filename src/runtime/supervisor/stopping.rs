@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::PathBuf;
 
-use rustix::process::{Pid, Signal, getpid};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::model::time::{Duration, Instant};
 use crate::runtime::processes::{Dispositions, family, signal};
@@ -18,9 +18,13 @@ use crate::runtime::processes::{Dispositions, family, signal};
 const SHELLS: [&str; 10] =
     ["ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "sh", "tcsh", "zsh"];
 
-/// Programs that run one command and end with it. They get no signal, because they would pass it on
-/// a second time, or to the workers as well.
-const LAUNCHERS: [&str; 5] = ["dumb-init", "micromamba", "pixi", "timeout", "uv"];
+/// Programs that run commands and end with them. They get no signal, because they would pass it on a
+/// second time, or to the workers as well. `starter` is a part of Apptainer.
+const LAUNCHERS: [&str; 6] = ["dumb-init", "micromamba", "pixi", "starter", "timeout", "uv"];
+
+/// The same for the scripts and modules that Python runs.
+const PYTHON_LAUNCHERS: [&str; 4] =
+    ["accelerate", "torch.distributed.launch", "torch.distributed.run", "torchrun"];
 
 /// Time between two looks at the processes. Only the end of a child wakes a supervisor.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -42,6 +46,9 @@ pub(super) struct Stopping {
     deferred: HashSet<Pid>,
     /// Programs such as `tee`. Their writer would fail without them, and they end with it.
     readers: HashSet<Pid>,
+    /// Shells below a launcher, which are stopped until their commands have ended. When its shell
+    /// ends, Apptainer removes the container, and `torchrun` ends the workers.
+    paused: HashSet<Pid>,
 }
 
 /// The processes of the task at one moment, each after its parent, with that parent.
@@ -57,6 +64,7 @@ impl Stopping {
             heirs: HashSet::new(),
             deferred: HashSet::new(),
             readers: HashSet::new(),
+            paused: HashSet::new(),
         }
     }
 
@@ -66,15 +74,17 @@ impl Stopping {
         let grace = kill_at.since(self.since);
         let is_half_time = now >= self.since + grace / 2;
         if is_half_time && std::mem::take(&mut self.interrupts) {
-            let interrupted = |pid: &Pid| self.asked.contains(pid) && handles_only_interrupts(*pid);
+            let interrupted = |pid: &Pid| self.is_signalled(*pid) && handles_only_interrupts(*pid);
             signal(&tree.all().filter(interrupted).collect::<Vec<_>>(), Signal::TERM);
         }
         if now + ALL_BEFORE.min(grace / 5) >= kill_at {
-            let rest: Vec<Pid> = tree.all().filter(|pid| !self.asked.contains(pid)).collect();
+            let rest: Vec<Pid> = tree.all().filter(|pid| !self.is_signalled(*pid)).collect();
             signal(&rest, Signal::TERM);
             self.look_at = None;
             return;
         }
+        let is_done = |shell: &Pid| tree.children(*shell).all(|it| self.readers.contains(&it));
+        signal(&self.paused.extract_if(is_done).collect::<Vec<_>>(), Signal::TERM);
         let due = self.due(&tree, main, is_half_time);
         let due = self.with_wrapped(&tree, due);
         self.ask(due);
@@ -83,14 +93,18 @@ impl Stopping {
         self.look_at = Some(now + LOOK_EVERY.min(grace / 10));
     }
 
+    /// Whether a process has got its signal, or needs none.
+    fn is_signalled(&self, pid: Pid) -> bool {
+        self.asked.contains(&pid) && !self.paused.contains(&pid)
+    }
+
     /// The processes whose turn it is.
     fn due(&self, tree: &Tree, main: Option<Pid>, is_half_time: bool) -> Vec<Pid> {
         if let Some(main) = main.filter(|main| !self.asked.contains(main)) {
             return vec![main];
         }
         // Servers that the task has started are needed as long as one of its programs may save.
-        let may_save =
-            |pid: Pid| self.asked.contains(&pid) && !(is_half_time && is_one_of(pid, &SHELLS));
+        let may_save = |pid: Pid| self.asked.contains(&pid) && !(is_half_time && is_shell(pid));
         let is_saved = !tree.all().any(may_save);
         let orphans = tree.children(getpid()).filter(|pid| is_saved || self.heirs.contains(pid));
         let deferred = tree.all().filter(|pid| is_half_time && self.deferred.contains(pid));
@@ -99,23 +113,29 @@ impl Stopping {
 
     /// Those of these processes, and of the commands that they wrap, that get a signal now. All of
     /// them count as asked.
-    fn with_wrapped(&mut self, tree: &Tree, mut due: Vec<Pid>) -> Vec<Pid> {
+    fn with_wrapped(&mut self, tree: &Tree, due: Vec<Pid>) -> Vec<Pid> {
         let mut found = Vec::new();
-        while let Some(pid) = due.pop() {
+        let mut due: Vec<(Pid, bool)> = due.into_iter().map(|pid| (pid, false)).collect();
+        while let Some((pid, is_launched)) = due.pop() {
             if self.readers.contains(&pid) || !self.asked.insert(pid) {
                 continue;
             }
-            let children: Vec<Pid> = tree.children(pid).collect();
-            if !children.is_empty() && is_one_of(pid, &LAUNCHERS) {
-                due.extend(children);
-                continue;
-            }
-            found.push(pid);
-            if is_one_of(pid, &SHELLS) {
-                match can_pass_on(pid, &children) {
-                    true => self.deferred.extend(children),
-                    false => due.extend(children),
+            let mut children: Vec<Pid> = tree.children(pid).collect();
+            // These serve the files of a container.
+            children.retain(|child| !program(*child).contains("fuse"));
+            if !children.is_empty() && is_launcher(pid) {
+                due.extend(children.into_iter().map(|child| (child, true)));
+            } else if children.is_empty() || !is_shell(pid) {
+                found.push(pid);
+            } else if can_pass_on(pid, &children) {
+                found.push(pid);
+                self.deferred.extend(children);
+            } else {
+                match is_launched && kill_process(pid, Signal::STOP).is_ok() {
+                    true => _ = self.paused.insert(pid),
+                    false => found.push(pid),
                 }
+                due.extend(children.into_iter().map(|child| (child, is_launched)));
             }
         }
         found
@@ -174,12 +194,27 @@ fn handles_only_interrupts(pid: Pid) -> bool {
     set.handles(Signal::INT) && !set.handles(Signal::TERM)
 }
 
-/// Whether a process runs one of these programs. The name of the process may be that of a script.
-fn is_one_of(pid: Pid, programs: &[&str]) -> bool {
+fn is_shell(pid: Pid) -> bool {
+    SHELLS.contains(&program(pid).as_str())
+}
+
+fn is_launcher(pid: Pid) -> bool {
+    let program = program(pid);
+    if !program.starts_with("python") {
+        return LAUNCHERS.contains(&program.as_str());
+    }
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let line = String::from_utf8_lossy(&line);
+    let script = line.split('\0').skip(1).find(|word| !word.starts_with('-'));
+    script.and_then(|it| it.rsplit('/').next()).is_some_and(|it| PYTHON_LAUNCHERS.contains(&it))
+}
+
+/// The name of the file that a process runs. The name of the process may be that of a script.
+fn program(pid: Pid) -> String {
     let path = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     // After an update of the system.
-    programs.contains(&name.trim_end_matches(" (deleted)"))
+    name.trim_end_matches(" (deleted)").to_owned()
 }
 
 /// The pipe that a process has open with this number, if it is one.
