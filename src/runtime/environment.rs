@@ -115,8 +115,8 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables
 }
 
-/// Where a task gets a link to its temporary folder, if it needs one. It is the same on all nodes of
-/// a job, and short: the path of a Unix socket may have 107 bytes.
+/// Where a task gets a link to its temporary folder, if it needs one. It is the same on all nodes
+/// of a job, and short: the path of a Unix socket may have 107 bytes.
 pub(crate) fn short_path(context: &TaskContext<'_>) -> ByteBuf {
     let job = context.team.map_or(context.task.job, |it| it.team.job);
     ByteBuf::from(format!("{SHORT_PATHS}/{SHORT_PATH}{job}.{}", context.task.attempt.0))

@@ -18,8 +18,8 @@ use crate::runtime::processes::{Dispositions, family, signal};
 const SHELLS: [&str; 10] =
     ["ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "sh", "tcsh", "zsh"];
 
-/// Programs that run commands and end with them. They get no signal, because they would pass it on a
-/// second time, or to the workers as well. `starter` is a part of Apptainer.
+/// Programs that run commands and end with them. They get no signal, because they would pass it on
+/// a second time, or to the workers as well. `starter` is a part of Apptainer.
 const LAUNCHERS: [&str; 6] = ["dumb-init", "micromamba", "pixi", "starter", "timeout", "uv"];
 
 /// The same for the scripts and modules that Python runs.
