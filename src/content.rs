@@ -7,6 +7,7 @@
 //! from the user's folder, and a home answers executors from its [`Store`], in the same way.
 
 mod carried;
+mod checked;
 mod checksums;
 mod chunks;
 mod collect;

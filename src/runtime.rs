@@ -40,6 +40,7 @@ mod task_files;
 mod task_folder;
 mod task_outputs;
 mod unsaved;
+mod written;
 
 pub(crate) use self::account::Account;
 pub(crate) use self::archive::{Files, Limits, Notice, Outputs, Record};
@@ -70,6 +71,7 @@ pub(crate) use self::task_files::TaskFiles;
 pub(crate) use self::task_folder::TaskFolder;
 pub(crate) use self::task_outputs::TaskOutputs;
 pub(crate) use self::unsaved::{Reading, Unsaved};
+pub(crate) use self::written::{TELL_WRITTEN, tell_written};
 
 /// First argument that makes this program run as the fork server for supervisors.
 pub const SUPERVISOR: &str = "__supervisor";

@@ -8,6 +8,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::run::output_files::{OutputFiles, OutputOptions};
 use super::run::session::Session;
+use super::task_files::tell_left_files;
 use super::wait;
 use crate::api::client::Client;
 use crate::api::messages;
@@ -59,6 +60,9 @@ pub(crate) async fn run(
     let (id, has_results) = (job.id.clone(), job.results.is_some());
     let session = Session::new(&home, folder, printer, quiet, files, signals);
     let exit = session.attach(job, tail).await?;
+    if !has_results && !quiet {
+        tell_left_files(client, &id, printer).await;
+    }
     if !has_results || args.background {
         return Ok(exit);
     }

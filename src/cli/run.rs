@@ -47,6 +47,7 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
 use super::output::Printer;
+use super::task_files::tell_left_files;
 use super::{terminal, when};
 use crate::api::client::Client;
 use crate::api::{ExpectedEnd, Results, Submit, SubmitAfter};
@@ -62,6 +63,7 @@ use crate::model::request::PRIORITY_MAX;
 use crate::model::task::{Image, Warning};
 use crate::model::text::printable;
 use crate::model::time::WallTime;
+use crate::runtime::TELL_WRITTEN;
 use crate::signals::Signals;
 
 /// The command of a job whose script comes from standard input.
@@ -213,8 +215,9 @@ pub(crate) struct Args {
     /// earlier results [default: 5GB]
     #[arg(long, value_name = "SIZE")]
     upload_max: Option<ByteSize>,
-    /// Install the Python packages of this file on the node: uv.lock, requirements.txt, or a script
-    /// with inline metadata; `none` uses the node's own Python [default: the one that is there]
+    /// Install the Python packages of this file on the node: uv.lock, requirements.txt,
+    /// pyproject.toml, poetry.lock, environment.yml, pixi.toml, or a script with inline metadata;
+    /// `none` uses the node's own Python [default: the one that is there]
     #[arg(long, conflicts_with = "image", value_name = "FILE")]
     deps: Option<PathBuf>,
     /// Run the command in a container, e.g. pytorch/pytorch, with your project in it
@@ -305,8 +308,7 @@ pub(crate) async fn run(
         results::note_earlier(results, earlier, project.as_ref().map(|_| &sent.results), upload);
     }
     if let Some(project) = project.as_ref().filter(|_| submit.files.is_some()) {
-        let root = BASE64.encode(project.root.as_os_str().as_bytes());
-        submit.env.push((BASE64.encode(PROJECT_DIR.as_bytes()), root));
+        set_variable(&mut submit, PROJECT_DIR, project.root.as_os_str().as_bytes());
     }
     if let Some(project) = project.filter(|_| submit.image.is_none()) {
         packages = packages::of_project(deps.as_deref(), &project, &sent.manifest, &command)?;
@@ -330,18 +332,58 @@ pub(crate) async fn run(
         follow(&job.id, &files, &ports, globals, client, printer)?;
         return printer.value(&job, |job| job.id.clone());
     }
-    let files = OutputFiles::new(files, false);
-    let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
-    let mut session = Session::new(client, folder, printer, quiet, files, signals);
-    session.ranks.lines.has_labels = has_labels;
-    let results = results.map(Arriving::new).transpose()?;
-    let revision = repository.map(|root| revision::keep(root, client.clone(), session.running()));
-    let revision = revision.map(tokio::spawn);
-    let exit = session.run(&submit, ports, results.as_ref()).await;
-    if let Some(revision) = revision {
-        let _ = timeout(revision::KEPT_WITHIN, revision).await;
+    let attached = Attached { files, ports, results, repository, quiet, has_labels };
+    attached.run(submit, globals, client, printer).await
+}
+
+fn set_variable(submit: &mut Submit, name: &str, value: &[u8]) {
+    submit.env.push((BASE64.encode(name.as_bytes()), BASE64.encode(value)));
+}
+
+/// What a user wants who watches a job.
+struct Attached {
+    files: OutputOptions,
+    ports: Vec<Ports>,
+    results: Option<Results>,
+    repository: Option<PathBuf>,
+    quiet: bool,
+    has_labels: bool,
+}
+
+impl Attached {
+    /// Submits the job, and follows it to its end.
+    async fn run(
+        self,
+        mut submit: Submit,
+        globals: &Globals,
+        client: &Client,
+        printer: &Printer,
+    ) -> Result<Exit, Failure> {
+        let Self { files, ports, results, repository, quiet, has_labels } = self;
+        let names_files = results.is_none() && !quiet;
+        // The node's message does not belong into a file, and several nodes would repeat it.
+        let asks_node = names_files && (files.is_some() || submit.nodes.is_some());
+        if names_files && !asks_node {
+            set_variable(&mut submit, TELL_WRITTEN, b"1");
+        }
+        let files = OutputFiles::new(files, false);
+        let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
+        let mut session = Session::new(client, folder, printer, quiet, files, signals);
+        session.ranks.lines.has_labels = has_labels;
+        let results = results.map(Arriving::new).transpose()?;
+        let running = session.running();
+        let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
+        let revision = revision.map(tokio::spawn);
+        let exit = session.run(&submit, ports, results.as_ref()).await;
+        let job = running.borrow().as_ref().map(|job| job.id.clone());
+        if let Some(job) = job.filter(|_| asks_node && exit.is_ok()) {
+            tell_left_files(client, &job, printer).await;
+        }
+        if let Some(revision) = revision {
+            let _ = timeout(revision::KEPT_WITHIN, revision).await;
+        }
+        exit
     }
-    exit
 }
 
 /// Replaces the names of the jobs that have to end first by their ids.

@@ -1,8 +1,10 @@
 //! Copies files between this machine and the folder of a job.
 
 use serde_bytes::ByteBuf;
+use tokio::time::timeout;
 
 use super::exit::Failure;
+use super::output::Printer;
 use crate::api::ApiError;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::clock;
@@ -13,7 +15,7 @@ use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::text::printable;
 use crate::model::time::Duration;
-use crate::runtime::Lane;
+use crate::runtime::{Lane, tell_written};
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// How often a transfer starts again because a file has changed.
@@ -24,6 +26,9 @@ const TRY_AGAIN: Duration = Duration::from_millis(250);
 
 /// A connection that has lasted so long has brought something.
 const LONG: Duration = Duration::from_secs(10);
+
+/// How long a node may take to name what a job has written.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Files that cannot be sent, and why.
 pub(super) type LeftOut = Vec<(ByteBuf, String)>;
@@ -52,6 +57,20 @@ impl<'a> TaskFiles<'a> {
             }
         };
         self.repeat(list).await
+    }
+
+    /// The first paths that the job has written. It asks once, and does not wait long: nothing
+    /// depends on the answer.
+    async fn written(&self) -> Option<Vec<ByteBuf>> {
+        let ask = async {
+            let mut ends = split(content::stream(self.home.folder(self.job).await.ok()?));
+            ends.1.message(&ToFolder::Written).await.ok()?;
+            match ends.0.message().await.ok()? {
+                FromFolder::Written(paths) => Some(paths),
+                _ => None,
+            }
+        };
+        timeout(WRITTEN_WITHIN, ask).await.ok()?
     }
 
     /// Gets files from the job. `None` if it has none like these.
@@ -140,6 +159,18 @@ impl<'a> TaskFiles<'a> {
             clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;
         }
     }
+}
+
+/// Names the files that a job has left on its node, if it has ended and has no `--out`.
+pub(super) async fn tell_left_files(client: &Client, job: &str, printer: &Printer) {
+    let Ok((home, job)) = client.find(job).await else { return };
+    let mut options = job.command_line.iter().flat_map(|line| &line.words);
+    let has_out = job.results.is_some() || options.any(|word| word.starts_with("--out="));
+    if has_out || !job.state.is_ended() || job.node.is_none() {
+        return;
+    }
+    let paths = TaskFiles::new(&home, &job.id).written().await.unwrap_or_default();
+    tell_written(&job.id, &paths).iter().for_each(|told| printer.message(told));
 }
 
 fn refusal(answer: FromFolder) -> FetchError {

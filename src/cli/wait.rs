@@ -4,6 +4,7 @@ use futures::future::join_all;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use super::task_files::tell_left_files;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{DeliveryState, JobStatus, JobView, NO_ANSWER, NO_SUCH_JOB, messages};
 use crate::clock;
@@ -35,6 +36,9 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         };
         jobs.iter().map(line).collect::<Vec<_>>().join("\n")
     })?;
+    if let [job] = jobs.as_slice() {
+        tell_left_files(client, &job.id, printer).await;
+    }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {
         [job] if job.state == JobStatus::Succeeded && lacks_results(job) => Exit::Failed,

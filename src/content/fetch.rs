@@ -299,7 +299,7 @@ pub(crate) async fn ask(
             FromFolder::Reading(_) => {}
             FromFolder::Found { manifest, left_out } => return Ok((manifest, left_out)),
             FromFolder::Refused { why } => return Err(FetchError::Refused(why)),
-            FromFolder::Listed { .. } | FromFolder::Ready => {
+            FromFolder::Listed { .. } | FromFolder::Ready | FromFolder::Written(_) => {
                 return Err(StreamError::from(ProtocolError("another answer")).into());
             }
         }

@@ -24,6 +24,7 @@ use std::time::UNIX_EPOCH;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
 
+use super::checked::{Checked, LISTS};
 use super::checksums::Written;
 use super::hash;
 use super::incoming::Target;
@@ -31,7 +32,6 @@ use super::recent::Recent;
 use super::sender::{Sender, Senders};
 use super::serve::Serve;
 use super::stamp::{FileTime, file_time};
-use super::verify::{Checked, LISTS};
 use crate::clock;
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};

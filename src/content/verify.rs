@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 
-pub(super) use self::data::{Checked, LISTS};
 use super::checksums::Written;
 use super::incoming::Target as _;
 use super::serve::Serve;

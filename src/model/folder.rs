@@ -48,6 +48,9 @@ pub enum ToFolder {
         /// The folder for them, or the new name if there is only one.
         to: ByteBuf,
     },
+    /// What has the task written? [`FromFolder::Written`] answers. Earlier versions close the
+    /// stream.
+    Written,
 }
 
 /// From the node of a task to a client.
@@ -76,6 +79,8 @@ pub enum FromFolder {
         /// Why, for the user.
         why: String,
     },
+    /// Answers [`ToFolder::Written`] with the first few paths.
+    Written(Vec<ByteBuf>),
 }
 
 /// What is in a folder.

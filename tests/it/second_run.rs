@@ -229,6 +229,29 @@ async fn a_retry_continues_where_the_attempt_before_has_stopped() {
 }
 
 #[tokio::test]
+async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
+    let mesh = two_machines().await;
+    let laptop = &mesh.nodes[1];
+    let root = project(&mesh, &[("src/train.txt", "")]);
+    let start = root.join("src");
+    let (_, told) = succeeds(laptop, &start, &[], "mkdir empty; cat train.txt").await;
+    assert!(!told.contains("written"), "{told}");
+    let script = "mkdir -p runs/1 ../logs; echo 1 | tee runs/1/model ../logs/a 'a b'";
+    succeeds(laptop, &start, &["-dJllama"], script).await;
+    let waited = text(&gpuvine(laptop, &start, &["wait", "llama"]).await.stderr);
+    let (_, told) = succeeds(laptop, &start, &[], script).await;
+    for told in [&waited, &told] {
+        assert!(told.contains("the job has written ../logs/, a b, runs/ on its node"), "{told}");
+    }
+    let command = told.split_once("gpuvine cp ").unwrap().1.split_once(" (").unwrap().0;
+    let words = shlex::split(command).unwrap();
+    let line: Vec<&str> = ["cp"].into_iter().chain(words.iter().map(String::as_str)).collect();
+    assert_eq!(code(&gpuvine(laptop, &start, &line).await), 0);
+    assert_eq!(["runs/1/model", "a b"].map(|it| read(start.join(it))), ["1\n"; 2]);
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn data_may_consist_of_links_as_in_the_cache_of_hugging_face() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[("a", "")]);

@@ -1,6 +1,5 @@
 //! The project that travels with a job: the folder that a user works in, as it is now.
 
-mod earlier;
 mod hashes;
 mod rules;
 mod scan;
@@ -10,9 +9,10 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-pub(super) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
 pub(super) use self::hashes::{caches, hashed, unread};
-pub(super) use self::scan::{LINK_TO, LeftOut, Scan, only_file, only_places, scan, scan_data};
+pub(super) use self::scan::{
+    Chosen, Earlier, LINK_TO, LeftOut, RESULTS_MAX, Scan, only_file, only_places, scan, scan_data,
+};
 pub(super) use self::sources::{Sources, is_summary};
 use super::Args;
 use crate::cli::exit::Failure;

@@ -33,8 +33,8 @@ struct Taken {
 }
 
 impl Source {
-    /// Reads all files that were found, and leaves out those that are not whole. `go_on` is told how
-    /// many bytes are left, and says whether somebody still waits. Blocks.
+    /// Reads all files that were found, and leaves out those that are not whole. `go_on` is told
+    /// how many bytes are left, and says whether somebody still waits. Blocks.
     pub(crate) fn read(
         &self,
         found: &mut Collected,

@@ -1,5 +1,5 @@
-//! Adds to the files that have only grown. Only their new bytes are sent, and a program that has one
-//! open, such as TensorBoard or `tail -f`, reads on.
+//! Adds to the files that have only grown. Only their new bytes are sent, and a program that has
+//! one open, such as TensorBoard or `tail -f`, reads on.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};

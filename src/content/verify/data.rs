@@ -4,7 +4,6 @@
 //! for the first task after the daemon has started, and after a day. In between, only those that
 //! the file system says were changed.
 
-use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -12,40 +11,22 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use parking_lot::Mutex;
 
 use crate::clock;
+use crate::content::checked::{Check, LISTS};
 use crate::content::stamp::{FileTime, file_time};
 use crate::content::store::{Folders, Store};
 use crate::content::{Selection, Source, hash, hash_file, map_parallel};
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
-use crate::model::time::{Duration, Instant};
+use crate::model::time::Duration;
 use crate::runtime::DataFolder;
-
-/// The folder of the store with a list of hashes for each folder with data. The store's own
-/// manifest may be removed long before the data.
-pub(in crate::content) const LISTS: &str = "data";
 
 const READ_ALL_AFTER: Duration = Duration::from_hours(24);
 
 /// Looking for changes takes at most one part in so many of the time, unless it is this quick.
 const SHARE: u32 = 100;
 const QUICK: Duration = Duration::from_millis(100);
-
-/// The folders that this daemon has found intact. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub(in crate::content) struct Checked(Arc<Mutex<HashMap<PathBuf, Check>>>);
-
-#[derive(Clone, Copy, Debug)]
-struct Check {
-    /// Files that were not changed since then are intact.
-    at: FileTime,
-    look_again: Instant,
-    read_again: Instant,
-}
 
 impl Store {
     /// Whether a folder has the files of the manifest with this hash. If not, the damaged contents
@@ -146,8 +127,8 @@ impl Folders {
     }
 }
 
-/// The content of an entry, if its file in this folder does not have it. A file that was not changed
-/// `since` some time is not read.
+/// The content of an entry, if its file in this folder does not have it. A file that was not
+/// changed `since` some time is not read.
 fn damage(folder: &Path, entry: &Entry, since: Option<FileTime>) -> Option<FileHash> {
     let (content, size) = entry.kind.content()?;
     let path = folder.join(OsStr::from_bytes(&entry.path));

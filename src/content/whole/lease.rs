@@ -1,5 +1,5 @@
-//! Read leases (`fcntl(2)`): the kernel grants one only for a file that nobody has open for writing,
-//! and makes a program that opens it for writing wait until the lease ends.
+//! Read leases (`fcntl(2)`): the kernel grants one only for a file that nobody has open for
+//! writing, and makes a program that opens it for writing wait until the lease ends.
 
 use std::fs::File;
 use std::io;

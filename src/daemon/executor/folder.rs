@@ -75,6 +75,10 @@ impl Executor {
                         }
                         send_files((folder, ended), wanted, ends, &lanes).await?
                     }
+                    ToFolder::Written => {
+                        let written = move || Ok(folder.map(|it| it.written()).unwrap_or_default());
+                        Ok(Some(FromFolder::Written(lanes.files.run(written).await?)))
+                    }
                     ToFolder::Put { manifest, to } => {
                         take_files(&task, &folder, (manifest, &to), ends, &lanes.files).await?
                     }

@@ -11,6 +11,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::runtime::folder::{Ending, OUTCOME, save};
 use crate::runtime::protocol::ToDaemon;
+use crate::runtime::{TELL_WRITTEN, TaskFolder, tell_written};
 
 impl Supervisor<'_> {
     /// All processes are gone. Reads what is left in the pipes and reports the outcome.
@@ -22,9 +23,14 @@ impl Supervisor<'_> {
         }
         for output in &mut self.outputs {
             output.read_rest();
-            output.unsaved.finish(&mut self.control);
         }
         let has_results = flush::results();
+        if matches!(has_results, Ok(true)) {
+            self.tell_written();
+        }
+        for output in &mut self.outputs {
+            output.unsaved.finish(&mut self.control);
+        }
         let save = |outcome: &Outcome, totals| {
             let ending = Ending { outcome: outcome.clone(), totals, at: Some(clock::wall()) };
             save(Path::new(OUTCOME), &ending)
@@ -54,6 +60,17 @@ impl Supervisor<'_> {
             self.control.lose();
         }
         saved.map(|()| self.control)
+    }
+
+    /// Names the files that the task has written, if its user wants that.
+    fn tell_written(&mut self) {
+        let job = self.start.variable(TELL_WRITTEN).and(self.start.variable("GPUVINE_JOB_ID"));
+        let Some(job) = job.map(|job| job.to_string_lossy()) else { return };
+        let Ok(Some(folder)) = TaskFolder::open(".".into(), None) else { return };
+        if let Some(told) = tell_written(&job, &folder.written()) {
+            let line = if self.start.command.terminal { "\r\n" } else { "\n" };
+            self.outputs[1].append(&format!("gpuvine: {told}{line}"));
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Lists the files of a project, and what is left out.
 
+mod earlier;
+
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, DirEntry, FileType, Metadata};
@@ -9,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::earlier::{Chosen, Earlier, RESULTS_MAX};
+pub(in crate::cli::run) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::cli::exit::Failure;
 use crate::content::map_parallel;

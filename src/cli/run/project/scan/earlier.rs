@@ -1,8 +1,8 @@
 //! The results of earlier jobs. A job finds them in its `--out` paths, as it would on this machine,
 //! so that it can resume from a checkpoint.
 //!
-//! It gets all of them or none: with only a part, a program could mix two runs. What it does not get
-//! is protected from it ([`Results::unsent`](crate::api::Results::unsent)).
+//! It gets all of them or none: with only a part, a program could mix two runs. What it does not
+//! get is protected from it ([`Results::unsent`](crate::api::Results::unsent)).
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
-use super::scan::{Found, LINK_TO, LeftOut, Scan, What};
+use super::{Found, LINK_TO, LeftOut, Scan, What};
 use crate::content::Selection;
 use crate::model::files::{is_in_or_at, join, split};
 use crate::model::folder::PATTERNS_MAX;

@@ -1,0 +1,96 @@
+//! Names the files that a task has written, for a user who has not asked for them with `--out`.
+
+use std::os::fd::OwnedFd;
+
+use rustix::fs::{AtFlags, Dir, FileType, statat};
+use serde_bytes::ByteBuf;
+
+use super::below::open_below;
+use super::copies::{Copies, DEPTH_MAX, GIT};
+use super::task_folder::TaskFolder;
+use crate::model::files::{is_in_or_at, join};
+use crate::model::text::printable_bytes;
+
+/// With this variable, the supervisor adds the names to the task's standard error. An attached
+/// client sets it: to ask the node after each job would slow short ones down.
+pub(crate) const TELL_WRITTEN: &str = "GPUVINE_TELL_WRITTEN";
+
+/// Most paths that are named.
+const NAMED_MAX: usize = 5;
+
+/// Most files and folders that are looked at.
+const SEEN_MAX: usize = 1_000_000;
+
+struct Search<'a> {
+    task: &'a TaskFolder,
+    seen: usize,
+    found: Vec<ByteBuf>,
+}
+
+impl TaskFolder {
+    /// The files that the task has written, or the topmost folders with them, relative to where it
+    /// has started. Those of folders end with `/`. One more than are named, if there are so many.
+    pub(crate) fn written(&self) -> Vec<ByteBuf> {
+        let mut search = Search { task: self, seen: 0, found: Vec::new() };
+        search.look(&self.top.folder, b"", 0);
+        search.found.sort_unstable();
+        search.found
+    }
+}
+
+impl Search<'_> {
+    /// Whether the task has written a file in this folder. Names what has one, if the task has
+    /// started in the folder or below it.
+    fn look(&mut self, folder: &OwnedFd, path: &[u8], depth: usize) -> bool {
+        let start = self.task.start.as_slice();
+        for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_bytes();
+            self.seen += 1;
+            if self.seen > SEEN_MAX || self.found.len() > NAMED_MAX {
+                break;
+            }
+            // Git and installers write these.
+            let is_byproduct =
+                name == GIT || name == b"__pycache__" || name.ends_with(b".egg-info");
+            let about = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok();
+            let Some(about) = about.filter(|_| !is_byproduct && !matches!(name, b"." | b".."))
+            else {
+                continue;
+            };
+            let inside = join(path, name);
+            let is_unchanged = |copies: &Copies| copies.has_unchanged(&inside, &about);
+            let (is_written, end) = match FileType::from_raw_mode(about.st_mode) {
+                FileType::Directory if depth < DEPTH_MAX => {
+                    let open = open_below(folder, name);
+                    (open.is_ok_and(|open| self.look(&open, &inside, depth + 1)), "/")
+                }
+                FileType::RegularFile => (!self.task.copies.as_ref().is_some_and(is_unchanged), ""),
+                _ => continue,
+            };
+            if is_written && !is_in_or_at(start, path) {
+                return true;
+            }
+            if is_written {
+                let below = start[path.len()..].split(|byte| *byte == b'/');
+                let up = "../".repeat(below.filter(|name| !name.is_empty()).count());
+                self.found.push([up.as_bytes(), name, end.as_bytes()].concat().into());
+            }
+        }
+        false
+    }
+}
+
+/// Tells the user of a job about these paths. `None` if there are none.
+pub(crate) fn tell_written(job: &str, paths: &[ByteBuf]) -> Option<String> {
+    let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
+    let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
+    let quoted = |word: &str| shlex::try_quote(word).map(String::from).unwrap_or_default();
+    let from = |name: &String| quoted(&format!("{job}:{}", globset::escape(name)));
+    let first = quoted(names.first()?.trim_end_matches('/'));
+    Some(format!(
+        "the job has written {}{more} on its node; to get that: gpuvine cp {} . (or next time: \
+         --out {first})",
+        names.join(", "),
+        names.iter().map(from).collect::<Vec<_>>().join(" "),
+    ))
+}
