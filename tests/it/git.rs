@@ -96,6 +96,8 @@ async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
     fs::create_dir_all(program.parent().unwrap()).unwrap();
     fs::write(&program, old).unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let ran = in_job(&mesh, &project, "git rev-parse HEAD").await;
+    assert_eq!(text(&ran.stdout), here(&project, "git rev-parse HEAD"), "without filters");
     let filter = "echo '* filter=x' > .gitattributes; echo two > train.py
         git config filter.x.clean 'touch evil; cat'";
     here(&project, filter);

@@ -116,21 +116,26 @@ pub(super) struct Guarded<'a> {
 impl<'a> Guarded<'a> {
     pub(super) async fn new(root: &'a Path) -> Result<Self, GitError> {
         let mut guarded = Self { root, variables: Vec::new() };
-        let (version, filters) = tokio::join!(
-            run(guarded.command(&["version"]), &[], SHORT_MAX),
-            run(guarded.command(&FILTERS), &[], SHORT_MAX)
-        );
-        let version = String::from_utf8_lossy(&version?).trim().to_owned();
-        if parse_version(&version).is_none_or(|version| version < VERSION_MIN) {
-            return Err(GitError::Old(version));
+        let variables = guarded.variables_for_filters().await;
+        // Most repositories have no filters, and a short job would wait for one more process.
+        if !variables.as_ref().is_ok_and(Vec::is_empty) {
+            let version = run(guarded.command(&["version"]), &[], SHORT_MAX).await?;
+            let version = String::from_utf8_lossy(&version).trim().to_owned();
+            if parse_version(&version).is_none_or(|version| version < VERSION_MIN) {
+                return Err(GitError::Old(version));
+            }
         }
-        let filters = or_nothing(filters)?;
+        guarded.variables = variables?;
+        Ok(guarded)
+    }
+
+    async fn variables_for_filters(&self) -> Result<Vec<(String, String)>, GitError> {
+        let filters = or_nothing(run(self.command(&FILTERS), &[], SHORT_MAX).await)?;
         if filters.len() >= SHORT_MAX {
             return Err(GitError::TooLarge);
         }
         let not_text = |_| GitError::Failed(None, "the name of a filter is not UTF-8".into());
-        guarded.variables = without_filters(str::from_utf8(&filters).map_err(not_text)?);
-        Ok(guarded)
+        str::from_utf8(&filters).map(without_filters).map_err(not_text)
     }
 
     pub(super) fn command(&self, arguments: &[&str]) -> Command {
@@ -195,6 +200,8 @@ fn without_filters(listed: &str) -> Vec<(String, String)> {
         variables.push((format!("GIT_CONFIG_KEY_{index}"), name.to_owned()));
         variables.push((format!("GIT_CONFIG_VALUE_{index}"), String::new()));
     }
-    variables.push(("GIT_CONFIG_COUNT".into(), (variables.len() / 2).to_string()));
+    if !variables.is_empty() {
+        variables.push(("GIT_CONFIG_COUNT".into(), (variables.len() / 2).to_string()));
+    }
     variables
 }
