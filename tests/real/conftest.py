@@ -91,7 +91,8 @@ def on_both_sides(mesh, new_project):
         (local_printed, local_files), (printed, found) = outcomes
         assert printed == local_printed
         assert sorted(found) == sorted(local_files)
-        assert found == local_files
+        for name, contents in found.items():
+            assert contents == local_files[name], name
         return printed, found
 
     return run

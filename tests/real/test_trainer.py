@@ -58,7 +58,7 @@ def test_a_snapshot_of_the_hugging_face_cache_can_be_the_data(mesh, new_project,
 
     def scenario(side):
         (side.folder / "model").symlink_to(snapshot)
-        options = [*OUT, "--data", "model", "-e", "HF_HUB_OFFLINE=1"]
+        options = [*OUT, "--data", "model"]
         return [side.run("train.py", "--model", "model", "--steps", "4", options=options)]
 
     _, files = on_both_sides(scenario)
