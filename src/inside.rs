@@ -24,7 +24,6 @@ use self::place::Place;
 use crate::model::access::{Command, ToTask, ToUser};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::ProtocolError;
-use crate::runtime::PREPARE;
 use crate::wire::stream::{StreamError, split};
 
 /// Serves one user. The arguments say where the task's command runs; see
@@ -36,9 +35,10 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
     })
 }
 
-/// Runs the command of a task in a terminal.
-pub fn terminal_main(command: &[OsString]) -> ExitCode {
-    block_on(run_task(command))
+/// Runs the command of a task in a terminal. The argument before it is the number of a pipe that
+/// only the command may keep open, or is empty.
+pub fn terminal_main(arguments: &[OsString]) -> ExitCode {
+    block_on(run_task(arguments))
 }
 
 fn block_on(served: impl Future<Output = Result<u8, StreamError>>) -> ExitCode {
@@ -88,19 +88,15 @@ async fn serve(place: Option<Place>) -> Result<(), StreamError> {
 
 /// Runs the command of the task in a terminal. The input of the task has the frames of its user,
 /// the output has only what the command writes. Returns the exit code.
-async fn run_task(command: &[OsString]) -> Result<u8, StreamError> {
+async fn run_task(arguments: &[OsString]) -> Result<u8, StreamError> {
     let input = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let output = Sender::from_owned_fd(io::stdout().as_fd().try_clone_to_owned()?)?;
     let (mut reader, _) = split(Box::new(tokio::io::join(input, tokio::io::sink())));
     let ToTask::Resize(size) = reader.message().await? else {
         return Err(ProtocolError("a terminal must get its size first").into());
     };
-    let beginning = match command {
-        [_, purpose, pipe, ..] if purpose == PREPARE => {
-            pipe.to_str().and_then(|it| it.parse().ok())
-        }
-        _ => None,
-    };
+    let (beginning, command) = arguments.split_first().ok_or(ProtocolError("no command"))?;
+    let beginning = beginning.to_str().and_then(|number| number.parse().ok());
     let args = command.iter().map(|arg| ByteBuf::from(arg.as_bytes())).collect();
     let command = Command { args, env: Vec::new(), terminal: Some(size) };
     let mut sink = Sink::Task(output, Ending::new()?, beginning);

@@ -415,15 +415,14 @@ pub fn check(config: &Config) -> Result<()> {
     if let Some(name) = config.name.as_ref().filter(|name| !text::is_name(name)) {
         bail!("--name {}: {}", text::printable(name), text::NAME_RULE);
     }
-    let mut labels = config.labels.iter().flat_map(|(key, value)| [key, value]);
-    if let Some(label) = labels.find(|label| !text::is_printable(label)) {
+    let texts = || config.labels.iter().flat_map(|(key, value)| [key, value]);
+    if let Some(label) = texts().find(|label| !text::is_printable(label)) {
         bail!("--label {}: a label may only contain visible characters", text::printable(label));
     }
     if config.labels.len() > LABELS_MAX {
         bail!("{} labels: a node can have up to {LABELS_MAX}", config.labels.len());
     }
-    let mut texts = config.labels.iter().flat_map(|(key, value)| [key, value]);
-    if let Some(label) = texts.find(|text| !report::fits(text)) {
+    if let Some(label) = texts().find(|text| !report::fits(text)) {
         bail!("--label {}...: it is too long", label.chars().take(20).collect::<String>());
     }
     user_limits::check(&config.gpus_per_user)?;
@@ -476,8 +475,7 @@ fn listen(config: &Config) -> Result<UnixListener> {
     }
     // This daemon holds the database lock, so a socket in this folder is left from a daemon that
     // was killed. A path from --socket may belong to another folder's daemon.
-    let stale = std::os::unix::net::UnixStream::connect(path).is_err();
-    if !stale {
+    if std::os::unix::net::UnixStream::connect(path).is_ok() {
         bail!(
             "another daemon is listening on {}: choose another socket with --socket",
             path.display()

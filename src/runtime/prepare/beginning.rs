@@ -38,7 +38,7 @@ impl Beginning {
     }
 
     /// The argument that names the pipe in the other process.
-    pub(super) fn argument(&self) -> String {
+    pub(in crate::runtime) fn argument(&self) -> String {
         self.far.as_ref().map_or(-1, |far| far.as_raw_fd()).to_string()
     }
 

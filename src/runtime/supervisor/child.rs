@@ -270,6 +270,7 @@ fn launch(
         // It creates the terminal and starts the command there.
         let inner = child;
         child = own_program(TERMINAL).map_err(node_failure)?;
+        child.arg(beginning.as_ref().map(Beginning::argument).unwrap_or_default());
         child.arg(inner.get_program()).args(inner.get_args());
     }
     in_task(&mut child, start, index);
