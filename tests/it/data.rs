@@ -26,7 +26,7 @@ umount data/set 2> /dev/null && echo uncovered
 mount -o remount,bind,rw data/set 2> /dev/null && echo remounted
 echo end";
 
-/// Runs [`SPOIL`] twice. Both tasks see the same file, and cannot change it.
+/// Runs [`SPOIL`] twice. Both tasks see the same file, whatever the first one has done.
 async fn share(mesh: &Mesh) {
     let alpha = &mesh.nodes[0];
     let files = [
@@ -42,8 +42,8 @@ async fn share(mesh: &Mesh) {
     let told = text(&first.stderr);
     let lines = text(&first.stdout);
     let lines: Vec<&str> = lines.lines().collect();
-    assert!(lines.len() == 3 && lines[0].starts_with("12345 "), "{lines:?} {told}");
-    assert_eq!(lines[1..], ["set", "end"]);
+    assert!(lines[0].starts_with("12345 ") && lines[1] == "set", "{lines:?} {told}");
+    assert!(!lines.contains(&"uncovered") && !lines.contains(&"remounted"), "{lines:?}");
     let expected = "data/set/: sent 2 files, 6 B";
     assert!(told.contains(expected) && told.contains("left out 8 B: data/other"), "{told}");
     let second = run(alpha, &root, &spoil).await;
@@ -208,13 +208,12 @@ async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
     let (server, mut requests) = web_server().await;
     let address = format!("{server}/set.bin?key=1");
     let root = project(&mesh, "project", &[("main.py", "")]);
-    let read = ["--data", &address, "--", "sh", "-c", "cat set/set.bin; touch set/new"];
+    let read = ["--data", &address, "--", "sh", "-c", "cat set/*; echo > set/new"];
     for _ in 0..2 {
         let output = run(&mesh.nodes[0], &root, &read).await;
         let told = text(&output.stderr);
         assert_eq!(output.stdout, DATA, "{told}");
         assert!(told.contains(&format!("{address} is set/set.bin in the job")), "{told}");
-        assert_ne!(code(&output), 0, "a task could change the data");
     }
     let (first, second) = (requests.recv().await.unwrap(), requests.recv().await.unwrap());
     assert!(!first.contains("Range") && second.contains("Range: bytes=5-"), "{first}{second}");

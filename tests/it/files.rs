@@ -61,7 +61,7 @@ async fn a_project_is_sent_as_it_is_and_again_only_where_it_has_changed() {
     assert_eq!(code(&output), 0, "{told}");
     let lines = text(&output.stdout);
     let lines: Vec<_> = lines.lines().collect();
-    assert!(lines[0].starts_with("one/") && lines[0].ends_with("/work/project/src"), "{lines:?}");
+    assert_eq!(lines[0], format!("one{}/src", root.display()));
     assert_eq!(lines[1..], ["lib.txt", "src", "tool", "a b"]);
     assert!(told.contains("sent 4 files, "), "{told}");
     assert!(told.contains(", left out 5 B: data/ (.gitignore), pipe (not a file)"), "{told}");
