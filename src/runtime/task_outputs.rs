@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::archive::{Archive, Outputs};
+use super::folders::WORK;
 use super::output::{Chunk, OutputReader};
 use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
@@ -77,7 +78,8 @@ impl TaskOutputs {
     /// Whether the outputs have just been found in the archive. On a full disk they may be nowhere.
     fn follow_to_archive(&mut self) -> bool {
         let Some((archive, task, folder)) = &self.archive else { return false };
-        if folder.exists() {
+        // The private folder is removed first, before the outputs and the folder itself.
+        if folder.join(WORK).exists() {
             return false;
         }
         let Ok(Some((_, Some(outputs)))) = archive.get(*task) else { return false };
