@@ -1,5 +1,6 @@
 //! `gpuvine run`
 
+mod attached;
 mod data;
 pub(super) mod deliver;
 mod detached;
@@ -32,14 +33,12 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use data_encoding::BASE64;
-use tokio::time::timeout;
 
+use self::attached::Attached;
 use self::detached::{accepted, follow, tell_accepted};
-use self::output_files::{OutputFiles, OutputOptions};
+use self::output_files::OutputOptions;
 use self::processes::{Processes, Shares};
 use self::project::Project;
-use self::results::Arriving;
-use self::session::Session;
 use self::slurm::{OnlyInSlurm, one_node};
 use self::time_limit::{duration, restart_on, warning};
 use self::upload::Upload;
@@ -47,7 +46,6 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
 use super::output::Printer;
-use super::task_files::tell_left_files;
 use super::{terminal, when};
 use crate::api::client::Client;
 use crate::api::{ExpectedEnd, Results, Submit, SubmitAfter};
@@ -63,8 +61,6 @@ use crate::model::request::PRIORITY_MAX;
 use crate::model::task::{Image, Warning};
 use crate::model::text::printable;
 use crate::model::time::WallTime;
-use crate::runtime::TELL_WRITTEN;
-use crate::signals::Signals;
 
 /// The command of a job whose script comes from standard input.
 pub(super) const STDIN: &str = "/dev/stdin";
@@ -338,52 +334,6 @@ pub(crate) async fn run(
 
 fn set_variable(submit: &mut Submit, name: &str, value: &[u8]) {
     submit.env.push((BASE64.encode(name.as_bytes()), BASE64.encode(value)));
-}
-
-/// What a user wants who watches a job.
-struct Attached {
-    files: OutputOptions,
-    ports: Vec<Ports>,
-    results: Option<Results>,
-    repository: Option<PathBuf>,
-    quiet: bool,
-    has_labels: bool,
-}
-
-impl Attached {
-    /// Submits the job, and follows it to its end.
-    async fn run(
-        self,
-        mut submit: Submit,
-        globals: &Globals,
-        client: &Client,
-        printer: &Printer,
-    ) -> Result<Exit, Failure> {
-        let Self { files, ports, results, repository, quiet, has_labels } = self;
-        let names_files = results.is_none() && !quiet;
-        // The node's message does not belong into a file, and several nodes would repeat it.
-        let asks_node = names_files && (files.is_some() || submit.nodes.is_some());
-        if names_files && !asks_node {
-            set_variable(&mut submit, TELL_WRITTEN, b"1");
-        }
-        let files = OutputFiles::new(files, false);
-        let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
-        let mut session = Session::new(client, folder, printer, quiet, files, signals);
-        session.ranks.lines.has_labels = has_labels;
-        let results = results.map(Arriving::new).transpose()?;
-        let running = session.running();
-        let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
-        let revision = revision.map(tokio::spawn);
-        let exit = session.run(&submit, ports, results.as_ref()).await;
-        let job = running.borrow().as_ref().map(|job| job.id.clone());
-        if let Some(job) = job.filter(|_| asks_node && exit.is_ok()) {
-            tell_left_files(client, &job, printer).await;
-        }
-        if let Some(revision) = revision {
-            let _ = timeout(revision::KEPT_WITHIN, revision).await;
-        }
-        exit
-    }
 }
 
 /// Replaces the names of the jobs that have to end first by their ids.

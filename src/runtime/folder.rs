@@ -7,6 +7,8 @@
 //! | `begun` | supervisor, at the start | `about` and its trail; locked while it runs |
 //! | `sock` | supervisor, without a daemon | socket for the next daemon |
 //! | `stdout`, `stderr`, `stdout.N` | supervisor | the output, capped, from offset N |
+//! | `stdout.sums` and so on | supervisor | checksums of that output |
+//! | `checksums`, `removed` | daemon | what an ended task has written, and deleted |
 //! | `outcome.new` | supervisor, at the start | disk space for `outcome` |
 //! | `outcome` | supervisor, at the end | how the task ended, and how much output there was |
 //! | `copies` | daemon, before the start | which files the task was given |

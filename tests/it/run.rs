@@ -161,8 +161,8 @@ async fn a_run_whose_whole_node_is_gone_ends_with_one_line() {
     let output = ended.unwrap().unwrap();
     let told = text(&output.stderr);
     // On a slow machine, it first says that the daemon is gone.
-    let told: Vec<&str> =
-        told.lines().filter(|line| !line.contains("daemon has stopped")).collect();
+    let is_early = |line: &str| line.contains("daemon has stopped") || line.contains("no daemon");
+    let told: Vec<&str> = told.lines().filter(|line| !is_early(line)).collect();
     assert_eq!((code(&output), told.len()), (1, 1), "{told:?}");
     assert!(told[0].contains("the state folder of its node was deleted"), "{told:?}");
 }

@@ -1,4 +1,5 @@
-//! A node dies at a random moment of a job that saves all the time. `GPUVINE_ROUNDS` says how often.
+//! A node dies at a random moment of a job that saves all the time.
+//! `GPUVINE_ROUNDS` says how often.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -180,7 +180,8 @@ fn a_summary_has_no_history_of_contents_and_nothing_of_files_that_are_not_sent()
     let place = Place::new(&format!(
         "{FIRST}; mkdir keys; echo SECRET-0 > b; git commit -qam old; echo public > b
         for name in same changed gone keys/gone; do echo SECRET-$name > $name; done
-        printf 'same\\nchanged\\n/gone\\nnew\\nkeys/\\n' > .gpuvineignore; git add .; git commit -qm 2
+        printf 'same\\nchanged\\n/gone\\nnew\\nkeys/\\n' > .gpuvineignore
+        git add .; git commit -qm 2
         echo SECRET-1 > changed; git add changed; rm -r gone keys; echo SECRET-2 > new; git add new
         echo edited > b
         git remote add origin https://ada:SECRET@a.test/x; git config http.extraHeader SECRET

@@ -1,0 +1,65 @@
+//! Submits a job that its user watches, and follows it to its end.
+
+use std::path::PathBuf;
+
+use tokio::time::timeout;
+
+use super::output_files::{OutputFiles, OutputOptions};
+use super::results::Arriving;
+use super::session::Session;
+use super::{revision, set_variable};
+use crate::api::client::Client;
+use crate::api::{Results, Submit};
+use crate::cli::args::Globals;
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::forward::Ports;
+use crate::cli::output::Printer;
+use crate::cli::task_files::tell_left_files;
+use crate::runtime::TELL_WRITTEN;
+use crate::signals::Signals;
+
+/// What a user wants who watches a job.
+pub(super) struct Attached {
+    pub(super) files: OutputOptions,
+    pub(super) ports: Vec<Ports>,
+    pub(super) results: Option<Results>,
+    pub(super) repository: Option<PathBuf>,
+    pub(super) quiet: bool,
+    pub(super) has_labels: bool,
+}
+
+impl Attached {
+    /// Submits the job, and follows it to its end.
+    pub(super) async fn run(
+        self,
+        mut submit: Submit,
+        globals: &Globals,
+        client: &Client,
+        printer: &Printer,
+    ) -> Result<Exit, Failure> {
+        let Self { files, ports, results, repository, quiet, has_labels } = self;
+        let names_files = results.is_none() && !quiet;
+        // The node's message does not belong into a file, and several nodes would repeat it.
+        let asks_node = names_files && (files.is_some() || submit.nodes.is_some());
+        if names_files && !asks_node {
+            set_variable(&mut submit, TELL_WRITTEN, b"1");
+        }
+        let files = OutputFiles::new(files, false);
+        let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
+        let mut session = Session::new(client, folder, printer, quiet, files, signals);
+        session.ranks.lines.has_labels = has_labels;
+        let results = results.map(Arriving::new).transpose()?;
+        let running = session.running();
+        let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
+        let revision = revision.map(tokio::spawn);
+        let exit = session.run(&submit, ports, results.as_ref()).await;
+        let job = running.borrow().as_ref().map(|job| job.id.clone());
+        if let Some(job) = job.filter(|_| asks_node && exit.is_ok()) {
+            tell_left_files(client, &job, printer).await;
+        }
+        if let Some(revision) = revision {
+            let _ = timeout(revision::KEPT_WITHIN, revision).await;
+        }
+        exit
+    }
+}
