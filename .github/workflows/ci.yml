@@ -14,4 +14,5 @@ jobs:
           init-shell: none
       # tests/real installs torch twice, which needs 15 GB.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      - run: bash .ci/run
+      # Some tests need root, and a skipped test fails in CI.
+      - run: sudo -E env "PATH=$PATH" bash .ci/run
