@@ -8,6 +8,7 @@ mod explain;
 mod git;
 mod image;
 pub(super) mod input;
+mod interactive;
 mod interpreter;
 mod interrupts;
 pub(super) mod output_files;
@@ -35,7 +36,7 @@ use bytesize::ByteSize;
 use data_encoding::BASE64;
 
 use self::attached::Attached;
-use self::detached::{accepted, follow, tell_accepted};
+use self::detached::{follow, tell_accepted};
 use self::output_files::OutputOptions;
 use self::processes::{Processes, Shares};
 use self::project::Project;
@@ -61,6 +62,7 @@ use crate::model::request::PRIORITY_MAX;
 use crate::model::task::{Image, Warning};
 use crate::model::text::printable;
 use crate::model::time::WallTime;
+use crate::runtime::environment::JOB_NAME;
 
 /// The command of a job whose script comes from standard input.
 pub(super) const STDIN: &str = "/dev/stdin";
@@ -253,6 +255,7 @@ pub(crate) struct Args {
     pub(super) command: Vec<OsString>,
 }
 
+#[expect(clippy::too_many_lines, reason = "the steps of a submission, in their order")]
 pub(crate) async fn run(
     mut args: Args,
     globals: &Globals,
@@ -279,7 +282,7 @@ pub(crate) async fn run(
     let repository = project.as_ref().map(|project| project.root.clone());
     let repository = repository.filter(|root| root.join(".git").exists());
     results::tell_unseen(&args, printer);
-    let earlier = results::earlier(&args, project.as_ref(), results.as_ref());
+    let earlier = results::earlier(&args, project.as_ref(), results.as_ref())?;
     let command = args.command.clone();
     let upload = Upload {
         client,
@@ -294,6 +297,8 @@ pub(crate) async fn run(
     let (ports, deps) = (take(&mut args.port), args.deps.take());
     let mut packages =
         packages::on_node(deps.as_deref(), project.is_some() || args.chdir.is_some())?;
+    let is_plain = interactive::is_plain(&args);
+    let is_named = args.name.is_some();
     let mut submit = submit(args)?;
     find_awaited(&mut submit, client).await?;
     if explains {
@@ -303,11 +308,17 @@ pub(crate) async fn run(
     if let Some((results, earlier)) = results.as_mut().zip(earlier.as_ref()) {
         results::note_earlier(results, earlier, project.as_ref().map(|_| &sent.results), upload);
     }
-    if let Some(project) = project.as_ref().filter(|_| submit.files.is_some()) {
-        set_variable(&mut submit, PROJECT_DIR, project.root.as_os_str().as_bytes());
+    if let Some(project) = &project {
+        if submit.files.is_some() {
+            set_variable(&mut submit, PROJECT_DIR, project.root.as_os_str().as_bytes());
+        }
+        if submit.image.is_none() {
+            packages = packages::of_project(deps.as_deref(), project, &sent.manifest, &command)?;
+        }
     }
-    if let Some(project) = project.filter(|_| submit.image.is_none()) {
-        packages = packages::of_project(deps.as_deref(), &project, &sent.manifest, &command)?;
+    let list = project.zip(packages.as_ref()).map(|(it, list)| it.root.join(it.folder).join(list));
+    if is_plain && (!is_named || list.is_some_and(|list| interactive::has_lightning(&list))) {
+        set_variable(&mut submit, JOB_NAME, interactive::NAME);
     }
     submit.packages = packages.map(|list| packages::announce(&list, printer, quiet));
     if submit.image.is_none() && submit.files.is_some() {
@@ -315,13 +326,7 @@ pub(crate) async fn run(
     }
     if submit.detached {
         submit.results = results.map(|it| Results { has_project: submit.files.is_some(), ..it });
-        let accepted = accepted(&submit, client, printer, quiet);
-        let (job, revision) = tokio::join!(accepted, revision::find(repository.as_deref()));
-        let job = job?;
-        if let Some(revision) = revision {
-            // An earlier daemon does not know this request.
-            let _ = client.keep_revision(&job.id, &revision).await;
-        }
+        let job = detached::submit(&submit, repository.as_deref(), client, printer, quiet).await?;
         if !quiet {
             tell_accepted(&submit, &job, first, printer);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
-use super::collect::may_exist;
+use super::collect::may_be_needed;
 use super::store::Store;
 use super::whole::Interrupted;
 use crate::model::cbor;
@@ -17,15 +17,13 @@ use crate::model::files::{Entry, FileHash, Kind, Manifest, split};
 pub(crate) struct Latest<'a> {
     pub(crate) manifest: &'a Manifest,
     pub(crate) left_out: &'a [(ByteBuf, String)],
-    /// Whether the task has ended without success.
-    pub(crate) has_failed: bool,
 }
 
 impl Latest<'_> {
     /// The results for the next attempt, if the last ones were `before` and the job has the files
     /// `given`.
     pub(crate) fn merge(&self, before: &Manifest, given: &Manifest) -> Manifest {
-        let interrupted = self.has_failed.then(|| Interrupted::new(self.manifest));
+        let interrupted = Interrupted::new(self.manifest);
         let is_worse = |entry: &Entry| {
             let old = before.find(&entry.path).or_else(|| given.find(&entry.path));
             let Some(((_, old), (_, new))) =
@@ -34,17 +32,19 @@ impl Latest<'_> {
                 return false;
             };
             new < old && self.manifest.growing.binary_search(&entry.path).is_ok()
-                || interrupted.is_some_and(|it| it.has_cut(entry, old))
+                || interrupted.has_cut(entry, old)
         };
         let (worse, new): (Vec<&Entry>, Vec<&Entry>) =
             self.manifest.entries.iter().partition(|entry| is_worse(entry));
-        let stays = before.entries.iter().filter(|entry| may_exist(&entry.path, self.left_out));
+        let stays = before.entries.iter().filter(|entry| may_be_needed(&entry.path, self.left_out));
         let older = worse.iter().filter_map(|entry| before.find(&entry.path));
         // The last one with a path counts.
         let all = stays.chain(older).chain(new).map(|entry| (&entry.path, entry));
         let all: BTreeMap<&ByteBuf, &Entry> = all.collect();
         let entries = without_orphans(all.into_values().cloned());
-        Manifest { entries, removed: self.manifest.removed.clone(), growing: Vec::new() }
+        let mut removed = self.manifest.removed.clone();
+        removed.retain(|path| !may_be_needed(path, self.left_out));
+        Manifest { entries, removed, growing: Vec::new() }
     }
 }
 
@@ -98,15 +98,14 @@ mod tests {
     #[test]
     fn a_file_that_is_not_whole_keeps_its_last_whole_version() {
         let given = manifest(&[("given", 9_000)]);
-        let before = manifest(&[("cut", 9_000), ("deleted", 1), ("m.csv", 9), ("open", 5)]);
+        let before =
+            manifest(&[("cut", 9_000), ("deleted", 1), ("m.csv", 9), ("open", 5), ("step-9", 1)]);
         let mut now = manifest(&[("cut", 10), ("given", 10), ("m.csv", 3), ("new", 1)]);
         now.growing = vec![b"m.csv".to_vec().into()];
-        let left_out = [(b"open".to_vec().into(), "the job is writing it".to_owned())];
-        let merge = |has_failed| {
-            Latest { manifest: &now, left_out: &left_out, has_failed }.merge(&before, &given)
-        };
-        let whole = [("cut", 10), ("given", 10), ("m.csv", 9), ("new", 1), ("open", 5)];
-        assert_eq!(merge(false), manifest(&whole));
-        assert_eq!(merge(true), manifest(&[("cut", 9_000), ("m.csv", 9), ("new", 1), ("open", 5)]));
+        let left_out =
+            ["open", "step-10"].map(|path| (ByteBuf::from(path), "it is open".to_owned()));
+        let merged = Latest { manifest: &now, left_out: &left_out }.merge(&before, &given);
+        let whole = [("cut", 9_000), ("m.csv", 9), ("new", 1), ("open", 5), ("step-9", 1)];
+        assert_eq!(merged, manifest(&whole));
     }
 }

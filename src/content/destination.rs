@@ -56,7 +56,7 @@ pub(crate) struct Destination {
     guard: Option<Guard>,
     /// If set, the present files are compared only while somebody has this.
     wanted: Option<Weak<()>>,
-    /// Set during a transfer from a job that has ended without success.
+    /// Set during a transfer from a job that has not succeeded, or not yet.
     interrupted: Option<Interrupted>,
     state: Arc<Mutex<State>>,
 }
@@ -197,10 +197,10 @@ impl Destination {
         // Nothing has been written yet.
         self.selection.check(&manifest)?;
         let asked = Arc::new(());
-        let has_failed = self.guard.as_ref().is_some_and(|guard| guard.has_failed);
+        let may_be_cut = self.guard.as_ref().is_some_and(|it| it.has_failed || it.is_early);
         let this = Self {
             wanted: Some(Arc::downgrade(&asked)),
-            interrupted: has_failed.then(|| Interrupted::new(&manifest)),
+            interrupted: may_be_cut.then(|| Interrupted::new(&manifest)),
             ..self.clone()
         };
         this.append_all(&manifest, ends, disk).await?;
@@ -379,6 +379,9 @@ impl Target for Destination {
             if let Ok(folder) = self.folder(above, false) {
                 self.check_replaced(&folder, &path, kind)?;
                 self.sweep(&folder, above);
+                if self.waits_for_end(&folder, &path, entry) {
+                    continue;
+                }
                 let free = self.free_name(&folder, &path, entry);
                 if free.as_ref().is_none_or(|name| self.has(&folder, name, kind)) {
                     self.confirm(&folder, &path, free.as_deref(), entry)?;

@@ -231,7 +231,8 @@ pub(super) fn is_new_checkpoint(_: &[u8], _: &OwnedFd) -> bool {
     false
 }
 
-/// The results of a task that has ended without success. It may have been saving a file then.
+/// The results of a task that has not succeeded, or not yet. A process of it may have died while it
+/// was saving a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Interrupted {
     /// The modification time of the last result that is no log.
@@ -251,6 +252,6 @@ impl Interrupted {
         let Some((_, size)) = entry.kind.content() else { return false };
         let is_last = entry.modified >= self.last.map(|last| last.saturating_sub(LAST_WITHIN));
         let is_shorter = size < before && (size == 0 || before - size > SHRINKS_BY_MAX);
-        is_last && is_shorter && !is_log(&entry.path) && !is_record(&entry.path)
+        is_last && is_shorter && !is_log(&entry.path)
     }
 }

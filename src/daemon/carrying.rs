@@ -43,31 +43,14 @@ const LAST_TRIES: u32 = 3;
 pub(super) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
     let mut alone = 0;
     for tries in 0.. {
-        let Some(Some(now)) = inbox.ask(|reply| Request::Carrying { task, reply }).await else {
-            return;
-        };
         let asked = clock::now();
-        let got = get(&streams, task, &now, false).await;
-        let took = clock::now().since(asked);
-        match got {
-            Ok(Some(manifest)) => {
-                // A new home starts the job with what the record names.
-                alone = if is_stored_elsewhere(&streams, task, &now, manifest).await {
-                    0
-                } else {
-                    alone + 1
-                };
-                if alone == ALONE_MAX {
-                    tracing::warn!(%task, "no other node can store the results of a task");
-                }
-                if alone == 0 || alone >= ALONE_MAX {
-                    inbox.job(Input::Carried { task, manifest }).await;
-                }
-            }
-            Ok(None) => {}
+        match carry_once(&streams, &inbox, task, alone + 1 >= ALONE_MAX).await {
+            Ok(Round::Over) => return,
+            Ok(Round::Done) => alone = 0,
+            Ok(Round::OnlyHere) => alone += 1,
             Err(error) => tracing::debug!(%task, %error, "cannot get the results of a task"),
         }
-        let pause = GET_AGAIN.wait(tries).max(took * SHARE);
+        let pause = GET_AGAIN.wait(tries).max(clock::now().since(asked) * SHARE);
         clock::sleep_until(Some(clock::now() + pause)).await;
     }
 }
@@ -79,20 +62,49 @@ pub(super) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
     if *outcome == (Outcome::Exited { code: 0 }) {
         return;
     }
-    for _ in 0..LAST_TRIES {
-        let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
-        let Some(now) = now.filter(|now| now.has_retries || outcome.is_fault_of_node()) else {
-            return;
-        };
-        match get(streams, task, &now, true).await {
-            Ok(Some(manifest)) => {
-                is_stored_elsewhere(streams, task, &now, manifest).await;
-                return inbox.job(Input::Carried { task, manifest }).await;
-            }
-            Ok(None) => return,
-            Err(error) => tracing::warn!(%task, %error, "cannot get the last results of a task"),
-        }
+    let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
+    if !now.is_some_and(|now| now.has_retries || outcome.is_fault_of_node()) {
+        return;
     }
+    for _ in 0..LAST_TRIES {
+        let Err(error) = carry_once(streams, inbox, task, true).await else { return };
+        tracing::warn!(%task, %error, "cannot get the last results of a task");
+    }
+}
+
+/// What has come of asking for the results of a task.
+pub(super) enum Round {
+    /// The task has ended, or this node is not its home any more.
+    Over,
+    /// The record of the job names the latest ones.
+    Done,
+    /// No other node could store them.
+    OnlyHere,
+}
+
+/// Gets the results of a task and records them. If no other node can store them, that happens only
+/// if they may be `only_here`: a new home starts the job with what the record names.
+pub(super) async fn carry_once(
+    streams: &Streams,
+    inbox: &Inbox,
+    task: TaskId,
+    only_here: bool,
+) -> Result<Round, FetchError> {
+    // One after the other, so that older results never follow newer ones.
+    let files = &streams.executor.launcher.job_files;
+    let _place = files.preparing.part(&format!("results of {task}"), 1).take().await;
+    let Some(Some(now)) = inbox.ask(|reply| Request::Carrying { task, reply }).await else {
+        return Ok(Round::Over);
+    };
+    let Some(manifest) = get(streams, task, &now).await? else { return Ok(Round::Done) };
+    let is_safe = is_stored_elsewhere(streams, task, &now, manifest).await;
+    if is_safe || only_here {
+        inbox.job(Input::Carried { task, manifest }).await;
+    }
+    if !is_safe && only_here {
+        tracing::warn!(%task, "no other node can store the results of a task");
+    }
+    Ok(if is_safe { Round::Done } else { Round::OnlyHere })
 }
 
 /// Gives new results to one of the nodes that store the job's record, if there are any.
@@ -111,7 +123,6 @@ async fn get(
     streams: &Streams,
     task: TaskId,
     now: &Carrying,
-    has_failed: bool,
 ) -> Result<Option<FileHash>, FetchError> {
     let Carrying { node, secret, carried, files, .. } = now;
     let all = &streams.executor.launcher.job_files.store;
@@ -140,7 +151,7 @@ async fn get(
         None => Arc::default(),
     };
     let given = all.read(*files).await?.unwrap_or_default();
-    let merged = Latest { manifest: &manifest, left_out: &left_out, has_failed };
+    let merged = Latest { manifest: &manifest, left_out: &left_out };
     let merged = all.add_merged(merged.merge(&before, &given)).await?;
     Ok(Some(merged).filter(|merged| carried.latest != Some(*merged)))
 }

@@ -39,6 +39,9 @@ const AT_ONCE_EACH: usize = 2;
 /// How long such a program may take. It may also hang, on a file system that does not answer.
 const DELIVERED_WITHIN: Duration = Duration::from_hours(24);
 
+/// How long results wait for their copy for the next attempt.
+const CARRIED_WITHIN: Duration = Duration::from_secs(30);
+
 /// When to try again, and how often: for about a week, as long as nodes keep files by default.
 const TRY_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const TRIES: u32 = 7 * 24 * 60;
@@ -234,6 +237,9 @@ impl Deliveries {
                 Some(place) = turn => place,
             };
             let asked = clock::now();
+            // A checkpoint that its user sees should be one from which the next attempt starts.
+            let carried = self.0.inbox.ask(|reply| Request::Carry { job, reply });
+            let _ = timeout(CARRIED_WITHIN, carried).await;
             // Whatever is missing comes after the end.
             let _ = timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, true)).await;
             pause = pause_after(tries, clock::now().since(asked));

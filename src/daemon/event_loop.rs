@@ -346,6 +346,7 @@ impl EventLoop {
         match request {
             Request::Adopt { adoption, reply } => drop(reply.send(self.adopt(*adoption))),
             Request::Carrying { task, reply } => drop(reply.send(self.carrying(task))),
+            Request::Carry { job, reply } => self.carry_now(job, reply),
             Request::Changed => self.changed(),
             Request::Drain(why) => self.on_drain(why),
             Request::Expel { expulsion, reply } => drop(reply.send(self.expel(expulsion))),

@@ -72,8 +72,8 @@ pub(crate) struct Files {
     pub(crate) links: watch::Receiver<Links>,
     pub(crate) inbox: Inbox,
     pub(crate) jobs: Jobs,
-    /// One for each folder with data that is being prepared.
-    preparing: Places,
+    /// One for each folder with data that is being prepared, and for the results of each task.
+    pub(super) preparing: Places,
     pub(crate) folders: FolderLanes,
     sealing: Lane,
 }

@@ -93,7 +93,19 @@ pub(crate) async fn run(
         };
         job.update();
         if let (Some(Input::Ended { task, outcome, .. }), Some(streams)) = (&told, &streams) {
-            Box::pin(carry_last(streams, &inbox, *task, outcome)).await;
+            let mut carried = Box::pin(carry_last(streams, &inbox, *task, outcome));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut carried => break,
+                    order = orders.recv() => match order {
+                        None => return,
+                        // A job that is cancelled does not start again.
+                        Some(Order::Stop { .. }) => break,
+                        Some(order) => job.obey(order),
+                    },
+                }
+            }
         }
         if let Some(told) = told {
             inbox.job(told).await;

@@ -38,6 +38,8 @@ pub(crate) enum Request {
     Adopt { adoption: Box<Adoption>, reply: oneshot::Sender<Result<Found, ApiError>> },
     /// The results of a task that its next attempt gets. `None` if it does not run any more.
     Carrying { task: TaskId, reply: oneshot::Sender<Option<Carrying>> },
+    /// Get those results now, if the job may leave a lost node.
+    Carry { job: JobId, reply: oneshot::Sender<()> },
     /// Something that users see has changed outside of the event loop.
     Changed,
     /// The operator drains this node, with a reason that may be empty; `None` ends that.

@@ -57,7 +57,7 @@ impl Top {
 }
 
 /// The path of an open folder. Empty if it cannot be found out.
-pub(super) fn path_of(folder: &OwnedFd) -> Vec<u8> {
+fn path_of(folder: &OwnedFd) -> Vec<u8> {
     let link = format!("/proc/self/fd/{}", folder.as_raw_fd());
     fs::read_link(link).map_or_else(|_| Vec::new(), |path| path.into_os_string().into_vec())
 }

@@ -9,12 +9,12 @@
 //! travels as its file.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::{self, Read as _};
-use std::os::fd::OwnedFd;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Dir, FileType, Stat, statat, unlinkat};
@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::below::{Top, open_below, path_of};
+use super::below::{Top, open_below};
 use super::folder::{load, open_read, save};
 use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
@@ -419,7 +419,8 @@ pub(super) fn remove_unchanged(folder: &Path) -> io::Result<()> {
 /// Removes a file or folder with all that is in it. What cannot be removed stays.
 fn remove_below(folder: &OwnedFd, name: &[u8]) {
     if unlinkat(folder, name, AtFlags::empty()).is_err_and(|error| error != Errno::NOENT) {
-        let folder = PathBuf::from(OsString::from_vec(path_of(folder)));
+        // Not by its own path, in which a task may have put a link meanwhile.
+        let folder = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
         let _ = remove(&folder.join(OsStr::from_bytes(name)));
     }
 }

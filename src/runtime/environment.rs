@@ -106,7 +106,8 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     // The supervisor sets it to the path that the task really gets.
     let is_claim = |name: &[u8]| name == PROJECT_DIR.as_bytes();
     let user = user.iter().filter(|(name, _)| !chooses(name) && !is_claim(name));
-    variables.extend(context.account.iter().chain(user).cloned().chain(ours(context)));
+    let name = user.clone().filter(|(name, _)| name == JOB_NAME.as_bytes()).cloned();
+    variables.extend(context.account.iter().chain(user).cloned().chain(ours(context)).chain(name));
     // The last value of a variable counts. Users may set hundreds of thousands.
     let mut seen = HashSet::new();
     let is_last: Vec<bool> = variables.iter().rev().map(|(name, _)| seen.insert(name)).collect();
@@ -114,6 +115,9 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables.retain(|_| is_last.next().unwrap_or_default());
     variables
 }
+
+/// The only variable of Slurm that a job can set itself.
+pub(crate) const JOB_NAME: &str = "SLURM_JOB_NAME";
 
 /// Where a task gets a link to its temporary folder, if it needs one. It is the same on all nodes
 /// of a job, and short: the path of a Unix socket may have 107 bytes.
@@ -187,7 +191,7 @@ fn ours(context: &TaskContext<'_>) -> Vec<Variable> {
         // name of SLURM_JOB_NODELIST, is left out: it makes MPICH's `mpiexec` look for `srun`.
         pair("SLURM_JOB_ID", &job.number()),
         pair("SLURM_JOBID", &job.number()),
-        pair("SLURM_JOB_NAME", context.job_name),
+        pair(JOB_NAME, context.job_name),
         pair("SLURM_JOB_USER", context.owner),
         pair("SLURM_JOB_NODELIST", context.node_name),
         pair("SLURM_JOB_NUM_NODES", "1"),

@@ -334,7 +334,7 @@ mod tests {
             match reader.read(read.len() as u64, total, &mut buffer).unwrap() {
                 Chunk::Data(len) => read.extend(buffer[..len].iter().copied().map(Some)),
                 Chunk::Gap(to) | Chunk::Damaged(to) => {
-                    read.resize(usize::try_from(to).unwrap(), None)
+                    read.resize(usize::try_from(to).unwrap(), None);
                 }
                 Chunk::Empty => return read,
             }

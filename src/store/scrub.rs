@@ -85,7 +85,8 @@ impl Scrub {
 }
 
 fn has_secrets(task: &TaskSpec) -> bool {
-    task.env.iter().any(|(name, _)| !is_ours(name))
+    // `gpuvine run` sets the name for most jobs.
+    task.env.iter().any(|(name, _)| !is_ours(name) && name != b"SLURM_JOB_NAME")
 }
 
 fn of_job(record: &JobRecord) -> bool {

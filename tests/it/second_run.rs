@@ -95,12 +95,14 @@ async fn earlier_results_are_found_by_every_kind_of_path() {
     fs::create_dir(mesh.root().join("disk")).unwrap();
     fs::write(mesh.root().join("disk/1"), "1").unwrap();
     symlink(mesh.root().join("disk"), root.join("linked")).unwrap();
+    symlink("runs/b", root.join("inner")).unwrap();
     let list = "find . -name .git -prune -o -type f ! -name '*ignore' -print | sort | xargs";
     for (out, expected) in [
         ("runs/a", "./runs/a/1"),
         ("runs/*/1", "./runs/a/1 ./runs/b/1"),
         ("*.pt", "./last.pt"),
         ("linked", "./linked/1"),
+        ("inner", "./inner/1"),
         (".", "./data/x ./last.pt ./runs/a/1 ./runs/b/1"),
     ] {
         let (printed, told) = succeeds(&mesh.nodes[0], &root, &["--out", out], list).await;
@@ -248,6 +250,17 @@ async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     let line: Vec<&str> = ["cp"].into_iter().chain(words.iter().map(String::as_str)).collect();
     assert_eq!(code(&gpuvine(laptop, &start, &line).await), 0);
     assert_eq!(["runs/1/model", "a b"].map(|it| read(start.join(it))), ["1\n"; 2]);
+    mesh.stop().await.unwrap();
+}
+
+/// With another name, Lightning numbers its runs by `SLURM_JOB_ID`.
+#[tokio::test]
+async fn a_plain_job_does_not_look_like_a_batch_job() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = project(&mesh, &[("a", "")]);
+    for (options, name) in [(&[][..], "interactive\n"), (&["-Jllama"], "llama\n")] {
+        assert_eq!(succeeds(&mesh.nodes[0], &root, options, "echo $SLURM_JOB_NAME").await.0, name);
+    }
     mesh.stop().await.unwrap();
 }
 

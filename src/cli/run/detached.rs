@@ -1,5 +1,7 @@
 //! Submits a detached job, and tells its user what happens next.
 
+use std::path::Path;
+
 use humantime::format_duration;
 
 use super::output_files::OutputOptions;
@@ -14,8 +16,25 @@ use crate::cli::output::Printer;
 use crate::model::text::printable;
 use crate::model::time::Duration;
 
-/// Submits a detached job.
-pub(super) async fn accepted(
+/// Submits a detached job, and tells its home the commit of this repository.
+pub(super) async fn submit(
+    submit: &Submit,
+    repository: Option<&Path>,
+    client: &Client,
+    printer: &Printer,
+    quiet: bool,
+) -> Result<JobView, Failure> {
+    let accepted = accepted(submit, client, printer, quiet);
+    let (job, revision) = tokio::join!(accepted, super::revision::find(repository));
+    let job = job?;
+    if let Some(revision) = revision {
+        // An earlier daemon does not know this request.
+        let _ = client.keep_revision(&job.id, &revision).await;
+    }
+    Ok(job)
+}
+
+async fn accepted(
     submit: &Submit,
     client: &Client,
     printer: &Printer,

@@ -1,6 +1,7 @@
 //! `--out`: the files that a job has created or changed come back.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::future::pending;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,7 +11,7 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 
 use super::Args;
-use super::project::{Chosen, Earlier, Project, RESULTS_MAX};
+use super::project::{Chosen, Earlier, Project, RESULTS_MAX, is_summary};
 use super::upload::Upload;
 use crate::api::client::Client;
 use crate::api::{ApiError, JobStatus, JobView, Results};
@@ -93,10 +94,17 @@ pub(super) fn earlier(
     args: &Args,
     project: Option<&Project>,
     results: Option<&Results>,
-) -> Option<Earlier> {
-    let start = project.map_or(Path::new(""), |project| &project.folder);
+) -> Result<Option<Earlier>, Failure> {
+    let Some(results) = results else { return Ok(None) };
+    let start = project.map_or_else(|| Path::new(""), |project| &project.folder);
     let max = args.upload_max.map(|max| max.as_u64());
-    Earlier::new(&results?.wanted.patterns, start, args.fresh, max)
+    let earlier = Earlier::new(&results.wanted.patterns, start, args.fresh, max);
+    if args.fresh && project.is_some() && earlier.as_ref().is_some_and(|it| it.includes_code) {
+        let named = printable(&results.named.join(", "));
+        let told = format!("--fresh: `--out {named}` also means your code, which the job needs");
+        return Err(Failure::usage(told).hint("name the results, for example --out runs"));
+    }
+    Ok(earlier)
 }
 
 /// Tells a user which results a job will not find, although it would locally.
@@ -128,9 +136,13 @@ pub(super) fn note_earlier(
     Upload { printer, quiet, .. }: Upload<'_>,
 ) {
     const KEPT: &str = "files that are there stay, and new ones with their names get other names";
+    // Every file counts as changed then, also for a daemon that does not know `unsent`.
+    const NEVER_REPLACED: (i64, i64) = (0, 0);
     let named = printable(&results.named.join(", "));
-    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent }) = chosen else {
+    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent }) = chosen
+    else {
         results.unsent = vec![ByteBuf::new()];
+        results.since = NEVER_REPLACED;
         let is_here = |path: &String| results.root.join(path).symlink_metadata().is_ok();
         if results.wanted.patterns.iter().any(is_here) {
             printer
@@ -139,6 +151,15 @@ pub(super) fn note_earlier(
         return;
     };
     results.unsent.clone_from(unsent);
+    if !are_sent && !unsent.is_empty() {
+        results.since = NEVER_REPLACED;
+    }
+    if *protects_sent && *are_sent {
+        printer.message(&format!(
+            "too many files in {named} are left out to list them, so in their directories {KEPT}; \
+             move those files away"
+        ));
+    }
     let all = format!("{}, {}", files_of(files.len()), size(*bytes));
     let (told, is_warning) = match earlier.bytes_max {
         _ if files.is_empty() && !are_too_many => return,
@@ -203,6 +224,8 @@ impl Arriving {
             // Without new results, the node may have lost them, or the job may have failed after
             // it had cleaned up. Elements of an array do not see what the others write.
             let counts = has_succeeded || destination.has_got_files();
+            // The user must not end up with neither the old checkpoint nor the new one.
+            let counts = counts && (is_early || left_out.iter().all(|(_, why)| is_link(why)));
             match *has_some && counts && job.state != JobStatus::Lost && job.batch.is_none() {
                 true => destination.deleted(attempt, left_out),
                 false => BTreeSet::new(),
@@ -242,6 +265,9 @@ impl Arriving {
         })?;
         let (mut receipt, named) = (self.destination.take_receipt(), printable(&named.join(", ")));
         left_out.append(&mut receipt.refused);
+        // Nodes of earlier versions name the `.git` that the job was given.
+        let is_here = |path: &[u8]| self.results.root.join(OsStr::from_bytes(path)).exists();
+        left_out.retain(|(path, _)| !(is_summary(path) && is_here(path)));
         let summary = match has_some {
             true => format!("{}: {named}", received(&receipt)),
             false => format!("no results: the job has not changed anything in {named}"),

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::*;
 
 fn source(root: &Path) -> Source {
-    Source { follows: true, ..Source::new(OwnedFd::from(fs::File::open(root).unwrap()).into()) }
+    Source { follows: true, ..Source::new(OwnedFd::from(File::open(root).unwrap()).into()) }
 }
 
 fn everything() -> Selection {
@@ -114,7 +114,7 @@ fn folders_that_cannot_be_opened_are_named() {
 #[test]
 fn reading_ends_when_nobody_waits() {
     let root = tempfile::tempdir().unwrap();
-    fs::File::create(root.path().join("a")).unwrap().set_len(1 << 40).unwrap();
+    File::create(root.path().join("a")).unwrap().set_len(1 << 40).unwrap();
     let source = source(root.path());
     let mut found = source.find(&everything()).unwrap();
     assert_eq!(found.bytes, 1 << 40);

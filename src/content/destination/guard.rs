@@ -43,10 +43,10 @@ impl Destination {
         let guard = self.guard.as_ref()?;
         if self.state.lock().own.get(here).is_some_and(|own| own.stamp == changed(found)) {
             None
-        } else if is_special(found) || changed(found).1 >= guard.since {
-            Some(Kept::Changed)
+        } else if guard.unsent.iter().any(|unsent| is_in_or_at(here, unsent)) {
+            Some(Kept::Unsent)
         } else {
-            guard.unsent.iter().any(|unsent| is_in_or_at(here, unsent)).then_some(Kept::Unsent)
+            (is_special(found) || changed(found).1 >= guard.since).then_some(Kept::Changed)
         }
     }
 
@@ -55,6 +55,13 @@ impl Destination {
         let size = found.st_size.cast_unsigned();
         let is_cut = self.interrupted.is_some_and(|it| it.has_cut(entry, size));
         self.protection(here, found).or_else(|| is_cut.then_some(Kept::Longer))
+    }
+
+    /// Whether an entry of a running job looks cut. Only the end of the job tells whether it is.
+    pub(super) fn waits_for_end(&self, folder: &OwnedFd, path: &[u8], entry: &Entry) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.is_early)
+            && statat(folder, split(path).1, AtFlags::SYMLINK_NOFOLLOW)
+                .is_ok_and(|found| self.keeps(path, &found, entry) == Some(Kept::Longer))
     }
 
     /// The name that an entry with this path here gets: another one if the file there is protected.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::{Destination, State, set_time};
-use crate::content::collect::may_exist;
+use crate::content::collect::may_be_needed;
 use crate::content::stamp::FileTime;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, join, split};
@@ -109,10 +109,15 @@ impl Destination {
         let is_in_file =
             |path: &[u8]| (0..path.len()).any(|end| path[end] == b'/' && is_file(&path[..end]));
         let mut files = self.created(|own| manifest.has_folder(&own.path) || is_in_file(&own.path));
-        // What a task has deleted is among its results only as the other kind.
-        let removed =
-            manifest.removed.iter().filter(|it| manifest.find(it).is_some() || is_in_file(it));
-        files.extend(removed.filter(|it| !self.is_own(it)).map(|path| path.to_vec()));
+        let has_other_kind = |path: &[u8]| {
+            let (above, name) = split(path);
+            let folder = self.folder(above, false).ok();
+            let found = folder.and_then(|it| statat(it, name, AtFlags::SYMLINK_NOFOLLOW).ok());
+            let is_folder = found.map(|it| FileType::from_raw_mode(it.st_mode).is_dir());
+            manifest.find(path).is_some() && is_folder == Some(is_file(path))
+        };
+        let removed = manifest.removed.iter().filter(|it| has_other_kind(it) || is_in_file(it));
+        files.extend(removed.map(|path| path.to_vec()));
         self.remove_each(&files, manifest);
     }
 
@@ -135,7 +140,7 @@ impl Destination {
         left_out: &[(ByteBuf, String)],
     ) -> BTreeSet<Vec<u8>> {
         let latest = Arc::clone(&self.state.lock().latest);
-        let is_gone = |path: &[u8]| latest.find(path).is_none() && !may_exist(path, left_out);
+        let is_gone = |path: &[u8]| latest.find(path).is_none() && !may_be_needed(path, left_out);
         let mut deleted = self.created(|own| own.attempt == attempt && is_gone(&own.path));
         deleted.extend(latest.removed.iter().filter(|it| is_gone(it)).map(|path| path.to_vec()));
         deleted

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use tokio::sync::oneshot;
+
 use super::EventLoop;
 use crate::core::jobs::JobState;
 use crate::core::policy::{Action, Principal, Rights};
-use crate::daemon::carrying::carry;
+use crate::daemon::carrying::{carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
@@ -108,6 +110,17 @@ impl EventLoop {
         if is_carried && self.carried.insert(job, task) != Some(task) {
             tokio::spawn(carry(self.streams.clone(), self.inbox.clone(), task));
         }
+    }
+
+    /// Gets the results that [`Self::carry`] follows without waiting for their turn.
+    pub(super) fn carry_now(&self, job: JobId, done: oneshot::Sender<()>) {
+        let Some(task) = self.carried.get(&job).copied() else { return };
+        let streams = self.streams.clone();
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            let _ = carry_once(&streams, &inbox, task, false).await;
+            drop(done);
+        });
     }
 
     /// Gets the files of a job whose record this node stores, or forgets a job that has ended.

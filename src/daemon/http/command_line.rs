@@ -9,6 +9,7 @@ use crate::model::command_line::CommandLine;
 use crate::model::memory_size;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
+use crate::runtime::environment::JOB_NAME;
 
 /// A variable that `gpuvine run` sets.
 const PROCESSES: &str = "SLURM_NTASKS_PER_NODE";
@@ -66,7 +67,8 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     // Without a value, the variable is copied from the environment.
     let env = submit.env.iter().map(|(name, _)| text(name));
     // `gpuvine run` itself sets those.
-    let is_ours = |name: &String| name.starts_with("GPUVINE_") || name == PROCESSES;
+    let is_ours =
+        |name: &String| name.starts_with("GPUVINE_") || name == PROCESSES || name == JOB_NAME;
     let env = env.filter(|name| !is_ours(name)).map(|name| format!("--env={name}"));
     let words = if submit.typed.is_empty() { &submit.args } else { &submit.typed };
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));

@@ -183,13 +183,13 @@ fn check_size<'a>(words: impl Iterator<Item = &'a ByteBuf>) -> Result<(), ApiErr
 /// Checks the results that a user wants: this node remembers them for as long as the job runs.
 pub(super) fn check_results(results: &Results) -> Result<(), ApiError> {
     let Results { root, wanted, named, unsent, .. } = results;
-    let count = wanted.patterns.len().max(named.len()).max(unsent.len());
+    let count = wanted.patterns.len().max(named.len());
     if count > PATTERNS_MAX {
         let message = format!("{count} results are too many: the limit is {PATTERNS_MAX}");
         return Err(ApiError::new("too_many_results", message).hint("name the folder they are in"));
     }
     let texts = wanted.patterns.iter().chain(named).map(String::len).sum::<usize>();
-    let unsent = unsent.iter().map(|path| path.len()).sum::<usize>();
+    let unsent = unsent.iter().map(|path| path.len() + 1).sum::<usize>();
     let size = texts + unsent + wanted.folder.len() + root.as_os_str().len();
     if size > RESULTS_MAX {
         let message = format!(

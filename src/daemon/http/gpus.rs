@@ -51,7 +51,7 @@ pub(super) async fn gpus(
     }
     let snapshot = api.ask(Request::Snapshot).await?;
     let mut last = api.last_load.0.lock();
-    last.load.retain(|node, _| snapshot.nodes.get(node).is_some());
+    last.load.retain(|node, _| snapshot.nodes.contains_key(node));
     Ok(Json(match live {
         Some(true) => views::gpus(&snapshot, &load),
         _ => views::gpus_as_last_known(&snapshot, &last.load),

@@ -218,7 +218,7 @@ impl Installation<'_> {
                 ("UV_PROJECT_ENVIRONMENT", environment),
             ]),
             Installer::Micromamba => {
-                variables.push(("MAMBA_ROOT_PREFIX", self.cache.join("conda")))
+                variables.push(("MAMBA_ROOT_PREFIX", self.cache.join("conda")));
             }
             Installer::Pixi => variables.extend([
                 ("PIXI_HOME", self.place.clone()),

@@ -64,7 +64,8 @@ impl Supervisor<'_> {
 
     /// Names the files that the task has written, if its user wants that.
     fn tell_written(&mut self) {
-        let job = self.start.variable(TELL_WRITTEN).and(self.start.variable("GPUVINE_JOB_ID"));
+        let job =
+            self.start.variable(TELL_WRITTEN).and_then(|_| self.start.variable("GPUVINE_JOB_ID"));
         let Some(job) = job.map(|job| job.to_string_lossy()) else { return };
         let Ok(Some(folder)) = TaskFolder::open(".".into(), None) else { return };
         if let Some(told) = tell_written(&job, &folder.written()) {

@@ -83,5 +83,15 @@ async fn a_job_that_dies_while_it_saves_leaves_the_good_file() {
     assert_eq!(["model", "step"].map(|it| read(root.join("runs").join(it)).len()), [9_000, 1]);
     let output = run(&mesh.nodes[0], &root, &OUT, "rm -r runs; false").await;
     assert_eq!((code(&output), names(root.join("runs")).len()), (1, 3));
+    // One process dies while it saves, and the others go on for a while.
+    let go_on = Fifo::new(mesh.root().join("go-on"));
+    let script =
+        format!(": > runs/model; echo 1 > runs/z; read go < {}; false", go_on.path.display());
+    let watch = async {
+        arrived(root.join("runs/z"), "1\n").await;
+        fs::write(&go_on.path, "go\n").unwrap();
+    };
+    tokio::join!(run(&mesh.nodes[0], &root, &OUT, &script), watch);
+    assert_eq!(read(root.join("runs/model")).len(), 9_000);
     mesh.stop().await.unwrap();
 }

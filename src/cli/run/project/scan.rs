@@ -285,7 +285,9 @@ impl Search<'_> {
         }
         if kind.is_symlink() {
             let Some(to) = unless_gone(&at, fs::read_link(&at))? else { return Ok(()) };
-            if let Some(to) = self.portable(&path, &at, &to) {
+            // Results are collected only from real folders.
+            let is_out = self.is_project && self.follow(&path, &at).is_some_and(|it| it.is_dir());
+            if let Some(to) = self.portable(&path, &at, &to).filter(|_| !is_out) {
                 let modified =
                     entry.metadata().ok().and_then(|it| Stamp::of(&it).modified.try_into().ok());
                 self.scan.found.push(Found { path, what: What::Link(to), modified });

@@ -106,7 +106,8 @@ impl Translation {
     /// Adds dependencies in Poetry's own notation.
     fn add_table(&mut self, table: &Value, is_required: bool) -> Result<(), String> {
         for (name, wanted) in entries(Some(table)).filter(|(name, _)| *name != "python") {
-            let variants = wanted.as_array().map_or(std::slice::from_ref(wanted), Vec::as_slice);
+            let variants =
+                wanted.as_array().map_or_else(|| std::slice::from_ref(wanted), Vec::as_slice);
             for variant in variants.iter().filter(|variant| !is_set(variant, "optional")) {
                 let commit = ["rev", "tag", "branch"].iter().find_map(|key| text(variant, key));
                 for kind in ["git", "path", "url"] {

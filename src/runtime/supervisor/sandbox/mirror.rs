@@ -109,7 +109,8 @@ impl Mirror {
             return Ok(());
         }
         let mut copy = Command::new("cp");
-        copy.env("PATH", PATH).args(["-RPp", "--"]).args(new).arg(real);
+        // Another job may have created a file with the same name meanwhile.
+        copy.env("PATH", PATH).args(["-RPp", "--backup=numbered", "--"]).args(new).arg(real);
         let copied = copy.stdin(Stdio::null()).output()?;
         let said = String::from_utf8_lossy(&copied.stderr);
         match copied.status.success() {

@@ -12,8 +12,7 @@ use serde_bytes::ByteBuf;
 
 use super::{Found, LINK_TO, LeftOut, Scan, What};
 use crate::content::Selection;
-use crate::model::files::{is_in_or_at, join, split};
-use crate::model::folder::PATTERNS_MAX;
+use crate::model::files::{join, split};
 
 /// Most bytes that are sent without `--upload-max`. Each run copies all of them on its node.
 const BYTES_MAX: u64 = 5_000_000_000;
@@ -22,7 +21,7 @@ const BYTES_MAX: u64 = 5_000_000_000;
 pub(in crate::cli::run) const RESULTS_MAX: usize = 100_000;
 
 /// Most bytes of the paths that are protected. The daemon stores them for a detached job.
-const UNSENT_BYTES_MAX: usize = 4096;
+const UNSENT_BYTES_MAX: usize = 10_000;
 
 /// Which earlier results a job gets.
 #[derive(Debug)]
@@ -30,6 +29,8 @@ pub(in crate::cli::run) struct Earlier {
     all: Selection,
     /// Without the patterns that also mean the code, such as `.`.
     specific: Selection,
+    /// Whether there is such a pattern.
+    pub(in crate::cli::run) includes_code: bool,
     /// `None` for `--fresh`.
     pub(in crate::cli::run) bytes_max: Option<u64>,
 }
@@ -44,6 +45,8 @@ pub(in crate::cli::run) struct Chosen {
     pub(in crate::cli::run) are_sent: bool,
     /// What the job does not get of its `--out` paths.
     pub(in crate::cli::run) unsent: Vec<ByteBuf>,
+    /// Whether that was too much to list, so that it also has files that are sent.
+    pub(in crate::cli::run) protects_sent: bool,
 }
 
 impl Earlier {
@@ -62,6 +65,7 @@ impl Earlier {
         Some(Self {
             all: Selection::new(patterns).ok()?,
             specific: Selection::new(&specific).ok()?,
+            includes_code: specific.len() < patterns.len(),
             bytes_max: (!is_fresh).then_some(upload_max.unwrap_or(BYTES_MAX)),
         })
     }
@@ -102,45 +106,49 @@ impl Earlier {
             _ => are_sent && self.has(&found.path),
         };
         let mut kept: BTreeSet<Vec<u8>> = BTreeSet::new();
-        let mut unsent: Vec<Vec<u8>> = Vec::new();
+        let mut unsent: BTreeSet<Vec<u8>> = BTreeSet::new();
         // A folder comes after what is in it.
         for found in scan.found.iter().rev() {
             if stays(found) || kept.contains(&found.path) {
                 kept.extend([found.path.clone(), split(&found.path).0.to_vec()]);
             } else if self.has(&found.path) {
-                unsent.push(found.path.clone());
+                unsent.insert(found.path.clone());
             }
         }
         scan.found.retain(|found| kept.contains(&found.path));
         unsent.extend(scan.left_out.iter().filter_map(|it| self.protected(root, it)));
-        let unsent = self.shorten(unsent, are_too_many);
-        scan.results = Chosen { files, bytes, are_too_many, are_sent, unsent };
+        if are_too_many {
+            unsent.extend(self.all.literals().map(<[u8]>::to_vec));
+        }
+        let (unsent, protects_sent) = shorten(unsent);
+        scan.results = Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent };
     }
 
     /// The path of something that the rules leave out, if a result could replace it.
     fn protected(&self, root: &Path, left_out: &LeftOut) -> Option<Vec<u8>> {
         let path = left_out.at.strip_prefix(root).ok()?.as_os_str().as_bytes();
         let is_meant = self.has(path) || left_out.path.ends_with('/') && self.all.reaches(path);
-        // Replacing a link loses no file.
+        // Replacing a link loses no file, but results are written through one that is named.
         let is_missed = !left_out.why.is_empty() && !left_out.why.starts_with(LINK_TO);
-        (is_meant && is_missed).then(|| path.to_vec())
+        (is_meant && is_missed || self.names(path)).then(|| path.to_vec())
     }
+}
 
-    /// The topmost of these paths. If they are too many, all `--out` paths are protected.
-    fn shorten(&self, mut paths: Vec<Vec<u8>>, is_incomplete: bool) -> Vec<ByteBuf> {
-        paths.sort_unstable();
-        let mut topmost: Vec<ByteBuf> = Vec::new();
-        let mut bytes = 0;
-        for path in paths {
-            if topmost.len() <= PATTERNS_MAX && !topmost.iter().any(|it| is_in_or_at(&path, it)) {
-                bytes += path.len();
-                topmost.push(path.into());
-            }
+/// The topmost of these paths. If they are too many, the folders that they are in, which is said
+/// by the second value.
+fn shorten(mut paths: BTreeSet<Vec<u8>>) -> (Vec<ByteBuf>, bool) {
+    let mut has_folders = false;
+    loop {
+        let is_inside = |path: &[u8]| {
+            let mut ends = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
+            ends.any(|end| paths.contains(&path[..end]))
+        };
+        let topmost: Vec<&Vec<u8>> = paths.iter().filter(|path| !is_inside(path)).collect();
+        if topmost.iter().map(|path| path.len() + 1).sum::<usize>() <= UNSENT_BYTES_MAX {
+            return (topmost.into_iter().map(|path| path.clone().into()).collect(), has_folders);
         }
-        if is_incomplete || topmost.len() > PATTERNS_MAX || bytes > UNSENT_BYTES_MAX {
-            return self.all.literals().map(|path| path.to_vec().into()).collect();
-        }
-        topmost
+        paths = topmost.into_iter().map(|path| split(path).0.to_vec()).collect();
+        has_folders = true;
     }
 }
 
