@@ -38,7 +38,7 @@ pub(crate) use self::copy::{CopyError, CopyOwner};
 pub(crate) use self::destination::{Destination, Guard, Kept, Receipt};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, in_time, while_wanted};
 pub(crate) use self::parallel::map_parallel;
-pub(crate) use self::selection::{Selection, literal};
+pub(crate) use self::selection::{SIDE_FILES, Selection, literal};
 pub(crate) use self::serve::{Request, Serve};
 pub(crate) use self::stamp::{UNFINISHED, file_time};
 pub(crate) use self::store::Store;

@@ -279,9 +279,13 @@ pub(super) fn not_copied(left_out: &LeftOut) -> impl Iterator<Item = String> {
 
 /// What has arrived, for the user.
 pub(super) fn received(receipt: &Receipt) -> String {
-    match receipt.files {
-        0 => "nothing to copy: all files are here".into(),
-        files => format!("received {}, {}", files_of(files), size(receipt.bytes)),
+    let received = format!("received {}, {}", files_of(receipt.files), size(receipt.bytes));
+    let deleted = format!("deleted {} as the job has", files_of(receipt.deleted));
+    match (receipt.files, receipt.deleted) {
+        (0, 0) => "nothing to copy: all files are here".into(),
+        (0, _) => deleted,
+        (_, 0) => received,
+        _ => format!("{received}, and {deleted}"),
     }
 }
 

@@ -286,15 +286,17 @@ pub(crate) fn is_link(why: &str) -> bool {
 /// Whether to keep a file that a manifest lacks, if these were left out: it may be one of them, or
 /// its successor may be, as `step-900` is that of `step-800`.
 pub(super) fn may_be_needed(path: &[u8], left_out: &[(ByteBuf, String)]) -> bool {
-    let letters = |path: &[u8]| -> Vec<u8> {
-        path.iter().copied().filter(|byte| !byte.is_ascii_digit()).collect()
-    };
     let is_like = |(other, why): &(ByteBuf, String)| {
         is_in_or_at(path, other) || !is_link(why) && is_in_or_at(&letters(path), &letters(other))
     };
     // Links are named last.
     let has_more = left_out.get(LEFT_OUT_MAX - 1).is_some_and(|(_, why)| !is_link(why));
     has_more || left_out.iter().any(is_like)
+}
+
+/// A path without its digits. It is the same for all checkpoints of a series.
+pub(super) fn letters(path: &[u8]) -> Vec<u8> {
+    path.iter().copied().filter(|byte| !byte.is_ascii_digit()).collect()
 }
 
 /// What travels of a file or link, or why it stays.

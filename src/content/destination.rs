@@ -33,6 +33,7 @@ use super::incoming::{Incoming, Target};
 use super::selection::Selection;
 use super::stamp::{UNFINISHED, changed, new_name, timestamps};
 use super::whole::Interrupted;
+use crate::clock;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
@@ -41,6 +42,10 @@ use crate::wire::stream::Ends;
 
 /// How many of the files that were written beside others are named.
 const BESIDE_MAX: usize = 10;
+
+/// An incomplete file of another job that has not grown for so long belongs to a process that was
+/// killed.
+const ABANDONED_SECS: i64 = 24 * 60 * 60;
 
 /// A folder that files are written into. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -70,6 +75,8 @@ struct State {
     journal: Option<File>,
     /// The files of the last transfer.
     latest: Arc<Manifest>,
+    /// How many files of the user were deleted.
+    deleted: usize,
     /// The files that were not replaced, and why.
     kept: BTreeMap<Vec<u8>, Kept>,
     /// Links that were not created, and why.
@@ -83,6 +90,8 @@ struct State {
 pub(crate) struct Receipt {
     pub(crate) files: usize,
     pub(crate) bytes: u64,
+    /// How many files that were here before the job were deleted.
+    pub(crate) deleted: usize,
     /// The first files that were written beside others, and why those were kept.
     pub(crate) beside: Vec<(String, Kept)>,
     /// The first links that were not created, and why.
@@ -123,6 +132,7 @@ impl Destination {
         let mut state = self.state.lock();
         let arrived = std::mem::take(&mut state.arrived);
         let refused = std::mem::take(&mut state.refused).into_iter().take(BESIDE_MAX);
+        let deleted = std::mem::take(&mut state.deleted);
         let is_beside = |(here, own): &(&Vec<u8>, &Own)| {
             own.path != **here && arrived.contains_key(own.path.as_slice())
         };
@@ -133,6 +143,7 @@ impl Destination {
         Receipt {
             files: arrived.len(),
             bytes: arrived.values().sum(),
+            deleted,
             beside: beside.take(BESIDE_MAX).collect(),
             refused: refused.map(|(path, why)| (path.into(), why.to_owned())).collect(),
         }
@@ -329,7 +340,14 @@ impl Destination {
         }
         let old = [UNFINISHED, suffix.as_bytes(), b"-"].concat();
         for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
-            if entry.file_name().to_bytes().starts_with(&old) {
+            let name = entry.file_name().to_bytes();
+            let is_abandoned = || {
+                let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW);
+                found.is_ok_and(|it| {
+                    clock::wall().secs().cast_signed() - it.st_ctime > ABANDONED_SECS
+                })
+            };
+            if name.starts_with(&old) || name.starts_with(b".gpuvine-job-") && is_abandoned() {
                 let _ = unlinkat(folder, entry.file_name(), AtFlags::empty());
             }
         }

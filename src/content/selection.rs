@@ -9,6 +9,10 @@ use crate::model::files::{Kind, Manifest, is_in_or_at, split};
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::text::{printable, printable_bytes};
 
+/// What SQLite adds to the name of a database for the files that belong to it. A database with the
+/// wrong one of these is corrupt.
+pub(crate) const SIDE_FILES: [&str; 3] = ["-journal", "-shm", "-wal"];
+
 /// Longest pattern, in bytes.
 const PATTERN_MAX: usize = 4_095;
 

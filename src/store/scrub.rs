@@ -85,8 +85,7 @@ impl Scrub {
 }
 
 fn has_secrets(task: &TaskSpec) -> bool {
-    // `gpuvine run` sets the name for most jobs.
-    task.env.iter().any(|(name, _)| !is_ours(name) && name != b"SLURM_JOB_NAME")
+    task.env.iter().any(|(name, _)| !is_ours(name))
 }
 
 fn of_job(record: &JobRecord) -> bool {

@@ -253,6 +253,20 @@ async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     mesh.stop().await.unwrap();
 }
 
+/// A new database with the log of the old one is corrupt.
+#[tokio::test]
+async fn a_database_travels_with_its_side_files() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root =
+        project(&mesh, &[(".gitignore", "study*"), ("study.db", "1"), ("study.db-wal", "2")]);
+    let out = ["--out", "study.db"];
+    run(&mesh.nodes[0], &root, &out, "cat study.db-wal >> study.db; rm study.db-wal; false").await;
+    assert!(read(root.join("study.db")) == "12" && !root.join("study.db-wal").exists());
+    succeeds(&mesh.nodes[0], &root, &out, "printf 3 > study.db-wal").await;
+    assert_eq!(read(root.join("study.db-wal")), "3");
+    mesh.stop().await.unwrap();
+}
+
 /// With another name, Lightning numbers its runs by `SLURM_JOB_ID`.
 #[tokio::test]
 async fn a_plain_job_does_not_look_like_a_batch_job() {

@@ -3,17 +3,13 @@
 //! Every task has Slurm's variables. With them, Lightning numbers its runs by `SLURM_JOB_ID` and
 //! starts no processes for further GPUs, unless the job has the name that `salloc` gives it.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use super::Args;
+use super::packages::lowercase_text;
 
 /// The value of `SLURM_JOB_NAME` in a shell of `salloc`.
 pub(super) const NAME: &[u8] = b"interactive";
-
-/// Most bytes of a list of packages that are searched.
-const LIST_MAX: u64 = 4 * 1024 * 1024;
 
 /// Whether a job is one process on one node, as its command would be here.
 pub(super) fn is_plain(args: &Args) -> bool {
@@ -27,9 +23,5 @@ pub(super) fn is_plain(args: &Args) -> bool {
 /// Whether a list of packages has Lightning. Otherwise a job that its user has named keeps that
 /// name, which its scripts may read.
 pub(super) fn has_lightning(list: &Path) -> bool {
-    let mut text = Vec::new();
-    let _ = File::open(list).and_then(|file| file.take(LIST_MAX).read_to_end(&mut text));
-    // UTF-16 has a zero between the letters.
-    text.retain(|byte| *byte != 0);
-    String::from_utf8_lossy(&text).to_lowercase().contains("lightning")
+    lowercase_text(list).contains("lightning")
 }

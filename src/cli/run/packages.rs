@@ -98,10 +98,15 @@ pub(super) fn of_project(
     let folders = (0..=project.folder.components().count()).map(up);
     let projects = folders.clone().map(|folder| folder.join(PYPROJECT)).filter(|it| is_sent(it));
     let projects = projects.map(|file| start.join(file));
-    if !is_python(command) && !has_script && !is_own_program(command, projects) {
+    let lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
+    let sent_lists = lists.clone().filter(|list| is_sent(list)).map(|list| start.join(list));
+    if !is_python(command)
+        && !has_script
+        && !is_own_program(command, projects)
+        && !is_listed(command, sent_lists)
+    {
         return Ok(None);
     }
-    let lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
     let mut lists = lists.filter(|list| is_sent(list) && is_list(&start.join(list)));
     let Some(nearest) = lists.next() else { return Ok(None) };
     // A member of a uv workspace has its versions in the lock file of the workspace.
@@ -171,6 +176,24 @@ pub(super) fn announce(list: &Path, printer: &Printer, quiet: bool) -> String {
     BASE64.encode(list.as_os_str().as_bytes())
 }
 
+/// Whether a command has the name of a package in one of these lists, as `snakemake` has. Programs
+/// of the system do not count: `true` is a word in many lists.
+fn is_listed(command: &[OsString], mut lists: impl Iterator<Item = PathBuf>) -> bool {
+    let Some(program) = command.first().and_then(|program| program.to_str()) else { return false };
+    let is_end = |c: char| !c.is_alphanumeric() && c != '-' && c != '_';
+    !["/bin", "/usr/bin"].iter().any(|folder| Path::new(folder).join(program).exists())
+        && lists.any(|list| lowercase_text(&list).split(is_end).any(|word| word == program))
+}
+
+/// The beginning of a list, to search for the names of packages.
+pub(super) fn lowercase_text(list: &Path) -> String {
+    let mut text = Vec::new();
+    let _ = File::open(list).and_then(|file| file.take(SCRIPT_MAX).read_to_end(&mut text));
+    // UTF-16 has a zero between the letters.
+    text.retain(|byte| *byte != 0);
+    String::from_utf8_lossy(&text).to_lowercase()
+}
+
 /// Whether a command seems to run Python, also in a line for a shell.
 fn is_python(command: &[OsString]) -> bool {
     let is_sign = |word: &OsString| {
@@ -228,6 +251,9 @@ mod tests {
         assert_eq!(find(None, "", &all, &["sh", "-c", "torchrun x"]).unwrap(), found("uv.lock"));
         assert_eq!(find(None, "", &all, &["sh", "-c", "exec ray x"]).unwrap(), found("uv.lock"));
         assert_eq!(find(None, "", &all, &["./array"]).unwrap(), None);
+        fs::write(root.path().join("requirements.txt"), "Snakemake==9 # true\n").unwrap();
+        assert_eq!(find(None, "", &all[..1], &["snakemake"]).unwrap(), found("requirements.txt"));
+        assert_eq!(find(None, "", &all[..1], &["true"]).unwrap(), None);
         assert_eq!(find(None, "", &["data/uv.lock"], &python).unwrap(), None);
         assert_eq!(find(None, "a", &all, &["python3", "b/y.py"]).unwrap(), found("b/y.py"));
         assert_eq!(find(Some("none"), "", &all, &python).unwrap(), None);

@@ -21,13 +21,18 @@ use crate::cli::notice::Notice;
 use crate::cli::output::{Printer, size};
 use crate::cli::task_files::{LeftOut, TaskFiles};
 use crate::clock;
-use crate::content::{Destination, Guard, Kept, Receipt, Selection, file_time, is_link};
+use crate::content::{
+    Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, file_time, is_link,
+};
 use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
 use crate::model::results::{Wanted, pause_after};
 use crate::model::text::printable;
 use crate::runtime::Lane;
+
+/// How the names of SQLite databases end.
+const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
 
 /// The results of one job on their way to its user.
 pub(super) struct Arriving {
@@ -72,7 +77,11 @@ pub(super) fn wanted(
     };
     let folder = project.map(|project| project.folder.as_path()).unwrap_or_else(|| Path::new(""));
     let patterns = named.iter().map(|named| pattern(named, &root, folder, data));
-    let patterns = patterns.collect::<Result<Vec<String>, Failure>>()?;
+    let mut patterns = patterns.collect::<Result<Vec<String>, Failure>>()?;
+    let is_database = |it: &&String| DATABASES.iter().any(|ending| it.ends_with(ending));
+    let side_files = |database: &String| format!("{database}{{{}}}", SIDE_FILES.join(","));
+    let side_files: Vec<String> = patterns.iter().filter(is_database).map(side_files).collect();
+    patterns.extend(side_files);
     Selection::new(&patterns).map_err(|error| Failure::usage(format!("--out: {error}")))?;
     if args.detach && root.to_str().is_none() {
         let told =
@@ -227,7 +236,7 @@ impl Arriving {
             // The user must not end up with neither the old checkpoint nor the new one.
             let counts = counts && (is_early || left_out.iter().all(|(_, why)| is_link(why)));
             match *has_some && counts && job.state != JobStatus::Lost && job.batch.is_none() {
-                true => destination.deleted(attempt, left_out),
+                true => destination.deleted(attempt, has_succeeded, left_out),
                 false => BTreeSet::new(),
             }
         };
@@ -260,7 +269,10 @@ impl Arriving {
         let (has_some, mut left_out) = got.map_err(|failure| {
             let told = format!("the results are still on {node}: {}", failure.error.message);
             let first = named.first().map(String::as_str).unwrap_or_default();
-            let hint = format!("to get them: gpuvine cp '{}:{}' .", job.id, printable(first));
+            // Into a new directory: `cp` would replace the files that results leave alone.
+            let new = suffix(job);
+            let from = format!("{}:{}", job.id, printable(first));
+            let hint = format!("to get them: mkdir {new} && gpuvine cp '{from}' {new}");
             Failure { error: ApiError::new("no_results", told), ..failure }.hint(hint)
         })?;
         let (mut receipt, named) = (self.destination.take_receipt(), printable(&named.join(", ")));

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::{Destination, State, set_time};
-use crate::content::collect::may_be_needed;
+use crate::content::collect::{letters, may_be_needed};
+use crate::content::selection::SIDE_FILES;
 use crate::content::stamp::FileTime;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, join, split};
@@ -133,16 +134,29 @@ impl Destination {
     }
 
     /// What the job has deleted: the files that it was given or that this attempt has written here,
-    /// and that the last transfer has neither had nor left out.
+    /// and that the last transfer has neither had nor left out. Unless the job has succeeded, a file
+    /// that it was given counts only if it has a successor.
     pub(crate) fn deleted(
         &self,
         attempt: u64,
+        has_succeeded: bool,
         left_out: &[(ByteBuf, String)],
     ) -> BTreeSet<Vec<u8>> {
         let latest = Arc::clone(&self.state.lock().latest);
         let is_gone = |path: &[u8]| latest.find(path).is_none() && !may_be_needed(path, left_out);
         let mut deleted = self.created(|own| own.attempt == attempt && is_gone(&own.path));
-        deleted.extend(latest.removed.iter().filter(|it| is_gone(it)).map(|path| path.to_vec()));
+        let series: BTreeSet<Vec<u8>> = latest.entries.iter().map(|it| letters(&it.path)).collect();
+        let has_successor = |path: &[u8]| {
+            let database = SIDE_FILES.iter().find_map(|end| path.strip_suffix(end.as_bytes()));
+            series.contains(&letters(database.unwrap_or(path)))
+        };
+        let counts = |path: &[u8]| is_gone(path) && (has_succeeded || has_successor(path));
+        for path in &latest.removed {
+            match counts(path) {
+                true => deleted.insert(path.to_vec()),
+                false => deleted.remove(path.as_slice()),
+            };
+        }
         deleted
     }
 
@@ -181,7 +195,11 @@ impl Destination {
             // It leads to the disk that the user has chosen for the results.
             FileType::Symlink if self.selection.names(path) => {}
             _ if self.protection(path, &found).is_some() => {}
-            _ => unlinkat(&folder, name, AtFlags::empty())?,
+            _ => {
+                unlinkat(&folder, name, AtFlags::empty())?;
+                let mut state = self.state.lock();
+                state.deleted += usize::from(!state.own.contains_key(path));
+            }
         }
         while !manifest.has_folder(above) && !self.selection.names(above) {
             (above, name) = split(above);
