@@ -413,7 +413,8 @@ async fn an_expelled_machine_is_refused_everywhere() {
     // The founder has stored it.
     mesh.node("alpha").unwrap().start(None).await.unwrap();
     refused(mesh.node("alpha").unwrap(), "it was expelled from the mesh").await;
-    let is_alone = |view: &View| (view.status.members_alive == 1).then_some(());
+    // Once it has heard that it was expelled, it does not count itself.
+    let is_alone = |view: &View| (view.status.members_alive <= 1).then_some(());
     let beta = mesh.node("beta").unwrap();
     beta.until("it reaches nobody", is_alone).await.unwrap();
     // Before the fix, it said that it was the controller.

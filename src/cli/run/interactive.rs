@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use super::Args;
-use super::packages::lowercase_text;
+use super::packages::read;
 
 /// The value of `SLURM_JOB_NAME` in a shell of `salloc`.
 pub(super) const NAME: &[u8] = b"interactive";
@@ -23,5 +23,5 @@ pub(super) fn is_plain(args: &Args) -> bool {
 /// Whether a list of packages has Lightning. Otherwise a job that its user has named keeps that
 /// name, which its scripts may read.
 pub(super) fn has_lightning(list: &Path) -> bool {
-    lowercase_text(list).contains("lightning")
+    read(list).to_lowercase().contains("lightning")
 }

@@ -182,16 +182,7 @@ fn is_listed(command: &[OsString], mut lists: impl Iterator<Item = PathBuf>) -> 
     let Some(program) = command.first().and_then(|program| program.to_str()) else { return false };
     let is_end = |c: char| !c.is_alphanumeric() && c != '-' && c != '_';
     !["/bin", "/usr/bin"].iter().any(|folder| Path::new(folder).join(program).exists())
-        && lists.any(|list| lowercase_text(&list).split(is_end).any(|word| word == program))
-}
-
-/// The beginning of a list, to search for the names of packages.
-pub(super) fn lowercase_text(list: &Path) -> String {
-    let mut text = Vec::new();
-    let _ = File::open(list).and_then(|file| file.take(SCRIPT_MAX).read_to_end(&mut text));
-    // UTF-16 has a zero between the letters.
-    text.retain(|byte| *byte != 0);
-    String::from_utf8_lossy(&text).to_lowercase()
+        && lists.any(|list| read(&list).to_lowercase().split(is_end).any(|word| word == program))
 }
 
 /// Whether a command seems to run Python, also in a line for a shell.
@@ -209,7 +200,7 @@ fn has_metadata(script: &Path) -> bool {
 }
 
 /// The start of a file without a byte order mark. Empty if it cannot be read.
-fn read(path: &Path) -> String {
+pub(super) fn read(path: &Path) -> String {
     let mut text = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(READ_MAX).read_to_end(&mut text));
     // PowerShell writes UTF-16. Its ASCII is enough to recognize a list.
