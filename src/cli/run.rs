@@ -183,6 +183,9 @@ pub(crate) struct Args {
     /// Where the command starts in the copy of the project, relative to the current directory.
     #[arg(skip)]
     start_in: PathBuf,
+    /// The name of the job if it is a script and has no other.
+    #[arg(skip)]
+    script_name: Option<String>,
     /// The command as it was typed, if it was replaced.
     #[arg(skip)]
     typed: Vec<OsString>,
@@ -364,7 +367,7 @@ fn submit(mut args: Args) -> Result<Submit, Failure> {
     }
     let gpus = processes::gpus(args.gpus, args.gpu_model, args.gpu_mem)?;
     let encode = |text: &[u8]| BASE64.encode(text);
-    let name = args.name.or_else(|| {
+    let name = args.name.or(args.script_name).or_else(|| {
         program.map(|program| printable(program.rsplit('/').next().unwrap_or_default()))
     });
     let mut env = Vec::new();

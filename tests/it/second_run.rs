@@ -271,9 +271,10 @@ async fn a_database_travels_with_its_side_files() {
 #[tokio::test]
 async fn a_plain_job_does_not_look_like_a_batch_job() {
     let mesh = mesh(&[("alpha", "none")]).await;
-    let root = project(&mesh, &[("a", "")]);
-    for (options, name) in [(&[][..], "interactive\n"), (&["-Jllama"], "llama\n")] {
-        assert_eq!(succeeds(&mesh.nodes[0], &root, options, "echo $SLURM_JOB_NAME").await.0, name);
+    let root = project(&mesh, &[("train.sh", "#!/bin/sh\necho $SLURM_JOB_NAME $GPUVINE_JOB_NAME")]);
+    for (option, names) in [("-q", "interactive train.sh\n"), ("-Jllama", "llama llama\n")] {
+        let output = gpuvine(&mesh.nodes[0], &root, &["run", "-G0", option, "train.sh"]).await;
+        assert_eq!(text(&output.stdout), names, "{}", text(&output.stderr));
     }
     mesh.stop().await.unwrap();
 }

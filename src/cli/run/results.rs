@@ -281,6 +281,9 @@ impl Arriving {
         let is_here = |path: &[u8]| self.results.root.join(OsStr::from_bytes(path)).exists();
         left_out.retain(|(path, _)| !(is_summary(path) && is_here(path)));
         let summary = match has_some {
+            true if receipt.files + receipt.deleted == 0 && !left_out.is_empty() => {
+                format!("no new files have come: {named}")
+            }
             true => format!("{}: {named}", received(&receipt)),
             false => format!("no results: the job has not changed anything in {named}"),
         };

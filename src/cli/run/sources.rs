@@ -60,7 +60,7 @@ pub(in crate::cli) fn complete(
         if is_sent {
             let name = args.command.first().map(Path::new).and_then(Path::file_name);
             let name = printable(&name.unwrap_or_default().to_string_lossy());
-            args.name.get_or_insert(name);
+            args.script_name = Some(name);
             args.command = run_file(args.command)?;
         } else if only_here && !args.quiet {
             let name = args.command.first().map(|name| name.to_string_lossy()).unwrap_or_default();
@@ -79,7 +79,7 @@ pub(in crate::cli) fn complete(
         return Ok(args);
     };
     if !script.is_for_slurm {
-        args.name.get_or_insert_with(|| script.name());
+        args.script_name = Some(script.name());
         args.typed.clone_from(&args.command);
         args.command = script.command(args.command);
         return Ok(args);
