@@ -134,8 +134,8 @@ impl Destination {
     }
 
     /// What the job has deleted: the files that it was given or that this attempt has written here,
-    /// and that the last transfer has neither had nor left out. Unless the job has succeeded, a file
-    /// that it was given counts only if it has a successor.
+    /// and that the last transfer has neither had nor left out. Unless the job has succeeded, a
+    /// file that it was given counts only if it has a successor.
     pub(crate) fn deleted(
         &self,
         attempt: u64,
