@@ -252,7 +252,8 @@ impl<'a> Supervisor<'a> {
             drain(&signals.children);
             self.accept();
             self.on_control();
-            if self.timer.is_preparing() && self.running.child.has_begun() {
+            // Also without a time limit: this releases the input, and closes a pipe that is polled.
+            if self.running.child.has_begun() && self.timer.is_preparing() {
                 self.timer.begin(&self.start.command, clock::now());
             }
             self.running.child.feed();

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use testnet::live::mesh::{Mesh, Node};
 
 use crate::results::{gpuvine, project, read, run};
-use crate::support::{code, mesh, noise, text};
+use crate::support::{call, code, mesh, noise, on_all_nodes, skipped, text};
 
 const OUT: [&str; 2] = ["--out", "runs"];
 const IGNORED: (&str, &str) = (".gitignore", "runs/\n");
@@ -264,6 +264,20 @@ async fn a_database_travels_with_its_side_files() {
     assert!(read(root.join("study.db")) == "12" && !root.join("study.db-wal").exists());
     succeeds(&mesh.nodes[0], &root, &out, "printf 3 > study.db-wal").await;
     assert_eq!(read(root.join("study.db-wal")), "3");
+    mesh.stop().await.unwrap();
+}
+
+/// The node prepares an environment for it, and holds the input back until then.
+#[tokio::test]
+async fn a_python_program_without_a_time_limit_gets_its_input() {
+    if !on_all_nodes("python3") {
+        return skipped("the input of a Python program: it needs python3");
+    }
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = project(&mesh, &[("echo.py", "print(input())")]);
+    let mut command = mesh.nodes[0].gpuvine(&["run", "-G0", "echo.py"]);
+    let output = call(command.current_dir(root), b"typed\n").await.unwrap();
+    assert_eq!(text(&output.stdout), "typed\n", "{}", text(&output.stderr));
     mesh.stop().await.unwrap();
 }
 
