@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 import urllib.error
 import urllib.request
 
@@ -60,9 +61,11 @@ def test_wandb_records_offline_runs_with_their_commit(on_both_sides):
 @pytest.mark.quick
 def test_hydra_writes_a_folder_for_each_run(on_both_sides):
     def scenario(side):
-        return [
-            side.run("configured.py", it, options=["--out", "outputs"]) for it in ("lr=1", "lr=2")
-        ]
+        first = side.run("configured.py", "lr=1", options=["--out", "outputs"])
+        # Hydra names its folder by the second, so two runs within one second would share it.
+        ended = int(time.time())
+        until("the next second has begun", lambda: time.time() > ended + 1, 60)
+        return [first, side.run("configured.py", "lr=2", options=["--out", "outputs"])]
 
     _, files = on_both_sides(scenario)
     assert files["outputs/DATE/TIME/.hydra/overrides.yaml"] == ["- lr=1\n", "- lr=2\n"]
