@@ -57,6 +57,13 @@ pub struct Options {
     /// Priority as controller: nodes with a higher value are preferred [default: 0]
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     pub priority: Option<i32>,
+    /// Whether this machine stays on, so that it keeps the jobs of laptops going [default: true,
+    /// unless it has a battery, or has no GPUs and is not a service]
+    #[arg(long, value_name = "true|false", env = "GPUVINE_ALWAYS_ON", hide_possible_values = true)]
+    pub always_on: Option<bool>,
+    /// Run only jobs of these users here; can be repeated [default: of all members]
+    #[arg(long, value_name = "USER", value_delimiter = ',', env = "GPUVINE_ALLOW_USERS")]
+    pub allow_users: Vec<String>,
     /// Run tasks as this user if the daemon runs as root [default: nobody]
     #[arg(long, value_name = "USER")]
     pub task_user: Option<String>,
@@ -111,6 +118,10 @@ pub struct Config {
     pub nvml_library: Option<PathBuf>,
     /// Priority in the election of the controller. Higher values are preferred.
     pub priority: i32,
+    /// Whether the machine stays on. With `None`, its battery, its GPUs and its start decide.
+    pub always_on: Option<bool>,
+    /// The users whose jobs may run here. `None` means all members.
+    pub allow_users: Option<Vec<String>>,
     /// Most tasks that run on this node at the same time.
     pub tasks_max: u32,
     /// Bytes kept of each output of a task. Of longer output, the beginning and the end are kept.
@@ -161,6 +172,8 @@ impl Default for Config {
             gpus: "auto".into(),
             nvml_library: None,
             priority: 0,
+            always_on: None,
+            allow_users: None,
             tasks_max: 256,
             output_max_bytes: 1 << 30,
             kill_grace: Duration::from_secs(10),
@@ -273,6 +286,10 @@ impl Config {
         config.name = options.name.or(config.name);
         config.gpus = options.gpus.unwrap_or(config.gpus);
         config.priority = options.priority.unwrap_or(config.priority);
+        config.always_on = options.always_on.or(config.always_on);
+        if !options.allow_users.is_empty() {
+            config.allow_users = Some(options.allow_users);
+        }
         config.task_user = options.task_user.or(config.task_user);
         config.keep_for = options.keep_for.unwrap_or(config.keep_for);
         config.keep_user_bytes = options.keep_user_bytes.or(config.keep_user_bytes);

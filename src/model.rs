@@ -38,3 +38,5 @@ pub mod text;
 pub mod time;
 pub mod timers;
 pub mod transfer;
+#[doc(hidden)]
+pub mod user_rule;

@@ -2,11 +2,13 @@
 //! problems a node has.
 
 mod array;
+mod denied;
 mod gang;
 mod gpus;
 mod mesh;
 mod why;
 
+pub use self::denied::denied;
 pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
@@ -435,33 +437,6 @@ pub fn exit_status(status: ExitStatus) -> String {
 /// How users can use their jobs from all of their machines.
 pub const ONE_USER: &str = "to use your jobs from all your machines, join each of them with a \
                             ticket from `gpuvine invite --user NAME`";
-
-/// Why a request is denied.
-pub fn denied(denied: Denied<'_>) -> String {
-    match denied {
-        Denied::Contained => "tasks and other containers cannot use this node's daemon".into(),
-        Denied::NoNodeRole => "the node's membership does not allow it to run tasks".into(),
-        Denied::NoSubmitRole => "the submitting node does not have the role `submit`".into(),
-        Denied::NotAdmin => {
-            "only root and the daemon's own user can drain nodes or leave the mesh".into()
-        }
-        Denied::NotFounder => {
-            "only the node that founded the mesh can limit the GPUs of users".into()
-        }
-        Denied::NotNeeded => "the files belong to a job of other nodes".into(),
-        Denied::NotHome => "the task belongs to another node".into(),
-        Denied::NotOwner { job, owner } => format!("job {job} belongs to {owner}"),
-        Denied::NotOwnerHere { job, owner } => format!(
-            "job {job} belongs to {owner} on another machine: use it there, or as root here"
-        ),
-        Denied::NotPeer => "only nodes can do this".into(),
-        Denied::NotSameUser => {
-            "a node can be used from another one only if the memberships of both name the same user"
-                .into()
-        }
-        Denied::NotUser => "only users of this machine can do this".into(),
-    }
-}
 
 /// Output that the node has discarded, or that is damaged.
 pub fn gap(gap: &Gap) -> String {

@@ -43,6 +43,7 @@ use crate::model::report::{Gpu, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::{Key, Signed};
 use crate::model::task::TaskId;
 use crate::model::time::{Instant, WallTime, earliest};
+use crate::model::user_rule::UserRules;
 
 /// Inputs of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +97,8 @@ pub enum Input {
     Unacknowledged(NodeId, Vec<TaskId>),
     /// A link was closed.
     Unlinked(NodeId),
+    /// All that admins have set for users. It replaces what was set before.
+    UserRules(UserRules),
 }
 
 /// What the caller of a node has to do.
@@ -143,6 +146,7 @@ pub struct Node {
     candidates: Vec<NodeId>,
     vacant: bool,
     peer_rights: PeerRights,
+    user_rules: UserRules,
     remembered: Remembered,
     membership: Membership,
     directory: Directory,
@@ -188,6 +192,7 @@ impl Node {
             candidates: Vec::new(),
             vacant: true,
             peer_rights,
+            user_rules: UserRules::new(),
             remembered: Remembered::new(config.reports, now),
             membership: Membership::new(me, start, fork()),
             repair: Repair::new(fork()),
@@ -368,6 +373,10 @@ impl Node {
             }
             Input::Unacknowledged(home, tasks) => self.remind(home, tasks, turn),
             Input::Unlinked(node) => self.on_unlinked(node, turn),
+            Input::UserRules(rules) => {
+                self.user_rules = rules;
+                self.tell_controller(controller::Input::FleetChanged(self.me), turn);
+            }
         }
     }
 

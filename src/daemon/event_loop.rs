@@ -6,6 +6,7 @@
 mod adoption;
 mod files;
 mod jobs;
+mod network;
 mod submission;
 mod trace;
 
@@ -19,8 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 pub(super) use self::submission::job_secrets;
 use super::diagnostics::Diagnostics;
-use super::ended::{Ended, REMEDY};
-use super::executor::Caller;
+use super::ended::Ended;
 use super::home::Order;
 use super::http::RemoteClient;
 use super::inbox::{Inbox, Request};
@@ -34,7 +34,7 @@ use crate::auth::Expulsion;
 use crate::clock;
 use crate::core::executor::ledger;
 use crate::core::node::{Effect, Input, Node};
-use crate::model::id::{JobId, NodeId};
+use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
 use crate::model::signed::Signed;
 use crate::model::task::TaskId;
@@ -217,91 +217,6 @@ impl EventLoop {
         }
     }
 
-    fn on_event(&mut self, event: Event) -> Result<(), Ended> {
-        match event {
-            Event::ApiStream { from, admitted, stream } => {
-                let caller = Caller { node: from, rights: admitted.rights, user: admitted.user };
-                // Fails if more requests arrive than can be accepted; the other node is told.
-                let _ = self.remote_clients.try_send((caller, Box::new(stream)));
-            }
-            Event::DialFailed { peer, tried } => self.on_dial_failed(peer, tried),
-            Event::Discovered { peer, address } => {
-                self.input(Input::Discovered(peer, address.to_string()));
-            }
-            Event::Duplicate { at, stops } => self.on_duplicate(at, stops)?,
-            Event::FilesStream { from, stream } => {
-                let executor = self.streams.executor.clone();
-                tokio::spawn(executor.serve_files(from, Box::new(stream)));
-            }
-            Event::Gossiped(message) => self.hear(Input::Gossiped(message)),
-            Event::Linked { peer, rights, user, address, relay } => {
-                tracing::info!(peer = %peer.short(), %address, "link opened");
-                self.diagnostics.linked(peer);
-                self.links.send_modify(|links| _ = links.open.insert(peer));
-                self.prove();
-                self.input(Input::Recognized(peer, rights, user));
-                self.input(match relay {
-                    Some(relay) => Input::LinkedThrough(peer, relay),
-                    None => Input::Linked(peer),
-                });
-            }
-            Event::Listening(addresses) => self.input(Input::Addresses(dialable(&addresses))),
-            Event::Received(from, message) => self.hear(Input::Received(from, message)),
-            Event::Refused { peer, address, by_peer: true, why } => {
-                self.diagnostics.refused_by(peer, &address, &why).map_err(Ended::Refused)?;
-                self.changed();
-            }
-            Event::Refused { peer, address, by_peer: false, why } => {
-                self.diagnostics.refused(peer, &address, &why);
-                self.changed();
-            }
-            Event::TaskStream { from, admitted, stream } => {
-                let caller = Caller { node: from, rights: admitted.rights, user: admitted.user };
-                let executor = self.streams.executor.clone();
-                tokio::spawn(executor.serve(caller, Box::new(stream)));
-            }
-            Event::Unlinked(peer) => {
-                tracing::info!(peer = %peer.short(), "link closed");
-                self.links.send_if_modified(|links| links.open.remove(&peer));
-                self.input(Input::Unlinked(peer));
-            }
-        }
-        Ok(())
-    }
-
-    /// Another machine uses this node's identity. If that one started earlier, this daemon ends.
-    fn on_duplicate(&mut self, at: String, stops: bool) -> Result<(), Ended> {
-        if stops {
-            return Err(Ended::Duplicate { at });
-        }
-        let why =
-            format!("another machine at {at} was started with this node's identity; {REMEDY}");
-        tracing::warn!("{why}");
-        let me = Some(self.node.id());
-        self.diagnostics.refused(me, &Multiaddr::empty(), &why);
-        self.changed();
-        Ok(())
-    }
-
-    fn on_dial_failed(&mut self, peer: Option<NodeId>, tried: Vec<(Multiaddr, String)>) {
-        if let Some(news) = self.diagnostics.failed(tried) {
-            tracing::warn!("{news}");
-            self.changed();
-        }
-        if let Some(peer) = peer {
-            self.links.send_modify(|links| links.dial_failed(peer, clock::now()));
-            self.input(Input::DialFailed(peer));
-        }
-    }
-
-    /// Passes on messages from members; drops all others.
-    fn hear(&mut self, said: Input) {
-        for input in self.member_filter.filter(&self.node, said) {
-            self.input(input);
-        }
-        self.part_with_expelled();
-    }
-
     /// Expels a machine, and tells all members.
     fn expel(&mut self, expulsion: Signed<Expulsion>) -> Result<(), String> {
         self.member_filter.policy.expel(expulsion)?;
@@ -456,34 +371,9 @@ fn parse(addresses: &[String]) -> Vec<Multiaddr> {
     addresses.iter().filter_map(parse).collect()
 }
 
-/// Most addresses to publish. A machine with many containers has one for each of their networks.
-const ADDRESSES_MAX: usize = 32;
-
-/// Addresses to publish: only those that others can use, unless there are none.
-fn dialable(addresses: &[Multiaddr]) -> Vec<String> {
-    let is_far = |it: &&Multiaddr| !crate::net::is_loopback(it) && !crate::net::is_link_local(it);
-    let mut chosen: Vec<&Multiaddr> = addresses.iter().filter(is_far).collect();
-    if chosen.is_empty() {
-        chosen = addresses.iter().collect();
-    }
-    chosen.into_iter().take(ADDRESSES_MAX).map(ToString::to_string).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Before the fix, all nodes dropped the reports of a machine with 33 addresses, and nobody
-    /// could use its GPUs.
-    #[test]
-    fn only_addresses_that_others_can_use_are_published_and_not_too_many() {
-        let parse = |text: &str| text.parse::<Multiaddr>().unwrap();
-        let near = ["/ip4/127.0.0.1/tcp/1", "/ip6/fe80::1/tcp/1"].map(parse);
-        assert_eq!(dialable(&near).len(), 2);
-        let far = (0..100).map(|number| parse(&format!("/ip4/10.0.0.{number}/tcp/1")));
-        let chosen = dialable(&near.into_iter().chain(far).collect::<Vec<_>>());
-        assert_eq!((chosen.len(), chosen[0].as_str()), (ADDRESSES_MAX, "/ip4/10.0.0.0/tcp/1"));
-    }
 
     /// Before the fix, the daemon kept running after a panic in the network task, without sending
     /// or receiving anything.

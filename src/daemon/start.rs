@@ -1,66 +1,58 @@
 //! Starts a daemon, runs it, and shuts it down.
 
+mod identity;
+mod launcher;
+mod machines;
+mod network;
+mod socket;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use libp2p::Multiaddr;
 use rand::SeedableRng as _;
 use rand::rngs::ChaCha12Rng;
 use serde::Serialize;
-use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use super::accounts::Accounts;
-use super::admission::AdmissionPolicy;
+use self::identity::{Identity, admission_policy, member_after_another};
+use self::launcher::launcher;
+use self::machines::node;
+use self::network::{multiaddress, network};
+use self::socket::listen;
 use super::deliveries::Deliveries;
 use super::diagnostics::Diagnostics;
 use super::event_loop::{EventLoop, job_secrets};
 use super::executor::Executor;
-use super::files::{Files, report_data};
-use super::gpus::{self, Gpus};
+use super::files::Files;
+use super::gpus::{self};
 use super::inbox::{Inbox, Request};
-use super::isolation::{close_memory, enforced, isolate};
-use super::launch::{DIRECTORY_THREADS, Launcher};
+use super::isolation::close_memory;
 use super::links::{Links, Streams};
-use super::local_membership::LocalMembership;
-use super::local_tasks::Table;
 use super::member_filter::MemberFilter;
-use super::members::{self, Members};
-use super::memory::{cpus, memory};
+use super::members::Members;
+use super::memory::memory;
 use super::watchers::Watchers;
 use super::{disk, gpu_watch, http, setup, user_limits};
-use crate::auth::{Membership, Tickets};
 use crate::clock;
 use crate::config::Config;
 use crate::core::executor::ledger;
 use crate::core::jobs;
-use crate::core::mesh::duplicate::{Duplicates, Instance};
-use crate::core::mesh::election;
-use crate::core::mesh::reporting::Facts;
-use crate::core::node::{self, Input, Node};
-use crate::core::policy::{Action, Principal, Rights};
+use crate::core::node::Input;
+use crate::core::policy::{Action, Principal};
 use crate::gpu::{self, Amd, Inventory, Mask, Nvml};
-use crate::model::id::{MeshId, NodeId};
-use crate::model::limits::{API_STREAMS_MAX, RELAYED_MAX};
+use crate::model::id::NodeId;
+use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::{self, LABELS_MAX};
-use crate::model::signed::Key;
 use crate::model::text;
 use crate::model::time::Duration;
-use crate::net;
-use crate::runtime::{Lane, Limits, ProcessBackend, TaskFiles, open_files};
+use crate::runtime::open_files;
 use crate::signals::Signals;
-use crate::store::secret::Secret;
-use crate::store::{Loaded, Peer, Store, StoreError};
+use crate::store::{Loaded, Peer};
 
 pub use super::ended::{Ended, is_duplicate};
-
-/// How long to wait for another daemon in the same folder to stop, and how often to check.
-const STOPS_WITHIN: Duration = Duration::from_secs(3);
-const TRY_AGAIN: Duration = Duration::from_millis(50);
 
 /// Printed when the daemon is ready.
 #[derive(Debug, Serialize)]
@@ -186,147 +178,6 @@ fn diagnostics(config: &Config, member: &Identity, admitted: bool) -> Diagnostic
     Diagnostics::new(notes, (!admitted).then_some((member.mesh, inviters)))
 }
 
-/// The identity and stored state of this node.
-struct Identity {
-    mesh: MeshId,
-    seed: Secret,
-    key: Key,
-    membership: Membership,
-    own: Arc<LocalMembership>,
-    store: Arc<Store>,
-    loaded: Loaded,
-}
-
-/// Reads the node's identity and state. Waits if another daemon of this folder is still stopping.
-async fn member_after_another(config: &Config) -> Result<Identity> {
-    let until = clock::now() + STOPS_WITHIN;
-    let mut told = false;
-    loop {
-        let error = match member(config) {
-            Err(error) if clock::now() < until => error,
-            done => return done,
-        };
-        if !matches!(error.downcast_ref(), Some(StoreError::Busy(_))) {
-            return Err(error);
-        }
-        if !std::mem::replace(&mut told, true) {
-            tracing::warn!("{error}; waiting for it to stop");
-        }
-        clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;
-    }
-}
-
-/// Reads the node's identity and state, and starts a new incarnation.
-fn member(config: &Config) -> Result<Identity> {
-    let folder = config.paths.dir.display();
-    let Some(mesh) = setup::mesh(&config.paths)? else {
-        bail!(
-            "{folder} does not belong to a mesh yet: create one with `gpuvine init`, or join one \
-             with `gpuvine up --join TICKET`"
-        );
-    };
-    let mesh: MeshId = mesh.parse().context("the mesh id in the state folder is damaged")?;
-    let seed = setup::seed(&config.paths)?;
-    let key = Key::from_seed(&seed);
-    let (mut store, mut loaded) = Store::open(&config.paths.dir)?;
-    loaded.notes.iter().for_each(|note| tracing::warn!("{note}"));
-    if loaded.credential.is_none() {
-        drop(store);
-        setup::restore(&config.paths)?;
-        (store, loaded) = Store::open(&config.paths.dir)?;
-    }
-    let credential = loaded.credential.clone();
-    let credential = credential.with_context(|| {
-        format!("no membership found in {folder}: join again with a new ticket")
-    })?;
-    let tickets = Tickets::new(std::mem::take(&mut loaded.tickets));
-    let mut membership = Membership::new(mesh, key.clone(), credential, tickets);
-    membership.expel(std::mem::take(&mut loaded.expelled), false);
-    // If the ticket expired before any member admitted this node, the other members will say so.
-    let own = Arc::new(LocalMembership::new(membership.verify_own(clock::wall())));
-    Ok(Identity { mesh, seed, key, membership, own, store: Arc::new(store), loaded })
-}
-
-fn admission_policy(member: &Identity) -> Result<Arc<AdmissionPolicy>> {
-    let instance = u64::from_le_bytes(*setup::random()?.first_chunk().context("a number")?);
-    let duplicates = Duplicates::new(member.key.clone(), Instance(instance), clock::now());
-    Ok(Arc::new(AdmissionPolicy::new(
-        member.membership.clone(),
-        duplicates,
-        Arc::clone(&member.store),
-        member.own.user(),
-    )))
-}
-
-fn network(
-    config: &Config,
-    member: &Identity,
-    policy: Arc<AdmissionPolicy>,
-) -> Result<(net::Handle, mpsc::Receiver<net::Event>)> {
-    let parse = |address: &String| multiaddress("--listen", address);
-    net::start(net::Config {
-        seed: *member.seed,
-        mesh: member.mesh,
-        listen: config.listen.iter().map(parse).collect::<Result<_>>()?,
-        mdns: config.mdns,
-        relayed_max: RELAYED_MAX,
-        admission: policy,
-    })
-}
-
-/// The launcher and, if tasks are not isolated, the reason.
-async fn launcher(
-    config: &Config,
-    member: &Identity,
-    name: &str,
-    inbox: &Inbox,
-    (job_files, gpus): (Files, Gpus),
-) -> Result<(Arc<Launcher>, Option<String>)> {
-    let program = std::env::current_exe().context("cannot find the path of this program")?;
-    let tasks = config.paths.dir.join("tasks");
-    let files = TaskFiles::open(tasks.clone())
-        .with_context(|| format!("cannot create {}", tasks.display()))?;
-    let backend = ProcessBackend::new(files.clone(), program);
-    let accounts = Accounts::new(config, member.own.user())?;
-    let isolation = isolate(config, &backend.supervisors, accounts.default()).await;
-    let launcher = Launcher {
-        backend,
-        files,
-        job_files,
-        inbox: inbox.clone(),
-        table: Table::default(),
-        ports: super::team::Ports::default(),
-        directories: Lane::new(DIRECTORY_THREADS),
-        me: member.key.id(),
-        name: name.to_owned(),
-        accounts,
-        output_max: config.output_max_bytes,
-        grace: config.kill_grace,
-        gpus,
-        ends_over_share: config.end_over_share,
-    };
-    tokio::spawn(archive(config, &launcher));
-    tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
-    tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
-    Ok((Arc::new(launcher), isolation))
-}
-
-fn archive(config: &Config, launcher: &Launcher) -> impl Future<Output = ()> + use<> {
-    let limits = Limits {
-        keep_for: config.keep_for,
-        user_bytes: config.keep_user_bytes,
-        free_bytes: config.keep_free_bytes,
-    };
-    let Launcher { files, inbox, table, .. } = launcher;
-    let (files, inbox, table) = (files.clone(), inbox.clone(), table.clone());
-    let release = Box::new(move |task| table.release(task));
-    // Remember removed tasks, so that a home that asks later learns that they ran here.
-    let give_up = move |task, home| {
-        inbox.input_blocking(Input::Ledger(ledger::Input::GivenUp { task, home }));
-    };
-    async move { files.archive(limits, release, Box::new(give_up)).await }
-}
-
 /// Waits until the event loop ends, a signal arrives, or the local API fails.
 async fn wait_for_end(
     inbox: &Inbox,
@@ -358,55 +209,6 @@ fn inviters(config: &Config, remembered: &[(NodeId, Peer)]) -> BTreeSet<NodeId> 
     named.chain(remembered.iter().map(|(node, _)| *node)).collect()
 }
 
-fn node(config: &Config, member: &Identity, name: &str, isolation: Option<String>) -> Result<Node> {
-    let Identity { key, own, loaded, .. } = member;
-    let remembered = loaded.peers.iter().flat_map(|(node, peer)| {
-        peer.addresses.iter().map(move |address| match address.contains("/p2p/") {
-            true => address.clone(),
-            false => format!("{address}/p2p/{node}"),
-        })
-    });
-    let itself = format!("/p2p/{}", key.id());
-    let mut bootstrap: Vec<String> = config.peers.iter().cloned().chain(remembered).collect();
-    bootstrap.retain(|address| !address.ends_with(&itself));
-    bootstrap.dedup();
-    // If no other members are known, there is no existing controller to wait for.
-    let listen = if bootstrap.is_empty() { Duration::ZERO } else { election::LISTEN };
-    let node = node::Config {
-        key: key.clone(),
-        incarnation: loaded.incarnation,
-        term: loaded.term,
-        seniority: loaded.seniority,
-        rights: own.rights(),
-        user: own.user(),
-        unproven_rights: Rights::NONE,
-        facts: Facts {
-            name: name.to_owned(),
-            labels: config.labels.clone(),
-            priority: config.priority,
-            cpus: cpus(),
-            memory_bytes: memory().0,
-            software: env!("CARGO_PKG_VERSION").to_owned(),
-            enforced: enforced(config, isolation.as_deref()),
-            isolation,
-            gpus_per_user: user_limits::allowed(&config.gpus_per_user, key.id(), own.rights())
-                .unwrap_or_default(),
-        },
-        bootstrap,
-        remembered: loaded
-            .peers
-            .iter()
-            .map(|(node, peer)| (*node, peer.addresses.clone()))
-            .collect(),
-        reports: members::expected(&loaded.peers, clock::wall()),
-        seed: *setup::random()?,
-        listen,
-        tasks_max: config.tasks_max,
-        keep_jobs: config.keep_jobs,
-    };
-    Ok(Node::new(node, clock::now()))
-}
-
 /// Checks the settings that users may mistype, before the daemon starts.
 ///
 /// # Errors
@@ -429,12 +231,6 @@ pub fn check(config: &Config) -> Result<()> {
     config.listen.iter().try_for_each(|address| multiaddress("--listen", address).map(drop))?;
     config.peers.iter().try_for_each(|address| multiaddress("--peer", address).map(drop))?;
     gpus::simulated(&config.gpus).map(drop)
-}
-
-fn multiaddress(option: &str, address: &str) -> Result<Multiaddr> {
-    address.parse().map_err(|_| {
-        anyhow!("{option} {address}: not a multiaddress; example: /ip4/192.0.2.7/tcp/47600")
-    })
 }
 
 /// The GPUs that the configuration offers.
@@ -463,34 +259,6 @@ fn inventory(config: &Config, member: &Identity) -> Result<Inventory> {
             None => Box::new(|_| gpu::Reading::default()),
         },
     })
-}
-
-/// Opens the socket of the local API. Only this user can connect; if the daemon runs as root, also
-/// the socket's group.
-fn listen(config: &Config) -> Result<UnixListener> {
-    let path = &config.paths.socket;
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-    }
-    // This daemon holds the database lock, so a socket in this folder is left from a daemon that
-    // was killed. A path from --socket may belong to another folder's daemon.
-    if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        bail!(
-            "another daemon is listening on {}: choose another socket with --socket",
-            path.display()
-        );
-    }
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("cannot replace {}", path.display()));
-        }
-        _ => {}
-    }
-    let listener =
-        UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
-    Ok(listener)
 }
 
 fn hostname() -> String {

@@ -3,8 +3,10 @@
 
 #![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod admin;
 mod admission;
 mod adopt;
+mod apart;
 mod arrays;
 mod cancel;
 mod checksums;
@@ -22,6 +24,7 @@ mod endurance;
 mod failover;
 mod faults;
 mod files;
+mod floods;
 mod gangs;
 mod git;
 mod gpus;
@@ -29,8 +32,10 @@ mod inside;
 mod isolation;
 mod job_file;
 mod lan;
+mod laptops;
 mod limits;
 mod logs;
+mod nat;
 mod nvml;
 mod packages;
 mod race;
@@ -40,6 +45,7 @@ mod remote;
 mod restart;
 mod results;
 mod retries;
+mod rights;
 mod run;
 mod second_run;
 mod secrets;

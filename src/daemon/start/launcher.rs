@@ -1,0 +1,70 @@
+//! Starts what runs tasks, and what keeps their files.
+
+use super::identity::Identity;
+use crate::config::Config;
+use crate::core::executor::ledger;
+use crate::core::node::Input;
+use crate::daemon::accounts::Accounts;
+use crate::daemon::disk;
+use crate::daemon::files::{Files, report_data};
+use crate::daemon::gpus::Gpus;
+use crate::daemon::inbox::Inbox;
+use crate::daemon::isolation::isolate;
+use crate::daemon::launch::{DIRECTORY_THREADS, Launcher};
+use crate::daemon::local_tasks::Table;
+use crate::runtime::{Lane, Limits, ProcessBackend, TaskFiles};
+use anyhow::{Context as _, Result};
+use std::sync::Arc;
+
+/// The launcher and, if tasks are not isolated, the reason.
+pub(super) async fn launcher(
+    config: &Config,
+    member: &Identity,
+    name: &str,
+    inbox: &Inbox,
+    (job_files, gpus): (Files, Gpus),
+) -> Result<(Arc<Launcher>, Option<String>)> {
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let tasks = config.paths.dir.join("tasks");
+    let files = TaskFiles::open(tasks.clone())
+        .with_context(|| format!("cannot create {}", tasks.display()))?;
+    let backend = ProcessBackend::new(files.clone(), program);
+    let accounts = Accounts::new(config, member.own.user())?;
+    let isolation = isolate(config, &backend.supervisors, accounts.default()).await;
+    let launcher = Launcher {
+        backend,
+        files,
+        job_files,
+        inbox: inbox.clone(),
+        table: Table::default(),
+        ports: crate::daemon::team::Ports::default(),
+        directories: Lane::new(DIRECTORY_THREADS),
+        me: member.key.id(),
+        name: name.to_owned(),
+        accounts,
+        output_max: config.output_max_bytes,
+        grace: config.kill_grace,
+        gpus,
+        ends_over_share: config.end_over_share,
+    };
+    tokio::spawn(archive(config, &launcher));
+    tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
+    tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
+    Ok((Arc::new(launcher), isolation))
+}
+
+fn archive(config: &Config, launcher: &Launcher) -> impl Future<Output = ()> + use<> {
+    let limits = Limits {
+        keep_for: config.keep_for,
+        user_bytes: config.keep_user_bytes,
+        free_bytes: config.keep_free_bytes,
+    };
+    let Launcher { files, inbox, table, .. } = launcher;
+    let (files, inbox, table) = (files.clone(), inbox.clone(), table.clone());
+    let release = Box::new(move |task| table.release(task));
+    // Remember removed tasks, so that a home that asks later learns that they ran here.
+    let give_up = move |task, home| {
+        inbox.input_blocking(Input::Ledger(ledger::Input::GivenUp { task, home }));
+    };
+    async move { files.archive(limits, release, Box::new(give_up)).await }
+}

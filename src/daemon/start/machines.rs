@@ -1,0 +1,69 @@
+//! Creates the state machines of a node from its settings and its stored state.
+
+use super::identity::Identity;
+use crate::clock;
+use crate::config::Config;
+use crate::core::mesh::election;
+use crate::core::mesh::reporting::Facts;
+use crate::core::node::{self, Node};
+use crate::core::policy::Rights;
+use crate::daemon::isolation::enforced;
+use crate::daemon::members::{self};
+use crate::daemon::memory::{cpus, memory};
+use crate::daemon::{setup, user_limits};
+use crate::model::time::Duration;
+use anyhow::Result;
+
+pub(super) fn node(
+    config: &Config,
+    member: &Identity,
+    name: &str,
+    isolation: Option<String>,
+) -> Result<Node> {
+    let Identity { key, own, loaded, .. } = member;
+    let remembered = loaded.peers.iter().flat_map(|(node, peer)| {
+        peer.addresses.iter().map(move |address| match address.contains("/p2p/") {
+            true => address.clone(),
+            false => format!("{address}/p2p/{node}"),
+        })
+    });
+    let itself = format!("/p2p/{}", key.id());
+    let mut bootstrap: Vec<String> = config.peers.iter().cloned().chain(remembered).collect();
+    bootstrap.retain(|address| !address.ends_with(&itself));
+    bootstrap.dedup();
+    // If no other members are known, there is no existing controller to wait for.
+    let listen = if bootstrap.is_empty() { Duration::ZERO } else { election::LISTEN };
+    let node = node::Config {
+        key: key.clone(),
+        incarnation: loaded.incarnation,
+        term: loaded.term,
+        seniority: loaded.seniority,
+        rights: own.rights(),
+        user: own.user(),
+        unproven_rights: Rights::NONE,
+        facts: Facts {
+            name: name.to_owned(),
+            labels: config.labels.clone(),
+            priority: config.priority,
+            cpus: cpus(),
+            memory_bytes: memory().0,
+            software: env!("CARGO_PKG_VERSION").to_owned(),
+            enforced: enforced(config, isolation.as_deref()),
+            isolation,
+            gpus_per_user: user_limits::allowed(&config.gpus_per_user, key.id(), own.rights())
+                .unwrap_or_default(),
+        },
+        bootstrap,
+        remembered: loaded
+            .peers
+            .iter()
+            .map(|(node, peer)| (*node, peer.addresses.clone()))
+            .collect(),
+        reports: members::expected(&loaded.peers, clock::wall()),
+        seed: *setup::random()?,
+        listen,
+        tasks_max: config.tasks_max,
+        keep_jobs: config.keep_jobs,
+    };
+    Ok(Node::new(node, clock::now()))
+}

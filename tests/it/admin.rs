@@ -1,0 +1,1 @@
+//! Admins run the mesh from their own machines.

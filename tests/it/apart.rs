@@ -1,0 +1,1 @@
+//! Tasks of different users cannot reach each other.

@@ -1,0 +1,1 @@
+//! A daemon works on while other nodes send too much.

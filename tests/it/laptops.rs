@@ -1,0 +1,1 @@
+//! Accepted jobs run while all laptops are closed.

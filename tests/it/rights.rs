@@ -1,0 +1,1 @@
+//! A member gets no more than its rights.
