@@ -1,8 +1,10 @@
-//! A LAN on one machine: network namespaces on one bridge, with links that can be cut.
+//! A LAN on one machine: network namespaces on one bridge, with links that can be cut. Hosts can be
+//! behind routers; the bridge is then the internet.
 //!
 //! It does not touch the machine's own network. It needs root, `ip` and `nft`; [`Lan::missing`]
 //! reports what is missing.
 
+use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -18,12 +20,25 @@ const PREFIX: &str = "gpuvine";
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
+/// How a host is connected to the bridge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Uplink {
+    /// Directly: all hosts can dial it.
+    Public,
+    /// Through a router that keeps the ports of outgoing connections, which allows hole punching.
+    HomeRouter,
+    /// Through a router that gives each connection a random port, which prevents hole punching.
+    StrictRouter,
+}
+
 /// Namespaces on one network, removed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Lan {
     /// The namespace with the bridge.
     bridge: String,
     hosts: Vec<String>,
+    /// The namespaces of the routers, by the index of their host.
+    routers: BTreeMap<u8, String>,
 }
 
 impl Lan {
@@ -43,24 +58,31 @@ impl Lan {
 
     /// Creates a network of `hosts` namespaces.
     pub(crate) fn new(hosts: u8) -> Result<Self> {
+        Self::with_uplinks(&vec![Uplink::Public; hosts.into()])
+    }
+
+    /// Creates a network with one host for each uplink. Host `N - 1`, or its router, has the
+    /// address `10.77.0.N`. Behind a router the host has only `192.168.N.2`.
+    pub(crate) fn with_uplinks(uplinks: &[Uplink]) -> Result<Self> {
         remove_orphans();
         let made = MADE.fetch_add(1, Ordering::Relaxed);
         let name = |host: &str| format!("{PREFIX}-{}-{made}-{host}", std::process::id());
-        let mut lan = Self { bridge: name("br"), hosts: Vec::new() };
+        let mut lan = Self { bridge: name("br"), hosts: Vec::new(), routers: BTreeMap::new() };
         let bridge = lan.bridge.clone();
         ip(&["netns", "add", &bridge])?;
         ip(&["-n", &bridge, "link", "add", "br0", "type", "bridge"])?;
         ip(&["-n", &bridge, "link", "set", "br0", "up"])?;
-        for index in 0..hosts {
+        for (index, uplink) in (0..).zip(uplinks) {
             let host = name(&index.to_string());
             ip(&["netns", "add", &host])?;
             lan.hosts.push(host.clone());
-            let port = format!("port{index}");
-            let peer = ["type", "veth", "peer", "name", "eth0", "netns", &host];
-            ip(&[&["-n", &bridge, "link", "add", &port], &peer[..]].concat())?;
-            ip(&["-n", &bridge, "link", "set", &port, "master", "br0", "up"])?;
             ip(&["-n", &host, "link", "set", "lo", "up"])?;
-            ip(&["-n", &host, "link", "set", "eth0", "up"])?;
+            if *uplink != Uplink::Public {
+                lan.add_router(index, &name(&format!("router{index}")), *uplink)?;
+            }
+            let port = format!("port{index}");
+            connect(&bridge, &port, lan.on_bridge(index))?;
+            ip(&["-n", &bridge, "link", "set", &port, "master", "br0"])?;
             lan.give_address(index, index + 1)?;
             let rules = "table inet cut { set from { type ipv4_addr; }; set from6 { type ipv6_addr; }; \
                  chain input { type filter hook input priority 0; ip saddr @from drop; \
@@ -70,9 +92,52 @@ impl Lan {
         Ok(lan)
     }
 
-    /// Replaces the addresses of a namespace by those that end with `number`.
-    pub(crate) fn give_address(&self, index: u8, number: u8) -> Result<()> {
+    fn add_router(&mut self, index: u8, router: &str, uplink: Uplink) -> Result<()> {
+        ip(&["netns", "add", router])?;
+        self.routers.insert(index, router.to_owned());
         let host = self.host(index);
+        let port = format!("port{index}");
+        connect(router, &port, host)?;
+        let gateway = format!("192.168.{}.1", index + 1);
+        let inside = format!("192.168.{}.2/24", index + 1);
+        ip(&["-n", router, "address", "add", &format!("{gateway}/24"), "dev", &port])?;
+        ip(&["-n", host, "address", "add", &inside, "dev", "eth0"])?;
+        ip(&["-n", host, "route", "add", "default", "via", &gateway])?;
+        ip(&["netns", "exec", router, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward"])?;
+        let ports = if uplink == Uplink::StrictRouter { "fully-random" } else { "" };
+        // Like a real router, it drops packets that nobody has asked for. If it accepted them, they
+        // would occupy the port that its host needs for the answer.
+        let rules = format!(
+            "table ip router {{ chain out {{ type nat hook postrouting priority 100; \
+             oifname eth0 masquerade {ports}; }}; \
+             chain input {{ type filter hook input priority 0; iifname eth0 drop; }}; }}"
+        );
+        ip(&["netns", "exec", router, "nft", &rules])
+    }
+
+    /// Takes the link of a host away. It keeps its addresses.
+    pub(crate) fn unplug(&self, index: u8) -> Result<()> {
+        self.set_link(index, "down")
+    }
+
+    /// Gives a host its link back.
+    pub(crate) fn plug(&self, index: u8) -> Result<()> {
+        self.set_link(index, "up")
+    }
+
+    fn set_link(&self, index: u8, state: &str) -> Result<()> {
+        let other_end = self.routers.get(&index).unwrap_or(&self.bridge);
+        ip(&["-n", other_end, "link", "set", &format!("port{index}"), state])
+    }
+
+    /// The namespace that connects a host to the bridge: its router, or the host itself.
+    fn on_bridge(&self, index: u8) -> &str {
+        self.routers.get(&index).map_or_else(|| self.host(index), String::as_str)
+    }
+
+    /// Replaces the addresses of a host, or of its router, by those that end with `number`.
+    pub(crate) fn give_address(&self, index: u8, number: u8) -> Result<()> {
+        let host = self.on_bridge(index);
         ip(&["-n", host, "address", "flush", "dev", "eth0", "scope", "global"])?;
         let (v4, v6) = (format!("10.77.0.{number}/24"), format!("fd77::{number:x}/64"));
         ip(&["-n", host, "address", "add", &v4, "dev", "eth0"])?;
@@ -132,11 +197,18 @@ impl Lan {
 
 impl Drop for Lan {
     fn drop(&mut self) {
-        for name in self.hosts.iter().chain([&self.bridge]) {
+        for name in self.hosts.iter().chain(self.routers.values()).chain([&self.bridge]) {
             // It may not have been created.
             let _ = ip(&["netns", "delete", name]);
         }
     }
+}
+
+/// Connects the new interface `port` of one namespace to the new `eth0` of another.
+fn connect(from: &str, port: &str, to: &str) -> Result<()> {
+    ip(&["-n", from, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", to])?;
+    ip(&["-n", from, "link", "set", port, "up"])?;
+    ip(&["-n", to, "link", "set", "eth0", "up"])
 }
 
 /// Removes the namespaces of processes that have ended.
