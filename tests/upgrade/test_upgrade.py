@@ -1,0 +1,99 @@
+"""A mesh is updated node by node while jobs run and wait. No job is lost or runs twice."""
+
+import os
+import signal
+import tempfile
+from pathlib import Path
+
+import pytest
+from lab import Lab
+
+# For each mesh: its nodes with the users that their tickets name, and the order of the update.
+# The first node is the founder, and the first controller.
+MESHES = {
+    "unnamed": (
+        {"server1": None, "server2": None, "server3": None, "laptop1": None, "laptop2": None},
+        ["server2", "laptop1", "server1", "server3", "laptop2"],
+    ),
+    "named": (
+        {"server1": None, "server2": None, "laptop1": "ada", "laptop2": "bob"},
+        ["laptop1", "server1", "laptop2", "server2"],
+    ),
+    "one-server": (
+        {"laptop1": "ada", "server1": None, "laptop2": "bob"},
+        ["server1", "laptop2", "laptop1"],
+    ),
+}
+
+
+@pytest.fixture
+def lab():
+    # Stop the daemons also when `timeout` ends the tests.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # Tasks have a /tmp of their own, so they would not find the witness folder there.
+    with tempfile.TemporaryDirectory(prefix="gpuvine-", dir="/var/tmp") as root:
+        os.chmod(root, 0o755)
+        lab = Lab(Path(root).resolve())
+        try:
+            yield lab
+            lab.print_jobs()
+        finally:
+            lab.stop()
+
+
+def submit_long_jobs(lab):
+    """Returns jobs that run during the whole update, and jobs that wait until it is over."""
+    first, second = lab.laptops
+    h100 = ["last", "--gpus", "h100:1"]
+    running = [lab.submit(first, "restartable", *h100, "--restart-on", "node-loss")]
+    running += [lab.submit(second, "running", *h100) for _ in lab.servers[1:]]
+    lab.until_witnessed("started", running)
+    waiting = [
+        lab.submit(first, "dependent", *h100, "--after", running[0].id),
+        lab.submit(first, "waiting", *h100),
+        lab.submit(second, "array", *h100, elements=3),
+        lab.submit(second, "restartable", *h100, "--restart-on", "node-loss"),
+        lab.submit(lab.servers[0], "waiting", *h100),
+    ]
+    return running, waiting
+
+
+def submit_short_jobs(lab, gate):
+    """Fills the A100 of each server, and leaves more jobs waiting. Each node submits some."""
+    a100 = [gate, "--gpus", "a100:1"]
+    # The laptops take turns, so that old and new ones submit each kind of job.
+    turn = len(lab.updated) % 2
+    first = lab.laptops[turn]
+    second = lab.laptops[1 - turn]
+    restartable = lab.submit(first, "restartable", *a100, "--restart-on", "node-loss")
+    return [
+        restartable,
+        lab.submit(first, "dependent", *a100, "--after", restartable.id),
+        lab.submit(second, "array", *a100, elements=3),
+        *[lab.submit(node, "plain", *a100) for node in lab.servers],
+    ]
+
+
+@pytest.mark.parametrize("mesh", MESHES)
+def test_jobs_run_once_while_a_mesh_is_updated_node_by_node(lab, mesh):
+    users, order = MESHES[mesh]
+    for node, user in users.items():
+        lab.join(node, user)
+    # The test would prove nothing with one version on both sides.
+    assert "--always-on" not in lab.run(order[0], "up", "--help")
+    running, waiting = submit_long_jobs(lab)
+
+    for node in order:
+        jobs = submit_short_jobs(lab, gate=node)
+        lab.until_witnessed("started", jobs, count=len(lab.servers))
+        lab.update(node)
+        lab.open_gate(node)
+        for job in jobs:
+            lab.check(job)
+
+    assert not any(lab.witnessed("ended", running).values())
+    assert not any(lab.witnessed("started", waiting).values())
+    lab.open_gate("last")
+    # The short jobs are checked again: a later update must not lose or repeat them.
+    for job in lab.jobs:
+        lab.check(job)
