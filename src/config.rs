@@ -64,7 +64,7 @@ pub struct Options {
     /// Run only jobs of these users here; can be repeated [default: of all members]
     #[arg(long, value_name = "USER", value_delimiter = ',', env = "GPUVINE_ALLOW_USERS")]
     pub allow_users: Vec<String>,
-    /// Run tasks as this user if the daemon runs as root [default: nobody]
+    /// Run tasks as this user if the daemon runs as root [default: an id for each user]
     #[arg(long, value_name = "USER")]
     pub task_user: Option<String>,
     /// Keep the output and files of ended tasks for this time [default: 7d]
@@ -140,7 +140,8 @@ pub struct Config {
     pub keep_free_bytes: u64,
     /// Most bytes of the files of jobs that are kept for later jobs; a tenth of the disk if `None`.
     pub files_max_bytes: Option<u64>,
-    /// The user that runs tasks if the daemon runs as root. `None` means `nobody`.
+    /// The user that runs tasks if the daemon runs as root. With `None`, each user of the mesh has
+    /// an id of their own.
     pub task_user: Option<String>,
     /// Whether a task runs as the account with its owner's name, if there is one.
     pub owner_accounts: bool,

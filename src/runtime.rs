@@ -7,6 +7,7 @@
 //!
 //! The daemon uses [`Backend`] to run tasks and [`TaskFiles`] to read what they leave.
 
+pub(crate) mod abstract_sockets;
 mod account;
 mod archive;
 mod backend;
@@ -42,10 +43,11 @@ mod task_outputs;
 mod unsaved;
 mod written;
 
-pub(crate) use self::account::Account;
+pub(crate) use self::account::{Account, OwnId};
 pub(crate) use self::archive::{Files, Limits, Notice, Outputs, Record};
 pub(crate) use self::backend::Backend;
 pub(crate) use self::below::{Top, open_below, open_file_below};
+pub(crate) use self::caches::InUse;
 pub(crate) use self::control_groups::ControlGroups;
 pub(crate) use self::copies::{Copies, DEPTH_MAX, GIT, Given, Project, SECOND, modified};
 pub(crate) use self::data::{DataFolder, Download, SharedData};
@@ -86,3 +88,11 @@ pub const IN_CONTAINER: &str = "container";
 
 /// First argument that makes this program give the command of a task a terminal.
 pub const TERMINAL: &str = "__terminal";
+
+/// For fuzzing: decodes the private files of a task's folder, and returns whether they are valid.
+/// Unlike recovery, it never signals the processes that they name.
+#[doc(hidden)]
+pub fn decode_task_folder(path: &std::path::Path) -> bool {
+    output::written(path);
+    folder::load_about(path).is_ok() && folder::trail(path).is_some()
+}

@@ -306,11 +306,13 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 6] = [
+const UNSAFE: [&str; 7] = [
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
     // `nvml-wrapper` has no safe function for these calls.
     "src/gpu/nvml/raw.rs",
+    // Neither `nix` nor `rustix` has the calls of Landlock.
+    "src/runtime/abstract_sockets.rs",
     // It closes inherited file descriptors, which nothing else in this program owns.
     "src/runtime/open_files.rs",
     // `fork` is always unsafe; this process has no other threads.

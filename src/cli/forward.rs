@@ -4,6 +4,7 @@
 //! were open then, and later ones wait until it is back.
 
 mod background;
+mod client;
 
 use std::fmt::{self, Display, Formatter};
 use std::io::{self, ErrorKind};
@@ -21,6 +22,7 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::notice::{Notice, TRY_AGAIN};
 use super::output::Printer;
+use super::stderr;
 use crate::api::client::{Attached, Client, ClientError};
 use crate::api::{ApiError, ENDED, NOT_RUNNING, PORT_CLOSED, messages};
 use crate::clock;
@@ -35,6 +37,9 @@ const REACHED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Most connections to one port at once. The job's home has a limit for each user.
 const CONNECTIONS_MAX: usize = 100;
+
+const NOT_OWN: &str =
+    "refused a connection from another user of this machine, or one that was already closed";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -191,6 +196,9 @@ async fn pass_on<T>(
                 if !listeners.is_empty() && connections.len() < CONNECTIONS_MAX =>
             {
                 connections.push(async {
+                    if !client::is_own(&user).await {
+                        return stderr::message(NOT_OWN);
+                    }
                     // Without a stream, the user sees that the connection is closed.
                     if let Ok(Some(stream)) = reach(client, job, false, connect).await {
                         join(user, stream).await;

@@ -1,21 +1,34 @@
-//! The accounts that tasks run as: the daemon's own user or, if that is root, an unprivileged user.
+//! The accounts that tasks run as: the daemon's own user or, if that is root, an id for each user
+//! of the mesh, or an unprivileged account of the machine.
 
+mod ids;
+
+use std::collections::HashMap;
 use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
+use tokio::time::timeout;
 
+pub(super) use self::ids::IDS;
+use self::ids::Ids;
 use super::unix_users;
+use crate::clock;
 use crate::config::Config;
 use crate::model::grant::Refusal;
-use crate::runtime::Account;
+use crate::model::id::MeshId;
+use crate::model::time::{Duration, Instant};
 use crate::runtime::environment::Variable;
+use crate::runtime::{Account, InUse, Lane, OwnId, Places, TaskFiles};
 
-/// The default account for tasks if the daemon runs as root.
+/// The account that tasks of a root daemon share if they cannot have ids of their own.
 const NOBODY: &str = "nobody";
 
 /// The first user id of regular accounts on common Linux distributions.
@@ -24,9 +37,30 @@ const FIRST_PERSON: u32 = 1000;
 /// Groups that own GPU devices.
 const GPU_GROUPS: [&str; 2] = ["render", "video"];
 
-#[derive(Clone, Debug)]
+/// How many users are remembered, and for how long. Each new look renews the claim of the id.
+const KNOWN_MAX: usize = 4_096;
+const KNOWN_FOR: Duration = Duration::from_hours(24);
+
+/// How long the directory server may take to say that an id is free, and for how many at once.
+const ID_FOUND_WITHIN: Duration = Duration::from_secs(15);
+const ID_THREADS: u32 = 4;
+
+/// Most characters of a user's name in the name of an id. Some programs allow 32 in all.
+const NAME_MAX: usize = 24;
+
+#[derive(Debug)]
 pub(crate) struct Accounts {
+    /// The account that tasks share.
     default: TaskUser,
+    /// Set if each user has an id in the place of that account.
+    ids: Option<Ids>,
+    /// Whether tasks may connect only to their own abstract Unix sockets.
+    pub(super) separates_sockets: bool,
+    /// The users whose folders belong to the id of their tasks, and since when that is known.
+    known: Mutex<HashMap<String, (TaskUser, Instant)>>,
+    /// Lets one task of a user at a time prepare that user's folders.
+    preparing: Places,
+    lookups: Lane,
     /// Whether a task runs as the account with the name of the job's owner, if it exists.
     of_owners: bool,
     /// The user that the membership of this node names, if it names one.
@@ -39,13 +73,15 @@ pub(crate) struct TaskUser {
     pub(crate) account: Option<Account>,
     /// `HOME`, `USER` and similar.
     pub(crate) variables: Vec<Variable>,
+    /// Keeps the user's folders with this account until the task's supervisor has locked them.
+    _in_use: Option<Arc<InUse>>,
 }
 
 impl Accounts {
     /// Reads the accounts from the configuration. Fails if it names an account that does not exist
     /// or that this daemon cannot use.
     pub(crate) fn new(config: &Config, node_user: Option<String>) -> Result<Self> {
-        let own = || TaskUser { account: None, variables: unix_users::account() };
+        let own = || TaskUser { account: None, variables: unix_users::account(), _in_use: None };
         let named = config.task_user.as_deref();
         let default = match named {
             _ if !rustix::process::geteuid().is_root() => {
@@ -71,13 +107,90 @@ impl Accounts {
                 TaskUser::new(user)
             }
         };
-        Ok(Self { default, of_owners: config.owner_accounts, node_user })
+        Ok(Self {
+            default,
+            ids: None,
+            separates_sockets: false,
+            known: Mutex::default(),
+            preparing: Places::default(),
+            lookups: Lane::new(ID_THREADS),
+            of_owners: config.owner_accounts,
+            node_user,
+        })
     }
 
-    /// The account for a task of this owner.
-    pub(crate) async fn of(&self, owner: &str) -> Result<TaskUser, Refusal> {
+    /// Gives each user of the mesh an id in the place of the shared account.
+    ///
+    /// # Errors
+    /// Why this machine cannot do that.
+    pub(super) fn give_own_ids(&mut self, mesh: MeshId, state: &Path) -> Result<(), String> {
+        self.ids = Some(Ids::open(mesh, state)?);
+        Ok(())
+    }
+
+    /// The account for a task of this owner. `user` says whose home and cache the task gets.
+    pub(crate) async fn of(
+        &self,
+        owner: &str,
+        user: &str,
+        files: &TaskFiles,
+    ) -> Result<TaskUser, Refusal> {
+        if let Some(of_owner) = self.of_owner(owner).await? {
+            return Ok(of_owner);
+        }
+        let Some(shared) = &self.default.account else { return Ok(self.default.clone()) };
+        self.of_user(user, shared, files).await.map_err(|error| {
+            let why = format!("the node cannot prepare a user id for the job: {error}");
+            Refusal::CannotStart { why, elsewhere: true }
+        })
+    }
+
+    /// The account of a user of the mesh, which then owns the user's home and cache.
+    async fn of_user(
+        &self,
+        user: &str,
+        shared: &Account,
+        files: &TaskFiles,
+    ) -> io::Result<TaskUser> {
+        let _place = self.preparing.part(user, 1).take().await;
+        if let Some((known, since)) = self.known.lock().get(user)
+            && clock::now().since(*since) < KNOWN_FOR
+        {
+            return Ok(known.clone());
+        }
+        let runs_as = match self.ids.clone() {
+            Some(ids) => {
+                let name = user.to_owned();
+                let id = timeout(ID_FOUND_WITHIN, self.lookups.run(move || ids.of(&name))).await;
+                TaskUser::with_own_id(user, id??, shared)
+            }
+            None => self.default.clone(),
+        };
+        match files.transfer(user, runs_as.account.as_ref().unwrap_or(shared)).await? {
+            None => {}
+            Some(in_use) if in_use.uid == shared.uid => {
+                tracing::warn!(
+                    user,
+                    "tasks run as {NOBODY} until no earlier one of this user runs"
+                );
+                return Ok(TaskUser { _in_use: Some(Arc::new(in_use)), ..self.default.clone() });
+            }
+            Some(InUse { uid, .. }) => {
+                return Err(io::Error::other(format!("tasks of its user still run as {uid}")));
+            }
+        }
+        let mut known = self.known.lock();
+        if known.len() == KNOWN_MAX {
+            known.clear();
+        }
+        known.insert(user.to_owned(), (runs_as.clone(), clock::now()));
+        Ok(runs_as)
+    }
+
+    /// The account of the machine that has the name of an owner, if tasks run as such accounts.
+    async fn of_owner(&self, owner: &str) -> Result<Option<TaskUser>, Refusal> {
         if !self.of_owners {
-            return Ok(self.default.clone());
+            return Ok(None);
         }
         let name = owner.to_owned();
         // May block on a network directory such as LDAP.
@@ -86,11 +199,10 @@ impl Accounts {
             let person = user.filter(|user| user.uid.as_raw() >= FIRST_PERSON);
             Ok(person.map(TaskUser::new))
         });
-        let user = found.await.map_err(io::Error::from).flatten().map_err(|error| {
+        found.await.map_err(io::Error::from).flatten().map_err(|error| {
             let why = format!("cannot look up the user {owner}: {error}");
             Refusal::CannotStart { why, elsewhere: true }
-        })?;
-        Ok(user.unwrap_or_else(|| self.default.clone()))
+        })
     }
 
     /// Whether the tasks of an owner get the home directory of the account that they run as. They
@@ -102,7 +214,7 @@ impl Accounts {
         (has_name || runs_node) && value("HOME").is_some()
     }
 
-    /// The account for tasks whose owner has none here; `None` for the daemon's own user.
+    /// The account that tasks share, or whose groups they get; `None` for the daemon's own user.
     pub(crate) fn default(&self) -> Option<&Account> {
         self.default.account.as_ref()
     }
@@ -119,14 +231,33 @@ impl TaskUser {
         groups.dedup();
         let has_home = std::fs::metadata(&user.dir)
             .is_ok_and(|home| home.is_dir() && Uid::from_raw(home.uid()) == user.uid);
-        let variable = |name: &str, value: Vec<u8>| (ByteBuf::from(name), ByteBuf::from(value));
         let mut variables =
             vec![variable("USER", user.name.clone().into()), variable("LOGNAME", user.name.into())];
         if has_home {
             variables.push(variable("HOME", user.dir.into_os_string().into_vec()));
         }
         variables.push(unix_users::shell(&user.shell));
-        let account = Account { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups };
-        Self { account: Some(account), variables }
+        let account = Account { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups, own: None };
+        Self { account: Some(account), variables, _in_use: None }
     }
+
+    /// A user of the mesh with this id. The groups of the shared account stay, so that folders of
+    /// the machine that were opened for tasks stay open.
+    fn with_own_id(user: &str, id: u32, shared: &Account) -> Self {
+        let plain = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
+        let letters = user.chars().take_while(|c| *c != '@').take(NAME_MAX).map(plain);
+        let name = format!("gpuvine-{}", letters.collect::<String>());
+        let variables = vec![
+            variable("USER", name.clone().into()),
+            variable("LOGNAME", name.clone().into()),
+            unix_users::shell(Path::new("")),
+        ];
+        let groups = shared.groups.iter().copied().chain([id]).collect();
+        let own = Some(OwnId { name, shared_uid: shared.uid });
+        Self { account: Some(Account { uid: id, gid: id, groups, own }), variables, _in_use: None }
+    }
+}
+
+fn variable(name: &str, value: Vec<u8>) -> Variable {
+    (ByteBuf::from(name), ByteBuf::from(value))
 }

@@ -1,16 +1,23 @@
 //! Decides at the start of the daemon how tasks are isolated: which namespaces and which user they
 //! get, and which folders are hidden from them, as far as the system allows it.
 
+mod ports;
+
 use std::collections::BTreeSet;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use super::accounts::Accounts;
 use crate::config::Config;
 use crate::model::enforced::Enforced;
-use crate::runtime::{Account, ControlGroups, SupervisorPool};
+use crate::model::id::MeshId;
+use crate::runtime::{Account, ControlGroups, SupervisorPool, abstract_sockets};
 
 /// Part of the system-wide configuration of `ssh`.
 const SSH_CONFIG: &str = "/etc/ssh/ssh_config.d";
+
+/// How the note of a node without namespaces begins.
+const NOT_ISOLATED: &str = "not isolated";
 
 /// Prevents other processes of this user from reading this process's memory and environment.
 pub(super) fn close_memory() -> std::io::Result<()> {
@@ -19,9 +26,41 @@ pub(super) fn close_memory() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Isolates all tasks that start from now on. If that is not possible, returns a note that says
-/// what this means.
+/// Isolates all tasks that start from now on. If a part of that is not possible, returns a note
+/// that says which.
 pub(super) async fn isolate(
+    config: &Config,
+    mesh: MeshId,
+    supervisors: &SupervisorPool,
+    accounts: &mut Accounts,
+) -> Option<String> {
+    let has_own_ids = accounts.default().is_some() && config.task_user.is_none();
+    let lifetime = has_own_ids.then(|| supervisors.lifetime());
+    // Without namespaces, an id could not have a name.
+    if let Some(note) = enter_namespaces(config, supervisors, accounts.default()).await {
+        return Some(note);
+    }
+    let lifetime = lifetime?;
+    let mut shared = Vec::new();
+    match accounts.give_own_ids(mesh, &config.paths.dir) {
+        Ok(()) => {
+            let filtered = async { ports::filter(lifetime?).await }.await;
+            shared.extend(filtered.err().map(|why| format!("ports ({why})")));
+        }
+        Err(why) => shared.push(format!("one user id and their ports ({why})")),
+    }
+    // Tasks with accounts of the machine may use its sockets, such as that of the X server.
+    if !config.owner_accounts {
+        accounts.separates_sockets = abstract_sockets::can_separate();
+        let why = "abstract Unix sockets (it takes Landlock of Linux 6.12)";
+        shared.extend((!accounts.separates_sockets).then(|| why.to_owned()));
+    }
+    let note = (!shared.is_empty()).then(|| format!("users share {}", shared.join(" and ")));
+    note.inspect(|note| tracing::warn!("{note}; see Isolation in docs/operations.md"))
+}
+
+/// Gives tasks namespaces. If that is not possible, returns a note that says what this means.
+async fn enter_namespaces(
     config: &Config,
     supervisors: &SupervisorPool,
     account: Option<&Account>,
@@ -48,20 +87,20 @@ pub(super) async fn isolate(
         }
     }
     let what = match account {
-        Some(_) => "tasks see each other's processes",
+        Some(_) => "tasks share one user id and their ports, and see each other's processes",
         None => "tasks can read this node's keys",
     };
-    let note = format!("not isolated: {what} ({why}); see Isolation in docs/operations.md");
+    let note = format!("{NOT_ISOLATED}: {what} ({why}); see Isolation in docs/operations.md");
     tracing::warn!("{note}");
     Some(note)
 }
 
-/// Which limits this node enforces on its tasks. `isolation` says why they are not isolated, if
-/// they are not.
+/// Which limits this node enforces on its tasks. `isolation` is the note of [`isolate`].
 pub(super) fn enforced(config: &Config, isolation: Option<&str>) -> Enforced {
     // Under WSL, one file gives access to all GPUs.
     let has_files = config.gpus != "amd" && !Path::new("/dev/dxg").exists();
-    Enforced { gpus: isolation.is_none() && has_files, ..ControlGroups::find().enforced() }
+    let has_namespaces = !isolation.is_some_and(|note| note.starts_with(NOT_ISOLATED));
+    Enforced { gpus: has_namespaces && has_files, ..ControlGroups::find().enforced() }
 }
 
 /// The folder to hide from an account's tasks: the highest one above the state folder that the
@@ -139,7 +178,7 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let mode = |folder: &Path, mode| set_permissions(folder, Permissions::from_mode(mode));
         mode(root.path(), 0o755).unwrap();
-        let nobody = Account { uid: 54_321, gid: 54_321, groups: vec![54_321] };
+        let nobody = Account { uid: 54_321, gid: 54_321, groups: vec![54_321], own: None };
         assert_eq!(closed(&dir, &nobody), dir);
         mode(&root.path().join("a"), 0o750).unwrap();
         assert_eq!(closed(&dir, &nobody), root.path().join("a"));

@@ -157,7 +157,8 @@ impl Launcher {
         starting: &Starting,
     ) -> Result<Task, StartError> {
         let LocalOffer { mut offer, gpus, gpu_files, user: cache_user } = accepted;
-        let user = self.accounts.of(&offer.owner).await.map_err(StartError::Refused)?;
+        let user = self.accounts.of(&offer.owner, &cache_user, &self.files).await;
+        let user = user.map_err(StartError::Refused)?;
         let wanted = Wanted {
             task: record.task,
             command: &offer.command,
@@ -220,7 +221,7 @@ impl Launcher {
             self.ask_home(record, &mut offer, starting).await.map_err(StartError::Refused)?;
         let (task, about) = (record.task, codec::encode(record));
         let gpus = (&gpus[..], gpu_files.filter(|_| self.backend.supervisors.isolates()));
-        let spec = self.spec(record, gpus, offer, user, team.as_ref());
+        let spec = self.spec(record, gpus, offer, &user, team.as_ref());
         let start = Start { cache, home, data, home_confirmed: confirmed, ..spec };
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await

@@ -11,6 +11,19 @@ pub(crate) struct Account {
     pub(crate) gid: u32,
     /// Supplementary groups. GPU device files may be accessible only through one of them.
     pub(crate) groups: Vec<u32>,
+    /// Set if the id is that of one user of the mesh, and the machine has no account for it.
+    #[serde(default)]
+    pub(crate) own: Option<OwnId>,
+}
+
+/// An id that only the tasks of one user of the mesh have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OwnId {
+    /// Its name inside the tasks.
+    pub(crate) name: String,
+    /// The id of `nobody`. It is in the names of the user's folders, so these stay the same when
+    /// the user's tasks change between the two ids.
+    pub(crate) shared_uid: u32,
 }
 
 impl Account {

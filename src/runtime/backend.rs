@@ -45,10 +45,10 @@ pub(crate) trait Backend {
     /// is [`io::ErrorKind::AddrInUse`] if that program belongs to another task.
     fn listens(&self, task: TaskId, port: u16) -> impl Future<Output = io::Result<bool>> + Send;
 
-    /// Connects to a TCP port on localhost, as a running task sees it.
+    /// Connects to a TCP port on localhost, as a running task sees it and as the task's user.
     fn connect(
         &self,
-        task: &TaskControl,
+        task: TaskId,
         port: u16,
     ) -> impl Future<Output = io::Result<TcpStream>> + Send;
 }

@@ -10,6 +10,8 @@
 //! The folders with data (`data.rs`) are also here, and are removed by the same rules. They do not
 //! grow, so they are never replaced.
 
+mod transfer;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -21,6 +23,7 @@ use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use self::transfer::InUse;
 use super::account::Account;
 use super::folder::make_dir;
 use super::folders::{bytes, remove};
@@ -62,14 +65,22 @@ impl TaskFiles {
         user: &str,
         account: Option<Account>,
     ) -> Result<PathBuf, Refusal> {
-        self.cache(&format!("home of {user}"), account).await
+        self.cache(&home_of(user), account).await
     }
+}
+
+fn home_of(user: &str) -> String {
+    format!("home of {user}")
 }
 
 /// The name of a folder for tasks that run as this account. Names of users may contain anything,
 /// and another account could not use what is there.
 pub(super) fn name_for(account: Option<&Account>, whose: &str) -> String {
-    let uid = account.map_or_else(|| geteuid().as_raw(), |account| account.uid);
+    let uid = match account {
+        Some(Account { own: Some(own), .. }) => own.shared_uid,
+        Some(account) => account.uid,
+        None => geteuid().as_raw(),
+    };
     let hash = Sha256::digest(format!("{uid} {whose}"));
     hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -161,7 +161,12 @@ impl TaskFiles {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 make_root(&root, account.as_ref()).map(|()| false)
             }
-            folder => touch(&folder?).map(|()| true),
+            folder => {
+                let folder = folder?;
+                // Earlier tasks of the user may have had another id.
+                account.map_or(Ok(()), |account| fchown(&folder, None, Some(account.gid)))?;
+                touch(&folder).map(|()| true)
+            }
         };
         self.disk.run(look).await
     }

@@ -28,7 +28,7 @@ use super::programs::shown_program;
 pub(crate) type Variable = (ByteBuf, ByteBuf);
 
 /// Default search path for programs.
-pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// CPUs of this node that tasks may use. Cached, because the query is slow.
 static CPUS: LazyLock<usize> =

@@ -179,7 +179,9 @@ fn clear(top: &OwnedFd, name: &CStr) -> io::Result<()> {
 }
 
 /// What is in a folder.
-fn entries(folder: &OwnedFd) -> io::Result<impl Iterator<Item = Result<DirEntry, Errno>>> {
+pub(super) fn entries(
+    folder: &OwnedFd,
+) -> io::Result<impl Iterator<Item = Result<DirEntry, Errno>>> {
     Ok(Dir::read_from(folder)?.filter(|entry| {
         let name = entry.as_ref().map_or(&b""[..], |entry| entry.file_name().to_bytes());
         !matches!(name, b"." | b"..")

@@ -6,7 +6,10 @@
 
 use std::fs;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
+
+use tokio::net::TcpSocket;
 
 use super::processes::{all, task_of};
 
@@ -36,6 +39,35 @@ pub(super) fn listens(port: u16, task: &str) -> io::Result<bool> {
         true => Ok(true),
         false => Err(io::ErrorKind::AddrInUse.into()),
     }
+}
+
+/// A socket for this address that belongs to the owner of a task's private folder, who is the user
+/// of the task. Firewalls and servers then treat its connection like one of the task.
+pub(super) fn socket_of_owner(work: &Path, address: IpAddr) -> io::Result<TcpSocket> {
+    let new = if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+    let owner = fs::symlink_metadata(work)?;
+    as_owner(&owner, new)
+}
+
+/// Changes the ids of this thread only, and only those that new files and sockets get.
+#[cfg(target_os = "linux")]
+fn as_owner<T>(file: &fs::Metadata, act: impl FnOnce() -> T) -> T {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use nix::unistd::{setfsgid, setfsuid};
+
+    let gid = setfsgid(file.gid().into());
+    let uid = setfsuid(file.uid().into());
+    let done = act();
+    setfsuid(uid);
+    setfsgid(gid);
+    done
+}
+
+/// Tasks have the user of the daemon.
+#[cfg(not(target_os = "linux"))]
+fn as_owner<T>(_: &fs::Metadata, act: impl FnOnce() -> T) -> T {
+    act()
 }
 
 /// The sockets that listen on a port, as in the links of `/proc/PID/fd`. See proc_net(5).

@@ -1,7 +1,7 @@
 //! Runs tasks as processes of this machine, each under its own supervisor.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::backend::Backend;
 use super::copies::Project;
 use super::folder::cancel_start;
-use super::port::listens;
+use super::port::{listens, socket_of_owner};
 use super::programs::show_own_program;
 use super::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_failure};
 use super::recovery::Recovered;
@@ -141,11 +141,16 @@ impl Backend for ProcessBackend {
         tokio::task::spawn_blocking(move || listens(port, &task.to_string())).await?
     }
 
-    async fn connect(&self, _: &TaskControl, port: u16) -> io::Result<TcpStream> {
+    async fn connect(&self, task: TaskId, port: u16) -> io::Result<TcpStream> {
+        let connect = async |address: IpAddr| {
+            let work = self.files.work(task);
+            let socket = self.files.disk.run(move || socket_of_owner(&work, address));
+            in_time(socket).await?.connect((address, port).into()).await
+        };
         // Tasks use the network of the node.
-        match TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await {
+        match connect(Ipv4Addr::LOCALHOST.into()).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.map_err(|_| error)
+                connect(Ipv6Addr::LOCALHOST.into()).await.map_err(|_| error)
             }
             connected => connected,
         }

@@ -80,6 +80,9 @@ pub(crate) struct Start {
     /// The account that the task runs as, if it is not the supervisor's.
     #[serde(default)]
     pub(crate) account: Option<Account>,
+    /// Whether the task may connect only to its own abstract Unix sockets.
+    #[serde(default)]
+    pub(crate) separates_sockets: bool,
     /// The elements that run the command one after the other, if the job is an array.
     #[serde(default)]
     pub(crate) batch: Option<Batch>,

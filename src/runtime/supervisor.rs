@@ -295,7 +295,9 @@ impl<'a> Supervisor<'a> {
     }
 
     fn wait(&self, signals: &Signals) -> std::io::Result<()> {
-        let mut fds = vec![PollFd::new(&signals.children, PollFlags::IN)];
+        let mounts = self.entered.mounts.iter();
+        let mut fds: Vec<_> = mounts.map(|mounts| PollFd::new(mounts, PollFlags::PRI)).collect();
+        fds.push(PollFd::new(&signals.children, PollFlags::IN));
         fds.extend(self.listener.iter().map(|listener| PollFd::new(listener, PollFlags::IN)));
         fds.extend(self.control.poll_fd());
         fds.extend(self.outputs.iter().filter_map(Drain::poll_fd));
@@ -308,9 +310,14 @@ impl<'a> Supervisor<'a> {
             Timespec { tv_sec: left.as_secs().cast_signed(), tv_nsec: left.subsec_nanos().into() }
         });
         match poll(&mut fds, timeout.as_ref()) {
-            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
-            Err(error) => Err(error.into()),
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
         }
+        if fds[0].revents().contains(PollFlags::PRI) {
+            // Most programs run without a name.
+            let _ = sandbox::add_missing_names(self.start);
+        }
+        Ok(())
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -1,6 +1,6 @@
 //! Provides supervisors: those whose task has ended, and new ones from a fork server.
 
-use std::io;
+use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -31,6 +31,9 @@ pub(crate) struct SupervisorPool {
     hidden: Mutex<Vec<PathBuf>>,
     /// The socket of the fork server, once it was started.
     server: Mutex<Option<UnixStream>>,
+    /// The standard output of the fork server and of all supervisors, if somebody waits for their
+    /// end.
+    alive: Mutex<Option<PipeWriter>>,
     /// Supervisors that wait for a task, so that starting a task is faster.
     spares: Mutex<Vec<tokio::net::UnixStream>>,
 }
@@ -43,6 +46,7 @@ impl SupervisorPool {
             root,
             hidden: Mutex::default(),
             server: Mutex::default(),
+            alive: Mutex::default(),
             spares: Mutex::default(),
         }
     }
@@ -50,6 +54,14 @@ impl SupervisorPool {
     /// The same without isolation, and without a fork server yet.
     pub(super) fn unconfined(&self) -> Self {
         Self::new(self.program.clone(), self.root.clone())
+    }
+
+    /// A pipe that ends when this daemon and all its supervisors have ended. Call it before the
+    /// first supervisor starts.
+    pub(crate) fn lifetime(&self) -> io::Result<PipeReader> {
+        let (ended, alive) = io::pipe()?;
+        *self.alive.lock() = Some(alive);
+        Ok(ended)
     }
 
     /// Takes a waiting supervisor, if there is one. It may have died.
@@ -116,6 +128,7 @@ impl SupervisorPool {
         let (near, far) = UnixStream::pair()?;
         // Do not wait for a fork server that has stopped reading.
         near.set_nonblocking(true)?;
+        let alive = self.alive.lock().as_ref().map(PipeWriter::try_clone).transpose()?;
         let mut server = Command::new(&self.program)
             .arg(SUPERVISOR)
             .arg(&self.root)
@@ -124,7 +137,7 @@ impl SupervisorPool {
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::from(OwnedFd::from(far)))
-            .stdout(Stdio::null())
+            .stdout(alive.map_or_else(Stdio::null, Stdio::from))
             .stderr(Stdio::null())
             .kill_on_drop(false)
             .spawn()?;

@@ -1,12 +1,14 @@
 //! Jobs over several nodes.
 
 use std::collections::BTreeMap;
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
 use gpuvine::api::JobStatus;
 use testnet::live::mesh::{Mesh, Node, Program, View};
 
+use crate::isolation::with_own_ids;
 use crate::support::{Fifo, all_free, code, gpuvine, mesh, program, skipped, text};
 
 /// Runs a script on two nodes with two GPUs each.
@@ -262,7 +264,9 @@ exit $1"#;
 
 #[tokio::test]
 async fn a_script_of_slurm_runs_once_and_starts_processes_on_all_nodes() {
-    let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
+    let nodes = [("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")];
+    let mesh = Mesh::start(&with_own_ids(), &nodes).await.unwrap();
+    std::fs::set_permissions(mesh.root(), Permissions::from_mode(0o755)).unwrap();
     let alpha = &mesh.nodes[0];
     let script = mesh.root().join("job.sh");
     std::fs::write(&script, SCRIPT).unwrap();
@@ -284,6 +288,7 @@ async fn a_script_of_slurm_runs_once_and_starts_processes_on_all_nodes() {
     }
     // All processes get the signal, once, and can save their work.
     let begun = Fifo::new(mesh.root().join("begun"));
+    std::fs::set_permissions(&begun.path, Permissions::from_mode(0o666)).unwrap();
     let script = format!(
         "trap 'echo saved $RANK' TERM; [ $RANK = 0 ] || echo > {}; sleep 1000 & wait; wait",
         begun.path.display()
@@ -322,7 +327,7 @@ async fn mpirun_starts_programs_on_all_nodes() {
     let [mpirun, hello] = [("mpirun", MPIRUN), ("hello", HELLO)].map(|(name, script)| {
         let path = mesh.root().join(name);
         std::fs::write(&path, script).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        std::fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
         path.to_str().unwrap().to_owned()
     });
     for expected in [0, 3] {

@@ -239,7 +239,7 @@ async fn serve(listener: TcpListener) {
 }
 
 /// `gpuvine forward`, after it has printed its URL.
-async fn forward(node: &Node, job: &str, port: u16) -> (Child, u16) {
+pub(crate) async fn forward(node: &Node, job: &str, port: u16) -> (Child, u16) {
     let mut forward = node.gpuvine(&["forward", job, &port.to_string()]);
     let mut forward = forward.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut url = String::new();

@@ -61,6 +61,15 @@ pub(crate) fn as_somebody(mesh: &Mesh) -> Program {
     Program { path: "setpriv".into(), prefix }
 }
 
+/// Runs the program with its default for `task_user`. For root, `Node` sets that option unless the
+/// program names a user.
+pub(crate) fn with_own_ids() -> Program {
+    if !rustix::process::geteuid().is_root() {
+        return program();
+    }
+    Program { path: "setpriv".into(), prefix: vec!["--reuid=0".into(), program().path.into()] }
+}
+
 /// A copy of the program that all users can execute.
 fn copy(mesh: &Mesh) -> PathBuf {
     let copy = mesh.root().join("gpuvine");
@@ -76,8 +85,7 @@ pub(crate) async fn isolated(as_root: bool) -> Mesh {
     std::fs::set_permissions(mesh.root(), Permissions::from_mode(0o755)).unwrap();
     let gpus = ["--gpus", "sim:1xA100-80G"];
     if as_root {
-        let user = [&gpus[..], &["--task-user", "nobody"]].concat();
-        mesh.add(&program(), "alpha", &user).await.unwrap();
+        mesh.add(&with_own_ids(), "alpha", &gpus).await.unwrap();
         return mesh;
     }
     let Program { path, prefix } = match rustix::process::geteuid().is_root() {

@@ -72,7 +72,7 @@ impl Executor {
         let connected = match to {
             // Another task may have taken the port since the last connection.
             AccessTo::Port(port) => match backend.listens(task.task, port).await {
-                Ok(true) => backend.connect(control, port).await.map(boxed),
+                Ok(true) => backend.connect(task.task, port).await.map(boxed),
                 Ok(false) => Err(ErrorKind::ConnectionRefused.into()),
                 Err(error) => Err(error),
             },

@@ -18,7 +18,7 @@ impl Launcher {
         record: &LeaseRecord,
         (gpus, gpu_files): (&[(GpuUuid, u32)], Option<Vec<PathBuf>>),
         offer: Offer,
-        runs_as: TaskUser,
+        runs_as: &TaskUser,
         team: Option<&TeamContext>,
     ) -> Start {
         let task = record.task;
@@ -45,7 +45,8 @@ impl Launcher {
         Start {
             folder: bytes(self.files.folder(task)),
             env,
-            account: runs_as.account,
+            account: runs_as.account.clone(),
+            separates_sockets: self.accounts.separates_sockets,
             command: offer.command,
             output_max: self.output_max,
             grace_ms: self.grace_ms(),

@@ -16,7 +16,7 @@ use crate::runtime::{Lane, Limits, ProcessBackend, TaskFiles};
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
 
-/// The launcher and, if tasks are not isolated, the reason.
+/// The launcher and, if tasks are not fully isolated, what is missing and why.
 pub(super) async fn launcher(
     config: &Config,
     member: &Identity,
@@ -29,8 +29,8 @@ pub(super) async fn launcher(
     let files = TaskFiles::open(tasks.clone())
         .with_context(|| format!("cannot create {}", tasks.display()))?;
     let backend = ProcessBackend::new(files.clone(), program);
-    let accounts = Accounts::new(config, member.own.user())?;
-    let isolation = isolate(config, &backend.supervisors, accounts.default()).await;
+    let mut accounts = Accounts::new(config, member.own.user())?;
+    let isolation = isolate(config, member.mesh, &backend.supervisors, &mut accounts).await;
     let launcher = Launcher {
         backend,
         files,

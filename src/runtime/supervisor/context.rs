@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::sandbox::{self, Sandbox};
 use super::temporary::Temporary;
 use crate::model::files::PROJECT_DIR;
+use crate::runtime::abstract_sockets;
 use crate::runtime::control_groups::{ControlGroups, Group};
 use crate::runtime::copies::Project;
 use crate::runtime::environment::team::HOST_FILE;
@@ -25,6 +26,8 @@ pub(super) struct SupervisorContext {
     trail: Trail,
     /// Limits the tasks.
     pub(super) group: Option<Group>,
+    /// Whether this process, and so each of its tasks, reaches only its own abstract sockets.
+    has_own_sockets: bool,
 }
 
 /// What a supervisor keeps while a task runs.
@@ -35,6 +38,8 @@ pub(super) struct Entered {
     pub(super) temporary: Temporary,
     /// A message for the user, before the output of the command.
     pub(super) notice: Option<String>,
+    /// Reports changes of the task's mounts, if the name of its id depends on them.
+    pub(super) mounts: Option<File>,
 }
 
 impl SupervisorContext {
@@ -46,7 +51,7 @@ impl SupervisorContext {
         let [tasks, _open_files, covered, emptied @ ..] = arguments else {
             let trail = Trail::own(false)?;
             let group = groups.group(trail.supervisor()).ok();
-            return Ok(Some(Self { sandbox: None, trail, group }));
+            return Ok(Some(Self { sandbox: None, trail, group, has_own_sockets: false }));
         };
         if !sandbox::enter_namespaces()? {
             return Ok(None);
@@ -57,7 +62,7 @@ impl SupervisorContext {
         let sandbox = Sandbox::new(tasks.as_ref(), covered.as_ref(), emptied, groups)?;
         // Some kernels cannot do this. Most programs do not need it.
         let _ = sandbox::spread_process_ids(trail.supervisor());
-        Ok(Some(Self { sandbox: Some(sandbox), trail, group }))
+        Ok(Some(Self { sandbox: Some(sandbox), trail, group, has_own_sockets: false }))
     }
 
     /// Enters a task's folder and takes the task. Completes `start` with the paths that the task
@@ -96,7 +101,12 @@ impl SupervisorContext {
         let is_private = self.sandbox.as_mut().map_or(Ok(false), |it| it.make_private(start))?;
         let notice = self.place_project(start, is_private)?;
         temporary.name(start, is_private)?;
-        Ok(Entered { _locks: locks, temporary, notice })
+        let mounts = self.sandbox.as_ref().map_or(Ok(None), |it| it.show_names(start))?;
+        if start.separates_sockets && !self.has_own_sockets {
+            abstract_sockets::separate()?;
+            self.has_own_sockets = true;
+        }
+        Ok(Entered { _locks: locks, temporary, notice, mounts })
     }
 
     /// Lets a task with files start in them, at the path that they have on the user's machine if

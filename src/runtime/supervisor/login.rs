@@ -12,7 +12,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use nix::mount::{MsFlags, mount};
+use nix::errno::Errno;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::ForkResult;
 
@@ -82,7 +83,12 @@ pub(super) fn replace(path: &str, contents: Vec<u8>) -> io::Result<()> {
     fs::write(&name, contents)?;
     let shown = fs::set_permissions(&name, fs::Permissions::from_mode(0o644)).and_then(|()| {
         let none = None::<&str>;
-        Ok(mount(Some(name.as_str()), path, none, MsFlags::MS_BIND, none)?)
+        let cover = || mount(Some(name.as_str()), path, none, MsFlags::MS_BIND, none);
+        match cover() {
+            // Nothing can be mounted on the removed file of an earlier call.
+            Err(Errno::ENOENT) => Ok(umount2(path, MntFlags::MNT_DETACH).and_then(|()| cover())?),
+            covered => Ok(covered?),
+        }
     });
     // The mount keeps the file.
     fs::remove_file(name)?;

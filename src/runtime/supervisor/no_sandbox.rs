@@ -1,6 +1,7 @@
 //! Replaces `sandbox.rs` on systems without namespaces.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -22,6 +23,10 @@ pub(super) fn hide_other_gpus(_: &[ByteBuf]) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+pub(super) fn add_missing_names(_: &Start) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(super) enum Sandbox {}
 
 impl Sandbox {
@@ -30,6 +35,10 @@ impl Sandbox {
     }
 
     pub(super) fn show(&mut self, _: &Start) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub(super) fn show_names(&self, _: &Start) -> io::Result<Option<File>> {
         match *self {}
     }
 

@@ -17,6 +17,7 @@
 mod gpu_files;
 mod mirror;
 mod mounts;
+mod names;
 mod overlay;
 mod private;
 mod project_path;
@@ -38,6 +39,7 @@ use rustix::process::{DumpableBehavior, fchdir, set_dumpable_behavior, umask};
 
 pub(super) use self::gpu_files::hide_other_gpus;
 use self::mirror::Mirror;
+pub(super) use self::names::add_missing as add_missing_names;
 use super::login::replace;
 use super::server::fork_alone;
 use crate::runtime::account::Account;
@@ -197,6 +199,12 @@ impl Sandbox {
             let _ = replace(HOSTS, with_hosts(&machine, &start.hosts).into());
         }
         Ok(())
+    }
+
+    /// Gives the id of the task a name. After the returned file has become urgent for `poll`, call
+    /// [`add_missing_names`].
+    pub(super) fn show_names(&self, start: &Start) -> io::Result<Option<File>> {
+        names::show(start)
     }
 
     /// Gives the task its own `/tmp` and `/dev/shm`. Returns whether `/tmp` is its own.

@@ -8,7 +8,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::run;
-use crate::support::{mesh, on_all_nodes, skipped};
+use crate::isolation::with_own_ids;
+use crate::support::{on_all_nodes, skipped};
 
 /// One node, and what `make_index.py` creates at `url`.
 pub(super) struct Lab {
@@ -26,7 +27,7 @@ impl Lab {
             ));
             return None;
         }
-        let mesh = mesh(&[("alpha", "none")]).await;
+        let mesh = Mesh::start(&with_own_ids(), &[("alpha", "none")]).await.unwrap();
         let root = mesh.root().join("index");
         fs::create_dir(&root).unwrap();
         let mut make = std::process::Command::new("python3");

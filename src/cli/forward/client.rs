@@ -1,0 +1,86 @@
+//! Finds out who has connected to a forwarded port. Every user of the machine can reach localhost,
+//! and the port may lead to a notebook that runs what it is sent.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+
+use tokio::net::TcpStream;
+
+/// The tables of TCP sockets, see proc_net(5). Other systems than Linux have none.
+const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
+
+/// A table that changes while it is read may lack a socket.
+const READS_MAX: usize = 3;
+
+/// Whether the client of a connection is this user or root. Also true if the system does not tell.
+pub(super) async fn is_own(stream: &TcpStream) -> bool {
+    let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
+    let look = move || {
+        let tables = TABLES.iter().cycle().take(READS_MAX * TABLES.len());
+        tables.flat_map(fs::read_to_string).find_map(|table| owner(&table, client, server))
+    };
+    match tokio::task::spawn_blocking(look).await {
+        Ok(Some(Owner::User(uid))) => uid == 0 || uid == rustix::process::geteuid().as_raw(),
+        Ok(Some(Owner::Gone)) | Err(_) => false,
+        // A client that has reset the connection is in no table either.
+        Ok(None) => stream.peer_addr().is_ok(),
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Owner {
+    User(u32),
+    /// The client has closed its socket, which the table then shows as one of root.
+    Gone,
+}
+
+/// The owner of the socket at `client` that is connected to `server`.
+fn owner(table: &str, client: SocketAddr, server: SocketAddr) -> Option<Owner> {
+    table.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_ascii_whitespace().take(10).collect();
+        let [_, from, to, _, _, _, _, uid, _, inode] = fields[..] else { return None };
+        let is = |text, wanted: SocketAddr| address(text) == Some((wanted.ip(), wanted.port()));
+        if !is(from, client) || !is(to, server) {
+            return None;
+        }
+        Some(uid.parse().ok().filter(|_| inode != "0").map_or(Owner::Gone, Owner::User))
+    })
+}
+
+/// Parses an address, whose groups of four bytes are in the machine's order.
+fn address(text: &str) -> Option<(IpAddr, u16)> {
+    let (digits, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for at in (0..digits.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(digits.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(bytes) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    Some((ip, u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Otherwise anybody could send a request and close the socket before it is looked up.
+    #[tokio::test]
+    async fn a_client_that_is_gone_is_not_taken_for_root() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for resets in [false, true] {
+            let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(is_own(&stream).await);
+            let linger = resets.then_some(std::time::Duration::ZERO);
+            rustix::net::sockopt::set_socket_linger(&client, linger).unwrap();
+            drop(client);
+            let _ = stream.read(&mut [0]).await;
+            assert!(!is_own(&stream).await);
+        }
+    }
+}
