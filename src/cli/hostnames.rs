@@ -3,6 +3,7 @@
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use crate::model::text::printable;
 
 /// Where a task finds the names of the nodes of its job.
 const NODES: &str = "SLURM_JOB_NODELIST";
@@ -37,5 +38,6 @@ pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Res
             names.split(',').map(str::to_owned).collect()
         }
     };
-    printer.value(&names, |names| names.join("\n"))
+    printer
+        .value(&names, |names| names.iter().map(|it| printable(it)).collect::<Vec<_>>().join("\n"))
 }

@@ -13,6 +13,9 @@ use super::terminal::line_end;
 use crate::api::ErrorBody;
 use crate::model::text::{printable, printable_json};
 
+const BOLD: &str = "\x1b[1m";
+const PLAIN: &str = "\x1b[0m";
+
 /// Prints data and messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
@@ -27,6 +30,7 @@ impl Printer {
     }
 
     /// Prints a value: with `--json` as JSON, otherwise as the text that `words` returns.
+    /// Nothing in it can control the terminal: it may contain text from other nodes.
     pub(crate) fn value<T: Serialize>(
         &self,
         value: &T,
@@ -34,9 +38,21 @@ impl Printer {
     ) -> Result<Exit, Failure> {
         let text = match self.json {
             true => printable_json(&serde_json::to_string_pretty(value).map_err(io::Error::other)?),
-            false => words(value),
+            false => self.clean(&words(value)),
         };
         self.line(&text)
+    }
+
+    /// Makes each line printable. The header of a table stays bold.
+    fn clean(&self, text: &str) -> String {
+        let clean = |(number, line): (usize, &str)| {
+            let header = line.strip_prefix(BOLD).and_then(|line| line.strip_suffix(PLAIN));
+            match header.filter(|_| self.color && number == 0) {
+                Some(header) => format!("{BOLD}{}{PLAIN}", printable(header)),
+                None => printable(line),
+            }
+        };
+        text.split('\n').enumerate().map(clean).collect::<Vec<_>>().join("\n")
     }
 
     /// Prints a line of data. A closed pipe is not an error.
@@ -91,7 +107,7 @@ impl Printer {
         table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
         let text = table.trim_fmt();
         match text.split_once('\n') {
-            Some((head, rest)) if self.color => format!("\x1b[1m{head}\x1b[0m\n{rest}"),
+            Some((head, rest)) if self.color => format!("{BOLD}{head}{PLAIN}\n{rest}"),
             _ => text,
         }
     }
@@ -112,5 +128,19 @@ pub(crate) fn ago(time: Option<&str>, now: u64) -> String {
         Some(seconds @ 120..7_200) => format!("{}m", seconds / 60),
         Some(seconds @ 7_200..172_800) => format!("{}h", seconds / 3_600),
         Some(seconds) => format!("{}d", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_escape_sequence_is_printed_but_that_of_a_header() {
+        let printer = Printer { json: false, color: true };
+        let table = printer.table(&["X"], vec![vec!["a".into()]]);
+        assert_eq!(printer.clean(&table), table);
+        let told = printer.clean("a\x1b[2J failed\n\x1b[1mb\x1b[0m\r\u{9b}");
+        assert_eq!(told.replace('\u{fffd}', "?"), "a?[2J failed\n?[1mb?[0m??");
     }
 }

@@ -8,6 +8,7 @@ use super::task_files::tell_left_files;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{DeliveryState, JobStatus, JobView, NO_ANSWER, NO_SUCH_JOB, messages};
 use crate::clock;
+use crate::model::text::printable;
 use crate::model::time::Duration;
 
 /// Shortest time between two requests.
@@ -34,7 +35,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
             let line = messages::with_reason(&format!("{} {}", job.id, job.state), job);
             messages::results(job).into_iter().fold(line, |line, told| format!("{line}; {told}"))
         };
-        jobs.iter().map(line).collect::<Vec<_>>().join("\n")
+        jobs.iter().map(|job| printable(&line(job))).collect::<Vec<_>>().join("\n")
     })?;
     if let [job] = jobs.as_slice() {
         tell_left_files(client, &job.id, printer).await;

@@ -4,7 +4,7 @@
 //! themselves GPUs by setting a variable. The names are those that scripts already read: CUDA's and
 //! the container runtime's, Slurm's, and `GPUVINE_*` for the same values.
 
-pub(super) mod network;
+pub(crate) mod network;
 pub(crate) mod team;
 
 use std::collections::HashSet;

@@ -5,9 +5,18 @@ if [ "$1 $2" != "show hostnames" ] && [ "$1 $2" != "show hostname" ]; then
     echo "scontrol: gpuvine has only \`scontrol show hostnames\`" >&2
     exit 1
 fi
-echo "${3:-$SLURM_JOB_NODELIST}" | tr , '\n' | while read -r name; do
+# Other nodes choose their names, so a name is never a pattern, and `echo` could read escapes in it.
+lines() {
+    printf '%s\n' "$1" | tr , '\n'
+}
+address_of() {
+    lines "$SLURM_JOB_NODELIST" | paste -d ' ' - "$GPUVINE_HOSTFILE" |
+        while read -r node address _; do
+            [ "$node" = "$1" ] && printf %s "$address" && break
+        done
+}
+lines "${3:-$SLURM_JOB_NODELIST}" | while read -r name; do
     address=''
-    [ "$GPUVINE_HOSTFILE" ] && address=$(echo "$SLURM_JOB_NODELIST" | tr , '\n' |
-        paste -d ' ' - "$GPUVINE_HOSTFILE" | sed -n "s/^$name \([^ ]*\) .*/\1/p" | head -n 1)
-    echo "${address:-$name}"
+    [ "$GPUVINE_HOSTFILE" ] && address=$(address_of "$name")
+    printf '%s\n' "${address:-$name}"
 done

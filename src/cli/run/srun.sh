@@ -123,7 +123,7 @@ address() {
 # Whether `--nodelist` names a node, or is missing.
 is_named() {
     [ "$names" ] && [ "$SRUN_NODES" ] || return 0
-    name=$(echo "$SLURM_JOB_NODELIST" | cut -d , -f "$(($1 + 1))")
+    name=$(printf '%s\n' "$SLURM_JOB_NODELIST" | cut -d , -f "$(($1 + 1))")
     case ,$names, in *",$name,"* | *",$(address "$1"),"*) ;; *) return 1 ;; esac
 }
 

@@ -4,8 +4,10 @@
 #[cfg(test)]
 mod tests;
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -24,6 +26,7 @@ use crate::model::files::FileHash;
 use crate::model::grant::Refusal;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+use crate::runtime::environment::{PATH, network};
 use crate::runtime::{Account, DataFolder, Download, Lane, Space};
 
 /// How often curl may fail in a row without having got more of the file than before. The time
@@ -44,7 +47,10 @@ const VERSION: &str = "user.gpuvine.version";
 /// The options of curl. It gives up when it has got nothing for a minute. It reads the address from
 /// its input: that may contain a key, and others can see the arguments. Only the verbose output has
 /// the headers in all versions of curl, and at once.
-const OPTIONS: [&str; 16] = [
+const OPTIONS: [&str; 17] = [
+    // Ignores `.curlrc`, but only as the first option. Tasks may be able to write that file, and
+    // curl runs outside of their sandbox, where it can read the keys of the node.
+    "-q",
     "--config",
     "-",
     "--globoff",
@@ -204,6 +210,11 @@ async fn start_curl(
     room: u64,
 ) -> Result<Child, Refusal> {
     let mut curl = Command::new("curl");
+    // The daemon's own search path may have folders that tasks can write.
+    curl.env_clear().env("PATH", PATH);
+    for (name, value) in network::inherited(&[]) {
+        curl.env(OsStr::from_bytes(&name), OsStr::from_bytes(&value));
+    }
     curl.args(OPTIONS).arg("--max-filesize").arg(room.to_string());
     if let Some((start, version)) = rest {
         curl.arg("--continue-at").arg(start.to_string());
@@ -213,12 +224,13 @@ async fn start_curl(
         curl.uid(account.uid).gid(account.gid);
     }
     let file = download.file.try_clone().map_err(disk_error)?;
-    curl.env_remove("GPUVINE_JOIN").current_dir(Path::new("/")).kill_on_drop(true);
+    curl.current_dir(Path::new("/")).kill_on_drop(true);
     let curl = curl.stdin(Stdio::piped()).stdout(file).stderr(Stdio::piped()).spawn();
     let mut curl = curl.map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => {
-            refuse("it has no curl, which downloads data: install it there", true)
-        }
+        io::ErrorKind::NotFound => refuse(
+            "it has no curl, which downloads data: install it there in /usr/bin or /usr/local/bin",
+            true,
+        ),
         _ => refuse(format!("cannot run curl: {error}"), true),
     })?;
     if let Some(mut input) = curl.stdin.take() {

@@ -29,7 +29,7 @@ static OF_DAEMON: LazyLock<Vec<Variable>> = LazyLock::new(|| {
 });
 
 /// Those of the daemon's variables that the user has not set, in upper case or in lower case.
-pub(super) fn inherited(user: &[Variable]) -> impl Iterator<Item = Variable> {
+pub(crate) fn inherited(user: &[Variable]) -> impl Iterator<Item = Variable> {
     let is_set = |name: &[u8]| user.iter().any(|(set, _)| set.eq_ignore_ascii_case(name));
     OF_DAEMON.iter().filter(move |(name, _)| !is_set(name)).cloned()
 }

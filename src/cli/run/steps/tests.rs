@@ -375,3 +375,25 @@ fn a_signal_for_srun_reaches_its_processes_once() {
     assert_eq!(output.next().map(Result::unwrap), None);
     assert_eq!(srun.wait().unwrap().code(), Some(7));
 }
+
+/// Other nodes choose their names.
+#[test]
+fn names_of_nodes_are_compared_as_text() {
+    let folder = tempfile::tempdir().unwrap();
+    let hosts = folder.path().join("hosts");
+    let names = ["ab", "a.", "x/y/;w${IFS}written;#", r"c\0054d", "*", "-n"];
+    let lines: Vec<String> = (1..=names.len()).map(|last| format!("10.0.0.{last}")).collect();
+    fs::write(&hosts, lines.join(" slots=1\n") + " slots=1\n").unwrap();
+    let run = |script: &str, arguments: &[&str]| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script, "sh"]).args(arguments).current_dir(&folder);
+        shell.env("GPUVINE_HOSTFILE", &hosts).env("SLURM_JOB_NODELIST", names.join(","));
+        shell.env("SRUN_NODES", names.len().to_string()).env("TMPDIR", folder.path());
+        shell.env("CUDA_VISIBLE_DEVICES", "-1").output().unwrap()
+    };
+    let listed = run(SCONTROL, &["show", "hostnames"]);
+    assert_eq!(String::from_utf8_lossy(&listed.stdout), lines.join("\n") + "\n", "{listed:?}");
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+    let told = run(SRUN, &["-w", "d", "true"]).stderr;
+    assert!(String::from_utf8_lossy(&told).contains("the job has no node d"));
+}
