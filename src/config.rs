@@ -1,6 +1,8 @@
 //! The daemon's configuration: options, environment variables, `config.toml` and defaults, in this
 //! order. Also the paths that the command line uses too.
 
+pub(crate) mod machine;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -265,8 +267,9 @@ impl Config {
     /// Reads the file in the state folder, and applies the options.
     ///
     /// # Errors
-    /// If the file cannot be read or is invalid.
+    /// If the file cannot be read or is invalid, or the folder belongs to another machine.
     pub fn resolve(paths: Paths, options: Options) -> Result<Self> {
+        machine::check(&paths.dir)?;
         let mut config = read(&paths.dir.join("config.toml"))?;
         if !KEEP_JOBS.contains(&config.keep_jobs) {
             let (found, (least, most)) = (config.keep_jobs, KEEP_JOBS.into_inner());

@@ -96,6 +96,11 @@ impl From<ClientError> for Failure {
                 let told = format!("no permission to use the daemon's socket {}", socket.display());
                 let error = ApiError::new("daemon_unreachable", told);
                 Self { exit: Exit::Unreachable, error }.hint(match group_of(socket) {
+                    _ if is_private(socket) => {
+                        "only its owner can use it: start your own daemon with `gpuvine up`, or \
+                         one for all users with `sudo gpuvine service install`"
+                            .into()
+                    }
                     Some(group) => format!(
                         "join the group {group}: `sudo usermod -aG {group} USER`, then log in \
                          again"
@@ -109,6 +114,11 @@ impl From<ClientError> for Failure {
             }
         }
     }
+}
+
+/// Whether a socket is that of a daemon without root, which serves only its own user.
+fn is_private(socket: &Path) -> bool {
+    socket.metadata().is_ok_and(|found| found.mode() & 0o077 == 0)
 }
 
 /// The group that can use a socket. `None` if it is the group of root.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::inbox::Inbox;
+use crate::config::machine::is_on_nfs;
 use crate::core::node::Input;
 use crate::model::time::Duration;
 use crate::runtime::Space;
@@ -12,15 +13,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Logs and returns a warning if the state folder is on NFS.
 pub(super) fn network_warning(folder: &Path) -> Option<String> {
-    #[cfg(target_os = "linux")]
-    let is_on_nfs = rustix::fs::statfs(folder).ok()?.f_type == rustix::fs::NFS_SUPER_MAGIC;
-    #[cfg(not(target_os = "linux"))]
-    let is_on_nfs = false;
     let warning = format!(
         "{} is on NFS, where podman cannot store images: use --dir with a folder on a local disk",
         folder.display()
     );
-    is_on_nfs.then_some(warning).inspect(|warning| tracing::warn!("{warning}"))
+    is_on_nfs(folder).then_some(warning).inspect(|warning| tracing::warn!("{warning}"))
 }
 
 /// Tells the event loop when the disk becomes full and when it has space again.

@@ -33,7 +33,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post, put};
 use axum::serve::IncomingStream;
 use serde::Deserialize;
-use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -45,6 +44,7 @@ use self::revision::Revisions;
 use super::deliveries::Deliveries;
 use super::inbox::{self, Inbox};
 use super::links::Streams;
+use super::start::socket::ApiSocket;
 use super::unix_users;
 use crate::api::{
     AMBIGUOUS_JOB, ApiError, ErrorBody, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY,
@@ -261,7 +261,7 @@ fn with_layers(router: Router<Api>, api: Api) -> Router {
 
 /// Serves local clients, and other nodes.
 pub(super) async fn serve(
-    listener: UnixListener,
+    listener: ApiSocket,
     remote_clients: mpsc::Receiver<RemoteClient>,
     inbox: Inbox,
     streams: Streams,

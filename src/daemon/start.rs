@@ -4,7 +4,7 @@ mod identity;
 mod launcher;
 mod machines;
 mod network;
-mod socket;
+pub(super) mod socket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Tasks of different users cannot reach each other.
 
+mod local;
+
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::cli::exit::Failure;
 use crate::config::Paths;
+use crate::config::machine::machine_id;
 
 /// The text of the unit: a system service if there is a group, otherwise a user's service.
 pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result<String, Failure> {
@@ -16,19 +17,19 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
              LimitMEMLOCK=infinity\n"
         )
     };
-    let (network, machine, target) = match group {
+    let (when, machine, target) = match group {
         Some(group) => (
-            "After=network-online.target\nWants=network-online.target\n",
+            "After=network-online.target\nWants=network-online.target\n".into(),
             machine(group),
             "multi-user.target",
         ),
-        None => ("", String::new(), "default.target"),
+        None => (only_here(), String::new(), "default.target"),
     };
     Ok(format!(
         "# Written by `gpuvine service install`.\n\
          [Unit]\n\
          Description=gpuvine daemon\n\
-         {network}\n\
+         {when}\n\
          [Service]\n\
          Type=notify\n\
          ExecStart={program} up --dir {dir} --socket {socket}\n\
@@ -44,10 +45,20 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
          KillMode=process\n\
          OOMPolicy=continue\n\
          TasksMax=infinity\n\
+         # Otherwise a reload of systemd can move tasks out of the groups that limit them.\n\
+         Delegate=yes\n\
          \n\
          [Install]\n\
          WantedBy={target}\n"
     ))
+}
+
+/// Keeps a user's service from starting on other machines that share the user's home.
+fn only_here() -> String {
+    let name = || hostname::get().ok()?.into_string().ok();
+    let is_plain = |host: &String| host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
+    let Some(host) = machine_id().or_else(name).filter(is_plain) else { return String::new() };
+    format!("# Other machines may share this home.\nConditionHost={host}\n")
 }
 
 /// Quotes a path for `ExecStart=`.
@@ -85,6 +96,7 @@ mod tests {
         assert!(system.contains("\nGroup=lab\n"));
         assert!(system.contains("\nExecStart=\"/g\" up --dir \"/d\" --socket \"/s\"\n"));
         let user = unit(Path::new("/g"), &paths, None).unwrap();
+        assert!([&system, &user].iter().all(|unit| unit.contains("\nDelegate=yes\n")));
         assert!(!user.contains("Group=") && user.contains("\nWantedBy=default.target\n"));
     }
 }

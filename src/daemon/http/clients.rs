@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use axum::serve::Listener;
 use rustix::process::{Resource, getrlimit};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::daemon::start::socket::ApiSocket;
 
 /// Most connections of one user, if the daemon may open enough files. An attached user needs two.
 const CONNECTIONS_MAX: u64 = 4_096;
@@ -20,7 +22,7 @@ const PART_OF_FILES: u64 = 8;
 /// The socket of the API.
 #[derive(Debug)]
 pub(super) struct LocalClients {
-    listener: UnixListener,
+    listener: ApiSocket,
     /// How many more connections each user may open. Tasks count apart from their users.
     free: HashMap<(Option<u32>, bool), Arc<Semaphore>>,
     most: usize,
@@ -37,7 +39,7 @@ pub(super) struct LocalClient {
 }
 
 impl LocalClients {
-    pub(super) fn new(listener: UnixListener) -> Self {
+    pub(super) fn new(listener: ApiSocket) -> Self {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         // At most `CONNECTIONS_MAX`.
         let most = (files / PART_OF_FILES).min(CONNECTIONS_MAX) as usize;
@@ -66,7 +68,7 @@ impl Listener for LocalClients {
 
     async fn accept(&mut self) -> (UnixStream, LocalClient) {
         loop {
-            let (stream, _) = Listener::accept(&mut self.listener).await;
+            let stream = self.listener.accept().await;
             if let Some(client) = self.admit(&stream) {
                 return (stream, client);
             }
@@ -105,7 +107,8 @@ mod tests {
     async fn a_user_with_too_many_connections_gets_no_more_until_one_is_closed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("socket");
-        let mut clients = LocalClients::new(UnixListener::bind(&path).unwrap());
+        let paths = crate::config::Paths { dir: folder.path().into(), socket: path.clone() };
+        let mut clients = LocalClients::new(ApiSocket::bind(paths).unwrap());
         clients.most = 2;
         let connect = || UnixStream::connect(&path);
         let _users = [connect().await.unwrap(), connect().await.unwrap()];

@@ -1,7 +1,7 @@
 //! Starts what runs tasks, and what keeps their files.
 
 use super::identity::Identity;
-use crate::config::Config;
+use crate::config::{Config, machine};
 use crate::core::executor::ledger;
 use crate::core::node::Input;
 use crate::daemon::accounts::Accounts;
@@ -24,6 +24,10 @@ pub(super) async fn launcher(
     inbox: &Inbox,
     (job_files, gpus): (Files, Gpus),
 ) -> Result<(Arc<Launcher>, Option<String>)> {
+    if let Err(error) = machine::record(&config.paths.dir) {
+        // The daemon must start also on a full disk.
+        tracing::warn!(%error, "cannot record that the state folder belongs to this machine");
+    }
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let tasks = config.paths.dir.join("tasks");
     let files = TaskFiles::open(tasks.clone())
