@@ -2,6 +2,7 @@
 //!
 //! JSON over HTTP/1.1 on a Unix socket. Times are UTC in ISO 8601. See `docs/api.md`.
 
+pub(crate) mod admin;
 pub mod attach;
 pub mod client;
 mod codes;
@@ -142,6 +143,9 @@ pub struct NodeView {
     /// The user who owns all jobs that are submitted on it, if its membership names one.
     #[serde(default)]
     pub user: Option<String>,
+    /// Whether its membership has the role `admin`.
+    #[serde(default)]
+    pub admin: bool,
 }
 
 /// `GET /v1/jobs`: one job.

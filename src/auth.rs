@@ -14,13 +14,20 @@
 //! A ticket is for one machine, unless it allows more. Every member remembers which machines used
 //! which ticket and refuses any others; [`Tickets`] describes the limits of this.
 //!
-//! The founder can expel machines for good, see [`Expelled`].
+//! An admin signs tickets with the key of its node; they carry the tokens that lead back to the
+//! mesh key. What admins do is a set of signed acts that every member stores (`acts.rs`). Acts can
+//! end memberships (`bans.rs`). Earlier versions know only the mesh key's [`Expelled`].
 //!
 //! Nothing here reads a clock or a file: `now` is an argument. Only a Biscuit's ephemeral keys come
 //! from the system's random generator.
 
+mod act;
+mod acts;
+mod bans;
 mod credential;
+mod digest;
 mod expulsion;
+mod lineage;
 mod membership;
 mod mesh_key;
 mod roles;
@@ -30,13 +37,22 @@ mod ticket;
 mod tickets;
 mod token;
 
+pub(crate) use self::act::{Act, ActError, Actor, Deed, Envelope};
+pub(crate) use self::acts::{
+    ACTS_MAX, Acts, Arrivals, Decisions, Page, Pull, RECEIVED_MAX, WITH_BANS_MAX,
+};
+pub(crate) use self::bans::Subject;
 pub use self::credential::{
     AuthError, Credential, Endorsed, Endorsement, EndorsementInfo, Member, TicketUse, verify,
 };
+pub(crate) use self::digest::Digest;
 pub use self::expulsion::{EXPELLED_MAX, Expelled, Expulsion};
+pub use self::lineage::TicketId;
+pub(crate) use self::membership::Known;
 pub use self::membership::Membership;
+pub(crate) use self::mesh_key::Signer;
 pub use self::mesh_key::{Grantee, MeshKey};
 pub use self::roles::{ParseRoleError, Roles};
 pub use self::ticket::{TICKET_TEXT_MAX, Ticket, TicketError};
 pub use self::tickets::{TicketChange, Tickets, Use, Used};
-pub use self::token::{TICKET_USES_MAX, TicketId, Token, TokenError};
+pub use self::token::{TICKET_USES_MAX, Token, TokenError};

@@ -3,6 +3,7 @@
 mod adopt;
 mod args;
 mod attach;
+mod audit;
 mod cancel;
 mod completions;
 mod copy;
@@ -18,12 +19,15 @@ mod init;
 mod invite;
 mod jobs;
 mod leave;
+mod limits;
 mod logs;
 mod ls;
 mod nodes;
 mod notice;
 mod output;
 mod ranks;
+mod remove;
+mod revoke;
 mod run;
 mod saved_text;
 mod secret;
@@ -78,6 +82,8 @@ enum Command {
     Adopt(adopt::Args),
     /// Follow a detached job until it ends, as `gpuvine run` does
     Attach(attach::Args),
+    /// List who invited, expelled, cancelled, drained or changed what
+    Audit(audit::Args),
     /// Cancel jobs: send SIGTERM, then SIGKILL after a grace period
     Cancel(cancel::Args),
     /// Print a completion script for a shell
@@ -92,7 +98,7 @@ enum Command {
     /// Run a command in a running job, with its GPUs, environment and directory
     #[command(after_help = "Example:\n  gpuvine exec 3f9k -- nvidia-smi")]
     Exec(exec::Args),
-    /// Expel a lost or stolen machine from the mesh for good; needs the mesh's secret key here
+    /// Expel a lost or stolen machine from the mesh for good; for admins
     Expel(expel::Args),
     /// Make a port of a running job available on this machine
     #[command(
@@ -108,12 +114,14 @@ enum Command {
     Hostnames(hostnames::Args),
     /// Create a mesh with this machine as its first node
     Init(init::Args),
-    /// Create a ticket for a new machine; needs the mesh's secret key on this machine
+    /// Create a ticket for a new machine; for admins
     Invite(invite::Args),
     /// List the jobs of this node and of your other nodes, and why they wait
     Jobs(jobs::Args),
     /// Leave the mesh and stop the daemon; running tasks continue
     Leave(leave::Args),
+    /// List how many GPUs each user may have, and their priorities; admins can set them
+    Limits(limits::Args),
     /// Print the output of a job
     Logs(logs::Args),
     /// List the files of a job
@@ -123,6 +131,10 @@ enum Command {
     /// Let held jobs start
     #[command(after_help = "Example:\n  gpuvine release 3f9k")]
     Release(hold::Args),
+    /// Remove a user from the mesh, with all their machines and tickets; for admins
+    Remove(remove::Args),
+    /// Revoke a ticket, so that no more machines join with it; for admins
+    Revoke(revoke::Args),
     /// Run a command on GPUs in the mesh
     #[command(after_help = run::EXAMPLES)]
     Run(run::Args),
@@ -234,6 +246,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
     match cli.command {
         Command::Adopt(args) => wait(adopt::run(args, &globals.client()?, printer)),
         Command::Attach(args) => wait(attach::run(args, globals, &globals.client()?, printer)),
+        Command::Audit(args) => wait(audit::run(args, &globals.client()?, printer)),
         Command::Cancel(args) => wait(cancel::run(args, &globals.client()?, printer)),
         Command::Completions(args) => completions::run(&args, printer),
         Command::Cp(args) => wait(copy::run(args, &globals.client()?, printer)),
@@ -256,10 +269,13 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Invite(args) => wait(invite::run(args, globals, &globals.client()?, printer)),
         Command::Jobs(args) => wait(jobs::run(args, &globals.client()?, printer)),
         Command::Leave(args) => wait(leave::run(args, &globals.client()?, printer)),
+        Command::Limits(args) => wait(limits::run(args, &globals.client()?, printer)),
         Command::Logs(args) => wait(logs::run(args, &globals.client()?, printer)),
         Command::Ls(args) => wait(ls::run(args, &globals.client()?, printer)),
         Command::Nodes(args) => wait(nodes::run(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
+        Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
+        Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),
         Command::Run(args) => submit(args, false),
         Command::Secret(args) => secret::run(args, printer),
         Command::Service(args) => service::run(args, globals, printer),

@@ -2,6 +2,7 @@
 //! through the [`inbox`].
 
 mod accounts;
+mod administration;
 mod admission;
 mod attachment;
 mod carrying;

@@ -7,6 +7,7 @@
 //! must never decrease (the incarnation and the highest term) are in a separate small file, so that
 //! they survive a damaged database.
 
+mod acts;
 pub mod atomic_file;
 mod counters;
 mod database;
@@ -29,6 +30,7 @@ use std::thread::JoinHandle;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+pub(crate) use self::acts::{ActFiles, StoredPage};
 use self::counters::Counters;
 use self::database::Database;
 use self::journal::Journal;

@@ -1,6 +1,7 @@
 //! Client of the local API.
 
 mod access;
+mod admin;
 mod explain;
 mod homes;
 mod output;
@@ -25,8 +26,8 @@ pub use self::revision::Revision;
 use super::attach::{self, Position};
 use super::process::Process;
 use super::{
-    Addresses, ApiError, Changes, Drain, ErrorBody, GpuView, JobView, NO_ANSWER, NodeView,
-    STOPPING, Status, Submit, Why,
+    Addresses, ApiError, Changes, ErrorBody, GpuView, JobView, NO_ANSWER, NodeView, STOPPING,
+    Status, Submit, Why,
 };
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
@@ -86,6 +87,8 @@ pub struct Client {
     patience: Duration,
     /// The node whose jobs are meant, if it is another one.
     home: Option<String>,
+    /// Whether that node is asked as an admin, about the jobs of all users.
+    as_admin: bool,
     /// Tells the user what the client is waiting for.
     tell: fn(&str),
 }
@@ -93,7 +96,13 @@ pub struct Client {
 impl Client {
     /// A client of the daemon at this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: socket.into(), patience: Duration::ZERO, home: None, tell: |_| () }
+        Self {
+            socket: socket.into(),
+            patience: Duration::ZERO,
+            home: None,
+            as_admin: false,
+            tell: |_| (),
+        }
     }
 
     /// Sets a function that tells the user what the client is waiting for.
@@ -105,7 +114,7 @@ impl Client {
     /// A client of the same daemon. Its requests about jobs are passed on to the node with this id.
     #[must_use]
     pub fn of_home(&self, node: String) -> Self {
-        Self { home: Some(node), ..self.clone() }
+        Self { home: Some(node), as_admin: false, ..self.clone() }
     }
 
     /// The same client without a home: for jobs of this node, and to find others.
@@ -298,24 +307,6 @@ impl Client {
         Ok(Process::of(self.connect().await?))
     }
 
-    /// Drains a node, or ends that.
-    ///
-    /// # Errors
-    /// See [`Client::status`].
-    pub async fn drain(&self, drain: &Drain) -> Result<NodeView, ClientError> {
-        let body = serde_json::to_vec(drain).map_err(lost)?;
-        self.exchange(Method::POST, "/v1/drain", body.into()).await
-    }
-
-    /// Expels a machine from the mesh: `expulsion` is an encoded
-    /// [`Expulsion`](crate::auth::Expulsion), signed with the mesh key.
-    ///
-    /// # Errors
-    /// See [`Client::status`].
-    pub async fn expel(&self, expulsion: Vec<u8>) -> Result<Value, ClientError> {
-        self.exchange(Method::POST, "/v1/expel", expulsion.into()).await
-    }
-
     /// Makes the daemon leave the mesh and stop. Its process ends shortly after the response.
     ///
     /// # Errors
@@ -379,6 +370,7 @@ impl Client {
     /// The path of a request about jobs.
     fn jobs_path(&self, rest: &str) -> String {
         match &self.home {
+            Some(node) if self.as_admin => format!("/v1/admin/{node}/jobs{rest}"),
             Some(node) => format!("/v1/nodes/{node}/jobs{rest}"),
             None => format!("/v1/jobs{rest}"),
         }

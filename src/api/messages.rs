@@ -1,6 +1,7 @@
 //! Text for the reasons that users see: why a job waits, why it was refused, how it ended, and what
 //! problems a node has.
 
+mod admin;
 mod array;
 mod denied;
 mod gang;
@@ -8,6 +9,7 @@ mod gpus;
 mod mesh;
 mod why;
 
+pub(crate) use self::admin::{old_nodes, undone};
 pub use self::denied::denied;
 pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::lineage::{Lineage, TicketId};
 use super::roles::Roles;
-use super::token::{TicketId, Token, TokenError};
+use super::token::{Token, TokenError};
 use crate::core::mesh::duplicate::Presence;
 use crate::model::cbor;
 use crate::model::id::{MeshId, NodeId};
@@ -110,7 +111,7 @@ pub enum AuthError {
     /// The endorser has no role that allows it to admit others.
     #[error("the node that admitted it is not allowed to admit others")]
     EndorserRole,
-    /// The founder has expelled it.
+    /// An admin has expelled it.
     #[error("it was expelled from the mesh: it can join only as a new node, with a new ticket")]
     Expelled,
     /// The endorsement is for another token, node or mesh.
@@ -126,6 +127,18 @@ pub enum AuthError {
         /// This machine's clock, UTC.
         now: String,
     },
+    /// Its ticket comes from an admin that is no member any more, and was not used before that.
+    #[error("its ticket comes from an admin that was expelled from the mesh: get a new ticket")]
+    IssuerExpelled,
+    /// No act says that an admin has made its ticket.
+    #[error("no admin is known to have made its ticket: try again, or get a new ticket")]
+    NotOnRecord,
+    /// An admin has removed the user that its membership names.
+    #[error("its user {0} was removed, so {expelled}", expelled = Self::Expelled)]
+    Removed(String),
+    /// An admin has revoked its ticket.
+    #[error("its ticket was revoked: get a new one")]
+    Revoked,
     /// The message cannot be decoded.
     #[error("its credential cannot be read")]
     Malformed(#[from] cbor::Error),
@@ -170,7 +183,19 @@ pub fn verify(
     peer: NodeId,
     now: WallTime,
 ) -> Result<Member, AuthError> {
-    verify_chain(credential, mesh, peer, now, CHAIN_MAX)
+    Ok(verify_with_lineages(credential, mesh, peer, now)?.0)
+}
+
+/// Like [`verify`]. Also returns where the membership comes from, and those of its endorsers.
+pub(super) fn verify_with_lineages(
+    credential: &Credential,
+    mesh: MeshId,
+    peer: NodeId,
+    now: WallTime,
+) -> Result<(Member, Lineage, Vec<Lineage>), AuthError> {
+    let mut endorsers = Vec::new();
+    let (member, lineage) = verify_chain(credential, mesh, peer, now, CHAIN_MAX, &mut endorsers)?;
+    Ok((member, lineage, endorsers))
 }
 
 fn verify_chain(
@@ -179,7 +204,8 @@ fn verify_chain(
     peer: NodeId,
     now: WallTime,
     chain_left: usize,
-) -> Result<Member, AuthError> {
+    endorsers: &mut Vec<Lineage>,
+) -> Result<(Member, Lineage), AuthError> {
     let claims = credential.token.claims(mesh)?;
     match claims.bound_to {
         None => return Err(AuthError::NotBound),
@@ -191,7 +217,7 @@ fn verify_chain(
     // Check the token against the time it was endorsed, or now.
     let endorsed = match (&credential.endorsed, claims.expires) {
         (Some(endorsed), Some(_)) => {
-            endorsement(endorsed, credential, mesh, peer, now, chain_left)?
+            endorsement(endorsed, credential, mesh, peer, now, chain_left, endorsers)?
         }
         _ => None,
     };
@@ -199,12 +225,16 @@ fn verify_chain(
     if let Some(expired) = claims.expires.filter(|expires| *expires <= at) {
         return Err(AuthError::Expired { expired: expired.to_string(), now: now.to_string() });
     }
-    if !credential.token.permits(mesh, peer, at)? {
+    if !credential.token.permits(&claims, mesh, peer, at)? {
         return Err(AuthError::Restricted);
     }
     let (id, limit) = (claims.ticket, claims.limit);
     let ticket = claims.expires.map(|expires| TicketUse { id, limit, expires, endorsed });
-    Ok(Member { node: peer, roles: claims.roles, user: claims.user, ticket, presence: None })
+    let lineage = claims.lineage(peer);
+    Ok((
+        Member { node: peer, roles: claims.roles, user: claims.user, ticket, presence: None },
+        lineage,
+    ))
 }
 
 /// When a token was valid, according to a member that may admit others.
@@ -219,6 +249,7 @@ fn endorsement(
     peer: NodeId,
     now: WallTime,
     chain_left: usize,
+    endorsers: &mut Vec<Lineage>,
 ) -> Result<Option<EndorsementInfo>, AuthError> {
     let said = endorsed.endorsement.value();
     if said.mesh != mesh || said.peer != peer || said.token != credential.token.hash() {
@@ -226,11 +257,12 @@ fn endorsement(
     }
     let left = chain_left.checked_sub(1).ok_or(AuthError::ChainTooLong)?;
     let by = endorsed.endorsement.signer();
-    let endorser = match verify_chain(&endorsed.by, mesh, by, now, left) {
+    let (endorser, lineage) = match verify_chain(&endorsed.by, mesh, by, now, left, endorsers) {
         Err(AuthError::ChainTooLong) => return Err(AuthError::ChainTooLong),
         Err(AuthError::Expired { .. }) => return Ok(None),
         other => other.map_err(|why| AuthError::Endorser(Box::new(why)))?,
     };
+    endorsers.push(lineage);
     if !endorser.roles.node && !endorser.roles.admin {
         return Err(AuthError::EndorserRole);
     }
@@ -243,11 +275,9 @@ fn endorsement(
 }
 
 impl Credential {
-    /// Its endorser, the endorser of that, and so on.
-    pub(super) fn endorsers(&self) -> impl Iterator<Item = NodeId> {
-        let first = self.endorsed.as_ref();
-        let chain = std::iter::successors(first, |it| it.by.endorsed.as_ref());
-        chain.map(|it| it.endorsement.signer())
+    /// Whether earlier versions can verify it: the mesh key has signed all of its tokens.
+    pub(super) fn is_of_mesh_key(&self) -> bool {
+        !self.token.is_of_admin() && self.endorsed.as_ref().is_none_or(|it| it.by.is_of_mesh_key())
     }
 
     /// Length of the chain of endorsers.

@@ -1,4 +1,5 @@
-//! Machines that were expelled from the mesh, because they were stolen or sold.
+//! Expulsions in the form that earlier versions know, too. Acts (`bans.rs`) do the same without the
+//! mesh key, and for more machines.
 //!
 //! The founder signs each expulsion with the mesh key. Every member keeps all that it has heard of,
 //! and tells those that connect to it. So an expelled machine is refused wherever one of them is.
@@ -8,10 +9,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::cbor;
 use crate::model::id::{MeshId, NodeId};
-use crate::model::signed::{Signable, Signed};
+use crate::model::signed::{Key, Signable, Signed};
 
-/// Most machines that can be expelled from a mesh. Each connection begins with the list of them.
+/// Most expulsions of this form. Each connection begins with the list of them.
 pub const EXPELLED_MAX: usize = 64;
 
 /// The founder's statement that a machine is no member any more.
@@ -25,6 +27,23 @@ impl Signable for Expulsion {
     const CONTEXT: &'static [u8] = b"gpuvine/expulsion/1\0";
 }
 
+/// An [`Expulsion`] with a field that earlier versions ignore, and pass on.
+#[derive(Debug, Serialize, Deserialize)]
+struct BesideAct {
+    node: NodeId,
+    /// An act says the same, and also which acts and invitees of the machine stay.
+    has_act: bool,
+}
+
+impl Signable for BesideAct {
+    const CONTEXT: &'static [u8] = Expulsion::CONTEXT;
+}
+
+/// The expulsion of a machine that an act expels, too.
+pub(super) fn beside_act(key: &Key, node: NodeId) -> Option<Signed<Expulsion>> {
+    cbor::decode(&cbor::encode(&key.sign(BesideAct { node, has_act: true }))).ok()
+}
+
 /// All expulsions that this member has heard of.
 #[derive(Clone, Debug, Default)]
 pub struct Expelled {
@@ -36,6 +55,16 @@ impl Expelled {
     /// Whether a machine is no member any more.
     pub(super) fn contains(&self, node: NodeId) -> bool {
         self.known.contains_key(&node)
+    }
+
+    /// Whether a machine was expelled without an act. Nothing that it has signed counts then.
+    pub(super) fn has_without_act(&self, node: NodeId) -> bool {
+        self.known.get(&node).is_some_and(|it| cbor::decode::<BesideAct>(it.bytes()).is_err())
+    }
+
+    /// All machines of which that is true.
+    pub(super) fn without_act(&self) -> Vec<NodeId> {
+        self.known.keys().copied().filter(|node| self.has_without_act(*node)).collect()
     }
 
     /// All of them, to be told to others and stored.

@@ -1,12 +1,18 @@
 //! This node's membership: the first messages of a connection, in which nodes present their
 //! credentials, and whom this node admits.
 
+mod roster;
+
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::roster::Known;
+use self::roster::Roster;
 use super::credential::{
     AuthError, Credential, Endorsed, Endorsement, EndorsementInfo, Member, TicketUse, verify,
+    verify_with_lineages,
 };
 use super::expulsion::{Expelled, Expulsion};
+use super::lineage::Lineage;
 use super::tickets::{TicketChange, Tickets};
 use crate::core::mesh::duplicate::Presence;
 use crate::model::cbor;
@@ -23,6 +29,7 @@ pub struct Membership {
     tickets: Tickets,
     presence: Option<Signed<Presence>>,
     expelled: Expelled,
+    roster: Roster,
     /// Whether members that this node does not connect to have to hear of expulsions from it.
     announces: bool,
 }
@@ -40,13 +47,17 @@ struct Hello {
     /// The expulsions that the sender knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     expelled: Vec<Signed<Expulsion>>,
+    /// Whether the sender's version knows the acts of admins.
+    #[serde(default)]
+    acts: bool,
 }
 
 impl Membership {
     /// Creates the membership of the node with this key; `tickets` are the uses it remembers.
     pub fn new(mesh: MeshId, key: Key, credential: Credential, tickets: Tickets) -> Self {
         let (expelled, announces) = (Expelled::default(), false);
-        Self { mesh, key, credential, tickets, presence: None, expelled, announces }
+        let roster = Roster::default();
+        Self { mesh, key, credential, tickets, presence: None, expelled, roster, announces }
     }
 
     /// Learns expulsions from the founder or from the disk. Returns whether there was a new one.
@@ -59,6 +70,11 @@ impl Membership {
     /// Whether a machine was expelled, as far as this node has heard.
     pub fn has_expelled(&self, node: NodeId) -> bool {
         self.expelled.contains(node)
+    }
+
+    /// The machines that the mesh key has expelled without an act, as earlier versions do.
+    pub(crate) fn expelled_without_act(&self) -> Vec<NodeId> {
+        self.expelled.without_act()
     }
 
     /// All expulsions, to be stored.
@@ -156,6 +172,11 @@ impl Membership {
         if !may_endorse || !theirs.improves(ticket, self.credential.chain() + 1) {
             return None;
         }
+        // Earlier versions would refuse the peer with this node's endorsement.
+        if ticket.endorsed.is_some() && theirs.is_of_mesh_key() && !self.credential.is_of_mesh_key()
+        {
+            return None;
+        }
         let at = match ticket.endorsed {
             None => now,
             // The founder's endorsement outranks all others, so it uses its own clock instead of
@@ -223,16 +244,20 @@ impl Membership {
         if hello.mesh != self.mesh {
             return Err(AuthError::OtherMesh { theirs: hello.mesh, ours: self.mesh });
         }
-        let mut member = verify(&hello.credential, self.mesh, peer, now)?;
+        let (mut member, lineage, endorsers) =
+            verify_with_lineages(&hello.credential, self.mesh, peer, now)?;
         // If it was told on a connection, others may not hear of it from anybody else.
         self.expel(hello.expelled.clone(), hello.presence.is_some());
         if self.expelled.contains(peer) {
             return Err(AuthError::Expelled);
         }
+        self.roster.check(&lineage)?;
         if is_direct {
-            self.doubt_expelled(&hello.credential, &mut member, now)?;
+            self.doubt_expelled(&endorsers, &mut member, now)?;
         }
+        self.check_issuers(&lineage, &member)?;
         self.admit(&member, now)?;
+        self.roster.insert(Known::new(lineage, member.roles, hello, is_direct));
         member.presence = hello.presence.clone().filter(|presence| presence.signer() == peer);
         Ok(member)
     }
@@ -242,12 +267,19 @@ impl Membership {
     /// time. New members learn from reports who was admitted before.
     fn doubt_expelled(
         &self,
-        credential: &Credential,
+        endorsers: &[Lineage],
         member: &mut Member,
         now: WallTime,
     ) -> Result<(), AuthError> {
         let Some(ticket) = &mut member.ticket else { return Ok(()) };
-        let is_doubtful = credential.endorsers().any(|by| self.expelled.contains(by));
+        let is_out =
+            |by: &Lineage| self.expelled.contains(by.member.node) || self.roster.check(by).is_err();
+        // A known member answers for its own endorsements, whoever has admitted it.
+        let is_known = |by: &Lineage| {
+            self.tickets.uses(by.member.ticket).iter().any(|it| it.node == by.member.node)
+        };
+        let nearest = endorsers.iter().rfind(|by| is_out(by) || is_known(by));
+        let is_doubtful = nearest.is_some_and(is_out);
         if is_doubtful && !self.tickets.knows(member.node, ticket) {
             ticket.endorsed = None;
             if ticket.expires <= now {
@@ -273,7 +305,8 @@ impl Membership {
     ) -> Vec<u8> {
         let credential = self.credential.clone();
         let expelled = if announces { self.expelled.list() } else { Vec::new() };
-        let hello = Hello { mesh: self.mesh, credential, endorsement, presence, expelled };
+        let hello =
+            Hello { mesh: self.mesh, credential, endorsement, presence, expelled, acts: true };
         cbor::encode(&hello)
     }
 }

@@ -1,4 +1,4 @@
-//! The founder's key: creates the tokens that invite nodes.
+//! The keys that create tokens and sign acts: the founder's, and those of admins.
 
 use std::fmt;
 
@@ -6,7 +6,11 @@ use biscuit_auth::macros::biscuit;
 use biscuit_auth::{Algorithm, KeyPair, PrivateKey};
 use zeroize::Zeroizing;
 
-use super::expulsion::Expulsion;
+use super::act::{ActError, Actor, Deed, Envelope};
+use super::acts::Page;
+use super::credential::Credential;
+use super::digest::Digest;
+use super::expulsion::{self, Expulsion};
 use super::roles::Roles;
 use super::token::{Token, TokenError};
 use crate::model::id::{MeshId, NodeId};
@@ -51,8 +55,48 @@ impl MeshKey {
     /// # Errors
     /// If the Biscuit cannot be built. No user input causes this.
     pub fn mint(&self, grantee: &Grantee) -> Result<Token, TokenError> {
-        let private = PrivateKey::from_bytes(&self.0[..], Algorithm::Ed25519)?;
-        let mesh = self.mesh().to_string();
+        Signer::of_mesh(self).mint(grantee, &[])
+    }
+}
+
+/// Signs tickets and acts: with the mesh key, or with the key of an admin's node.
+pub(crate) struct Signer {
+    mesh: MeshId,
+    seed: Zeroizing<[u8; 32]>,
+    /// The admin's credential; `None` for the mesh key.
+    credential: Option<Credential>,
+}
+
+impl Signer {
+    pub(crate) fn of_mesh(key: &MeshKey) -> Self {
+        Self { mesh: key.mesh(), seed: key.0.clone(), credential: None }
+    }
+
+    pub(crate) fn of_admin(mesh: MeshId, seed: [u8; 32], credential: Credential) -> Self {
+        Self { mesh, seed: Zeroizing::new(seed), credential: Some(credential) }
+    }
+
+    /// Whether this is the mesh key, whose tickets earlier versions accept.
+    pub(crate) fn is_of_mesh(&self) -> bool {
+        self.credential.is_none()
+    }
+
+    /// Signs an act, as a page of its own.
+    pub(crate) fn act(&self, by: Actor, at: WallTime, deed: &Deed) -> Result<Page, ActError> {
+        let key = Key::from_seed(&self.seed);
+        let act = Envelope::sign(&key, self.credential.as_ref(), by, at, deed)?;
+        Ok(Page { authors: self.credential.iter().cloned().collect(), acts: vec![act], next: None })
+    }
+
+    /// Repeats for earlier versions that an act has expelled a machine. Needs the mesh key.
+    pub(crate) fn expulsion(&self, node: NodeId) -> Option<Signed<Expulsion>> {
+        self.is_of_mesh().then(|| expulsion::beside_act(&Key::from_seed(&self.seed), node))?
+    }
+
+    /// Makes a token that is not bound to a node yet. The removals in `after` do not apply to it.
+    pub(crate) fn mint(&self, grantee: &Grantee, after: &[Digest]) -> Result<Token, TokenError> {
+        let private = PrivateKey::from_bytes(&self.seed[..], Algorithm::Ed25519)?;
+        let mesh = self.mesh.to_string();
         let mut builder = biscuit!("mesh({mesh});");
         for role in grantee.roles.names() {
             builder = builder.fact(biscuit_auth::macros::fact!("role({role})"))?;
@@ -71,7 +115,11 @@ impl MeshKey {
                 .fact(biscuit_auth::macros::fact!("expires({seconds})"))?
                 .check(biscuit_auth::macros::check!("check if now($now), $now < {seconds}"))?;
         }
-        Token::new(&builder.build(&KeyPair::from(&private))?)
+        for act in after.iter().map(Digest::to_string) {
+            builder = builder.fact(biscuit_auth::macros::fact!("after({act})"))?;
+        }
+        let issuer = self.credential.as_ref().map(|credential| &credential.token);
+        Token::new(issuer, &builder.build(&KeyPair::from(&private))?)
     }
 }
 

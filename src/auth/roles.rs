@@ -12,7 +12,7 @@ pub struct Roles {
     pub node: bool,
     /// Submit jobs.
     pub submit: bool,
-    /// See and cancel other users' jobs.
+    /// Invite and expel, set limits, see and cancel all jobs, and drain all nodes.
     pub admin: bool,
 }
 
@@ -30,6 +30,11 @@ impl Roles {
         [(self.node, "node"), (self.submit, "submit"), (self.admin, "admin")]
             .into_iter()
             .filter_map(|(given, name)| given.then_some(name))
+    }
+
+    /// Whether these roles include all of the others.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        other.names().all(|name| self.names().any(|own| own == name))
     }
 
     /// Adds a role by name.

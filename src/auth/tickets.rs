@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::credential::{AuthError, TicketUse};
-use super::token::TicketId;
+use super::lineage::TicketId;
 use crate::model::id::NodeId;
 use crate::model::time::WallTime;
 
@@ -128,6 +128,11 @@ impl Tickets {
         self.used.insert(ticket.id, used);
         self.make_room(Some(ticket.id));
         Ok(())
+    }
+
+    /// The machines that are known to have used a ticket.
+    pub(super) fn uses(&self, ticket: TicketId) -> &[Use] {
+        self.used.get(&ticket).map_or(&[], |used| &used.by)
     }
 
     /// Whether this machine is known to have used this ticket.

@@ -1,4 +1,8 @@
 //! A capability token: its bearer's rights and, once bound, its bearer's node id.
+//!
+//! A token of the mesh key is one Biscuit. An admin's is a zero byte, with which no Biscuit begins,
+//! and a chain of Biscuits, each after its length in two bytes. The mesh key has signed the first,
+//! and each of the others is signed by the node that the one before is bound to.
 
 use std::fmt;
 
@@ -8,6 +12,8 @@ use biscuit_auth::{Algorithm, AuthorizerLimits, Biscuit, PublicKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::digest::Digest;
+use super::lineage::{Lineage, Link, TicketId};
 use super::roles::Roles;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::report::clip;
@@ -19,11 +25,13 @@ pub const TICKET_USES_MAX: u32 = 1_000;
 /// Largest token, in bytes.
 const TOKEN_BYTES_MAX: usize = 4 * 1024;
 
-/// A ticket's id: the hash of what the mesh's key signed. Binding does not change it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct TicketId(#[serde(with = "serde_bytes")] pub [u8; 32]);
+/// Most admins between the mesh key and a ticket. Each adds about 500 bytes to a token.
+const ISSUERS_MAX: usize = 6;
 
-/// A token: the bytes of a Biscuit.
+/// The first byte of a token that an admin has signed.
+const CHAIN: u8 = 0;
+
+/// A token: the bytes of a Biscuit, or of a chain of them.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Token(#[serde(with = "serde_bytes")] Vec<u8>);
@@ -34,6 +42,14 @@ pub enum TokenError {
     /// It is not a Biscuit signed by this mesh, or it was modified.
     #[error("the token is not valid for this mesh, or it was modified")]
     Biscuit(#[from] biscuit_auth::error::Token),
+    /// Its signer may not issue it.
+    #[error("the token was signed by a node that is no admin, or gives more than that node has")]
+    Issuer,
+    /// It comes from the mesh key through too many admins.
+    #[error(
+        "a ticket can come from the mesh key through at most {ISSUERS_MAX} admins: invite on a machine that joined earlier"
+    )]
+    TooDeep,
     /// It carries blocks that this program never writes.
     #[error("the token has restrictions that this version does not know")]
     Foreign,
@@ -57,11 +73,87 @@ pub(super) struct Claims {
     pub(super) ticket: TicketId,
     /// How many machines may use that ticket.
     pub(super) limit: u32,
+    /// See [`Link::after`].
+    after: Vec<Digest>,
+    /// See [`Lineage::issuers`].
+    issuers: Vec<Link>,
+}
+
+impl Claims {
+    fn link(&self, node: NodeId) -> Link {
+        let Self { ticket, limit, .. } = *self;
+        Link { node, ticket, limit, user: self.user.clone(), after: self.after.clone() }
+    }
+
+    /// The membership of the node that it is bound to.
+    pub(super) fn lineage(&self, node: NodeId) -> Lineage {
+        Lineage { issuers: self.issuers.clone(), member: self.link(node) }
+    }
+
+    /// The key that has signed it.
+    fn signer(&self, mesh: MeshId) -> [u8; 32] {
+        self.issuers.last().map_or(mesh.0, |issuer| issuer.node.0)
+    }
 }
 
 impl Token {
-    pub(super) fn new(biscuit: &Biscuit) -> Result<Self, TokenError> {
-        Ok(Self(biscuit.to_vec()?))
+    /// A token that the mesh key has signed, or the admin with the token `issuer`.
+    pub(super) fn new(issuer: Option<&Self>, biscuit: &Biscuit) -> Result<Self, TokenError> {
+        Self::chain(&issuer.map_or(Ok(Vec::new()), Self::parts)?, biscuit)
+    }
+
+    fn chain(issuers: &[&[u8]], biscuit: &Biscuit) -> Result<Self, TokenError> {
+        let own = biscuit.to_vec()?;
+        if issuers.is_empty() {
+            return Ok(Self(own));
+        }
+        let mut bytes = vec![CHAIN];
+        for part in issuers.iter().chain([&own.as_slice()]) {
+            let len = u16::try_from(part.len()).map_err(|_| TokenError::TooLarge(part.len()))?;
+            bytes.extend(len.to_be_bytes());
+            bytes.extend(*part);
+        }
+        Ok(Self(bytes))
+    }
+
+    /// Its Biscuits. There is at least one.
+    fn parts(&self) -> Result<Vec<&[u8]>, TokenError> {
+        let parts = match self.0.strip_prefix(&[CHAIN]) {
+            Some(chain) => Self::split(chain)?,
+            None => vec![&self.0[..]],
+        };
+        if self.0.len() > TOKEN_BYTES_MAX {
+            return Err(TokenError::TooLarge(self.0.len()));
+        }
+        Ok(parts)
+    }
+
+    fn split(mut rest: &[u8]) -> Result<Vec<&[u8]>, TokenError> {
+        let mut parts = Vec::new();
+        while !rest.is_empty() {
+            if parts.len() > ISSUERS_MAX {
+                return Err(TokenError::TooDeep);
+            }
+            let (len, after) = rest.split_first_chunk().ok_or(TokenError::Foreign)?;
+            let part = after.split_at_checked(u16::from_be_bytes(*len).into());
+            let (part, after) = part.ok_or(TokenError::Foreign)?;
+            parts.push(part);
+            rest = after;
+        }
+        if parts.len() < 2 { Err(TokenError::Foreign) } else { Ok(parts) }
+    }
+
+    /// Whether an admin has signed it. Earlier versions refuse such a token.
+    pub(super) fn is_of_admin(&self) -> bool {
+        self.0.first() == Some(&CHAIN)
+    }
+
+    /// The id of the ticket that it belongs to.
+    ///
+    /// # Errors
+    /// If this is not a token of the mesh.
+    pub(crate) fn ticket(&self, mesh: MeshId) -> Result<TicketId, TokenError> {
+        Ok(self.claims(mesh)?.ticket)
     }
 
     /// Binds the token to a node, offline. This cannot be undone.
@@ -70,8 +162,10 @@ impl Token {
     /// If this is not a token of the mesh.
     pub fn bind(&self, mesh: MeshId, node: NodeId) -> Result<Self, TokenError> {
         let node = node.to_string();
-        let bound = self.biscuit(mesh)?.append(block!("check if peer({node});"))?;
-        Self::new(&bound)
+        let biscuit = self.biscuit(self.claims(mesh)?.signer(mesh))?;
+        let mut issuers = self.parts()?;
+        issuers.pop();
+        Self::chain(&issuers, &biscuit.append(block!("check if peer({node});"))?)
     }
 
     /// The token's SHA-256; an endorsement is for exactly these bytes.
@@ -81,56 +175,78 @@ impl Token {
 
     /// Reads the token. Checks its signatures, but not its restrictions: see [`Self::permits`].
     pub(super) fn claims(&self, mesh: MeshId) -> Result<Claims, TokenError> {
-        let biscuit = self.biscuit(mesh)?;
-        let bound_to = match biscuit.block_count() {
-            1 => None,
-            2 => Some(binding(&biscuit)?),
-            _ => return Err(TokenError::Foreign),
-        };
-        let mut world = limited(authorizer!("allow if true;")).build(&biscuit)?;
-        let mut roles = Roles::default();
-        let names: Vec<(String,)> = world.query("data($role) <- role($role)")?;
-        for (name,) in names {
-            // Ignore roles of later versions.
-            let _ = roles.add(&name);
-        }
-        let users: Vec<(String,)> = world.query("data($user) <- user($user)")?;
-        let expiries: Vec<(i64,)> = world.query("data($at) <- expires($at)")?;
-        let earliest = expiries.into_iter().map(|(at,)| at).min();
-        let expires = earliest.map(|at| WallTime(u64::try_from(at).unwrap_or(0) * 1_000));
-        let limits: Vec<(i64,)> = world.query("data($uses) <- uses($uses)")?;
-        let least = limits.into_iter().map(|(uses,)| uses).min().unwrap_or(1);
-        Ok(Claims {
-            roles,
-            user: users.into_iter().next().map(|(user,)| clip(&user)),
-            expires,
-            bound_to,
-            ticket: ticket(&biscuit),
-            limit: u32::try_from(least).unwrap_or(0).clamp(1, TICKET_USES_MAX),
+        let parts = self.parts()?;
+        let (first, rest) = parts.split_first().ok_or(TokenError::Foreign)?;
+        rest.iter().try_fold(read(&open(first, mesh.0)?)?, |issuer, part| {
+            let node = issuer.bound_to.filter(|_| issuer.roles.admin).ok_or(TokenError::Issuer)?;
+            let mut claims = read(&open(part, node.0)?)?;
+            // A token without an expiry would make its bearer the founder.
+            if !issuer.roles.includes(claims.roles) || claims.expires.is_none() {
+                return Err(TokenError::Issuer);
+            }
+            let link = issuer.link(node);
+            claims.issuers = issuer.issuers;
+            claims.issuers.push(link);
+            Ok(claims)
         })
     }
 
     /// Whether all restrictions of the token hold for this peer at this time.
     pub(super) fn permits(
         &self,
+        claims: &Claims,
         mesh: MeshId,
         peer: NodeId,
         at: WallTime,
     ) -> Result<bool, TokenError> {
-        let biscuit = self.biscuit(mesh)?;
+        let biscuit = self.biscuit(claims.signer(mesh))?;
         let (mesh, peer) = (mesh.to_string(), peer.to_string());
         let now = i64::try_from(at.secs()).unwrap_or(i64::MAX);
         let rules = authorizer!("now({now}); peer({peer}); allow if mesh({mesh});");
         Ok(limited(rules).build(&biscuit)?.authorize().is_ok())
     }
 
-    fn biscuit(&self, mesh: MeshId) -> Result<Biscuit, TokenError> {
-        if self.0.len() > TOKEN_BYTES_MAX {
-            return Err(TokenError::TooLarge(self.0.len()));
-        }
-        let root = PublicKey::from_bytes(&mesh.0, Algorithm::Ed25519)?;
-        Ok(Biscuit::from(&self.0, root)?)
+    /// Its last Biscuit, which this key has signed.
+    fn biscuit(&self, signer: [u8; 32]) -> Result<Biscuit, TokenError> {
+        open(self.parts()?.last().ok_or(TokenError::Foreign)?, signer)
     }
+}
+
+fn open(bytes: &[u8], signer: [u8; 32]) -> Result<Biscuit, TokenError> {
+    Ok(Biscuit::from(bytes, PublicKey::from_bytes(&signer, Algorithm::Ed25519)?)?)
+}
+
+/// What one Biscuit says.
+fn read(biscuit: &Biscuit) -> Result<Claims, TokenError> {
+    let bound_to = match biscuit.block_count() {
+        1 => None,
+        2 => Some(binding(biscuit)?),
+        _ => return Err(TokenError::Foreign),
+    };
+    let mut world = limited(authorizer!("allow if true;")).build(biscuit)?;
+    let mut roles = Roles::default();
+    let names: Vec<(String,)> = world.query("data($role) <- role($role)")?;
+    for (name,) in names {
+        // Ignore roles of later versions.
+        let _ = roles.add(&name);
+    }
+    let users: Vec<(String,)> = world.query("data($user) <- user($user)")?;
+    let expiries: Vec<(i64,)> = world.query("data($at) <- expires($at)")?;
+    let earliest = expiries.into_iter().map(|(at,)| at).min();
+    let expires = earliest.map(|at| WallTime(u64::try_from(at).unwrap_or(0).saturating_mul(1_000)));
+    let limits: Vec<(i64,)> = world.query("data($uses) <- uses($uses)")?;
+    let least = limits.into_iter().map(|(uses,)| uses).min().unwrap_or(1);
+    let after: Vec<(String,)> = world.query("data($act) <- after($act)")?;
+    Ok(Claims {
+        roles,
+        user: users.into_iter().next().map(|(user,)| clip(&user)),
+        expires,
+        bound_to,
+        ticket: ticket(biscuit),
+        limit: u32::try_from(least).unwrap_or(0).clamp(1, TICKET_USES_MAX),
+        after: after.iter().filter_map(|(act,)| Digest::parse(act)).collect(),
+        issuers: Vec::new(),
+    })
 }
 
 /// The ticket a token was bound from. The signature of the first block identifies it, because it
@@ -183,7 +299,7 @@ mod tests {
     fn only_the_block_that_bind_writes_is_accepted() {
         let key = MeshKey::from_seed([1; 32]);
         let grantee = Grantee { roles: Roles::ALL, user: None, expires: None, uses: 1 };
-        let unbound = key.mint(&grantee).unwrap().biscuit(key.mesh()).unwrap();
+        let unbound = key.mint(&grantee).unwrap().biscuit(key.mesh().0).unwrap();
         let [one, two] = [1, 2].map(|number| format!("peer(\"{}\")", NodeId([number; 32])));
         for block in [
             String::new(),
@@ -194,7 +310,7 @@ mod tests {
             format!("{two}; check if {one};"),
         ] {
             let forged = unbound.append(BlockBuilder::new().code(&block).unwrap()).unwrap();
-            let claims = Token::new(&forged).unwrap().claims(key.mesh());
+            let claims = Token::new(None, &forged).unwrap().claims(key.mesh());
             assert!(matches!(claims, Err(TokenError::Foreign)), "{block}");
         }
     }

@@ -9,7 +9,7 @@ use crate::api::{JobReason, JobStatus, JobView, NO_SUCH_JOB};
 #[command(after_help = "Example:\n  gpuvine cancel 3f9k")]
 pub(crate) struct Args {
     /// Job ids, the first characters of job ids, job numbers or names. On your own machine, this
-    /// also ends what jobs of others run there
+    /// also ends what jobs of others run there. An admin can cancel any job by its id
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
     /// Send SIGKILL immediately, without a grace period

@@ -2,31 +2,53 @@
 
 use super::args::Globals;
 use super::exit::{Exit, Failure};
+use super::invite::needs_own_key;
 use super::output::Printer;
-use crate::api::NodeView;
+use super::when;
+use crate::api::admin::{Ban, Banned};
 use crate::api::client::Client;
+use crate::api::{NodeView, messages};
 use crate::daemon::setup;
 use crate::model::id::NodeId;
 use crate::model::text::printable;
+use crate::model::time::WallTime;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  gpuvine expel laptop-3")]
+#[command(
+    after_help = "Examples:\n  gpuvine expel laptop-3\n  gpuvine expel laptop-3 --since yesterday"
+)]
 pub(crate) struct Args {
     /// The machine: the name or id of its node
     #[arg(value_name = "NODE")]
     node: String,
+    /// Also undo what the machine did as an admin after this time: 2h (ago), yesterday
+    #[arg(long, value_parser = when::past, value_name = "WHEN")]
+    since: Option<WallTime>,
 }
 
 pub(crate) async fn run(
-    Args { node }: Args,
+    Args { node, since }: Args,
     globals: &Globals,
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     let nodes = client.nodes().await?;
     let id = find(&node, &nodes).map_err(Failure::usage)?;
-    let expulsion = setup::expel(&globals.paths()?, id)?;
-    let expelled = client.expel(expulsion).await?;
+    let since = since.map(|since| format!("{since:.3}"));
+    let expelled = match client.ban(&Ban::Expel { node: id.to_string(), since }).await {
+        Err(error) if needs_own_key(&error, globals) => {
+            client.expel(setup::expel(&globals.paths()?, id)?).await?;
+            Banned { expelled: Some(id.to_string()), ..Banned::default() }
+        }
+        answer => answer?,
+    };
+    let notes = [
+        messages::old_nodes(&expelled.old_nodes, "still accepted by"),
+        messages::undone(expelled.undone),
+        (expelled.machines.len() > 1)
+            .then(|| format!("not members any more: {}", messages::list(&expelled.machines))),
+    ];
+    notes.iter().flatten().for_each(|note| printer.message(note));
     printer.value(&expelled, |_| {
         let name = printable(&node);
         format!("{name} is expelled for good: it can join only as a new node, with a new ticket")

@@ -22,7 +22,8 @@ pub(crate) fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Ex
             "created mesh {}\n\
              its secret key is {}: keep a backup in a safe place;\n\
              if possible, use a machine that does not run other people's jobs\n\
-             next: run `gpuvine up`, then `gpuvine invite` for each machine that should join",
+             next: run `gpuvine up`, then `gpuvine invite` for each machine that should join;\n\
+             give one of them `--role node,submit,admin`, so that it can invite and expel, too",
             founded.mesh, founded.mesh_key
         )
     })

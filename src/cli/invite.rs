@@ -5,7 +5,9 @@ use std::io::IsTerminal as _;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::client::Client;
+use crate::api::admin::{Invite, Invited};
+use crate::api::client::{Client, ClientError};
+use crate::api::messages;
 use crate::auth::{Roles, TICKET_USES_MAX};
 use crate::clock;
 use crate::daemon::setup;
@@ -13,9 +15,12 @@ use crate::model::text;
 use crate::model::time::{Duration, WallTime, parse_duration};
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  gpuvine invite --role node,submit --expires 2h")]
+#[command(
+    after_help = "Examples:\n  gpuvine invite --role node,submit --expires 2h\n  gpuvine invite --role node,submit,admin --user ada"
+)]
 pub(crate) struct Args {
     /// Roles of the new machine: node (run tasks, admit others), submit (submit jobs), admin
+    /// (invite, expel, set limits, cancel any job)
     #[arg(long, default_value = "node,submit", value_name = "ROLES")]
     role: Roles,
     /// How long the ticket is valid; machines that have joined remain members
@@ -36,17 +41,22 @@ pub(crate) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    let paths = globals.paths()?;
-    let addresses = client.addresses().await?.addresses;
-    let millis = u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX);
-    let expires = WallTime(clock::wall().0.saturating_add(millis));
-    let invitation = setup::invite(&paths, args.role, args.user, args.uses, expires, addresses)?;
+    let invitation = invite(&args, globals, client).await?;
+    let refusal = "a machine with this ticket is refused by";
+    messages::old_nodes(&invitation.old_nodes, refusal).inspect(|note| printer.message(note));
+    if invitation.is_only_admin && !args.role.admin && !printer.json {
+        printer.message(
+            "this machine is the only admin: make a second one with `gpuvine invite --role \
+             node,submit,admin`, so that the mesh does not depend on it",
+        );
+    }
     let whom = match args.uses {
         1 => "one machine".to_owned(),
         uses => format!("{uses} machines"),
     };
+    let id = invitation.id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default();
     let about =
-        format!("ticket for {whom}, roles {}, valid until {}", args.role, invitation.expires);
+        format!("ticket for {whom}, roles {}, valid until {}{id}", args.role, invitation.expires);
     if printer.json || !std::io::stdout().is_terminal() {
         // For scripts: only the ticket on standard output.
         if !printer.json {
@@ -61,6 +71,39 @@ pub(crate) async fn run(
          `gpuvine up --join -` and paste it",
     );
     Ok(Exit::Done)
+}
+
+async fn invite(args: &Args, globals: &Globals, client: &Client) -> Result<Invited, Failure> {
+    let millis = u64::try_from(args.expires.as_millis()).unwrap_or(u64::MAX);
+    let expires = WallTime(clock::wall().0.saturating_add(millis));
+    let Args { role, uses, .. } = *args;
+    let user = args.user.clone();
+    let invite = Invite { roles: role.to_string(), user, uses, expires: format!("{expires:.3}") };
+    match client.invite(&invite).await {
+        Err(error) if needs_own_key(&error, globals) => {}
+        answer => return Ok(answer?),
+    }
+    let addresses = client.addresses().await?.addresses;
+    let made = setup::invite(&globals.paths()?, role, invite.user, uses, expires, addresses)?;
+    let setup::Invitation { ticket, expires, roles, uses } = made;
+    Ok(Invited {
+        ticket,
+        expires,
+        roles,
+        uses,
+        id: None,
+        old_nodes: Vec::new(),
+        is_only_admin: false,
+    })
+}
+
+/// Whether this command has to sign with the mesh key itself: the daemon has an earlier version, or
+/// the key is in another folder than the daemon's.
+pub(super) fn needs_own_key(error: &ClientError, globals: &Globals) -> bool {
+    let ClientError::Api(error) = error else { return false };
+    let has_key =
+        || globals.paths().is_ok_and(|paths| std::fs::File::open(paths.mesh_key()).is_ok());
+    error.code == "no_such_path" || error.code == "not_allowed" && has_key()
 }
 
 /// Parses `--user`: the name is shown as the owner of jobs.

@@ -24,7 +24,7 @@ const REASON_MAX: usize = 120;
     after_help = "Examples:\n  gpuvine jobs --all\n  gpuvine jobs --failed --since yesterday\n  gpuvine jobs --state running,waiting --name llama"
 )]
 pub(crate) struct Args {
-    /// Include the running jobs of all other nodes
+    /// Include the running jobs of all other nodes; for an admin, all of their jobs
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
@@ -32,7 +32,14 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let (elsewhere, missing) = client.jobs_elsewhere().await?;
+    let (mut elsewhere, mut missing) = client.jobs_elsewhere().await?;
+    if args.all {
+        let (more, silent) = client.jobs_as_admin().await?;
+        elsewhere.extend(more);
+        missing.extend(silent);
+        missing.sort_unstable();
+        missing.dedup();
+    }
     if !missing.is_empty() {
         printer.message(&format!("some jobs may be missing: {}", messages::list(missing)));
     }

@@ -24,14 +24,17 @@ pub struct Rights {
     pub take_over: bool,
     /// Limit the GPUs of users: it founded the mesh.
     pub limit_users: bool,
+    /// Administer the mesh.
+    pub admin: bool,
 }
 
 impl Rights {
     /// All rights.
-    pub const ALL: Self = Self { node: true, submit: true, take_over: true, limit_users: true };
+    pub const ALL: Self =
+        Self { node: true, submit: true, take_over: true, limit_users: true, admin: true };
     /// No rights, as for nodes that have proven none.
     pub const NONE: Self =
-        Self { node: false, submit: false, take_over: false, limit_users: false };
+        Self { node: false, submit: false, take_over: false, limit_users: false, admin: false };
 }
 
 /// A user of this machine.
@@ -56,6 +59,9 @@ pub struct RemoteUser<'a> {
     /// The user that this node's membership names. Without one, the owners of its jobs are names of
     /// local accounts. Those prove nothing to other nodes, because anybody can choose them.
     pub home_user: Option<&'a str>,
+    /// Whether it asks as an admin: the other node has that role, and says that its user may use
+    /// it. That counts only for requests that look at jobs, cancel them, or drain this node.
+    pub is_admin: bool,
 }
 
 impl RemoteUser<'_> {
@@ -135,6 +141,11 @@ pub enum Action<'a> {
         /// See [`TaskHome::secret`].
         secret: u64,
     },
+    /// Invite, expel, revoke, remove users, set limits, and ask other nodes as an admin.
+    Administer {
+        /// Whether this machine has the mesh key, which stands for the role `admin`.
+        has_mesh_key: bool,
+    },
     /// Get the files of a job.
     FetchFiles {
         /// The nodes that need them: the one that runs the job, or those that store its record.
@@ -163,6 +174,8 @@ pub enum Action<'a> {
 pub enum Denied<'a> {
     /// It comes from a task or another container.
     Contained,
+    /// The node's membership does not have the role `admin`.
+    NoAdminRole,
     /// The node's membership does not have the role `node`.
     NoNodeRole,
     /// The node's membership does not have the role `submit`.
@@ -217,7 +230,13 @@ impl Principal<'_> {
             }
             (Action::AccessJob { job, owner, realm }, Remote(user)) => {
                 let is_owner = realm.has_member(owner, user.name, user.home_user);
-                (is_owner, Denied::NotOwner { job, owner })
+                (user.is_admin || is_owner, Denied::NotOwner { job, owner })
+            }
+            (Action::Administer { has_mesh_key }, User { user, rights, .. }) => {
+                match rights.admin || has_mesh_key {
+                    true => (user.is_admin, Denied::NotAdmin),
+                    false => (false, Denied::NoAdminRole),
+                }
             }
             (Action::AccessTask { home, secret }, Peer(node, _)) => {
                 let asks = TaskHome { node, epoch: 0, secret };
@@ -233,7 +252,7 @@ impl Principal<'_> {
                 (user.is_admin, Denied::NotAdmin)
             }
             (Action::Drain | Action::EndTasks, Remote(user)) => {
-                (user.is_user_of_home(), Denied::NotSameUser)
+                (user.is_admin || user.is_user_of_home(), Denied::NotSameUser)
             }
             (Action::LimitUsers, Peer(_, rights)) => (rights.limit_users, Denied::NotFounder),
             (Action::RunTasks, Peer(_, rights)) => (rights.node, Denied::NoNodeRole),
@@ -241,7 +260,9 @@ impl Principal<'_> {
                 (rights.submit, Denied::NoSubmitRole)
             }
             (Action::UseApi, User { user, .. }) => (!user.is_contained, Denied::Contained),
-            (Action::UseApi, Remote(user)) => (user.name.is_some(), Denied::NotSameUser),
+            (Action::UseApi, Remote(user)) => {
+                (user.is_admin || user.name.is_some(), Denied::NotSameUser)
+            }
             (
                 Action::AccessTask { .. }
                 | Action::FetchFiles { .. }
@@ -252,13 +273,16 @@ impl Principal<'_> {
             ) => (false, Denied::NotPeer),
             (
                 Action::AccessJob { .. }
+                | Action::Administer { .. }
                 | Action::Drain
                 | Action::EndTasks
                 | Action::Leave
                 | Action::UseApi,
                 Peer(..),
             )
-            | (Action::Leave | Action::Submit, Remote(_)) => (false, Denied::NotUser),
+            | (Action::Administer { .. } | Action::Leave | Action::Submit, Remote(_)) => {
+                (false, Denied::NotUser)
+            }
         };
         if is_allowed { Ok(()) } else { Err(denied) }
     }
@@ -304,6 +328,24 @@ mod tests {
         assert_eq!(Realm::new(false, None, me), Realm::ThisMachine);
     }
 
+    #[test]
+    fn only_root_and_the_daemons_user_on_an_admins_machine_administer() {
+        let check = |is_admin, admin, has_mesh_key| {
+            let user = LocalUser { uid: Some(1000), account: None, is_admin, is_contained: false };
+            let rights = Rights { admin, ..Rights::ALL };
+            let user = Principal::User { user: &user, home_user: None, rights };
+            user.check(Action::Administer { has_mesh_key })
+        };
+        assert_eq!([check(true, true, false), check(true, false, true)], [Ok(()); 2]);
+        assert_eq!(check(true, false, false), Err(Denied::NoAdminRole));
+        assert_eq!(check(false, true, true), Err(Denied::NotAdmin));
+        let admin = Principal::Remote(RemoteUser { name: None, home_user: None, is_admin: true });
+        let allowed = [Action::UseApi, Action::Drain, access("ada", Realm::ThisMachine)];
+        assert!(allowed.into_iter().all(|action| admin.may(action)));
+        let refused = [Action::Leave, Action::Submit, Action::Administer { has_mesh_key: true }];
+        assert!(!refused.into_iter().any(|action| admin.may(action)));
+    }
+
     /// The whole table: allowed actions of each principal.
     #[test]
     fn each_principal_may_do_only_what_a_rule_allows() {
@@ -344,7 +386,7 @@ mod tests {
         assert_eq!(allowed(peer, ada, "ada"), [0, 1, 1, 0, 0, 1, 1, 0, 1, 1]);
         assert_eq!(allowed(Principal::Peer(ada, Rights::NONE), other, "ada"), [0; 10]);
         let remote = |name, home_user, owner| {
-            allowed(Principal::Remote(RemoteUser { name, home_user }), ada, owner)
+            allowed(Principal::Remote(RemoteUser { name, home_user, is_admin: false }), ada, owner)
         };
         let nothing = [0, 0, 0, 0, 0, 0, 0, 1, 0, 0];
         assert_eq!(remote(Some("ada"), Some("ada"), "ada"), [1, 0, 0, 1, 0, 0, 0, 1, 0, 0]);
@@ -357,7 +399,9 @@ mod tests {
         assert_eq!(remote(None, None, "ada"), [0; 10]);
         // The home has taken over a job of ada, whom the mesh knows.
         let job = access("ada", Realm::Mesh);
-        let by = |name| Principal::Remote(RemoteUser { name, home_user: Some("bob") }).may(job);
+        let by = |name| {
+            Principal::Remote(RemoteUser { name, home_user: Some("bob"), is_admin: false }).may(job)
+        };
         assert!(by(Some("ada")) && !by(Some("bob")) && !by(None));
         // Its new home knows the secret of the task.
         let home = TaskHome { secret: 5, ..other.into() };

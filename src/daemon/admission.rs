@@ -4,8 +4,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use crate::auth::{AuthError, EXPELLED_MAX, Expulsion, Member, Membership, Roles};
+use crate::auth::{
+    AuthError, Decisions, EXPELLED_MAX, Expulsion, Known, Member, Membership, Roles,
+};
 use crate::clock;
 use crate::core::mesh::duplicate::{Duplicates, Presence, Verdict};
 use crate::core::policy::Rights;
@@ -22,6 +25,8 @@ pub(super) struct AdmissionPolicy {
     duplicates: Mutex<Duplicates>,
     /// Machines that were expelled since the last [`Self::take_expelled`].
     expelled: Mutex<Vec<NodeId>>,
+    /// Notified of each expulsion that the mesh key has signed.
+    new_expulsion: Notify,
     store: Arc<Store>,
     /// The user that this node's membership names.
     user: Option<String>,
@@ -35,7 +40,32 @@ impl AdmissionPolicy {
         user: Option<String>,
     ) -> Self {
         let (membership, duplicates) = (Mutex::new(membership), Mutex::new(duplicates));
-        Self { membership, duplicates, expelled: Mutex::default(), store, user }
+        let new_expulsion = Notify::new();
+        Self { membership, duplicates, expelled: Mutex::default(), new_expulsion, store, user }
+    }
+
+    /// Uses the membership for something that checks no credential.
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Membership) -> T) -> T {
+        work(&mut self.membership.lock())
+    }
+
+    /// The other members of which something is true.
+    pub(super) fn members(&self, is_wanted: impl Fn(&Known) -> bool) -> Vec<NodeId> {
+        let membership = self.membership.lock();
+        membership.members().filter(|(_, known)| is_wanted(known)).map(|(node, _)| node).collect()
+    }
+
+    /// Enforces what the acts of admins say. [`Self::take_expelled`] has the machines that they
+    /// exclude.
+    pub(super) fn decide(&self, decisions: Arc<Decisions>) {
+        let mut membership = self.membership.lock();
+        membership.decide(decisions);
+        self.expelled.lock().extend(membership.take_banned());
+    }
+
+    /// Waits until this node learns of an expulsion that the mesh key has signed.
+    pub(super) async fn new_expulsion(&self) {
+        self.new_expulsion.notified().await;
     }
 
     fn admitted(&self, member: Member) -> Admitted {
@@ -89,8 +119,9 @@ impl AdmissionPolicy {
 
     /// All machines that were expelled, as far as this node has heard.
     pub(super) fn all_expelled(&self) -> Vec<NodeId> {
-        let expulsions = self.membership.lock().expulsions();
-        expulsions.iter().map(|expulsion| expulsion.value().node).collect()
+        let membership = self.membership.lock();
+        let expulsions = membership.expulsions().into_iter();
+        expulsions.map(|expulsion| expulsion.value().node).chain(membership.banned()).collect()
     }
 
     /// The machines that were expelled since the last call, as far as this node has heard.
@@ -109,6 +140,7 @@ impl AdmissionPolicy {
         if !expelled.is_empty() {
             self.store.write(StoreWrite::Expelled(membership.expulsions()), None::<fn()>);
             self.expelled.lock().extend(expelled);
+            self.new_expulsion.notify_one();
         }
         // Not waited for: if this is lost, the rightful users of the tickets can still prove it.
         for (ticket, used) in membership.take_changes() {
@@ -151,9 +183,9 @@ impl Admission for AdmissionPolicy {
 
 /// The rights that come with a membership, for a node of the same user.
 pub(super) fn rights(member: &Member) -> Rights {
-    let Roles { node, submit, .. } = member.roles;
+    let Roles { node, submit, admin } = member.roles;
     // Only the founder has no ticket.
-    Rights { node, submit, take_over: true, limit_users: member.ticket.is_none() }
+    Rights { node, submit, take_over: true, limit_users: member.ticket.is_none(), admin }
 }
 
 /// An error and its causes in one line.

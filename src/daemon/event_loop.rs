@@ -27,8 +27,8 @@ use super::inbox::{Inbox, Request};
 use super::links::{Links, Streams};
 use super::member_filter::MemberFilter;
 use super::members::Members;
-use super::views;
 use super::watchers::Watchers;
+use super::{user_limits, views};
 use crate::api::{Status, messages};
 use crate::auth::Expulsion;
 use crate::clock;
@@ -36,6 +36,7 @@ use crate::core::executor::ledger;
 use crate::core::node::{Effect, Input, Node};
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
+use crate::model::replica::TaskHome;
 use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant, earliest};
@@ -120,6 +121,7 @@ impl EventLoop {
     ) -> Result<(), Ended> {
         tokio::spawn(self.streams.executor.clone().remind());
         self.prove();
+        self.send_rules();
         known.into_iter().for_each(|input| self.input(input));
         let held: Vec<JobId> = self.node.replicas().all_files().map(|(job, _)| job).collect();
         held.into_iter().for_each(|job| self.hold_files(job));
@@ -225,6 +227,18 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Enforces what the acts of admins say.
+    fn on_decided(&mut self) {
+        self.part_with_expelled();
+        self.send_rules();
+        self.changed();
+    }
+
+    fn send_rules(&mut self) {
+        let decisions = self.member_filter.policy.with(|membership| membership.decisions());
+        self.input(Input::UserRules(decisions.rules.clone()));
+    }
+
     /// Ends all relations with machines that are no members any more.
     fn part_with_expelled(&mut self) {
         for input in self.member_filter.expel(&self.node) {
@@ -263,13 +277,18 @@ impl EventLoop {
             Request::Carrying { task, reply } => drop(reply.send(self.carrying(task))),
             Request::Carry { job, reply } => self.carry_now(job, reply),
             Request::Changed => self.changed(),
+            Request::Decided => self.on_decided(),
             Request::Drain(why) => self.on_drain(why),
             Request::Expel { expulsion, reply } => drop(reply.send(self.expel(expulsion))),
             Request::FilesInUse(reply) => drop(reply.send(self.files_in_use())),
             Request::FilesOf { job, task, which, from, reply } => {
                 let _ = reply.send(self.files_of(job, task, which, from));
             }
+            Request::FoundersLimits(reply) => {
+                drop(reply.send(user_limits::of_founder(&self.node, &self.member_filter.policy)));
+            }
             Request::Input(input) => self.input(input),
+            Request::IsExpelled(reply) => _ = reply.send(self.diagnostics.is_expelled()),
             Request::Element { array, index, attempt, reply } => {
                 drop(reply.send(self.element(array, index, attempt)));
             }
@@ -317,16 +336,17 @@ impl EventLoop {
             }
             // If the user has disconnected, dropping the answer cancels the job.
             Request::Submit { draft, reply } => drop(reply.send(self.submit(*draft))),
-            Request::Trace { task, home, reply } => {
-                let trace = self.node.ledger().trace(task, &home);
-                if trace == ledger::Trace::Nothing {
-                    let attempt = task.attempt_id();
-                    self.input(Input::Ledger(ledger::Input::NeverAccept(attempt, home)));
-                }
-                let _ = reply.send(trace);
-            }
+            Request::Trace { task, home, reply } => _ = reply.send(self.trace(task, home)),
             Request::Users(reply) => drop(reply.send(self.member_filter.users())),
         }
+    }
+
+    fn trace(&mut self, task: TaskId, home: TaskHome) -> ledger::Trace {
+        let trace = self.node.ledger().trace(task, &home);
+        if trace == ledger::Trace::Nothing {
+            self.input(Input::Ledger(ledger::Input::NeverAccept(task.attempt_id(), home)));
+        }
+        trace
     }
 
     fn status(&self, now: Instant) -> Option<Status> {

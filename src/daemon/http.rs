@@ -1,6 +1,7 @@
 //! The API: HTTP over a Unix socket, and in part over streams of other nodes.
 
 mod access;
+mod admin;
 mod adopt;
 mod attach;
 mod clients;
@@ -41,6 +42,7 @@ use self::hangup::Hangup;
 pub(super) use self::remote::RemoteClient;
 use self::remote::RemoteClients;
 use self::revision::Revisions;
+use super::administration::Administration;
 use super::deliveries::Deliveries;
 use super::inbox::{self, Inbox};
 use super::links::Streams;
@@ -51,6 +53,7 @@ use crate::api::{
     NOT_STORED, STOPPING, messages,
 };
 use crate::core::policy::{Action, Denied, LocalUser, Principal, RemoteUser};
+use crate::model::id::NodeId;
 use crate::model::time::Duration;
 use crate::runtime::Places;
 
@@ -75,9 +78,34 @@ pub(super) struct Api {
     /// Limits the number of requests that are passed on to other nodes.
     forwarded: remote::Forwarded,
     last_load: gpus::LastLoad,
+    administration: Arc<Administration>,
+    /// Limits the number of pages of acts that wait for each node.
+    pages: Places,
 }
 
 impl Api {
+    pub(super) fn new(
+        inbox: Inbox,
+        streams: Streams,
+        changes: watch::Receiver<u64>,
+        deliveries: Deliveries,
+        administration: Arc<Administration>,
+    ) -> Self {
+        Self {
+            inbox,
+            streams,
+            changes,
+            revisions: Revisions::new(deliveries.state_folder()),
+            deliveries,
+            readers: Arc::new(Semaphore::new(logs::READERS_MAX)),
+            accesses: Places::default(),
+            forwarded: remote::Forwarded::default(),
+            last_load: gpus::LastLoad::default(),
+            administration,
+            pages: Places::default(),
+        }
+    }
+
     /// Checks whether a user may do something.
     fn check(&self, user: &User, action: Action<'_>) -> Result<(), ApiError> {
         let own = &self.streams.own;
@@ -86,13 +114,16 @@ impl Api {
             User::Local(user) => {
                 Principal::User { user, home_user: home_user.as_deref(), rights: own.rights() }
             }
-            User::Remote(name) => Principal::Remote(RemoteUser {
+            User::Remote { name, is_admin } => Principal::Remote(RemoteUser {
+                is_admin: *is_admin,
                 name: name.as_deref(),
                 home_user: home_user.as_deref(),
             }),
         };
         principal.check(action).map_err(|denied| match denied {
             Denied::Contained => ApiError::new("from_a_task", messages::denied(denied)),
+            Denied::NoAdminRole => ApiError::new("not_allowed", messages::denied(denied))
+                .hint("run this on an admin's machine: `gpuvine nodes --json` says which are"),
             Denied::NoSubmitRole => ApiError::new("may_not_submit", own.why_no_jobs())
                 .hint("join again with a ticket from `gpuvine invite --role node,submit`"),
             Denied::NotOwner { .. } | Denied::NotOwnerHere { .. } => {
@@ -139,7 +170,7 @@ struct Parameters {
     directory: String,
     /// Whether to measure the current load of the GPUs. `None`: unless that was done recently.
     live: Option<bool>,
-    /// The last change that the client knows.
+    /// The last change that the client knows; for the audit, a time in milliseconds since 1970.
     since: u64,
     /// What the user calls a new job.
     name: String,
@@ -151,13 +182,25 @@ enum User {
     /// A user of this machine.
     Local(LocalUser),
     /// A user of another node: the one that its membership names.
-    Remote(Option<String>),
+    Remote { name: Option<String>, is_admin: bool },
+}
+
+impl User {
+    /// The same user, if it is of another node without the rights of an admin.
+    fn as_owner(&self) -> Self {
+        match self {
+            Self::Local(_) => self.clone(),
+            Self::Remote { name, .. } => Self::Remote { name: name.clone(), is_admin: false },
+        }
+    }
 }
 
 /// The client of a connection.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     user: User,
+    /// The node that asks, if it is another one.
+    node: Option<NodeId>,
     hangup: Hangup,
     /// Counts the connection of a local user.
     _client: LocalClient,
@@ -174,7 +217,7 @@ impl Peer {
     fn uid(&self) -> Option<u32> {
         match &self.user {
             User::Local(user) => user.uid,
-            User::Remote(_) => None,
+            User::Remote { .. } => None,
         }
     }
 
@@ -185,7 +228,7 @@ impl Peer {
             User::Local(user) => {
                 User::Local(LocalUser { account: self.account().await, ..user.clone() })
             }
-            User::Remote(name) => User::Remote(name.clone()),
+            User::Remote { .. } => self.user.clone(),
         }
     }
 }
@@ -200,7 +243,12 @@ impl Connected<IncomingStream<'_, LocalClients>> for Peer {
             is_admin: client.uid.is_some_and(|uid| uid == 0 || uid == own),
             is_contained: client.is_contained,
         };
-        Self { user: User::Local(user), hangup: Hangup::of(stream.io()), _client: client }
+        Self {
+            user: User::Local(user),
+            node: None,
+            hangup: Hangup::of(stream.io()),
+            _client: client,
+        }
     }
 }
 
@@ -208,10 +256,14 @@ impl Connected<IncomingStream<'_, LocalClients>> for Peer {
 /// not submit or cancel jobs in those users' names. Other nodes must have the same user.
 async fn check_client(
     State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    request: Request,
+    ConnectInfo(mut peer): ConnectInfo<Peer>,
+    mut request: Request,
     next: Next,
 ) -> Response {
+    if peer.node.is_some() && !remote::is_as_admin(&request) {
+        peer.user = peer.user.as_owner();
+        request.extensions_mut().insert(ConnectInfo(peer.clone()));
+    }
     match api.check(&peer.user, Action::UseApi) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
@@ -221,6 +273,10 @@ async fn check_client(
 fn router(api: Api) -> Router {
     let router = Router::new()
         .route("/v1/addresses", get(mesh::addresses))
+        .route("/v1/admin/{node}/jobs", any(remote::forward))
+        .route("/v1/admin/{node}/jobs/{*rest}", any(remote::forward))
+        .route("/v1/audit", get(admin::audit))
+        .route("/v1/bans", post(admin::ban))
         .route("/v1/changes", get(mesh::changes))
         .route("/v1/drain", post(drain::drain))
         .route("/v1/expel", post(mesh::expel))
@@ -231,11 +287,13 @@ fn router(api: Api) -> Router {
         .route("/v1/tasks/{job}/end", post(tasks::end))
         .route("/v1/jobs/{job}/revision", put(revision::put))
         .route("/v1/leave", post(mesh::leave))
+        .route("/v1/limits", get(admin::limits).post(admin::change_limit))
         .route("/v1/nodes", get(mesh::nodes))
         .route("/v1/nodes/{node}/jobs", any(remote::forward))
         .route("/v1/nodes/{node}/jobs/{*rest}", any(remote::forward))
         .route("/v1/processes/{pid}/adopt", post(adopt::adopt))
-        .route("/v1/status", get(mesh::status));
+        .route("/v1/status", get(mesh::status))
+        .route("/v1/tickets", post(admin::invite));
     with_layers(router, api)
 }
 
@@ -263,26 +321,8 @@ fn with_layers(router: Router<Api>, api: Api) -> Router {
 pub(super) async fn serve(
     listener: ApiSocket,
     remote_clients: mpsc::Receiver<RemoteClient>,
-    inbox: Inbox,
-    streams: Streams,
-    changes: watch::Receiver<u64>,
-    deliveries: Deliveries,
+    api: Api,
 ) {
-    let revisions = Revisions::new(deliveries.state_folder());
-    let readers = Arc::new(Semaphore::new(logs::READERS_MAX));
-    let forwarded = remote::Forwarded::default();
-    let accesses = Places::default();
-    let api = Api {
-        inbox,
-        streams,
-        changes,
-        deliveries,
-        revisions,
-        readers,
-        accesses,
-        forwarded,
-        last_load: gpus::LastLoad::default(),
-    };
     let remote = remote::router(api.clone()).into_make_service_with_connect_info::<Peer>();
     let local = router(api).into_make_service_with_connect_info::<Peer>();
     let remote = axum::serve(RemoteClients(remote_clients), remote).into_future();

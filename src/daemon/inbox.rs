@@ -42,6 +42,8 @@ pub(crate) enum Request {
     Carry { job: JobId, reply: oneshot::Sender<()> },
     /// Something that users see has changed outside of the event loop.
     Changed,
+    /// The acts of admins have changed.
+    Decided,
     /// The operator drains this node, with a reason that may be empty; `None` ends that.
     Drain(Option<String>),
     /// The founder expels a machine from the mesh.
@@ -66,8 +68,12 @@ pub(crate) enum Request {
         from: NodeId,
         reply: oneshot::Sender<Option<FileHash>>,
     },
+    /// The `gpus_per_user` of the founder.
+    FoundersLimits(oneshot::Sender<BTreeMap<String, u32>>),
     /// An input for the core.
     Input(Input),
+    /// Whether a member has refused this node because it was expelled.
+    IsExpelled(oneshot::Sender<bool>),
     /// One job of this home, by its id or the start of it.
     Job { prefix: String, reply: oneshot::Sender<Result<Found, ApiError>> },
     /// The jobs of this home, and with `all` those of others that are running.
@@ -218,7 +224,12 @@ impl Inbox {
 
     /// Like [`Inbox::input`], for threads outside of tokio.
     pub(crate) fn input_blocking(&self, input: Input) {
-        let _ = self.0.blocking_send(Request::Input(input));
+        self.tell_blocking(Request::Input(input));
+    }
+
+    /// Like [`Inbox::tell`], for threads outside of tokio.
+    pub(crate) fn tell_blocking(&self, request: Request) {
+        let _ = self.0.blocking_send(request);
     }
 
     pub(crate) async fn job(&self, input: jobs::Input) {

@@ -3,7 +3,7 @@
 
 use super::admission::{error_chain, rights};
 use crate::api::messages;
-use crate::auth::{AuthError, Member};
+use crate::auth::{AuthError, Member, Roles};
 use crate::core::policy::Rights;
 
 /// This node's own membership when the daemon started.
@@ -18,8 +18,13 @@ impl LocalMembership {
     /// The rights of this node. If its membership is not valid here, it still offers GPUs: this
     /// machine's clock may be wrong. Otherwise the other members refuse it anyway.
     pub(super) fn rights(&self) -> Rights {
-        let unknown = Rights { submit: false, ..Rights::ALL };
+        let unknown = Rights { submit: false, admin: false, ..Rights::ALL };
         self.0.as_ref().map_or(unknown, rights)
+    }
+
+    /// The roles of this node; none if its membership is not valid here.
+    pub(super) fn roles(&self) -> Roles {
+        self.0.as_ref().map(|member| member.roles).unwrap_or_default()
     }
 
     /// The owner of all jobs that are submitted here, if the membership names one.

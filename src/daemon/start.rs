@@ -17,7 +17,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-use self::identity::{Identity, admission_policy, member_after_another};
+use self::identity::{Identity, administration, admission_policy, member_after_another};
 use self::launcher::launcher;
 use self::machines::node;
 use self::network::{multiaddress, network};
@@ -98,8 +98,10 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let name = config.name.clone().unwrap_or_else(hostname);
     let (gpus, looker) = gpus::start(inventory(&config, &member)?, &config)?;
     let policy = admission_policy(&member)?;
-    let (net, events) = network(&config, &member, Arc::clone(&policy))?;
     let (inbox, requests) = Inbox::new();
+    // Before the network, so that no machine gets in that was expelled.
+    let administration = administration(&config, &member, &name, &policy, &inbox)?;
+    let (net, events) = network(&config, &member, Arc::clone(&policy))?;
     let (links_in, links) = watch::channel(Links::default());
     let job_files = Files::open(&config, &member.key, &net, &links, &inbox)?;
     let (launcher, isolation) =
@@ -141,20 +143,16 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         Deliveries::new(deliveries, inbox.clone(), &member.store, config.paths.clone())?;
     // The order matters: running tasks must hold their GPUs before other nodes see the GPUs, and
     // must be known before a home asks for them.
-    let leases = launcher.recover().await;
-    let adopt = |lease| Input::Ledger(ledger::Input::Adopt(lease));
-    let recall = |record| Input::Job(jobs::Input::Recall(Box::new(record)));
-    // The oldest ones are forgotten first.
-    member.loaded.jobs.sort_by_key(|record| record.state.ended_at());
-    let jobs = member.loaded.jobs.into_iter().map(recall);
-    let register = |(job, register)| Input::Register(job, Box::new(register));
-    let registers = member.loaded.registers.into_iter().map(register);
-    let drained = member.loaded.drained.map(|why| Input::Drain(Some(why)));
-    let known = founder.into_iter().chain(drained).chain(leases.into_iter().map(adopt));
-    let known = known.chain(registers).chain(jobs).collect();
+    let leases = launcher.recover().await.into_iter();
+    let leases = leases.map(|lease| Input::Ledger(ledger::Input::Adopt(lease)));
+    let drained = member.loaded.drained.take().map(|why| Input::Drain(Some(why)));
+    let known = founder.into_iter().chain(drained).chain(leases);
+    let known = known.chain(stored_jobs(&mut member.loaded)).collect();
     let driver = tokio::spawn(driver.run(events, requests, known));
     tokio::spawn(looker.run(inbox.clone()));
-    let api = http::serve(listener, remote_clients, inbox.clone(), streams, changes, deliveries);
+    administration.start(&streams, member.loaded.peers);
+    let api = http::Api::new(inbox.clone(), streams, changes, deliveries, administration);
+    let api = http::serve(listener, remote_clients, api);
     let server = tokio::spawn(api);
     let socket = config.paths.socket.display().to_string();
     let signals = Signals::new()?;
@@ -164,6 +162,16 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     // Released last: the next daemon creates its socket as soon as it can lock the database.
     drop(member.store);
     end
+}
+
+/// The registers and jobs that the previous daemon has stored.
+fn stored_jobs(loaded: &mut Loaded) -> impl Iterator<Item = Input> {
+    let register = |(job, register)| Input::Register(job, Box::new(register));
+    let recall = |record| Input::Job(jobs::Input::Recall(Box::new(record)));
+    // The oldest ones are forgotten first.
+    loaded.jobs.sort_by_key(|record| record.state.ended_at());
+    let registers = std::mem::take(&mut loaded.registers).into_iter().map(register);
+    registers.chain(std::mem::take(&mut loaded.jobs).into_iter().map(recall))
 }
 
 /// Diagnostics that are known at the start.

@@ -1,16 +1,20 @@
-//! Limits on the GPUs of users, which the founder of the mesh sets in its `config.toml`.
+//! Limits on the GPUs of users, which the founder of the mesh sets in its `config.toml`, and what
+//! applies together with the rules of admins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 
 use super::admission::AdmissionPolicy;
+use crate::api::admin::{LimitSource, LimitView};
 use crate::api::messages;
-use crate::core::node::Input;
+use crate::clock;
+use crate::core::node::{Input, Node};
 use crate::core::policy::{Action, Principal, Rights};
 use crate::model::id::NodeId;
-use crate::model::report::USER_LIMITS_MAX;
+use crate::model::report::{ALL_USERS, USER_LIMITS_MAX};
 use crate::model::text;
+use crate::model::user_rule::{UserRule, UserRules};
 use crate::store::Peer;
 
 /// Checks the limits in the configuration.
@@ -53,4 +57,36 @@ pub(super) fn founder(peers: &[(NodeId, Peer)], policy: &AdmissionPolicy) -> Opt
         let (rights, user) = policy.recognize(report.signer(), &report.value().proof).ok()?;
         rights.limit_users.then(|| Input::Recognized(report.signer(), rights, user))
     })
+}
+
+/// The limits in the last report of the founder, which may be this node.
+pub(super) fn of_founder(node: &Node, policy: &AdmissionPolicy) -> BTreeMap<String, u32> {
+    let known = node.directory().iter().map(|(_, entry)| entry.report());
+    let mut limits = known.chain(node.expected(clock::now())).filter(|it| it.has_user_limits());
+    let founder = limits.find(|report| {
+        // This node reports limits only if it may.
+        report.node == node.id()
+            || policy.recognize(report.node, &report.proof).is_ok_and(|(it, _)| it.limit_users)
+    });
+    founder.map(|report| report.gpus_per_user.clone()).unwrap_or_default()
+}
+
+/// What applies to each user that is named, and to all others.
+pub(super) fn views(rules: &UserRules, founders: &BTreeMap<String, u32>) -> Vec<LimitView> {
+    let users = rules.keys().chain(founders.keys()).map(String::as_str);
+    let users: BTreeSet<&str> = users.chain([ALL_USERS]).collect();
+    let view = |user: &str| {
+        let sources = [(user, LimitSource::Rule), (ALL_USERS, LimitSource::AllUsers)];
+        let set = sources.into_iter().filter_map(|(user, from)| Some((rules.get(user)?, from)));
+        let set: Vec<(&UserRule, LimitSource)> = set.collect();
+        let gpus = set.iter().find_map(|(rule, from)| Some((rule.gpus?, *from)));
+        let founders = founders.get(user).or_else(|| founders.get(ALL_USERS));
+        let gpus = gpus.or_else(|| Some((*founders?, LimitSource::Founder)));
+        let (gpus, gpus_from) = gpus.unwrap_or((u32::MAX, LimitSource::Default));
+        let priority = set.iter().find_map(|(rule, from)| Some((rule.priority?, *from)));
+        let (priority, priority_from) = priority.unwrap_or((0, LimitSource::Default));
+        let gpus = Some(gpus).filter(|gpus| *gpus != u32::MAX);
+        LimitView { user: user.to_owned(), gpus, gpus_from, priority, priority_from }
+    };
+    users.into_iter().map(view).collect()
 }

@@ -94,7 +94,11 @@ fn controller(snapshot: &Snapshot) -> Option<ControllerView> {
 }
 
 /// All nodes in join order. `users` are those that their memberships name.
-pub(super) fn nodes(snapshot: &Snapshot, users: &BTreeMap<NodeId, String>) -> Vec<NodeView> {
+pub(super) fn nodes(
+    snapshot: &Snapshot,
+    users: &BTreeMap<NodeId, String>,
+    admins: &BTreeSet<NodeId>,
+) -> Vec<NodeView> {
     let controller = snapshot.controller.as_ref().map(|claim| claim.signer());
     let view = |node: &NodeSnapshot| {
         let report = node.report();
@@ -122,6 +126,7 @@ pub(super) fn nodes(snapshot: &Snapshot, users: &BTreeMap<NodeId, String>) -> Ve
             seniority: Some(report.seniority).filter(|seniority| *seniority != NO_SENIORITY),
             priority: report.priority,
             user: users.get(&report.node).cloned(),
+            admin: admins.contains(&report.node),
         }
     };
     snapshot.in_join_order().into_iter().map(view).collect()

@@ -426,6 +426,10 @@ async fn an_expelled_machine_is_refused_everywhere() {
         assert!(code(&told) == 2 && text(&told.stderr).contains(why), "{}", text(&told.stderr));
     }
     let told = gpuvine(mesh.node("delta").unwrap(), &["expel", "gamma"], b"").await;
-    assert!(text(&told.stderr).contains("no mesh key at"), "{}", text(&told.stderr));
+    assert!(
+        text(&told.stderr).contains("does not have the role `admin`"),
+        "{}",
+        text(&told.stderr)
+    );
     mesh.stop().await.unwrap();
 }

@@ -136,6 +136,8 @@ impl Client {
                     let what = format!("{}; waiting until another node continues", error.message);
                     (self.tell)(&what);
                 }
+            } else if let Some(found) = self.find_as_admin(text).await? {
+                return Ok(found);
             }
             let patience = match (is_known, is_unsure) {
                 (true, _) => TAKEN_OVER_WITHIN,

@@ -6,10 +6,14 @@ use crate::core::policy::Denied;
 pub fn denied(denied: Denied<'_>) -> String {
     match denied {
         Denied::Contained => "tasks and other containers cannot use this node's daemon".into(),
+        Denied::NoAdminRole => {
+            "this machine does not have the role `admin`, and no mesh key".into()
+        }
         Denied::NoNodeRole => "the node's membership does not allow it to run tasks".into(),
         Denied::NoSubmitRole => "the submitting node does not have the role `submit`".into(),
         Denied::NotAdmin => {
-            "only root and the daemon's own user can drain nodes or leave the mesh".into()
+            "only root and the daemon's own user can drain nodes, leave the mesh or administer it"
+                .into()
         }
         Denied::NotFounder => {
             "only the node that founded the mesh can limit the GPUs of users".into()

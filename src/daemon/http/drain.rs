@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 
 use super::{Api, Peer, remote, stopping};
 use crate::api::{ApiError, Drain, NodeView};
+use crate::auth::Deed;
 use crate::core::policy::Action;
 use crate::daemon::{inbox, views};
 use crate::model::report::fits;
@@ -25,23 +26,39 @@ pub(super) async fn drain(
     if !reason.as_deref().is_none_or(fits) {
         return Err(ApiError::new("reason_too_long", "a reason may have at most 512 bytes"));
     }
-    if let Some(name) = node {
-        let node = api.ask(|reply| inbox::Request::Resolve { name, reply }).await??;
-        if node != api.streams.me {
+    let node = match node {
+        Some(name) => api.ask(|reply| inbox::Request::Resolve { name, reply }).await??,
+        None => api.streams.me,
+    };
+    let before = api.ask(inbox::Request::Snapshot).await?;
+    let was_drained = before.nodes.get(&node).is_some_and(|it| it.report().drained.is_some());
+    // Users repeat the command to see how many jobs are left.
+    let is_change = drained != was_drained || reason.is_some();
+    let why = drained.then(|| reason.clone().unwrap_or_default());
+    let response = match node == api.streams.me {
+        true => drain_here(&api, why.clone()).await?,
+        false => {
             let body = serde_json::to_vec(&Drain { node: None, drained, reason });
             let request = Request::post("/v1/drain")
                 .header(HOST, "gpuvine")
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body.unwrap_or_default()))
                 .map_err(|error| ApiError::new("bad_request", error.to_string()))?;
-            let (response, _place) = remote::send(&api, &peer, node, request).await?;
-            return Ok(response.map(Body::new));
+            let as_admin = api.check_admin(&peer).is_ok();
+            remote::send(&api, &peer, node, request, as_admin).await?.0.map(Body::new)
         }
+    };
+    if is_change && response.status().is_success() {
+        api.record(&peer, Deed::Drain { node: before.name(node), reason: why }, |_, _| false).await;
     }
-    api.inbox.tell(inbox::Request::Drain(drained.then(|| reason.unwrap_or_default()))).await;
+    Ok(response)
+}
+
+async fn drain_here(api: &Api, why: Option<String>) -> Result<Response, ApiError> {
+    api.inbox.tell(inbox::Request::Drain(why)).await;
     api.stored().await?;
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
-    let views: Vec<NodeView> = views::nodes(&snapshot, &Default::default());
+    let views: Vec<NodeView> = views::nodes(&snapshot, &Default::default(), &api.admins());
     let view = views.into_iter().find(|view| view.me).ok_or_else(stopping)?;
     Ok(Json(view).into_response())
 }

@@ -15,6 +15,7 @@ use super::draft::{carried, check_results, draft};
 use super::viewer::viewer;
 use super::{Api, Parameters, Peer, User, stopping};
 use crate::api::{ApiError, JobReason, JobView, NO_SUCH_JOB, NOT_STORED, SubmitAfter, messages};
+use crate::auth::Deed;
 use crate::core::jobs::{AFTER_MAX, After, Input};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
 use crate::core::policy::{Action, Realm};
@@ -201,7 +202,8 @@ async fn named(api: &Api, peer: &Peer, name: String) -> Result<Vec<JobId>, ApiEr
     if named.is_empty() {
         return Ok(Vec::new());
     }
-    let user = peer.user_with_account().await;
+    // An admin of another node must not get the job of somebody else by a common name.
+    let user = peer.user_with_account().await.as_owner();
     named.retain(|job| api.check(&user, access(job.id, &job.owner, job.realm)).is_ok());
     let latest = named.last().map(|job| job.id);
     let unended: Vec<JobId> = named.iter().filter(|job| !job.is_ended).map(|job| job.id).collect();
@@ -227,7 +229,16 @@ pub(super) async fn cancel(
         Some(ElementSnapshot { array, index, .. }) => Input::CancelElement { array, index, now },
         None => Input::Cancel { job: found.job.task.job, now },
     };
-    change_job(&api, &peer, &found.job, change).await.map(|job| Json(views::job(&job)))
+    let changed = change_job(&api, &peer, &found.job, change).await;
+    let job = found.job;
+    if !job.state.is_ended() {
+        let deed = Deed::Cancel { job: views::id(&job), owner: job.owner.clone() };
+        let is_own = move |api: &Api, user: &User| {
+            api.check(user, access(job.task.job, &job.owner, job.realm)).is_ok()
+        };
+        api.record(&peer, deed, is_own).await;
+    }
+    changed.map(|job| Json(views::job(&job)))
 }
 
 /// Holds a waiting job.
@@ -276,9 +287,11 @@ async fn change_job(
     let outlives_restart = matches!(change, Input::Cancel { .. });
     api.inbox.job(change).await;
     if job.detached {
+        // An element is a part of its array's record, and has no more news once it has ended.
+        let record = job.element.map_or(job.task.job, |element| element.array).to_string();
         let stored = async {
             for _ in 0..REPLACED_MAX {
-                let mut changes = find(api, peer, id.clone()).await?.changes;
+                let mut changes = find(api, peer, record.clone()).await?.changes;
                 if changes.wait_for(|job| job.is_stored).await.is_ok() {
                     return Ok(());
                 }
@@ -457,7 +470,7 @@ pub(super) async fn attach(
     let job = found.job.task.job;
     // A detached job continues without its user, and has no input.
     let is_attached = !found.job.detached;
-    if is_attached && matches!(peer.user, User::Remote(_)) {
+    if is_attached && matches!(peer.user, User::Remote { .. }) {
         let message = format!("job {job} belongs to a `gpuvine run` on its home");
         return Err(ApiError::new("not_detached", message));
     }

@@ -7,6 +7,7 @@ use axum::extract::{ConnectInfo, Query, State};
 use super::{Api, Parameters, Peer, stopping};
 use crate::api::{Addresses, ApiError, Changes, NodeView, Status};
 use crate::auth::Expulsion;
+use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::Action;
 use crate::daemon::inbox::Request;
 use crate::daemon::views;
@@ -24,15 +25,19 @@ pub(super) async fn status(State(api): State<Api>) -> Result<Json<Status>, ApiEr
 pub(super) async fn nodes(State(api): State<Api>) -> Result<Json<Vec<NodeView>>, ApiError> {
     let mut users = api.ask(Request::Users).await?;
     users.extend(api.streams.own.user().map(|user| (api.streams.me, user)));
-    Ok(Json(views::nodes(&api.ask(Request::Snapshot).await?, &users)))
+    Ok(Json(views::nodes(&api.ask(Request::Snapshot).await?, &users, &api.admins())))
 }
 
 pub(super) async fn addresses(State(api): State<Api>) -> Result<Json<Addresses>, ApiError> {
-    let snapshot = api.ask(Request::Snapshot).await?;
+    Ok(Json(Addresses { addresses: own_addresses(&api.ask(Request::Snapshot).await?) }))
+}
+
+/// The addresses of this node, with its id.
+pub(super) fn own_addresses(snapshot: &Snapshot) -> Vec<String> {
     let me = snapshot.me;
     let addresses = snapshot.nodes.get(&me).into_iter().flat_map(|node| &node.report().addresses);
     let full = |address| format!("{address}/p2p/{me}");
-    Ok(Json(Addresses { addresses: addresses.map(full).collect() }))
+    addresses.map(full).collect()
 }
 
 pub(super) async fn changes(

@@ -2,7 +2,8 @@
 //!
 //! A node passes a request on unchanged, over a stream to the job's home. The home serves it with
 //! the handlers of its own API, but only those for existing jobs and to drain the node, and only
-//! for the user that the membership of the other node names.
+//! for the user that the membership of the other node names. An admin may also look at the jobs of
+//! all users, cancel them and drain the node.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -13,7 +14,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{self, StatusCode, Uri};
+use axum::http::{self, HeaderValue, Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::serve::{IncomingStream, Listener};
@@ -27,14 +28,16 @@ use tokio::time::timeout;
 
 use super::clients::LocalClient;
 use super::hangup::Hangup;
-use super::{Api, Peer, User, drain, jobs, no_such_path, with_layers};
-use crate::api::{ApiError, NO_ANSWER};
+use super::{Api, Peer, User, admin, drain, jobs, no_such_path, with_layers};
+use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER};
+use crate::auth::Deed;
 use crate::content;
 use crate::core::node::Input;
 use crate::daemon::executor::Caller;
 use crate::daemon::inbox;
 use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
+use crate::model::report::clip;
 use crate::model::time::Duration;
 use crate::wire::stream::{TaskStream, join};
 
@@ -43,6 +46,12 @@ const FORWARDED_MAX: usize = API_STREAMS_MAX / 2;
 
 /// How long the other node may take to answer. It answers before the first byte of output.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The header with which a node says that its user asks as an admin.
+const AS_ADMIN: &str = "gpuvine-admin";
+
+/// Bytes of the answer to a cancellation.
+const JOB_VIEW_MAX: usize = 1024 * 1024;
 
 /// How many requests each user of this machine has open to other nodes. A forwarded port needs one
 /// for each connection.
@@ -103,26 +112,49 @@ impl Listener for RemoteClients {
 
 impl Connected<IncomingStream<'_, RemoteClients>> for Peer {
     fn connect_info(stream: IncomingStream<'_, RemoteClients>) -> Self {
-        let user = User::Remote(stream.remote_addr().user.clone());
-        Self { user, hangup: Hangup::unknown(), _client: LocalClient::default() }
+        let Caller { node, rights, user, .. } = stream.remote_addr();
+        let user = User::Remote { name: user.clone(), is_admin: rights.admin };
+        Self { user, node: Some(*node), hangup: Hangup::unknown(), _client: LocalClient::default() }
     }
 }
 
-/// What other nodes can ask for: existing jobs, and to drain this node.
+/// What other nodes can ask for: existing jobs, to drain this node, and the acts of admins.
 pub(super) fn router(api: Api) -> Router {
     let router = Router::new()
         .route("/v1/drain", post(drain::drain))
         .route("/v1/jobs", get(jobs::list_accessible));
-    with_layers(router, api)
+    with_layers(router, api.clone()).merge(admin::exchange_router(api))
 }
 
-/// Passes a request for `/v1/nodes/{node}/jobs...` on to that node, as `/v1/jobs...`.
+/// Whether a request of another node is made as an admin.
+pub(super) fn is_as_admin(request: &Request) -> bool {
+    request.headers().contains_key(AS_ADMIN) && is_for_admins(request)
+}
+
+/// Shells, ports and files of jobs are only for their owners, and so is every change of a job but
+/// its cancellation.
+fn is_for_admins(request: &Request) -> bool {
+    let path = request.uri().path();
+    request.method() == Method::GET
+        || ["/attach", "/cancel", "/drain"].iter().any(|end| path.ends_with(end))
+}
+
+/// Passes a request for `/v1/nodes/{node}/jobs...` on to that node, as `/v1/jobs...`. One for
+/// `/v1/admin/{node}/jobs...` is made as an admin.
 pub(super) async fn forward(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
 ) -> Result<Response, ApiError> {
     let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+    let as_admin = path.starts_with("/v1/admin/");
+    if as_admin {
+        api.check_admin(&peer)?;
+        if !is_for_admins(&request) {
+            let message = "the job is not one of yours: an admin can only look at it or cancel it";
+            return Err(ApiError::new("not_yours", message));
+        }
+    }
     let mut parts = path.splitn(5, '/').skip(3);
     let (Some(node), Some(rest)) = (parts.next(), parts.next()) else { return Err(no_such_path()) };
     let node: NodeId = node.parse().map_err(|_| {
@@ -135,8 +167,12 @@ pub(super) async fn forward(
     let uri: Uri = format!("/v1/{rest}").parse().map_err(|_| no_such_path())?;
     *request.uri_mut() = uri;
     let has_files = request.uri().path().ends_with("/folder");
+    let is_cancel = request.uri().path().ends_with("/cancel");
     let client = request.extensions_mut().remove::<OnUpgrade>();
-    let (mut response, place) = send(&api, &peer, node, request).await?;
+    let (mut response, place) = send(&api, &peer, node, request, as_admin).await?;
+    if as_admin && is_cancel && response.status().is_success() {
+        return record_cancel(&api, &peer, response.map(Body::new)).await;
+    }
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), client) {
         let home = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
@@ -155,14 +191,34 @@ pub(super) async fn forward(
     Ok(response.map(Body::new))
 }
 
+/// Records that an admin has cancelled a job of another home, and returns the answer of that.
+async fn record_cancel(api: &Api, peer: &Peer, response: Response) -> Result<Response, ApiError> {
+    let (head, body) = response.into_parts();
+    let body = axum::body::to_bytes(body, JOB_VIEW_MAX).await;
+    let body = body.map_err(|error| ApiError::new(NO_ANSWER, error.to_string()))?;
+    if let Ok(job) = serde_json::from_slice::<JobView>(&body)
+        && (!job.state.is_ended() || job.state == JobStatus::Cancelled)
+    {
+        let deed = Deed::Cancel { job: clip(&job.id), owner: clip(&job.owner) };
+        api.record(peer, deed, |_, _| false).await;
+    }
+    Ok(Response::from_parts(head, body.into()))
+}
+
 /// Sends a request to another node. Also returns its place, to be kept while the connection is
 /// used.
 pub(super) async fn send(
     api: &Api,
     peer: &Peer,
     node: NodeId,
-    request: Request,
+    mut request: Request,
+    as_admin: bool,
 ) -> Result<(http::Response<Incoming>, Arc<Place>), ApiError> {
+    // Any user of this machine could have set it.
+    request.headers_mut().remove(AS_ADMIN);
+    if as_admin {
+        request.headers_mut().insert(AS_ADMIN, HeaderValue::from_static("1"));
+    }
     let place = Arc::new(api.forwarded.take(peer.uid())?);
     let answer = async {
         // In a large mesh there may be no link yet; the stream waits for one.

@@ -7,6 +7,7 @@ use axum::extract::{ConnectInfo, Path, Query, State};
 
 use super::{Api, Parameters, Peer};
 use crate::api::{ApiError, JobReason, JobView, NO_SUCH_JOB};
+use crate::auth::Deed;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;
 use crate::daemon::{inbox, views};
@@ -40,6 +41,8 @@ pub(super) async fn end(
         }
     }
     tracing::info!(job = %job.task.job, "ending the tasks of a job: somebody asked for it here");
+    let deed = Deed::Cancel { job: job.task.job.to_string(), owner: job.owner.clone() };
+    api.record(&peer, deed, |_, _| false).await;
     let job = JobSnapshot { reason: Some(JobReason::Cancelling), ..job.clone() };
     Ok(Json(views::job(&job)))
 }

@@ -4,7 +4,9 @@ use crate::auth::{Membership, Tickets};
 use crate::clock;
 use crate::config::Config;
 use crate::core::mesh::duplicate::{Duplicates, Instance};
+use crate::daemon::administration::{Administration, Own};
 use crate::daemon::admission::AdmissionPolicy;
+use crate::daemon::inbox::Inbox;
 use crate::daemon::local_membership::LocalMembership;
 use crate::daemon::setup;
 use crate::model::id::MeshId;
@@ -89,4 +91,17 @@ pub(super) fn admission_policy(member: &Identity) -> Result<Arc<AdmissionPolicy>
         Arc::clone(&member.store),
         member.own.user(),
     )))
+}
+
+/// Reads the acts of admins.
+pub(super) fn administration(
+    config: &Config,
+    member: &Identity,
+    name: &str,
+    policy: &Arc<AdmissionPolicy>,
+    inbox: &Inbox,
+) -> Result<Arc<Administration>> {
+    let paths = config.paths.clone();
+    let own = Own { mesh: member.mesh, seed: member.seed.clone(), name: name.to_owned(), paths };
+    Ok(Administration::open(own, Arc::clone(policy), inbox.clone())?)
 }

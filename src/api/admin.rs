@@ -1,0 +1,153 @@
+//! The types of the requests of admins. See `docs/admin.md`.
+
+use serde::{Deserialize, Serialize};
+
+/// `POST /v1/tickets`: a new ticket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Invite {
+    /// As for `gpuvine invite --role`.
+    pub(crate) roles: String,
+    #[serde(default)]
+    pub(crate) user: Option<String>,
+    pub(crate) uses: u32,
+    pub(crate) expires: String,
+}
+
+/// The answer to [`Invite`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Invited {
+    pub(crate) ticket: String,
+    pub(crate) expires: String,
+    pub(crate) roles: String,
+    pub(crate) uses: u32,
+    /// Names the ticket in the audit, and to revoke it. `None` if no act records it.
+    pub(crate) id: Option<String>,
+    /// The nodes whose version refuses the machines that join with it.
+    pub(crate) old_nodes: Vec<String>,
+    /// Whether no other machine is known to be an admin.
+    pub(crate) is_only_admin: bool,
+}
+
+/// `POST /v1/bans`: ends memberships.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum Ban {
+    /// Expels the machine with this id. What it did as an admin after `since` is undone.
+    Expel {
+        node: String,
+        #[serde(default)]
+        since: Option<String>,
+    },
+    /// Removes a user. Without `force`, a machine or a ticket on record must name them.
+    Remove {
+        user: String,
+        #[serde(default)]
+        since: Option<String>,
+        #[serde(default)]
+        force: bool,
+    },
+    /// Revokes a ticket, by its id or its text.
+    Revoke { ticket: String },
+}
+
+/// The answer to [`Ban`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Banned {
+    /// The id of the expelled node, the name of the removed user, or the id of the revoked ticket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) expelled: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) removed: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) revoked: Option<String>,
+    /// The known machines that are no members any more.
+    pub(crate) machines: Vec<String>,
+    /// The machines that have used a revoked ticket before, and stay.
+    pub(crate) spared: Vec<String>,
+    /// How many acts were undone.
+    pub(crate) undone: usize,
+    /// The nodes whose version does not enforce this.
+    pub(crate) old_nodes: Vec<String>,
+}
+
+/// `POST /v1/limits`: changes the rule of a user, or of `*`. What is left out stays.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LimitChange {
+    pub(crate) user: String,
+    /// `u32::MAX` for any number.
+    #[serde(default)]
+    pub(crate) gpus: Option<u32>,
+    #[serde(default)]
+    pub(crate) priority: Option<i32>,
+    /// Whether the present rule is removed first.
+    #[serde(default)]
+    pub(crate) unset: bool,
+}
+
+/// `GET /v1/limits`, and the answer to [`LimitChange`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    pub(crate) users: Vec<LimitView>,
+    /// The nodes whose version ignores the rules of admins while they are the controller.
+    pub(crate) old_nodes: Vec<String>,
+}
+
+/// What applies to one user, or with `*` to all others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LimitView {
+    pub(crate) user: String,
+    /// `None` for any number.
+    pub(crate) gpus: Option<u32>,
+    pub(crate) gpus_from: LimitSource,
+    pub(crate) priority: i32,
+    pub(crate) priority_from: LimitSource,
+}
+
+/// Where a value of a [`LimitView`] comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum LimitSource {
+    /// The rule of this user.
+    Rule,
+    /// The rule for `*`.
+    AllUsers,
+    /// The founder's `gpus_per_user`.
+    Founder,
+    /// Nothing is set.
+    Default,
+}
+
+/// `GET /v1/audit`: one act.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ActView {
+    pub(crate) id: String,
+    /// When it was done, by the clock of its signer.
+    pub(crate) at: String,
+    /// When this node got it.
+    pub(crate) arrived: String,
+    /// Who did it, as its signer says.
+    pub(crate) account: String,
+    pub(crate) node_name: String,
+    /// The id of the node that signed it; `None` if the mesh key did.
+    pub(crate) node: Option<String>,
+    pub(crate) action: String,
+    /// A node, a ticket, a user or a job.
+    pub(crate) subject: String,
+    /// Text for people.
+    pub(crate) details: String,
+    pub(crate) scope: ActScope,
+}
+
+/// Where an act counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ActScope {
+    /// All members keep it.
+    Mesh,
+    /// Only this node keeps it.
+    Local,
+    /// Nowhere: its signer was expelled.
+    Void,
+}

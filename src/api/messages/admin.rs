@@ -1,0 +1,14 @@
+//! Text about the acts of admins.
+
+use super::list;
+
+/// Warns about nodes whose version does not know the acts of admins, if there are any.
+pub(crate) fn old_nodes(names: &[String], consequence: &str) -> Option<String> {
+    let names = (!names.is_empty()).then(|| list(names))?;
+    Some(format!("{consequence} these nodes, until you update gpuvine there: {names}"))
+}
+
+/// Says how many acts a ban has undone, if any.
+pub(crate) fn undone(acts: usize) -> Option<String> {
+    (acts > 0).then(|| format!("acts that were undone: {acts}; `gpuvine audit` lists them as void"))
+}

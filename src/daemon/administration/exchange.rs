@@ -1,0 +1,201 @@
+//! Brings the acts of admins to all members, over their API streams.
+//!
+//! Two nodes compare digests when they get a link, and whenever the acts of one of them change. If
+//! the digests differ, each pulls what it lacks. So an act passes from link to link, and a node
+//! that was off catches up at its first link.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::Request;
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Administration;
+use crate::api::ApiError;
+use crate::auth::{Arrivals, Digest, Page, Pull, RECEIVED_MAX};
+use crate::clock;
+use crate::daemon::links::Streams;
+use crate::model::cbor;
+use crate::model::id::NodeId;
+use crate::model::time::Duration;
+
+/// Pulls at the same time. With two, one slow node does not hold up the others.
+const PULLS_MAX: usize = 2;
+
+/// Bytes of a page: enough for a ban that keeps 150,000 acts.
+const PAGE_MAX: usize = 4 * 1024 * 1024;
+
+/// Most pages of one pull: twice as many as the most acts need.
+const PAGES_MAX: usize = 640;
+
+/// How long a node may take for one answer, and for all pages.
+const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const PULL_WITHIN: Duration = Duration::from_secs(600);
+
+/// Time between two comparisons if nothing changes, and after the first failure. The second is
+/// doubled until it reaches the first.
+const COMPARE_EVERY: Duration = Duration::from_secs(600);
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+
+/// Pause after a pull that brought nothing, so that a peer cannot keep this node busy.
+const PAUSE: Duration = Duration::from_millis(500);
+
+impl Administration {
+    /// Keeps the acts in step with each node that has a link.
+    pub(super) async fn exchange(self: Arc<Self>, streams: Streams) {
+        let pulls = Arc::new(Semaphore::new(PULLS_MAX));
+        let mut links = streams.links.clone();
+        let mut tasks = BTreeMap::new();
+        loop {
+            let open = links.borrow_and_update().open.clone();
+            tasks.retain(|node, _| open.contains(node));
+            self.announced.lock().retain(|node, _| open.contains(node));
+            for node in open {
+                tasks.entry(node).or_insert_with(|| {
+                    let (sender, announced) = watch::channel(Digest::default());
+                    self.announced.lock().insert(node, sender);
+                    let administration = Arc::clone(&self);
+                    let pulls = Arc::clone(&pulls);
+                    let link = Link { administration, streams: streams.clone(), node, pulls };
+                    AbortOnDropHandle::new(tokio::spawn(link.run(announced)))
+                });
+            }
+            if links.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Another node announces its digest. Returns this node's.
+    pub(in crate::daemon) fn compare(&self, node: NodeId, theirs: Digest) -> Digest {
+        // Without a link yet, this node compares as soon as it has one.
+        if let Some(announced) = self.announced.lock().get(&node) {
+            announced.send_replace(theirs);
+        }
+        *self.digest.borrow()
+    }
+
+    /// Answers a pull with an encoded page.
+    pub(in crate::daemon) async fn page(self: &Arc<Self>, pull: Pull) -> Result<Vec<u8>, ApiError> {
+        self.compute(move |this| cbor::encode(&this.acts.lock().page(&pull))).await
+    }
+}
+
+/// The exchange with one node.
+struct Link {
+    administration: Arc<Administration>,
+    streams: Streams,
+    node: NodeId,
+    pulls: Arc<Semaphore>,
+}
+
+impl Link {
+    async fn run(self, mut announced: watch::Receiver<Digest>) {
+        let mut own = self.administration.digest.subscribe();
+        let mut retry = FIRST_RETRY;
+        // What the node has announced. `None`: it is this node's turn to announce.
+        let mut theirs = None;
+        let mut compare_at = clock::now();
+        loop {
+            let is_own_turn = theirs.is_none();
+            let wait = match self.catch_up(theirs, &mut own).await {
+                Ok(()) => {
+                    retry = FIRST_RETRY;
+                    is_own_turn.then_some(COMPARE_EVERY)
+                }
+                Err(error) => {
+                    tracing::debug!(node = %self.node.short(), "cannot get acts: {error:#}");
+                    let doubled = COMPARE_EVERY.min(retry * 2);
+                    Some(std::mem::replace(&mut retry, doubled))
+                }
+            };
+            compare_at = wait.map_or(compare_at, |wait| clock::now() + wait);
+            theirs = tokio::select! {
+                Ok(()) = announced.changed() => Some(*announced.borrow_and_update()),
+                _ = own.changed() => None,
+                () = clock::sleep_until(Some(compare_at)) => None,
+            };
+        }
+    }
+
+    /// Pulls if the digests differ. Asks for the node's digest unless it is given.
+    async fn catch_up(
+        &self,
+        theirs: Option<Digest>,
+        own: &mut watch::Receiver<Digest>,
+    ) -> Result<()> {
+        let theirs = match theirs {
+            Some(theirs) => theirs,
+            None if !self.administration.policy.with(|it| it.has_acts(self.node)) => return Ok(()),
+            None => {
+                let digest = *own.borrow_and_update();
+                cbor::decode(&self.ask("/v1/acts/digest", &digest).await?)?
+            }
+        };
+        if theirs == *own.borrow() {
+            return Ok(());
+        }
+        let place = self.pulls.acquire().await?;
+        // Another node may have brought the same acts meanwhile.
+        if theirs == *own.borrow() {
+            return Ok(());
+        }
+        let added = timeout(PULL_WITHIN, self.pull()).await;
+        drop(place);
+        if !matches!(added, Ok(Ok(1..))) {
+            tokio::time::sleep(PAUSE).await;
+        }
+        added?.map(drop)
+    }
+
+    /// Returns how many acts were new.
+    async fn pull(&self) -> Result<usize> {
+        let all = &self.administration;
+        let mut pull = all.compute(|this| this.acts.lock().pull()).await?;
+        let mut arrivals = Arrivals::new(all.own.mesh);
+        for _ in 0..PAGES_MAX {
+            let bytes = self.ask("/v1/acts/pull", &pull).await?;
+            let receive = move |this: &Administration| -> Result<_> {
+                let mut page: Page = cbor::next_limited(&mut &bytes[..], 128)?;
+                let acts = this.acts.lock();
+                page.acts.retain(|act| !acts.contains(act.id()));
+                drop(acts);
+                let next = page.next;
+                arrivals.receive(page, clock::wall())?;
+                Ok((arrivals, next))
+            };
+            (arrivals, pull.after) = all.compute(receive).await??;
+            if pull.after.is_none() {
+                let added = all.compute(|this| this.add(arrivals, RECEIVED_MAX)).await??;
+                // If the disk fails, it is tried again.
+                let _ = all.write().await;
+                return Ok(added);
+            }
+        }
+        bail!("it sends more than {PAGES_MAX} pages")
+    }
+
+    async fn ask(&self, path: &str, body: &impl Serialize) -> Result<Bytes> {
+        let body = Full::new(Bytes::from(cbor::encode(body)));
+        let request = Request::post(path).header(HOST, "gpuvine").body(body)?;
+        let answer = async {
+            let stream = self.streams.open_api(self.node).await?;
+            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+            let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+            let response = sender.send_request(request).await?;
+            ensure!(response.status().is_success(), "it answers {}", response.status());
+            let body = Limited::new(response.into_body(), PAGE_MAX).collect().await;
+            Ok(body.map_err(anyhow::Error::from_boxed)?.to_bytes())
+        };
+        timeout(ANSWER_WITHIN, answer).await.context("it does not answer")?
+    }
+}
