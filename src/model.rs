@@ -16,12 +16,16 @@ pub mod exit_status;
 pub mod files;
 pub mod filter;
 pub mod folder;
+#[doc(hidden)]
+pub mod following;
 pub mod gang;
 pub mod gpu_spec;
 pub mod grant;
 pub mod id;
 pub mod limits;
 pub mod machine_need;
+#[doc(hidden)]
+pub mod mandate;
 pub mod memory_size;
 pub mod node_map;
 pub mod outbox;

@@ -13,6 +13,7 @@ pub(crate) use self::admin::{old_nodes, undone};
 pub use self::denied::denied;
 pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
+use self::mesh::not_allowed;
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
 pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;
@@ -159,6 +160,7 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         JobReason::Infeasible { best: Best { user_limit: Some(limit), .. } } => {
             over_limit(&job.need, nodes.unwrap_or(1), *limit)
         }
+        JobReason::Infeasible { best } if best.is_not_allowed => not_allowed(&job.owner),
         JobReason::Infeasible { best } if let Some(why) = too_few(best) => why,
         JobReason::Infeasible { best } => match &job.only_on {
             Some(node) => infeasible_on(&node.name, best, &job.need),

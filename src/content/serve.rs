@@ -85,6 +85,7 @@ impl Serve {
                 ToSource::Failed { why } => return Ok(Request::Failed(why)),
                 ToSource::ForJob(_)
                 | ToSource::ForTask(_)
+                | ToSource::DataForJob(..)
                 | ToSource::DataForTask(..)
                 | ToSource::PermitForTask(..)
                 | ToSource::Permitted(_)

@@ -36,8 +36,10 @@ use crate::model::exit_status::ExitStatus;
 use crate::model::gang::Gang;
 use crate::model::grant::Grant;
 use crate::model::id::{Attempt, GpuUuid, JobId, NodeId, OrderKey};
-use crate::model::replica::Holders;
+use crate::model::mandate::{Mandate, Submitter};
+use crate::model::replica::{Ballot, Holders};
 use crate::model::request::{Best, Need, WaitReason};
+use crate::model::signed::Signed;
 use crate::model::task::{AttemptId, Outcome, SharedSpec, TaskId};
 use crate::model::time::WallTime;
 
@@ -97,6 +99,11 @@ impl JobSpec {
     /// Whether its user allows that it runs more than once.
     pub fn may_restart(&self) -> bool {
         self.start.retries > 0 || self.leaves_lost_nodes()
+    }
+
+    /// Where it was submitted, if it can get another home.
+    pub(crate) fn submitter(&self) -> Option<Submitter> {
+        self.origin.map(|node| Submitter { node, in_mesh: self.in_mesh })
     }
 
     /// Whether it starts again after its node, or one of them, was lost.
@@ -241,6 +248,12 @@ pub struct JobRecord {
     /// How far it is, if it runs on several nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gang: Option<Box<GangProgress>>,
+    /// Lets other homes run it for its owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mandate: Option<Signed<Mandate>>,
+    /// Set if this is the submitter's copy of a record of another home: the write that it shows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<Ballot>,
 }
 
 /// An attempt after which the job was started again.

@@ -4,9 +4,14 @@
 //! returns. Effects for the daemon are returned as [`Effect`]s, in order.
 
 mod config;
+mod events;
+mod following;
+mod holders;
 mod home;
 mod mesh_snapshot;
+mod offers;
 mod route;
+mod scheduling;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -18,11 +23,12 @@ use rand::rngs::ChaCha12Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
 pub use self::config::Config;
+pub use self::events::{Effect, Input};
 pub use self::mesh_snapshot::MeshSnapshot;
 use crate::core::executor::ledger::{self, Ledger};
-use crate::core::jobs::register::Register;
-use crate::core::jobs::replicas::{self, HOLDERS, Replicas};
-use crate::core::jobs::{self, Jobs};
+use crate::core::jobs;
+use crate::core::jobs::Jobs;
+use crate::core::jobs::replicas::{self, Replicas};
 use crate::core::mesh::directory::Directory;
 use crate::core::mesh::election::{self, Election};
 use crate::core::mesh::gpu_time::GpuTimes;
@@ -32,111 +38,15 @@ use crate::core::mesh::neighbours::{self, Neighbours};
 use crate::core::mesh::remembered::Remembered;
 use crate::core::mesh::repair::{self, Repair};
 use crate::core::mesh::reporting::{self, Reporting};
-use crate::core::policy::{Action, PeerRights, Rights};
+use crate::core::policy::{Action, PeerRights};
 use crate::core::scheduler::controller::{self, Controller};
 use crate::model::control;
-use crate::model::data::DataId;
-use crate::model::id::{Incarnation, JobId, Leadership, NodeId, Term, Version};
+use crate::model::id::{NodeId, Version};
 use crate::model::outbox::Outbox;
-use crate::model::replica;
 use crate::model::report::{Gpu, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::{Key, Signed};
-use crate::model::task::TaskId;
 use crate::model::time::{Instant, WallTime, earliest};
 use crate::model::user_rule::UserRules;
-
-/// Inputs of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// Addresses at which this node can be dialled.
-    Addresses(Vec<String>),
-    /// The data that this node has for the next jobs, the latest first.
-    Data(Vec<DataId>),
-    /// The deadline has passed.
-    Deadline,
-    /// A dial failed.
-    DialFailed(NodeId),
-    /// A peer was discovered on the local network at this address.
-    Discovered(NodeId, String),
-    /// Why the disk is too full for new tasks; `None` if there is room.
-    DiskFull(Option<String>),
-    /// The operator drains the node, with a reason that may be empty; `None` ends that.
-    Drain(Option<String>),
-    /// A gossip message arrived.
-    Gossiped(Gossip),
-    /// The GPUs of this node, or why there are none.
-    Inventory(Vec<Gpu>, Option<String>),
-    /// Input for the jobs of this home.
-    Job(jobs::Input),
-    /// The operator wants the node to leave the mesh.
-    Leave,
-    /// Input for the leases of this node.
-    Ledger(ledger::Input),
-    /// A link was opened.
-    Linked(NodeId),
-    /// A link to the first node was opened, through the second.
-    LinkedThrough(NodeId, NodeId),
-    /// Available memory, in bytes.
-    MemoryFree(u64),
-    /// This node's credential, for nodes without a link to it.
-    Proof(Vec<u8>),
-    /// A message arrived over a link.
-    Received(NodeId, Message),
-    /// A node has proven its rights and the user that its membership names. Sent before its link
-    /// is opened and before its report arrives.
-    Recognized(NodeId, Rights, Option<String>),
-    /// The register of a job from before the daemon's restart. Must come before the jobs.
-    Register(JobId, Box<Register>),
-    /// The register of a job is on disk: answer this to the node that wrote it.
-    RegisterStored(NodeId, JobId, replica::Message),
-    /// A link to this node is needed for a while.
-    RequestLink(NodeId),
-    /// A term is on disk.
-    TermStored(Term),
-    /// Tasks that ended on this node, and the home that has not acknowledged them.
-    Unacknowledged(NodeId, Vec<TaskId>),
-    /// A link was closed.
-    Unlinked(NodeId),
-    /// All that admins have set for users. It replaces what was set before.
-    UserRules(UserRules),
-}
-
-/// What the caller of a node has to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// The home has acknowledged these tasks: their outcomes need not be kept for it.
-    Acknowledged(NodeId, Vec<TaskId>),
-    /// Dial a node.
-    Dial(NodeId, Vec<String>),
-    /// Dial an address that the user gave.
-    DialAddress(String),
-    /// Dial the first node through one of the others.
-    DialThrough(NodeId, Vec<NodeId>),
-    /// This node follows another controller or term.
-    Followed(Leadership),
-    /// Remove the register of a job.
-    ForgetRegister(JobId),
-    /// Gossip this to all nodes.
-    Gossip(Gossip),
-    /// Close a link.
-    Disconnect(NodeId),
-    /// For a job of this home. Never `Control` or `Present`: the node turns those into messages.
-    Job(jobs::Effect),
-    /// For a lease of this node. Never `Changed`: the node turns that into a report.
-    Ledger(ledger::Effect),
-    /// This node's view of the mesh has changed.
-    MeshChanged,
-    /// Send this over a link.
-    Send(NodeId, Message),
-    /// Store the incarnation: other nodes knew a higher one.
-    StoreIncarnation(Incarnation),
-    /// Store the register of a job, then send [`Input::RegisterStored`] with the rest.
-    StoreRegister(JobId, Box<Register>, NodeId, replica::Message),
-    /// Store the join order. This node is now admitted.
-    StoreSeniority(u64),
-    /// Store this term, then send [`Input::TermStored`].
-    StoreTerm(Term),
-}
 
 /// The state machines of one node.
 #[derive(Debug)]
@@ -175,8 +85,12 @@ impl Node {
         // The report says so too, for nodes that have not seen this node's rights.
         let serves = peer_rights.may(me, Action::RunTasks);
         let state = if serves { NodeState::Serving } else { NodeState::Draining };
-        let (start, facts) = (config.incarnation, config.facts);
+        let (start, mut facts) = (config.incarnation, config.facts);
         let own = config.reports.iter().find(|report| report.signer() == me);
+        if own.is_some_and(|report| !report.value().gpus.is_empty()) {
+            // Its jobs must not be handed over while the GPU driver starts.
+            facts.always_on.get_or_insert(true);
+        }
         let gpu_time = own.map(|report| report.value().gpu_time.clone()).unwrap_or_default();
         let gpu_time = GpuTimes::new(gpu_time, now);
         let reporting =
@@ -207,7 +121,9 @@ impl Node {
             key,
         };
         let mut out = Outbox::new();
-        node.rank(&mut Turn::new(now, WallTime(0), &mut out));
+        let mut turn = Turn::new(now, WallTime(0), &mut out);
+        node.rank(&mut turn);
+        node.tell_replicas(replicas::Input::StaysOn(node.report().stays_on()), &mut turn);
         debug_assert!(out.is_empty(), "a new node waits for its first input");
         node
     }
@@ -245,29 +161,6 @@ impl Node {
     /// The jobs of this home.
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
-    }
-
-    /// The nodes that shall store the record of a job: some of them are given, beginning with this
-    /// one. Each job gets others, so that the work is spread. If there are too few, only this node.
-    pub fn holders(&self, job: JobId, mut holders: Vec<NodeId>, has_files: bool) -> Vec<NodeId> {
-        let can_hold = |report: &&Report| {
-            report.holds_jobs
-                // An earlier version would forget a part of the record.
-                && (report.data.is_some() || !has_files)
-                && report.state != NodeState::Leaving
-                && !holders.contains(&report.node)
-                && self.peer_rights.may(report.node, Action::HoldJobs)
-        };
-        let distance = |node: &NodeId| {
-            let start = node.0.first_chunk().map_or(0, |start| u64::from_le_bytes(*start));
-            start ^ job.bits().rotate_left(4)
-        };
-        let nodes = self.directory.alive().filter(can_hold).map(|report| report.node);
-        let mut nodes: Vec<NodeId> = nodes.collect();
-        nodes.sort_unstable_by_key(distance);
-        holders.extend(nodes.into_iter().take(HOLDERS - holders.len().min(HOLDERS)));
-        // Two would be worse than one: both would have to be there.
-        if holders.len() < HOLDERS { vec![self.me] } else { holders }
     }
 
     /// The replicated records of detached jobs.
@@ -318,6 +211,7 @@ impl Node {
     pub fn handle(&mut self, input: Input, now: Instant, at: WallTime, out: &mut Outbox<Effect>) {
         let mut turn = Turn::new(now, at, out);
         self.on_input(input, &mut turn);
+        self.relieve_controller(&mut turn);
         while let Some(message) = turn.to_self.pop_front() {
             self.control(self.me, message, &mut turn);
         }
@@ -338,14 +232,16 @@ impl Node {
                 self.take_tasks(why, self.report().drained.clone(), turn);
             }
             Input::Drain(why) => self.take_tasks(self.report().disk_full.clone(), why, turn),
+            Input::FilesHere(job) => self.tell_replicas(replicas::Input::FilesHere(job), turn),
             Input::Gossiped(Gossip::Claim(claim)) if self.peer_rights.may_lead(claim.signer()) => {
                 self.tell_election(election::Input::Heard(claim), turn);
             }
             Input::Gossiped(Gossip::Claim(_)) => {}
             Input::Gossiped(Gossip::Report(report)) => self.learn(report, turn),
             Input::Inventory(gpus, note) => self.on_inventory(gpus, note, turn),
-            Input::Job(input) => self.tell_jobs(input, turn),
+            Input::Job(input) => self.on_job_input(input, turn),
             Input::Leave => self.on_leave(turn),
+            Input::Ledger(ledger::Input::Offer(offer)) => self.on_offer(offer, turn),
             Input::Ledger(input) => self.tell_ledger(input, turn),
             Input::Linked(node) => self.on_linked(node, None, turn),
             Input::LinkedThrough(node, relay) => self.on_linked(node, Some(relay), turn),
@@ -444,6 +340,7 @@ impl Node {
     fn on_inventory(&mut self, gpus: Vec<Gpu>, note: Option<String>, turn: &mut Turn<'_>) {
         self.tell_ledger(ledger::Input::Inventory(gpus), turn);
         self.tell_reporting(reporting::Input::Note(note), turn);
+        self.tell_replicas(replicas::Input::StaysOn(self.report().stays_on()), turn);
     }
 
     /// Takes new tasks unless the disk is full or the operator has drained the node. Running tasks

@@ -7,12 +7,15 @@
 mod access;
 mod accompany;
 mod folder;
+mod owner;
 mod transfer;
 
 use std::sync::Arc;
 
 use self::accompany::Early;
+use self::owner::Owner;
 use self::transfer::Transfer;
+use super::admission::AdmissionPolicy;
 use super::inbox::Request;
 use super::launch::{Launcher, LocalOffer};
 use super::local_tasks::LocalTask;
@@ -52,24 +55,6 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// The owner of a job that it brings.
-    fn owner(&self, claimed: String) -> String {
-        self.user.clone().unwrap_or(claimed)
-    }
-
-    /// Who shares what the job of an offer installs here. Without a user, the name of an account
-    /// says who it is only on the machine that submitted the job. If that was not this caller, the
-    /// job shares nothing.
-    fn cache_user(&self, offer: &Offer) -> String {
-        let Offer { owner, is_from_elsewhere, grant, batch, .. } = offer;
-        let job = batch.as_ref().map_or_else(|| grant.value().attempt_id().job, |it| it.array);
-        match &self.user {
-            Some(user) => user.clone(),
-            None if *is_from_elsewhere => format!("job {job}"),
-            None => format!("{owner}@{}", self.node),
-        }
-    }
-
     fn may(&self, action: Action<'_>) -> bool {
         Principal::Peer(self.node, self.rights).may(action)
     }
@@ -93,6 +78,8 @@ struct View {
 #[derive(Clone, Debug)]
 pub(crate) struct Executor {
     pub(crate) launcher: Arc<Launcher>,
+    /// Checks the credentials in mandates.
+    pub(super) members: Arc<AdmissionPolicy>,
 }
 
 impl Executor {
@@ -158,8 +145,32 @@ impl Executor {
         is_of_other.then_some(Refusal::OldAttempt { latest: task.attempt })
     }
 
+    fn for_ledger(&self, offer: &Offer, owner: &Owner, home: TaskHome) -> ledger::Offer {
+        // Each element of a batch has the whole time limit, but none starts after `BATCH_TIME`.
+        let before = if offer.batch.is_some() { BATCH_TIME } else { Duration::ZERO };
+        let rest = (before + self.launcher.grace).as_secs();
+        let max_secs = offer.command.time_limit.map(|limit| limit.secs.saturating_add(rest));
+        ledger::Offer {
+            // Each offer is answered before the next one, so their numbers do not matter.
+            offer: 0,
+            home,
+            may_submit: owner.may_submit,
+            submitter: owner.submitter,
+            forbidden: owner.refusal.clone(),
+            grant: offer.grant.clone(),
+            owner: offer.owner.clone(),
+            name: offer.name.clone(),
+            follows: None,
+            at: clock::wall(),
+            max_secs,
+            array: offer.part_of(),
+            machine: offer.machine,
+        }
+    }
+
     async fn open(&self, caller: &Caller, mut offer: Offer, mut ends: Ends) -> Served {
-        offer.owner = caller.owner(offer.owner);
+        let owner = Owner::of(&offer, caller, |node, proof| self.members.recognize(node, proof));
+        offer.owner.clone_from(&owner.name);
         let task = offer.grant.value().attempt_id().task(0);
         let has_others = offer.team.is_some();
         let home = TaskHome { node: caller.node, epoch: offer.epoch, secret: offer.secret };
@@ -170,24 +181,7 @@ impl Executor {
             // Another program may have taken one since the last look.
             self.launcher.gpus.look(false).await;
         }
-        // Each element of a batch has the whole time limit, but none starts after `BATCH_TIME`.
-        let before = if offer.batch.is_some() { BATCH_TIME } else { Duration::ZERO };
-        let rest = (before + self.launcher.grace).as_secs();
-        let max_secs = offer.command.time_limit.map(|limit| limit.secs.saturating_add(rest));
-        let offered = Box::new(ledger::Offer {
-            // Each offer is answered before the next one, so their numbers do not matter.
-            offer: 0,
-            home,
-            may_submit: caller.may(Action::Submit),
-            grant: offer.grant.clone(),
-            owner: offer.owner.clone(),
-            name: offer.name.clone(),
-            follows: None,
-            at: clock::wall(),
-            max_secs,
-            array: offer.part_of(),
-            machine: offer.machine,
-        });
+        let offered = Box::new(self.for_ledger(&offer, &owner, home));
         let follow = offer.follow.then(Offsets::default);
         let answer = self.launcher.inbox.ask(|reply| Request::Offer { offer: offered, reply });
         let mut early = Early::default();
@@ -196,7 +190,7 @@ impl Executor {
                 let starting = self.launcher.table.begin(lease.task);
                 let takes_time = offer.command.files.is_some() || offer.start_limit().is_some();
                 starting.ask_early(&offer);
-                let user = caller.cache_user(&offer);
+                let user = owner.cache_user;
                 let gpu_files = self.launcher.gpus.files(&gpus);
                 let offer = LocalOffer { offer, gpus, gpu_files, user };
                 let launch = Arc::clone(&self.launcher).launch(lease, offer, Arc::clone(&starting));
@@ -396,10 +390,14 @@ impl Executor {
             },
             end = ends.0.next::<ToExecutor>() => return end.map(drop),
         };
-        let access = |found: &LocalTask| Action::AccessTask { home: *found.home.lock(), secret };
-        let Some(found) = found.filter(|found| caller.may(access(found))) else {
+        let knows = |found: &LocalTask| Action::AccessTask { home: *found.home.lock(), secret };
+        let Some(found) = found.filter(|found| caller.may(knows(found))) else {
             return end_with(ends, &ToHome::Unknown).await;
         };
+        if !found.is_open_to(caller.node, secret) {
+            // It may be a new home that has yet to attach. It then asks again.
+            return Err(StreamError::Closed);
+        }
         if let Some(why) = found.removed() {
             return end_with(ends, &ToHome::Removed { why: why.to_owned() }).await;
         }
@@ -436,32 +434,4 @@ async fn end_with((_, mut writer): Ends, answer: &ToHome) -> Served {
     writer.message(answer).await?;
     writer.close().await;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::id::JobId;
-    use crate::model::stream::testing;
-
-    #[test]
-    fn a_home_whose_membership_names_a_user_speaks_for_no_other() {
-        let owner = |user: Option<&str>| {
-            let user = user.map(str::to_owned);
-            Caller { node: NodeId([1; 32]), rights: Rights::ALL, user }.owner("bob".into())
-        };
-        assert_eq!((owner(None), owner(Some("ada"))), ("bob".into(), "ada".into()));
-    }
-
-    /// A home also raises the epoch if this node does not answer for some seconds. All packages and
-    /// data of the job were then fetched again.
-    #[test]
-    fn a_job_shares_the_cache_of_its_user_unless_another_node_has_submitted_it() {
-        let home = Caller { node: NodeId([1; 32]), rights: Rights::ALL, user: None };
-        let user = |epoch, is_from_elsewhere| {
-            home.cache_user(&Offer { epoch, is_from_elsewhere, ..testing::offer() })
-        };
-        assert_eq!(user(3, false), format!("ada@{}", home.node));
-        assert_eq!(user(3, true), format!("job {}", JobId::from_bits(7)));
-    }
 }

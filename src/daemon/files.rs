@@ -18,7 +18,7 @@ pub(crate) use self::data::{Wanted, report_data};
 pub(crate) use self::download::name_of;
 use super::inbox::{Inbox, Request, Which};
 use super::links::{self, Links};
-use super::sharing::{Jobs, Sending};
+use super::sharing::Jobs;
 use super::starting::Starting;
 use crate::clock;
 use crate::config::Config;
@@ -314,6 +314,7 @@ impl Files {
             ToSource::ForTask(task) => (task.job, Some(task), Which::Sent),
             ToSource::ForJob(job) => (job, None, Which::Sent),
             ToSource::DataForTask(task, data) => (task.job, Some(task), Which::Data(data)),
+            ToSource::DataForJob(job, data) => (job, None, Which::Data(data)),
             ToSource::CarriedForTask(task) => (task.job, Some(task), Which::Carried),
             ToSource::CarriedBeforeForTask(task) => (task.job, Some(task), Which::CarriedBefore),
             ToSource::CarriedForJob(job) => (job, None, Which::Carried),
@@ -324,8 +325,7 @@ impl Files {
             ToSource::Permitted(permit) => return self.serve_permitted(from, &permit, ends).await,
             _ => return Err(ProtocolError("no job").into()),
         };
-        let is_new = task.is_none() && which == Which::Sent;
-        let sending = if is_new { self.jobs.send(job) } else { None };
+        let sending = if task.is_none() { self.jobs.send(job) } else { None };
         let files =
             self.inbox.ask(|reply| Request::FilesOf { job, task, which, from, reply }).await;
         let found = match files.flatten() {
@@ -341,16 +341,14 @@ impl Files {
         };
         let Some((hash, bytes)) = found else {
             let why = match which {
-                // The home has changed: holders of a record do not get its data.
-                Which::Data(_) => {
-                    "its data is only on the machine that submitted it: submit it again"
-                }
+                // The home has changed: the other holders of a record do not get its data.
+                Which::Data(_) => "its data is only on a machine that is gone: submit it again",
                 _ => "the files are not there any more, or not for this node",
             };
             return ends.1.message(&ToFetcher::Refused { why: why.into() }).await;
         };
         if self.send((hash, bytes), ends).await? {
-            sending.iter().for_each(Sending::done);
+            sending.inspect(|sending| sending.done(which == Which::Sent));
         }
         Ok(())
     }

@@ -403,6 +403,7 @@ impl Launcher {
             task: record.task,
             home: Mutex::new(record.home),
             owner: record.owner.clone(),
+            submitter: record.submitter.map(|submitter| submitter.node),
             since: record.since,
             input: watch::Sender::default(),
             control: None,

@@ -30,6 +30,8 @@ pub(crate) struct LocalTask {
     pub(crate) home: Mutex<TaskHome>,
     /// The job's owner.
     pub(crate) owner: String,
+    /// Where the job was submitted, if that is proven and the task was found running.
+    pub(crate) submitter: Option<NodeId>,
     /// When it was started, for people.
     pub(crate) since: WallTime,
     pub(crate) input: watch::Sender<TaskInput>,
@@ -48,6 +50,12 @@ pub(crate) struct LocalTask {
 }
 
 impl LocalTask {
+    /// Whether a node that knows `secret` may see the task's output and files, and enter it.
+    pub(crate) fn is_open_to(&self, node: NodeId, secret: u64) -> bool {
+        let is_running = self.progress.borrow().ended.is_none();
+        self.home.lock().lets_in(node, secret, self.submitter.filter(|_| is_running))
+    }
+
     /// Its standard output and standard error, for one reader.
     pub(crate) fn outputs(&self) -> TaskOutputs {
         match &self.archived {
@@ -85,6 +93,7 @@ impl LocalTask {
             task: record.task,
             home: Mutex::new(record.home),
             owner: record.owner,
+            submitter: None,
             since: record.since,
             input: watch::Sender::default(),
             control: None,

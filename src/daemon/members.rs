@@ -84,6 +84,8 @@ impl Written {
         (is_recent || !entry.is_alive())
             && before.state == after.state
             && before.name == after.name
+            && before.always_on == after.always_on
+            && before.allow_users == after.allow_users
             && before.addresses == after.addresses
             && before.gpus_per_user == after.gpus_per_user
             && owns(before).eq(owns(after))

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::inbox::Inbox;
+use crate::core::jobs;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::model::files::FileHash;
 use crate::model::id::JobId;
@@ -28,6 +31,8 @@ pub(crate) struct Jobs {
 struct Shared {
     /// Nodes that are getting them.
     sending: u32,
+    /// How many transfers have ended.
+    sent: u64,
     /// Whether one has got them.
     is_done: bool,
 }
@@ -38,18 +43,37 @@ pub(crate) struct Sharing {
     job: JobId,
     jobs: Jobs,
     shared: watch::Receiver<Shared>,
+    /// Set if the job waits for an always-on home. It is told when that wait is over.
+    inbox: Option<Inbox>,
 }
 
 /// A node that is getting the files of a job.
 pub(super) struct Sending(watch::Sender<Shared>);
 
 impl Sharing {
-    /// Waits until another node has the files, or the job has ended: nobody asks for them then.
-    /// False if no node gets them.
+    /// Waits until another node has the files or, if the job is handed over, is its home. Also
+    /// until the job has ended: nobody asks for them then. False if no node gets them.
     pub(crate) async fn finish(self, mut job: watch::Receiver<JobSnapshot>) -> bool {
+        if self.inbox.is_some() {
+            return self.handed_over(job).await;
+        }
         tokio::select! {
             is_copied = self.copied() => is_copied,
             Ok(_) = job.wait_for(|job| job.state.is_ended()) => true,
+        }
+    }
+
+    async fn handed_over(self, mut job: watch::Receiver<JobSnapshot>) -> bool {
+        loop {
+            let sent = self.shared.borrow().sent;
+            let done = job.wait_for(|job| job.is_copy || job.state.is_ended());
+            if let Ok(is_done) = timeout(WANTED_WITHIN, done).await.map(|done| done.is_ok()) {
+                return is_done;
+            }
+            let now = *self.shared.borrow();
+            if now.sending == 0 && now.sent == sent {
+                return false;
+            }
         }
     }
 
@@ -69,13 +93,21 @@ impl Sharing {
 impl Drop for Sharing {
     fn drop(&mut self) {
         self.jobs.new.lock().remove(&self.job);
+        // Without a runtime the daemon is stopping, and the next one does not wait.
+        if let (Some(inbox), Ok(runtime)) = (self.inbox.take(), Handle::try_current()) {
+            let keep = jobs::Input::Keep(self.job);
+            runtime.spawn(async move { inbox.job(keep).await });
+        }
     }
 }
 
 impl Sending {
-    /// The node has all files.
-    pub(super) fn done(&self) {
-        self.0.send_modify(|shared| shared.is_done = true);
+    /// The node has all that it has asked for: the files of the job, or other things.
+    pub(super) fn done(&self, is_files: bool) {
+        self.0.send_modify(|shared| {
+            shared.is_done |= is_files;
+            shared.sent += 1;
+        });
     }
 }
 
@@ -86,10 +118,11 @@ impl Drop for Sending {
 }
 
 impl Jobs {
-    /// Follows who gets the files of a new job. To be called before its record is sent.
-    pub(crate) fn share(&self, job: JobId) -> Sharing {
+    /// Follows who gets the files of a new job. To be called before its record is sent. With
+    /// an inbox, the job is handed over.
+    pub(crate) fn share(&self, job: JobId, inbox: Option<Inbox>) -> Sharing {
         let shared = watch::Sender::default();
-        let sharing = Sharing { job, jobs: self.clone(), shared: shared.subscribe() };
+        let sharing = Sharing { job, jobs: self.clone(), shared: shared.subscribe(), inbox };
         self.new.lock().insert(job, shared);
         sharing
     }
@@ -112,10 +145,10 @@ impl Jobs {
     }
 
     /// This node stores only these files of a job from now on.
-    pub(super) fn keep(&self, job: JobId, manifests: &[Option<FileHash>]) {
+    pub(super) fn keep(&self, job: JobId, manifests: &[FileHash]) {
         self.held.send_if_modified(|held| {
             let before = held.len();
-            held.retain(|(other, it), _| *other != job || manifests.contains(&Some(*it)));
+            held.retain(|(other, it), _| *other != job || manifests.contains(it));
             held.len() != before
         });
     }
@@ -128,6 +161,16 @@ impl Jobs {
     /// Whether this node still has to store these files of a job.
     pub(super) fn has(&self, job: JobId, manifest: FileHash) -> bool {
         self.held.borrow().contains_key(&(job, manifest))
+    }
+
+    /// Waits until all these files of a job are here. False if one cannot be got.
+    pub(super) async fn has_all(&self, job: JobId, manifests: &[FileHash]) -> bool {
+        let mut held = self.held.subscribe();
+        let is_over = |held: &BTreeMap<_, bool>| {
+            manifests.iter().all(|manifest| held.get(&(job, *manifest)) != Some(&false))
+        };
+        let held = held.wait_for(is_over).await;
+        held.is_ok_and(|held| manifests.iter().all(|it| held.contains_key(&(job, *it))))
     }
 
     /// A node gets the files of a job. `None` if nobody waits for that.
@@ -157,7 +200,7 @@ mod tests {
     async fn a_job_that_has_already_ended_needs_no_copy() {
         for (state, is_safe) in [(JobStatus::Waiting, false), (JobStatus::Failed, true)] {
             let (_home, job) = watch::channel(JobSnapshot { state, ..testing::job() });
-            assert_eq!(Jobs::default().share(JobId::from_bits(7)).finish(job).await, is_safe);
+            assert_eq!(Jobs::default().share(JobId::from_bits(7), None).finish(job).await, is_safe);
         }
     }
 }

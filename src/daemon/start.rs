@@ -107,7 +107,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (launcher, isolation) =
         launcher(&config, &member, &name, &inbox, (job_files, gpus)).await?;
     tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
-    let executor = Executor { launcher: Arc::clone(&launcher) };
+    let executor = Executor { launcher: Arc::clone(&launcher), members: Arc::clone(&policy) };
     let (changes_in, changes) = watch::channel(1);
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
     let streams = Streams { me, own: Arc::clone(&member.own), net, executor, links };

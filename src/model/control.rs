@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::cbor::is_default;
+use crate::model::following;
 use crate::model::gang::NODES_MAX;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{Incarnation, JobId, Leadership, NodeId, OrderKey, Term};
+use crate::model::mandate::Submitter;
 use crate::model::replica;
 use crate::model::report::{GPUS_MAX, Report, fits};
 use crate::model::request::{Best, Need, PRIORITY_MAX, WaitReason};
@@ -40,6 +42,9 @@ pub struct ResourceRequest {
     /// of its own, and all get it together. Fewer than [`NODES_MAX`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<JobId>,
+    /// Where the job was submitted, if that was not on its home.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitter: Option<Submitter>,
 }
 
 impl ResourceRequest {
@@ -122,6 +127,15 @@ pub enum Message {
     Request(ResourceRequest),
     /// Executor to controller: a report with changed leases. It is faster than gossip.
     Changed(Signed<Report>),
+    /// Between the submitter of a job and the holders of its record.
+    Following {
+        /// The job.
+        job: JobId,
+        /// See [`Replica::secret`](replica::Replica::secret).
+        secret: u64,
+        /// The message.
+        message: following::Message,
+    },
     /// Controller to home: this home may not submit jobs.
     Forbidden {
         /// The attempt.

@@ -66,7 +66,8 @@ pub struct Replica {
     /// Executors obey the home with the highest epoch. Each new home raises it, and a home that an
     /// executor does not answer.
     pub epoch: u64,
-    /// The node that submitted the job. It can become the home again at any time.
+    /// The node that submitted the job. It can become the home again, unless only the present home
+    /// is always on.
     pub origin: NodeId,
     /// Known only to those who hold the record. They obey nobody else.
     pub secret: u64,
@@ -80,8 +81,19 @@ pub struct Replica {
     /// The manifest of the results that the job's next attempt gets. The same applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub carried: Option<FileHash>,
+    /// The manifests of the data that the job reads. Only its home stores those.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data: Vec<FileHash>,
     /// The home's record with what the job runs, encoded. Only homes read it.
     pub record: ByteBuf,
+}
+
+impl Replica {
+    /// Whether the home does not hold the record, and waits for a holder to replace it.
+    pub(crate) fn is_handed_over(&self) -> bool {
+        let Holders { nodes, before } = &self.holders;
+        !self.ended && before.is_empty() && !nodes.contains(&self.home)
+    }
 }
 
 /// The home of a task's job, as the executor knows it.
@@ -106,6 +118,15 @@ impl TaskHome {
     /// Whether another node is or was the home of the same job, or has become it.
     pub fn has_successor(&self, other: &Self) -> bool {
         self.node == other.node || (self.secret != 0 && self.secret == other.secret)
+    }
+
+    /// Whether a node that presents `secret` has access to the task. All holders of the job's record
+    /// know the secret, so while the task of a known `submitter` runs, only that node and the
+    /// present home have.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn lets_in(&self, node: NodeId, secret: u64, submitter: Option<NodeId>) -> bool {
+        self.has_successor(&Self { node, epoch: 0, secret })
+            && submitter.is_none_or(|submitter| [submitter, self.node].contains(&node))
     }
 
     /// Who can speak for the job: those who know its secret or, without one, this node.

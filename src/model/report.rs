@@ -15,6 +15,7 @@ use crate::model::data::DataId;
 use crate::model::enforced::Enforced;
 use crate::model::id::{Attempt, GpuUuid, Incarnation, JobId, LeaseSeq, NodeId, Version};
 use crate::model::machine_need::MachineNeed;
+use crate::model::mandate::Submitter;
 use crate::model::signed::Signable;
 use crate::model::time::WallTime;
 
@@ -88,6 +89,12 @@ pub struct Report {
     /// Whether tasks can share a GPU of the node. Earlier versions would give it to one alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_gpus: bool,
+    /// Whether the machine stays on. `None` from earlier versions, which also know no mandates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub always_on: Option<bool>,
+    /// The only users whose jobs may run here, at most [`ALLOWED_USERS_MAX`]; `None` for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_users: Option<Vec<String>>,
     /// Logical CPUs.
     pub cpus: u32,
     /// Memory of the node, in bytes.
@@ -125,18 +132,27 @@ pub const ALL_USERS: &str = "*";
 /// Most limits in one report.
 pub const USER_LIMITS_MAX: usize = 64;
 
+/// Most users that a node can name as allowed.
+pub(crate) const ALLOWED_USERS_MAX: usize = 512;
+
 /// Most users whose GPU time is in one report.
 pub const GPU_TIME_MAX: usize = 32;
 
 /// The GPU time that a user has had on one node. Old time counts less.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GpuTime {
-    /// The home of the user's jobs.
+    /// The node on which the user's jobs were submitted. All zeros for a user that memberships
+    /// name, who is the same on all nodes.
     pub home: NodeId,
     /// Their owner.
     pub owner: String,
     /// Seconds, for each GPU.
     pub secs: u64,
+}
+
+impl GpuTime {
+    /// See [`Self::home`].
+    pub(crate) const IN_MESH: NodeId = NodeId([0; 32]);
 }
 
 impl Signable for Report {
@@ -153,6 +169,24 @@ impl Report {
     /// however long the node is gone.
     pub fn has_user_limits(&self) -> bool {
         !self.gpus_per_user.is_empty() && self.state != NodeState::Leaving
+    }
+
+    /// Whether the machine is known to stay on.
+    pub(crate) fn stays_on(&self) -> bool {
+        self.always_on == Some(true)
+    }
+
+    /// Whether the machine is known to be closed or switched off at times.
+    pub(crate) fn sleeps(&self) -> bool {
+        self.always_on == Some(false)
+    }
+
+    /// Whether its owner lets a user run jobs there. `account_on` is the node on which the name is
+    /// that of an account; `None` if memberships name the user. Anybody can name an account on
+    /// another machine.
+    pub(crate) fn allows(&self, account_on: Option<NodeId>, user: &str) -> bool {
+        let is_proven = account_on.is_none_or(|node| node == self.node);
+        self.allow_users.as_ref().is_none_or(|all| is_proven && all.iter().any(|it| it == user))
     }
 
     /// Whether the node may have GPUs that the report does not show.
@@ -384,6 +418,9 @@ pub struct LeaseView {
     pub owner: String,
     /// The job's home node.
     pub home: NodeId,
+    /// Where the job was submitted, if its home has proven that it was elsewhere.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitter: Option<Submitter>,
     /// When the task started, for display.
     pub since: WallTime,
     /// Its progress.
@@ -453,88 +490,4 @@ mod tests {
 }
 
 #[cfg(test)]
-pub(crate) mod testing {
-    //! Reports for tests.
-
-    use super::*;
-
-    pub(crate) fn node(number: u8) -> NodeId {
-        crate::model::signed::Key::from_seed(&[number; 32]).id()
-    }
-
-    pub(crate) fn gpu(uuid: &str, model: &str, gib: u64) -> Gpu {
-        Gpu {
-            uuid: GpuUuid(uuid.into()),
-            index: 0,
-            model: model.into(),
-            memory_bytes: gib << 30,
-            memory_free_bytes: gib << 30,
-            utilization: Some(0),
-            ..Gpu::default()
-        }
-    }
-
-    /// A process that belongs to no task.
-    pub(crate) fn process(pid: u32) -> GpuProcess {
-        let (user, program) = (Some("ada".into()), Some("python".into()));
-        GpuProcess { pid: Some(pid), user, program, memory_bytes: Some(21 << 30) }
-    }
-
-    /// The lease of a running task.
-    pub(crate) fn lease() -> LeaseView {
-        LeaseView {
-            job: JobId::from_bits(1),
-            attempt: Attempt(1),
-            name: "n".into(),
-            owner: "o".into(),
-            home: NodeId([1; 32]),
-            since: WallTime(1),
-            state: LeaseState::Running,
-            max_secs: None,
-            array: None,
-            machine: MachineNeed::default(),
-            share_bytes: None,
-            excess_bytes: None,
-        }
-    }
-
-    /// The first report of a serving node.
-    pub(crate) fn report(number: u8, gpus: Vec<Gpu>) -> Report {
-        Report {
-            node: node(number),
-            incarnation: Incarnation(1),
-            version: Version(1),
-            name: format!("n{number}"),
-            labels: BTreeMap::new(),
-            priority: 0,
-            seniority: u64::from(number),
-            state: NodeState::Serving,
-            disk_full: None,
-            drained: None,
-            gpus,
-            gpus_note: None,
-            gpus_unknown: false,
-            isolation: None,
-            enforced: Enforced::default(),
-            holds_jobs: false,
-            runs_arrays: false,
-            takes_files: false,
-            gives_terminals: false,
-            installs: false,
-            asks_before_start: false,
-            asks_always: false,
-            runs_gangs: false,
-            shares_gpus: false,
-            cpus: 8,
-            memory_bytes: 64 << 30,
-            memory_free_bytes: 32 << 30,
-            software: "test".into(),
-            addresses: Vec::new(),
-            proof: Vec::new(),
-            gpuless_tasks: Vec::new(),
-            gpu_time: Vec::new(),
-            gpus_per_user: BTreeMap::new(),
-            data: None,
-        }
-    }
-}
+pub(crate) mod testing;

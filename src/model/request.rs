@@ -149,6 +149,9 @@ pub struct Best {
     /// How many nodes have what each task of the job needs, if it runs on more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<u32>,
+    /// Whether nodes have what the job needs, but their owners do not allow its user.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_not_allowed: bool,
 }
 
 /// How many GPUs a user has, and may have at once.

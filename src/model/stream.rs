@@ -146,6 +146,9 @@ pub struct Offer {
     /// Whether the job was submitted on another node than its home.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_from_elsewhere: bool,
+    /// Proves whose job it is then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mandate: Option<super::mandate::Presented>,
     /// See [`TaskHome::secret`](super::replica::TaskHome::secret).
     #[serde(default, skip_serializing_if = "is_default")]
     pub secret: u64,
@@ -443,6 +446,7 @@ pub(crate) mod testing {
             follow: false,
             epoch: 0,
             is_from_elsewhere: false,
+            mandate: None,
             secret: 0,
             asks: false,
             restarts: 0,

@@ -36,6 +36,9 @@ pub enum ToSource {
     CarriedBeforeForTask(TaskId),
     /// First message: like [`Self::ForTask`], the data with this manifest that the task reads.
     DataForTask(TaskId, FileHash),
+    /// First message: like [`Self::ForJob`], the data with this manifest. The sender is about to
+    /// become the job's home.
+    DataForJob(JobId, FileHash),
     /// First message: may the sender get that data from others? [`ToFetcher::Permit`] answers.
     PermitForTask(TaskId, FileHash),
     /// First message, to one of those others: the data of this permit.

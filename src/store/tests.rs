@@ -26,6 +26,8 @@ fn spec(argument: &[u8]) -> SharedSpec {
 fn record(number: u64) -> JobRecord {
     let id = JobId::from_bits(number);
     JobRecord {
+        mandate: None,
+        copy_of: None,
         spec: JobSpec {
             id,
             owner: "o".into(),

@@ -85,6 +85,7 @@ mod tests {
 
     fn request(attempt: AttemptId) -> ResourceRequest {
         ResourceRequest {
+            submitter: None,
             attempt,
             need: Need { gpus: 2, model: Some("a100".into()), ..Need::default() },
             owner: "ada".into(),

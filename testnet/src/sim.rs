@@ -11,6 +11,7 @@ pub(crate) mod disk;
 pub(crate) mod invariants;
 pub(crate) mod liveness;
 pub(crate) mod machine;
+pub(crate) mod meshes;
 pub(crate) mod network;
 pub(crate) mod options;
 pub(crate) mod sabotage;
@@ -20,13 +21,15 @@ pub(crate) mod sweep;
 pub(crate) mod trace;
 pub(crate) mod world;
 
-use self::options::Options;
+use self::options::{Fault, Options};
 use self::sabotage::Sabotage;
 use self::world::World;
 
 /// Performs one run: first faults, then recovery.
 pub(crate) fn run(options: Options, keep_trace: bool, sabotage: Option<Sabotage>) -> World {
     let mut world = World::new(options, keep_trace);
+    // Other sabotages would keep the mesh from forming.
+    world.sabotage = sabotage.filter(|it| *it == Sabotage::LaptopsStayOn);
     world.found();
     world.sabotage = sabotage;
     world.plan_work();
@@ -35,6 +38,9 @@ pub(crate) fn run(options: Options, keep_trace: bool, sabotage: Option<Sabotage>
     world.run(chaos);
     if world.violation().is_none() {
         world.settle();
+    }
+    if world.violation().is_none() && world.options.faults.has(Fault::Sleep) {
+        world.spend_a_night();
     }
     world
 }

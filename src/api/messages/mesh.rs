@@ -7,6 +7,14 @@ use super::{count, list};
 use crate::core::mesh::election::Why;
 use crate::model::id::{MeshId, NodeId};
 
+/// Says that the nodes which could run a job do not allow its user.
+pub(super) fn not_allowed(user: &str) -> String {
+    format!(
+        "the nodes that could run it do not allow jobs of {user}: ask an owner to add that name to \
+         `allow_users`; it counts only if your ticket names it (`gpuvine invite --user`)"
+    )
+}
+
 /// Why this node may not submit jobs: its roles do not include `submit`.
 pub fn no_submit_role(roles: impl Display) -> String {
     format!("this node may not submit jobs: its membership has the roles `{roles}`, not `submit`")
@@ -34,7 +42,7 @@ pub fn election_reason(why: &Why, name: impl Fn(NodeId) -> String) -> String {
         Why::Dead { before } => format!("{} died", name(*before)),
         Why::Restarted => "it was the controller before its restart".into(),
         Why::Left { before } => format!("{} left", name(*before)),
-        Why::NoController => "there was no controller, and it ranked first".into(),
+        Why::NoController => "it ranked first, and no always-on node was the controller".into(),
         Why::Unreachable { before, standbys } => {
             format!("{} was unreachable from {}", name(*before), count(*standbys, "standby"))
         }

@@ -129,6 +129,7 @@ pub fn choice(choice: Choice, wanted: &Need, mut node: Candidate) -> String {
         Choice::NoNvLink => "NVLink does not join its free GPUs",
         Choice::FewerGpus => "fewer GPUs are free",
         Choice::LacksData => "it would have to get the data first",
+        Choice::NotAlwaysOn => "it is not always on; to use it, name it with --node",
         Choice::NotNow => {
             node.other_holders = node.holders.len().saturating_sub(1);
             node.holders.truncate(1);

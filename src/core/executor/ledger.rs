@@ -41,6 +41,7 @@ use crate::model::cbor::is_default;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{GpuUuid, Incarnation, JobId, Leadership, LeaseSeq, NodeId};
 use crate::model::machine_need::MachineNeed;
+use crate::model::mandate::Submitter;
 use crate::model::outbox::Outbox;
 use crate::model::replica::TaskHome;
 use crate::model::report::{Gpu, GpuHealth, LeaseState, LeaseView, NodeState, clip};
@@ -60,6 +61,9 @@ pub struct LeaseRecord {
     pub home: TaskHome,
     /// The job's owner.
     pub owner: String,
+    /// Where the job was submitted, if that is proven. Earlier versions did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitter: Option<Submitter>,
     /// The job's name.
     pub name: String,
     /// When it was made, in wall-clock time.
@@ -150,6 +154,10 @@ pub struct Offer {
     pub grant: Signed<Grant>,
     /// The job's owner.
     pub owner: String,
+    /// Where the job was submitted, if that is proven.
+    pub submitter: Option<Submitter>,
+    /// Why the node's policy does not allow it. The node sets this.
+    pub forbidden: Option<Refusal>,
     /// The job's name.
     pub name: String,
     /// The controller that this node follows.
@@ -337,6 +345,7 @@ impl Ledger {
             gpus: leased,
             home: offer.home,
             owner: clip(&offer.owner),
+            submitter: offer.submitter,
             name: clip(&offer.name),
             since: offer.at,
             max_secs: offer.max_secs,
@@ -391,6 +400,9 @@ impl Ledger {
             if grant.term == follows.term && offer.grant.signer() < follows.controller {
                 return Err(Refusal::NotController);
             }
+        }
+        if let Some(refusal) = &offer.forbidden {
+            return Err(refusal.clone());
         }
         if self.state != NodeState::Serving {
             return Err(Refusal::NotServing);

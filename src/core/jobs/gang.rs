@@ -95,6 +95,7 @@ impl JobRecord {
             progress: None,
             earlier: self.earlier.iter().filter_map(|earlier| earlier.of_rank(rank)).collect(),
             holders: self.holders.clone(),
+            mandate: None,
             ..*self
         })
     }

@@ -4,8 +4,10 @@ mod array;
 mod awaited;
 mod blocked;
 mod carried;
+mod copies;
 mod effect;
 mod end;
+mod event;
 mod follow;
 mod gang;
 mod preparing;
@@ -20,12 +22,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use self::array::Batches;
 use self::awaited::Question;
 pub use self::effect::Effect;
+pub use self::event::Input;
 pub use self::room::UNENDED_MAX;
 use self::room::Unended;
 use super::{ArrayProgress, Blocked, JobRecord, JobSpec, JobState};
 use crate::model::backoff::Backoff;
-use crate::model::control::Message;
-use crate::model::files::FileHash;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{Attempt, Incarnation, JobId, Leadership, NodeId};
@@ -33,8 +34,7 @@ use crate::model::limits::ENDED_MAX;
 use crate::model::outbox::Outbox;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
-use crate::model::stream::LastElement;
-use crate::model::task::{AttemptId, Outcome, TaskId};
+use crate::model::task::{AttemptId, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::model::timers::Timers;
 
@@ -51,151 +51,6 @@ const REFUSED: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 /// How long a node is avoided that could not start a job. Longer after each attempt, so that a few
 /// unusable nodes do not use up all attempts while the others are busy.
 const AVOIDED: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_mins(10));
-
-/// An event for the jobs of this home.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// The node accepted the offer and started the task.
-    Accepted {
-        /// The task.
-        task: TaskId,
-        /// Since when, in wall-clock time.
-        since: WallTime,
-    },
-    /// This node is the home of a job again, or has become it. This is its latest record.
-    Adopt(Box<JobRecord>),
-    /// The node knows the task; its stream is open again.
-    Attached {
-        /// The task.
-        task: TaskId,
-        /// Since when it runs, in wall-clock time.
-        since: WallTime,
-    },
-    /// The user cancelled the job.
-    Cancel {
-        /// The job.
-        job: JobId,
-        /// Skips the grace period.
-        now: bool,
-    },
-    /// The user cancelled one element of an array.
-    CancelElement {
-        /// The array.
-        array: JobId,
-        /// The index of the element.
-        index: u32,
-        /// Skips the grace period.
-        now: bool,
-    },
-    /// The files that the next attempt of a job gets from this task were stored.
-    Carried {
-        /// The task.
-        task: TaskId,
-        /// Names their manifest.
-        manifest: FileHash,
-    },
-    /// A node asks whether this one is still the home.
-    ConfirmHome {
-        /// The task.
-        task: TaskId,
-        /// When it asked, by its own clock.
-        at: Instant,
-        /// Where the tasks of the job can meet, as far as the node knows.
-        rendezvous: Rendezvous,
-    },
-    /// This node follows another controller, or none.
-    Controller(Option<Leadership>),
-    /// The time of [`Jobs::deadline`] has come.
-    Deadline,
-    /// Another node knows a job that one of this home waits for.
-    EndKnown {
-        /// That node.
-        from: NodeId,
-        /// The job.
-        job: JobId,
-        /// Whether it succeeded; `None` if it has not ended.
-        succeeded: Option<bool>,
-        /// Whether it was cancelled or not needed, so that it has not failed either.
-        called_off: bool,
-    },
-    /// The task has ended.
-    Ended {
-        /// The task.
-        task: TaskId,
-        /// How it ended.
-        outcome: Outcome,
-        /// When, in wall-clock time.
-        at: WallTime,
-    },
-    /// Of a batch, only one element is left.
-    LastElement {
-        /// The task.
-        task: TaskId,
-        /// Which one.
-        last: LastElement,
-    },
-    /// Another node is the home of a job now.
-    Moved(JobId),
-    /// A user holds a waiting job, or releases it.
-    Hold {
-        /// The job.
-        job: JobId,
-        /// Whether it is held from now on.
-        held: bool,
-    },
-    /// A node does not answer any more.
-    NodeDown(NodeId),
-    /// A node was expelled from the mesh: it will never answer again.
-    NodeExpelled(NodeId),
-    /// A node is reachable, for the first time or again.
-    NodeUp(NodeId),
-    /// The offer was not sent, because its record could not be stored in time.
-    NotOffered {
-        /// The task.
-        task: TaskId,
-    },
-    /// The answer to this task's node has waited long for the holders of the job's record.
-    NotConfirmed(TaskId),
-    /// The node has the task, but has to do this first, in words for the user.
-    Preparing(TaskId, String),
-    /// A job from before the daemon's restart, or one that ended while another node was its home.
-    Recall(Box<JobRecord>),
-    /// A message from a member.
-    Received(NodeId, Box<Message>),
-    /// The node refused the offer.
-    Refused {
-        /// The task.
-        task: TaskId,
-        /// Why.
-        refusal: Refusal,
-    },
-    /// A record of a job is stored.
-    Stored {
-        /// The job.
-        job: JobId,
-        /// Whether it was the record of the job's end.
-        ended: bool,
-    },
-    /// The stream to the node broke after something was sent on it.
-    StreamLost {
-        /// The task.
-        task: TaskId,
-    },
-    /// A user submits a job, whose record these nodes shall store.
-    Submit(Box<JobSpec>, Vec<NodeId>),
-    /// The node does not know the task.
-    UnknownTask {
-        /// The task.
-        task: TaskId,
-    },
-    /// No stream to the node could be opened; nothing was sent.
-    Unreachable {
-        /// The task.
-        task: TaskId,
-        /// The error, for the user.
-        why: String,
-    },
-}
 
 /// The jobs of this home.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -242,6 +97,8 @@ struct Entry {
     recalled: bool,
     /// Whether another node may have become its home. It then waits for [`Input::Adopt`].
     unconfirmed: bool,
+    /// Whether it is new and waits for an always-on home, so that it does not start from here.
+    awaits_home: bool,
     /// Whether its user has held or released it, if that may not be in the record of its home.
     hold_later: Option<bool>,
     /// Whether the record of its end is stored.
@@ -333,11 +190,14 @@ impl Jobs {
                 self.on_confirm_home(task, at, rendezvous, now, out);
             }
             Input::Controller(leadership) => self.on_controller(leadership, now, out),
+            Input::Copy(record) => self.on_copy(*record, now, at, out),
+            Input::CopyLost(job, why) => self.on_copy_lost(job, why, now, at, out),
             Input::Deadline => self.on_deadline(now, at, out),
             Input::EndKnown { from, job, succeeded, called_off } => {
                 self.on_end_known(from, job, (succeeded, called_off), now, at, out);
             }
             Input::Ended { task, outcome, at } => self.on_ended(task, outcome, now, at, out),
+            Input::Keep(job) => self.on_keep(job, now, at, out),
             Input::LastElement { task, last } => self.on_last_element(task, last, out),
             Input::Moved(job) => self.on_moved(job, out),
             Input::Hold { job, held } => self.on_hold(job, held, now, at, out),
@@ -379,6 +239,7 @@ impl Jobs {
         }
         let elements = spec.array.as_ref().map(|array| array.indexes.len());
         let held = std::mem::take(&mut spec.start.held);
+        let awaits_home = !holders.is_empty() && !holders.contains(&self.me);
         let record = JobRecord {
             gang: spec.gang.as_ref().map(|_| Box::default()),
             progress: elements.map(|elements| Box::new(ArrayProgress::new(elements))),
@@ -392,9 +253,11 @@ impl Jobs {
             holders: Holders { nodes: holders, before: Vec::new() },
             held,
             earlier: Vec::new(),
+            mandate: None,
+            copy_of: None,
         };
         out.push(Effect::Store(Box::new(record.clone())));
-        self.insert(Entry::new(record));
+        self.insert(Entry { awaits_home, ..Entry::new(record) });
         self.start(job, now, at, out);
     }
 
@@ -449,6 +312,7 @@ impl Entry {
             awaits_question: false,
             recalled: false,
             unconfirmed: false,
+            awaits_home: false,
             hold_later: None,
             recorded: false,
             blocked: None,
@@ -467,6 +331,7 @@ impl Entry {
         matches!(self.record.state, JobState::Waiting { .. })
             && self.blocked.is_none()
             && !self.unconfirmed
+            && !self.awaits_home
     }
 
     /// Whether it waits for GPUs. The batches of an array do this for it.

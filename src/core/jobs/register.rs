@@ -152,6 +152,14 @@ impl Writer {
         }
     }
 
+    /// The latest write, unless the writer is reading.
+    pub(super) fn written(&self) -> Option<(Ballot, &Replica)> {
+        match &self.phase {
+            Phase::Prepare { .. } => None,
+            Phase::Accept { replica, .. } => Some((self.ballot, replica)),
+        }
+    }
+
     /// The nodes that hold the register.
     pub fn holders(&self) -> &Holders {
         &self.holders

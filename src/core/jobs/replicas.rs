@@ -1,4 +1,5 @@
 //! Keeps the records of detached jobs on three nodes, so that a job survives its home.
+//! The holders are always-on nodes; with fewer than three of those, there is one holder.
 //!
 //! It stands between the jobs of this home and the daemon. A record is first written to a majority
 //! of the job's holders ([`register`](super::register)), and only then does anything happen that
@@ -11,22 +12,32 @@
 //! holders that are gone. If too few nodes are left for that, it waits for them, and later does
 //! without them.
 //!
+//! A home that is not always on chooses holders without itself, and asks the first one to replace
+//! it in the same way (`relieving.rs`). It then only keeps a copy of the record (`following.rs`).
+//!
 //! In: effects of the jobs, messages of other holders, which nodes are up. Out: effects that may be
 //! performed now, messages, registers to store, and news for the jobs.
 
 mod answers;
+mod entry;
+mod events;
 mod files;
+mod following;
 mod forgotten;
 mod held;
 mod mending;
 mod record;
+mod relieving;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
+use self::entry::{Entry, Role, is_offer};
+pub use self::events::{Effect, Input};
 pub use self::files::HeldFiles;
+use self::following::Following;
 use self::held::Held;
 use self::record::replica;
 pub use self::record::{fits, owner, record};
@@ -35,8 +46,7 @@ use super::{Effect as JobEffect, Input as JobInput, JobRecord};
 use crate::model::backoff::Backoff;
 use crate::model::id::{Incarnation, JobId, NodeId};
 use crate::model::outbox::Outbox;
-use crate::model::replica::{Ballot, Holders, Message};
-use crate::model::task::TaskId;
+use crate::model::replica::{Ballot, Holders, Replica};
 use crate::model::time::{Duration, Instant, earliest};
 use crate::model::timers::Timers;
 
@@ -81,52 +91,6 @@ const TAKE_OVER_MAX: usize = 256;
 /// Most jobs that users find here because their home is gone: ended ones, and others.
 const SHOWN_MAX: usize = 1_000;
 
-/// An event for the replicas.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
-    /// The time of [`Replicas::deadline`] has come.
-    Deadline,
-    /// These nodes shall store the record of a job.
-    Holders(JobId, Vec<NodeId>),
-    /// The jobs of this home want this done. It depends on the record of this job.
-    Job(JobId, JobEffect),
-    /// A node is dead or has left.
-    NodeDown(NodeId),
-    /// A node is reachable, for the first time or again.
-    NodeUp(NodeId),
-    /// A register from before the daemon's restart. Must come before anything else.
-    Recall(JobId, Box<Register>),
-    /// A message about a job from a member.
-    Received(NodeId, JobId, Message),
-}
-
-/// An action that the replicas request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
-    /// Find more holders for a job, besides these, and answer with [`Input::Holders`].
-    Choose(JobId, Vec<NodeId>),
-    /// Remove a register from the disk.
-    Forget(JobId),
-    /// The records that this depends on are safe: do it.
-    Job(JobEffect),
-    /// Send a message about a job to another node.
-    Send(NodeId, JobId, Message),
-    /// Store a register, and then give this answer, with [`Effect::Send`] or
-    /// [`Input::Received`] if it is for this node.
-    Store {
-        /// The job.
-        job: JobId,
-        /// Its register.
-        register: Box<Register>,
-        /// Whom to answer.
-        to: NodeId,
-        /// The answer.
-        answer: Message,
-    },
-    /// Tell the jobs of this home.
-    Tell(JobInput),
-}
-
 /// See the module.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replicas {
@@ -155,34 +119,10 @@ pub struct Replicas {
     /// Whether to look once more after that: a node has come up since that time was set, and its
     /// report may not be here by then.
     looks_again: bool,
-}
-
-/// A job that this node writes to its register.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Entry {
-    writer: Writer,
-    role: Role,
-    /// The record that was written last.
-    record: Box<JobRecord>,
-    /// Effects that wait for that write.
-    current: Vec<JobEffect>,
-    /// A later record, and the effects that wait for it.
-    next: Option<(Box<JobRecord>, Vec<JobEffect>)>,
-    /// Nodes that do not hold the job any more, and may not know that.
-    former: Vec<NodeId>,
-    /// A node that was its home and does not know it, because it has an old disk.
-    forgotten_by: Option<NodeId>,
-    tries: u32,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Role {
-    /// It reads the register, to become the home or to find out whether it still is.
-    Candidate,
-    /// It writes that it is the home.
-    Elect,
-    /// It is the home.
-    Home,
+    /// Whether this node is always on.
+    stays_on: bool,
+    /// The jobs that this node hands over, or has handed over.
+    following: Following,
 }
 
 impl Replicas {
@@ -201,6 +141,8 @@ impl Replicas {
             shown_max: SHOWN_MAX,
             look_at: None,
             looks_again: false,
+            stays_on: false,
+            following: Following::new(incarnation),
         }
     }
 
@@ -214,7 +156,7 @@ impl Replicas {
 
     /// When it next needs [`Input::Deadline`].
     pub fn deadline(&self) -> Option<Instant> {
-        earliest([self.timers.next(), self.look_at])
+        earliest([self.timers.next(), self.look_at, self.following.deadline()])
     }
 
     /// The home of a job that has not ended, as far as this node knows.
@@ -242,29 +184,54 @@ impl Replicas {
 
     /// Whether a job's latest change may not be on a majority of its holders yet.
     pub fn is_writing(&self, job: JobId) -> bool {
-        self.entries.get(&job).is_some_and(Entry::is_busy)
+        self.entries.get(&job).is_some_and(Entry::is_busy) || self.following.has_wishes(job)
+    }
+
+    /// The record that this home has written last for a job.
+    pub(crate) fn written(&self, job: JobId) -> Option<&JobRecord> {
+        self.entries.get(&job).map(|entry| &*entry.record)
+    }
+
+    /// The value of a job's register, as far as this node knows it.
+    pub(crate) fn replica(&self, job: JobId) -> Option<&Replica> {
+        self.held.latest(job)
     }
 
     /// Handles one input.
     pub fn handle(&mut self, input: Input, now: Instant, out: &mut Outbox<Effect>) {
         match input {
             Input::Deadline => self.on_deadline(now, out),
+            Input::FilesHere(job) => self.on_files_here(job, now, out),
+            Input::Following(from, job, secret, message) => {
+                self.on_following((from, job, secret), message, now, out);
+            }
             Input::Job(job, effect) => self.on_effect(job, effect, now, out),
             Input::NodeDown(node) => {
                 self.up.remove(&node);
                 self.gone.insert(node, now);
                 self.show_ended(out);
+                self.ask_again(node, now);
                 self.look_later(now);
             }
-            Input::Holders(job, nodes) => self.change_holders(job, nodes, now, out),
+            Input::Holders(job, nodes) => self.change_holders(job, nodes, false, now, out),
+            Input::Move(job, nodes) => self.change_holders(job, nodes, true, now, out),
+            Input::NodeExpelled(node) => self.on_expelled(node, out),
             Input::NodeUp(node) => self.on_node_up(node, now, out),
             Input::Recall(job, register) => self.on_recall(job, *register, now, out),
             Input::Received(from, job, message) => self.on_received(from, job, message, now, out),
+            Input::StaysOn(stays_on) => self.on_stays_on(stays_on, now),
+            Input::Wish(job, wish) => self.on_wish(job, wish, now, out),
         }
     }
 
     fn on_effect(&mut self, job: JobId, effect: JobEffect, now: Instant, out: &mut Outbox<Effect>) {
         match &effect {
+            // A copy is not a part of the register.
+            JobEffect::Store(record) if record.copy_of.is_some() => {}
+            JobEffect::Confirm(record) if record.copy_of.is_some() => {
+                self.follow(record, now);
+                return;
+            }
             JobEffect::Attach { .. } | JobEffect::HomeConfirmed { .. } => {
                 self.confirm(job, effect, now, out);
                 return;
@@ -320,7 +287,8 @@ impl Replicas {
         let job = record.spec.id;
         let stored = JobEffect::Store(record.clone());
         let Some(entry) = self.entries.get_mut(&job) else {
-            let writer = Writer::create(self.first, replica(&record, self.first.node));
+            let writer =
+                Writer::create(self.first, replica(&record, self.first.node, self.stays_on));
             let entry = Entry { current: vec![stored], ..Entry::new(writer, Role::Home, record) };
             self.entries.insert(job, entry);
             self.send(job, now, out);
@@ -361,7 +329,11 @@ impl Replicas {
             let waiting = std::mem::take(&mut entry.current).into_iter().chain(later).collect();
             // The jobs do not know about changes of these.
             record.holders.clone_from(&entry.record.holders);
-            entry.writer.write(replica(&record, me));
+            if record.mandate.is_none() && !record.state.is_ended() {
+                record.mandate.clone_from(&entry.record.mandate);
+            }
+            entry.wished_in_record = entry.wished;
+            entry.writer.write(replica(&record, me, self.stays_on));
             (entry.record, entry.current, entry.tries) = (record, waiting, 0);
             self.send(job, now, out);
         }
@@ -414,6 +386,7 @@ impl Replicas {
             self.send(job, now, out);
             self.forget_if_ended(job);
         }
+        self.ask_due(now, out);
         if self.look_at.is_some_and(|at| at <= now) {
             self.mend_and_take_over(now, out);
         }
@@ -423,6 +396,7 @@ impl Replicas {
         self.up.insert(node);
         self.gone.remove(&node);
         self.doubt(node, now);
+        self.ask_again(node, now);
         self.looks_again |= self.look_at.is_some();
         self.look_later(now);
         let mut left = Vec::new();
@@ -435,6 +409,13 @@ impl Replicas {
             }
         }
         left.into_iter().for_each(|job| self.tell_former(job, out));
+    }
+
+    /// Records say whether their home is always on, and their holders depend on it.
+    fn on_stays_on(&mut self, stays_on: bool, now: Instant) {
+        if std::mem::replace(&mut self.stays_on, stays_on) != stays_on {
+            self.look_later(now);
+        }
     }
 
     fn on_recall(
@@ -455,43 +436,11 @@ impl Replicas {
                 self.gone.entry(replica.home).or_insert(now);
             }
             // The jobs have no record if the daemon was killed just after this one was stored.
-            let own = record(replica).filter(|_| replica.home == me && !replica.ended);
+            let is_own = replica.home == me && !replica.ended && !replica.is_handed_over();
+            let own = record(replica).filter(|_| is_own);
             out.extend(own.map(|record| Effect::Tell(JobInput::Recall(record))));
         }
         self.held.recall(me, job, register);
         self.look_later(now);
     }
-}
-
-impl Entry {
-    fn new(writer: Writer, role: Role, record: Box<JobRecord>) -> Self {
-        Self {
-            writer,
-            role,
-            record,
-            current: Vec::new(),
-            next: None,
-            former: Vec::new(),
-            forgotten_by: None,
-            tries: 0,
-        }
-    }
-
-    /// Whether the latest record may not be on a majority yet.
-    fn is_busy(&self) -> bool {
-        self.writer.is_busy() || self.next.is_some()
-    }
-
-    /// Removes the offers that wait, and returns their tasks.
-    fn take_offers(&mut self) -> Vec<TaskId> {
-        let later = self.next.iter_mut().flat_map(|(_, waiting)| waiting.extract_if(.., is_offer));
-        let offers = self.current.extract_if(.., is_offer).chain(later);
-        let task =
-            |offer| if let JobEffect::Offer { task, .. } = offer { Some(task) } else { None };
-        offers.filter_map(task).collect()
-    }
-}
-
-fn is_offer(effect: &mut JobEffect) -> bool {
-    matches!(effect, JobEffect::Offer { .. })
 }

@@ -484,6 +484,8 @@ fn restarted(state: JobState, outdated: bool, detached: bool) -> (Home, Vec<Effe
     let (attempt, key, cancelled) = (attempt(1), None, false);
     let spec = JobSpec { detached, ..spec() };
     let record = JobRecord {
+        mandate: None,
+        copy_of: None,
         spec,
         attempt,
         key,

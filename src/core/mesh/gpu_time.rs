@@ -12,7 +12,7 @@ use crate::model::time::{Duration, Instant};
 /// When a part of the time is forgotten.
 const FORGET_EVERY: Duration = Duration::from_hours(1);
 
-/// The GPU time of the users of this node, by home and owner.
+/// The GPU time of the users of this node, by [`GpuTime::home`] and owner.
 #[derive(Debug)]
 pub struct GpuTimes {
     /// Milliseconds; at most [`GPU_TIME_MAX`] users.
@@ -39,7 +39,12 @@ impl GpuTimes {
         if millis > 0 {
             let leases = gpus.iter().flat_map(|gpu| gpu.leases().map(move |lease| (gpu, lease)));
             for (gpu, lease) in leases {
-                let sum = self.users.entry((lease.home, lease.owner.clone())).or_default();
+                let node = match lease.submitter {
+                    Some(submitter) if submitter.in_mesh => GpuTime::IN_MESH,
+                    Some(submitter) => submitter.node,
+                    None => lease.home,
+                };
+                let sum = self.users.entry((node, lease.owner.clone())).or_default();
                 *sum = sum.saturating_add(gpu.part_of(lease, millis));
             }
         }

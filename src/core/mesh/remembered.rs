@@ -21,6 +21,11 @@ const EXPECT_FOR: Duration = Duration::from_hours(24);
 pub struct Remembered(BTreeMap<NodeId, (Signed<Report>, Instant)>);
 
 impl Remembered {
+    /// The last reports of all nodes that have not been seen since the start.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Report> {
+        self.reports(Instant::ZERO)
+    }
+
     /// `reports` were on disk at the start of the daemon. Nodes that left are not expected back.
     pub fn new(reports: Vec<Signed<Report>>, now: Instant) -> Self {
         let expected = |report: &Signed<Report>| {

@@ -46,6 +46,10 @@ pub struct Facts {
     pub enforced: Enforced,
     /// Most GPUs that each user may have at once, if this node founded the mesh.
     pub gpus_per_user: BTreeMap<String, u32>,
+    /// Whether the machine stays on. With `None`, it does from the moment that it has GPUs.
+    pub always_on: Option<bool>,
+    /// The only users whose jobs may run on the node.
+    pub allow_users: Option<Vec<String>>,
 }
 
 /// Inputs of [`Reporting`].
@@ -105,6 +109,8 @@ pub struct Reporting {
     /// When a report was last gossiped, and whether there is a newer one.
     gossiped: Option<Instant>,
     news: bool,
+    /// Whether GPUs make the node count as always on.
+    is_on_with_gpus: bool,
 }
 
 impl Reporting {
@@ -143,6 +149,8 @@ impl Reporting {
             asks_always: true,
             runs_gangs: true,
             shares_gpus: true,
+            always_on: Some(facts.always_on.unwrap_or(false)),
+            allow_users: facts.allow_users,
             cpus: facts.cpus,
             memory_bytes: facts.memory_bytes,
             memory_free_bytes: 0,
@@ -165,6 +173,7 @@ impl Reporting {
             gpu_time,
             gossiped: None,
             news: true,
+            is_on_with_gpus: facts.always_on.is_none(),
         }
     }
 
@@ -229,6 +238,9 @@ impl Reporting {
         if let Some((gpus, gpuless)) = self.pending.take() {
             next.gpus = gpus;
             next.gpuless_tasks = gpuless;
+        }
+        if self.is_on_with_gpus && !next.gpus.is_empty() {
+            next.always_on = Some(true);
         }
         if next != self.report {
             next.version = next.version.next();

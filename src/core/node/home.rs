@@ -7,11 +7,9 @@ use super::{Effect, Node, Turn};
 use crate::core::jobs;
 use crate::core::jobs::replicas;
 use crate::core::mesh::neighbours;
-use crate::core::policy::Action;
 use crate::model::control::{self, VIA_MAX};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
-use crate::model::replica;
 use crate::model::task::TaskId;
 
 impl Node {
@@ -31,7 +29,10 @@ impl Node {
                         control::Message::Present { term: leadership.term, report, requests };
                     self.tell_the_controller(present, turn);
                 }
-                other => {
+                mut other => {
+                    if let jobs::Effect::Store(record) = &mut other {
+                        self.add_mandate(record);
+                    }
                     let Some(job) = other.job() else { continue };
                     let job = self.jobs.stored_with(job);
                     self.tell_replicas(replicas::Input::Job(job, other), turn);
@@ -45,7 +46,10 @@ impl Node {
         self.replicas.handle(input, turn.now, &mut effects);
         for effect in effects.drain() {
             match effect {
-                replicas::Effect::Choose(job, kept) => self.choose_holders(job, kept, turn),
+                replicas::Effect::Choose(job, kept) => self.choose_holders(job, &kept, turn),
+                replicas::Effect::Following(to, job, secret, message) => {
+                    self.say(to, control::Message::Following { job, secret, message }, turn);
+                }
                 replicas::Effect::Forget(job) => turn.out.push(Effect::ForgetRegister(job)),
                 replicas::Effect::Job(effect) => self.perform(effect, turn),
                 replicas::Effect::Send(to, job, message) => {
@@ -59,47 +63,9 @@ impl Node {
         }
     }
 
-    /// Adds holders to those that a job keeps. A change cannot be taken back, and needs a majority
-    /// of the new ones. Nodes that are only thought to be alive must not be that majority: the job
-    /// would wait for them, perhaps for ever.
-    fn choose_holders(&mut self, job: JobId, kept: Vec<NodeId>, turn: &mut Turn<'_>) {
-        let known = kept.len();
-        let holders = self.holders(job, kept, self.replicas.files(job).is_some());
-        let new = holders.iter().copied().skip(known);
-        let unlinked: Vec<NodeId> =
-            new.filter(|node| !self.neighbours.links().contains_key(node)).collect();
-        if 2 * unlinked.len() < holders.len() {
-            self.tell_replicas(replicas::Input::Holders(job, holders), turn);
-            return;
-        }
-        // This is called again when one of them has a link, or is found to be dead.
-        for node in unlinked {
-            self.tell_neighbours(neighbours::Input::RequestLink(node), turn);
-        }
-    }
-
-    /// Whether a node may say this about the record of a job. This node may become the job's home,
-    /// and other nodes then run it for its owner.
-    pub(super) fn may_write(&self, from: NodeId, job: JobId, message: &replica::Message) -> bool {
-        // Nobody takes over a job whose user is watching here.
-        let is_attached = self.jobs.find(job).is_some_and(|record| record.spec.origin.is_none());
-        let (replica, writer) = match message {
-            replica::Message::Accept { replica, .. } => (replica, replica.home),
-            // This node may have forgotten the job.
-            replica::Message::Promise { accepted: Some((_, replica)), .. }
-                if message.is_about_home() =>
-            {
-                (replica, from)
-            }
-            _ => return self.peer_rights.may(from, Action::Submit) && !is_attached,
-        };
-        let owner = || replicas::owner(replica);
-        let may_write = || self.peer_rights.may_hand_over(from, self.me, owner);
-        from == self.me || !is_attached && writer == from && may_write()
-    }
-
     /// Passes an effect of this home's jobs to the daemon.
     fn perform(&mut self, effect: jobs::Effect, turn: &mut Turn<'_>) {
+        self.inform_submitter(&effect, turn);
         let receiver = match &effect {
             jobs::Effect::Attach { node, .. } => Some(*node),
             jobs::Effect::Offer { task, grant } => {

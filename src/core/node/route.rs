@@ -1,7 +1,5 @@
 //! Routes the effects of each state machine to the others, or to the daemon.
 
-use std::collections::BTreeMap;
-
 use serde_bytes::ByteBuf;
 
 use super::{Effect, Node, SignedReport, Turn};
@@ -15,15 +13,13 @@ use crate::core::mesh::message::{Gossip, Message};
 use crate::core::mesh::neighbours;
 use crate::core::mesh::repair;
 use crate::core::mesh::reporting;
-use crate::core::policy::{Action, Rights};
+use crate::core::policy::Rights;
 use crate::core::scheduler::controller;
-use crate::core::scheduler::controller::Fleet;
 use crate::model::control::{self, Relayed};
 use crate::model::id::{Incarnation, Leadership, NodeId, Version};
 use crate::model::outbox::Outbox;
 use crate::model::report::{NO_SENIORITY, NodeState};
 use crate::model::signed::Signed;
-use crate::model::time::Instant;
 
 impl Node {
     pub(super) fn tell_membership(&mut self, input: membership::Input, turn: &mut Turn<'_>) {
@@ -170,6 +166,8 @@ impl Node {
             return;
         }
         let before = self.directory.get(node).map(|entry| entry.signed().clone());
+        let has_come_on = report.value().stays_on()
+            && before.as_ref().is_none_or(|before| !before.value().stays_on());
         if self.directory.insert(report, turn.now) {
             if let Some(entry) = self.directory.get(node) {
                 self.remembered.replace(before, entry.report(), turn.now);
@@ -178,6 +176,10 @@ impl Node {
             let alive = self.membership.is_alive(node);
             self.directory.mark(node, alive, turn.now);
             self.on_node_changed(node, turn);
+            if has_come_on && alive {
+                // Jobs may have waited for such a holder.
+                self.tell_replicas(replicas::Input::NodeUp(node), turn);
+            }
         }
     }
 
@@ -356,55 +358,6 @@ impl Node {
         self.send(to, Message::Control(control::Message::Changed(report)), turn);
     }
 
-    pub(super) fn tell_controller(&mut self, input: controller::Input, turn: &mut Turn<'_>) {
-        let mut effects = Outbox::new();
-        // Only the controller reads the list of nodes.
-        let reads =
-            self.controller.is_leading() || matches!(input, controller::Input::Elected { .. });
-        let limits = if reads { self.gpus_per_user(turn.now).cloned() } else { None };
-        let mut fleet = Fleet { gpus_per_user: limits.as_ref(), ..Fleet::default() };
-        if reads {
-            for (node, entry) in self.directory.iter() {
-                fleet.users.extend(self.peer_rights.user(node).map(|user| (node, user)));
-                match entry.report() {
-                    report if !self.may_run_tasks(report.node) => {
-                        fleet.guests.extend(entry.is_alive().then_some(report));
-                    }
-                    report if entry.is_alive() => fleet.alive.push(report),
-                    report if report.state != NodeState::Leaving => fleet.absent.push(report),
-                    _ => {}
-                }
-            }
-            fleet.absent.extend(self.remembered.reports(turn.now));
-        }
-        self.controller.handle(input, &fleet, turn.now, &mut effects);
-        for controller::Send(to, message) in effects.drain() {
-            self.say(to, message, turn);
-        }
-    }
-
-    /// Most GPUs that each user may have at once, from the latest known report of the founder. If
-    /// its key was used to found the mesh again elsewhere, the one that is alive counts.
-    pub(super) fn gpus_per_user(&self, now: Instant) -> Option<&BTreeMap<String, u32>> {
-        let known = self.directory.iter().map(|(_, entry)| (entry.is_alive(), entry.report()));
-        let known = known.chain(self.expected(now).map(|report| (false, report)));
-        let limits = known.filter(|(_, report)| {
-            report.has_user_limits() && self.peer_rights.may(report.node, Action::LimitUsers)
-        });
-        limits.max_by_key(|(is_alive, _)| *is_alive).map(|(_, report)| &report.gpus_per_user)
-    }
-
-    /// Reopens links that the controller has lost. It starts no tasks without a link, and in a
-    /// large mesh no other node would reopen it.
-    pub(super) fn look_for_lost(&mut self, turn: &mut Turn<'_>) {
-        if self.controller.is_leading() {
-            let lost: Vec<NodeId> = self.controller.lost().collect();
-            for node in lost {
-                self.tell_neighbours(neighbours::Input::RequestLink(node), turn);
-            }
-        }
-    }
-
     pub(super) fn tell_the_controller(&mut self, message: control::Message, turn: &mut Turn<'_>) {
         if let Some(controller) = self.election.controller() {
             self.say(controller, message, turn);
@@ -427,8 +380,11 @@ impl Node {
                 self.on_acknowledged(from, tasks, via, turn);
             }
             control::Message::Changed(report) => self.learn(report, turn),
+            control::Message::Following { job, secret, message } => {
+                self.on_following((from, job, secret), message, turn);
+            }
             control::Message::JobEnd { job, succeeded, called_off } => {
-                if self.peer_rights.may(from, Action::HoldJobs) {
+                if self.may_tell_end(from, job) {
                     let known = jobs::Input::EndKnown { from, job, succeeded, called_off };
                     self.tell_jobs(known, turn);
                 }
@@ -440,6 +396,9 @@ impl Node {
             | control::Message::Present { .. }
             | control::Message::Withdraw { .. } => self.for_controller(from, message, turn),
             _ if self.contradicts(&message) => {}
+            _ if let Some(attempt) = self.misplaced(&message) => {
+                self.tell_the_controller(control::Message::Withdraw { attempt }, turn);
+            }
             control::Message::NoNodeLeft { .. }
             | control::Message::Forbidden { .. }
             | control::Message::Full { .. }
@@ -468,7 +427,7 @@ impl Node {
             turn.presenting = false;
         }
         if self.election.is_controller() {
-            let input = match self.peer_rights.may(from, Action::Submit) {
+            let input = match self.may_request(from, &message) {
                 true => controller::Input::Received(from, message),
                 false => controller::Input::Forbidden(from, message),
             };

@@ -10,7 +10,7 @@ mod job;
 mod others;
 mod reason;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use super::Node;
 use crate::core::jobs::{JobRecord, JobState};
 use crate::core::mesh::directory::Entry;
 use crate::core::mesh::election::Claim;
-use crate::model::id::NodeId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::report::{Gpu, GpuHealth, LeaseState, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::Signed;
 use crate::model::time::Instant;
@@ -48,6 +48,8 @@ pub struct Snapshot {
     pub jobs_running: usize,
     /// Length of the controller's queue; 0 if this node is not the controller.
     pub queue: usize,
+    /// Jobs that this node lists itself, although their leases name another home.
+    pub leased_here: BTreeSet<JobId>,
 }
 
 /// A node and its name.
@@ -253,6 +255,8 @@ impl Node {
             _ => self.has_running_batch(job.spec.id),
         };
         let waits = |job: &JobRecord| matches!(job.state, JobState::Waiting { .. }) && !runs(job);
+        let leases = self.directory.alive().flat_map(Report::leases);
+        let leased = leases.filter(|lease| lease.home != self.me).map(|lease| lease.shown_job());
         Snapshot {
             me: self.me,
             controller: claim.cloned(),
@@ -262,6 +266,7 @@ impl Node {
             jobs_waiting: self.jobs.iter().filter(|job| waits(job)).count(),
             jobs_running: self.jobs.iter().filter(|job| runs(job)).count(),
             queue: self.controller.waiting(),
+            leased_here: leased.filter(|job| self.jobs.find(*job).is_some()).collect(),
         }
     }
 
@@ -307,7 +312,7 @@ impl Node {
 pub mod testing {
     use super::*;
     use crate::core::policy::Realm;
-    use crate::model::id::{Attempt, JobId};
+    use crate::model::id::Attempt;
     use crate::model::report::testing::{node, report};
     use crate::model::request::Need;
     use crate::model::signed::Key;
@@ -332,6 +337,7 @@ pub mod testing {
             jobs_waiting: 0,
             jobs_running: 0,
             queue: 0,
+            leased_here: BTreeSet::new(),
         }
     }
 
@@ -346,6 +352,7 @@ pub mod testing {
             realm: Realm::ThisMachine,
             secret: 0,
             is_stored: true,
+            is_copy: false,
             home: "alpha".into(),
             need: Need::default(),
             priority: 0,

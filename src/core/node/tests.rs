@@ -73,8 +73,18 @@ fn write(writer: NodeId, home: NodeId) -> replica::Message {
     let (epoch, secret, ended) = (1, 5, false);
     let (origin, files) = (home, None);
     let carried = None;
-    let replica =
-        replica::Replica { home, epoch, origin, secret, holders, ended, files, carried, record };
+    let replica = replica::Replica {
+        data: Vec::new(),
+        home,
+        epoch,
+        origin,
+        secret,
+        holders,
+        ended,
+        files,
+        carried,
+        record,
+    };
     let ballot = replica::Ballot { number: 1, node: writer, incarnation: Incarnation(1) };
     replica::Message::Accept { ballot, replica }
 }
@@ -157,6 +167,8 @@ impl Mesh {
                 self.offers += 1;
                 let to = grant.value().node;
                 let offer = Offer {
+                    submitter: None,
+                    forbidden: None,
                     offer: self.offers,
                     home: at.into(),
                     may_submit: true,
@@ -579,6 +591,8 @@ fn a_member_that_may_not_run_tasks_says_so_itself_and_refuses_them() {
         share_bytes: None,
     };
     let offer = Offer {
+        submitter: None,
+        forbidden: None,
         offer: 1,
         home: guest().id().into(),
         may_submit: true,

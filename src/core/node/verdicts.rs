@@ -1,18 +1,25 @@
-//! Checks a controller that says that a job can never run. Every member can claim to be the
-//! controller, and the job would end.
+//! Checks the answers of a controller, because every node can claim to be one. A job would end if
+//! it said that the job can never run, and its files would go to any node that a grant names.
 
 use super::Node;
 use crate::core::policy::Action;
 use crate::core::scheduler::placement::could_fill;
 use crate::model::control::Message;
-use crate::model::grant::Refusal;
+use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
+use crate::model::signed::Signed;
+use crate::model::task::AttemptId;
+use crate::model::text::is_name;
 
 impl Node {
     /// Whether this node knows that this is wrong. The job then asks again.
     pub(super) fn contradicts(&self, message: &Message) -> bool {
         match message {
-            Message::Forbidden { .. } => self.peer_rights.may(self.me, Action::Submit),
+            Message::Forbidden { attempt } => {
+                let origin = self.jobs.find(attempt.job).and_then(|record| record.spec.origin);
+                origin.is_some_and(|origin| origin != self.me)
+                    || self.peer_rights.may(self.me, Action::Submit)
+            }
             Message::Infeasible { attempt, best } => match best.user_limit {
                 Some(limit) => !self.limits_somebody_to(limit),
                 None => self.could_run(attempt.job, &[]),
@@ -27,21 +34,44 @@ impl Node {
         }
     }
 
-    /// Whether the founder of the mesh has set such a limit for users.
+    /// The attempt of a grant that names a node which the job's user has not asked for.
+    pub(super) fn misplaced(&self, message: &Message) -> Option<AttemptId> {
+        let grants = match message {
+            Message::Granted(grant) => std::slice::from_ref(grant),
+            Message::GrantedAll(grants) => grants,
+            _ => &[],
+        };
+        let attempt = grants.first()?.value().attempt_id();
+        let record = self.jobs.find(attempt.job)?;
+        let need = &record.spec.need;
+        let is_wanted = |grant: &Grant| {
+            let report = self.directory.get(grant.node).map(|entry| entry.report());
+            need.node.is_none_or(|node| node == grant.node)
+                && (need.filter.is_none() || report.is_some_and(|it| could_fill(need, it)))
+                && (grant.node_name.is_empty() || is_name(&grant.node_name))
+        };
+        (!grants.iter().map(Signed::value).all(is_wanted)).then_some(attempt)
+    }
+
+    /// Whether an admin or the founder of the mesh has set such a limit for users.
     fn limits_somebody_to(&self, limit: u32) -> bool {
         let mut reports = self.directory.iter().map(|(_, entry)| entry.report());
-        reports.any(|report| {
-            report.gpus_per_user.values().any(|it| *it == limit)
-                && self.peer_rights.may(report.node, Action::LimitUsers)
-        })
+        self.user_rules.values().any(|rule| rule.gpus == Some(limit))
+            || reports.any(|report| {
+                report.gpus_per_user.values().any(|it| *it == limit)
+                    && self.peer_rights.may(report.node, Action::LimitUsers)
+            })
     }
 
     /// Whether there are enough nodes now that could run a job if they were free.
     fn could_run(&self, job: JobId, excluded: &[NodeId]) -> bool {
         let Some(record) = self.jobs.find(job) else { return false };
+        let account_on =
+            Some(record.spec.origin.unwrap_or(self.me)).filter(|_| !record.spec.in_mesh);
         let could = self.directory.alive().filter(|report| {
             !excluded.contains(&report.node)
                 && self.peer_rights.may(report.node, Action::RunTasks)
+                && report.allows(account_on, &record.spec.owner)
                 && could_fill(&record.spec.need, report)
         });
         could.count() > record.spec.other_tasks().count()

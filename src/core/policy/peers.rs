@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Action, Principal, Rights};
 use crate::model::id::NodeId;
+use crate::model::mandate::Submitter;
 
 /// Most nodes whose rights are stored. Further nodes may do nothing.
 const PEERS_MAX: usize = crate::model::limits::NODES_MAX;
@@ -54,6 +55,34 @@ impl PeerRights {
     /// what that has proven.
     pub fn may_lead(&self, node: NodeId) -> bool {
         self.proven.get(&node).is_none_or(|(rights, _)| rights.node)
+    }
+
+    /// Whether a node may be the home of jobs: of its own, or of those that others hand over.
+    pub(crate) fn may_keep_jobs(&self, node: NodeId) -> bool {
+        self.may(node, Action::Submit) || self.may(node, Action::RunTasks)
+    }
+
+    /// Whether a home may say that a job of this owner was submitted there. A submitter speaks only
+    /// for the user that its membership names, and only nodes that run tasks speak for others.
+    pub(crate) fn may_speak_for(
+        &self,
+        home: NodeId,
+        submitter: Option<Submitter>,
+        owner: &str,
+    ) -> bool {
+        match submitter {
+            Some(submitter) if submitter.node != home => self.may(home, Action::RunTasks),
+            _ => {
+                let in_mesh = submitter.is_some_and(|submitter| submitter.in_mesh);
+                let is_owner = self.user(home).map_or(!in_mesh, |user| user == owner);
+                self.may(home, Action::Submit) && is_owner
+            }
+        }
+    }
+
+    /// Whether the memberships of two nodes name the same user.
+    pub(crate) fn has_same_user(&self, one: NodeId, other: NodeId) -> bool {
+        self.user(one).is_some() && self.user(one) == self.user(other)
     }
 
     /// Whether the node `to` may become the home of a job of the node `from`. Others then run it

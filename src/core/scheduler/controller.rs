@@ -26,6 +26,7 @@ mod machines;
 mod reservations;
 #[cfg(test)]
 mod tests;
+mod unused;
 mod user_limits;
 mod wait_reasons;
 
@@ -36,6 +37,7 @@ use self::eligible_nodes::EligibleNodes;
 pub use self::fleet::Fleet;
 use self::fleet::is_settled;
 use self::reservations::Reservations;
+use self::unused::Unused;
 use self::user_limits::UserLimits;
 use self::wait_reasons::WaitReasonCache;
 use crate::core::scheduler::placement::{ALL, GpuMap, TakenGpus};
@@ -119,6 +121,7 @@ struct Current {
     term: Term,
     queue: Queue,
     granted: BTreeMap<AttemptId, Granted>,
+    unused: Unused,
     reservations: Reservations,
     /// When this controller last granted each GPU, and the lease number in that grant.
     granted_at: GpuMap<(LeaseSeq, Instant)>,
@@ -198,6 +201,10 @@ impl Controller {
         out: &mut Outbox<Send>,
     ) {
         let is_request = matches!(input, Input::Received(_, Message::Request(_)));
+        if let Some(Current { queue, granted, unused, .. }) = &mut self.leadership {
+            unused.count(granted.values(), now);
+            fleet.rules.into_iter().for_each(|rules| queue.obey(rules));
+        }
         match input {
             Input::Forbidden(from, message) => {
                 self.on_received(from, message, false, fleet, now, out);
@@ -225,6 +232,7 @@ impl Controller {
             term,
             queue: Queue::default(),
             granted: BTreeMap::new(),
+            unused: Unused::new(now),
             reservations: Reservations::default(),
             granted_at: GpuMap::default(),
             has_new: false,
@@ -332,7 +340,7 @@ impl Controller {
             out.push(Send(from, Message::Forbidden { attempt }));
             return;
         }
-        let Some(request) = request.checked() else {
+        let Some(mut request) = request.checked() else {
             tracing::warn!(home = ?from, %attempt, "dropping an invalid request");
             return;
         };
@@ -349,7 +357,9 @@ impl Controller {
             // A new attempt ends the older ones of the same job, including their grants.
             leadership.withdraw(AttemptId { attempt: Attempt(0), ..attempt }..attempt, from);
         }
-        let (home, name) = fleet.user(from, &request.owner);
+        // Only a node that runs tasks can be the home of another node's job.
+        request.submitter.take_if(|_| !fleet.runs_tasks(from));
+        let (home, name) = fleet.user(from, request.submitter, &request.owner);
         let user = (home, name.to_owned());
         match leadership.queue.insert(leadership.term, from, user, request, now) {
             Ok(waiting) => leadership.has_new |= waiting.told.is_none(),
@@ -382,6 +392,7 @@ impl Controller {
         let mut limited = 0;
         let mut has_new = false;
         let needs_all = leadership.has_new || leadership.queue.has_small();
+        let has_guest_lists = fleet.alive.iter().any(|report| report.allow_users.is_some());
         for (ahead, waiting) in leadership.in_order(fleet).enumerate() {
             let (request, home) = (&waiting.request, waiting.home);
             let (attempt, need) = (request.attempt, &request.need);
@@ -392,9 +403,9 @@ impl Controller {
             // Only new requests can be infeasible: for those that already wait, a node existed.
             let is_new = waiting.told.is_none() && request.key.is_none();
             // Its reason to wait is that of others with the same need.
-            let is_plain = request.refused.is_empty()
-                && request.excluded.is_empty()
-                && !left.reservations.is_open_to(waiting);
+            let is_usual =
+                request.refused.is_empty() && request.excluded.is_empty() && !has_guest_lists;
+            let is_plain = is_usual && !left.reservations.is_open_to(waiting);
             if quiet
                 && (left.exhausted && need.takes_whole_gpus() || is_plain && waits.know(request))
             {
@@ -407,7 +418,7 @@ impl Controller {
                 reasons.push((attempt, reason));
                 continue;
             }
-            let nodes = users.open(waiting, &fleet.alive);
+            let nodes = fleet.open_to(waiting, &users.open(waiting, &fleet.alive));
             let untried = EligibleNodes::new(request, &nodes, &self.lost);
             if let Some(places) = left.place(&users.within_limit(waiting), &untried) {
                 users.granted(waiting, places.iter().map(|(_, _, gpus)| gpus.len()).sum());
@@ -416,7 +427,7 @@ impl Controller {
                 granted.extend(request.attempts().zip(grants));
                 continue;
             }
-            if let Err(answer) = fleet.check(request, users.limit(waiting), is_new) {
+            if let Err(answer) = fleet.check(waiting, users.limit(waiting), is_new) {
                 has_new |= answer.is_none();
                 done.extend(answer.map(|answer| (attempt, Send(home, *answer))));
                 continue;
@@ -426,10 +437,10 @@ impl Controller {
                 reasons.push((attempt, WaitReason::Behind { ahead: 0, user_limit }));
                 continue;
             }
-            waits.looked_at(home);
+            waits.looked_at(waiting);
             let granted_at = &leadership.granted_at;
             let (wait, node) = left.wait(waiting, &untried, &fleet.alive, granted_at);
-            if request.refused.is_empty() && request.excluded.is_empty() {
+            if is_usual {
                 waits.note(request, done.len(), wait);
             }
             reasons.push((attempt, wait.reason(ahead, node)));

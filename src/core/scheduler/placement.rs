@@ -252,6 +252,17 @@ pub fn could_fill(need: &Need, report: &Report) -> bool {
     is_wanted_node(need, report) && matching(need, report).count() >= need.gpus as usize
 }
 
+/// Whether so many nodes that stay on could fill a need. Other nodes then do not get the job: it
+/// would stop when they are closed.
+pub(crate) fn fits_always_on<'a>(
+    need: &Need,
+    nodes: usize,
+    known: impl Iterator<Item = &'a Report>,
+) -> bool {
+    let mut could = known.filter(|report| !report.sleeps() && could_fill(need, report));
+    could.nth(nodes.saturating_sub(1)).is_some()
+}
+
 /// Sort key for placements: smaller is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {

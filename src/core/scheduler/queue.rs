@@ -1,5 +1,5 @@
-//! The order of waiting requests: by priority, then by how much GPU time their users have had, then
-//! first come, first served.
+//! The order of waiting requests: by the priority that admins have given their users, then by
+//! their own, then by how much GPU time their users have had, then first come, first served.
 //!
 //! Each GPU that a user holds, or has requested earlier, counts as an hour of GPU time. So GPUs are
 //! shared at once, and the requests of two users who have had the same alternate.
@@ -19,9 +19,11 @@ use std::ops::RangeBounds;
 
 use crate::model::control::ResourceRequest;
 use crate::model::id::{NodeId, OrderKey, Term};
+use crate::model::report::ALL_USERS;
 use crate::model::request::WaitReason;
 use crate::model::task::AttemptId;
 use crate::model::time::Instant;
+use crate::model::user_rule::UserRules;
 
 /// Most waiting requests, over all homes.
 pub const REQUESTS_MAX: usize = 131_072;
@@ -61,17 +63,13 @@ impl Waiting {
     pub(super) fn user(&self) -> User<&str> {
         (self.user.0, &self.user.1)
     }
-
-    fn line(&self) -> Line {
-        (Reverse(self.request.priority), self.user.clone())
-    }
 }
 
 /// A request's position: the lowest is served first.
 type Place = (Reverse<i8>, u64, OrderKey, AttemptId);
 
-/// The place of a request whose user has had, or will have had by then, this much GPU time. This
-/// function alone defines the order of the queue.
+/// The place of a request whose user has had, or will have had by then, this much GPU time, among
+/// the requests of users with the same priority.
 fn place(waiting: &Waiting, gpu_secs: u64) -> Place {
     let ResourceRequest { priority, attempt, .. } = waiting.request;
     // The attempt makes places unique if a faulty home reuses a key.
@@ -79,7 +77,7 @@ fn place(waiting: &Waiting, gpu_secs: u64) -> Place {
 }
 
 /// The requests of one user with the same priority.
-type Line = (Reverse<i8>, User);
+type Line = (Reverse<(i32, i8)>, User);
 type Requests = BTreeMap<(OrderKey, AttemptId), Waiting>;
 
 /// Waiting requests.
@@ -93,6 +91,8 @@ pub struct Queue {
     small: usize,
     /// The next sequence number of this term.
     next: u64,
+    /// The priorities of users.
+    priorities: BTreeMap<String, i32>,
 }
 
 /// The queue has no room for another request from this home.
@@ -127,9 +127,29 @@ impl Queue {
         *self.homes.entry(home).or_default() += 1;
         self.small += usize::from(!request.need.takes_whole_gpus());
         let waiting = Waiting { request, home, user, key, told, asked: now };
-        let (attempt, line) = (waiting.request.attempt, waiting.line());
+        let (attempt, line) = (waiting.request.attempt, self.line(&waiting));
         self.places.insert(attempt, (line.clone(), key));
         Ok(self.lines.entry(line).or_default().entry((key, attempt)).or_insert(waiting))
+    }
+
+    fn line(&self, waiting: &Waiting) -> Line {
+        let of_user =
+            self.priorities.get(&waiting.user.1).or_else(|| self.priorities.get(ALL_USERS));
+        (Reverse((of_user.copied().unwrap_or(0), waiting.request.priority)), waiting.user.clone())
+    }
+
+    /// Orders the requests by the priorities in these rules.
+    pub(super) fn obey(&mut self, rules: &UserRules) {
+        let priorities = || rules.iter().filter_map(|(user, rule)| Some((user, rule.priority?)));
+        if priorities().eq(self.priorities.iter().map(|(user, priority)| (user, *priority))) {
+            return;
+        }
+        self.priorities = priorities().map(|(user, priority)| (user.clone(), priority)).collect();
+        for (place, waiting) in std::mem::take(&mut self.lines).into_values().flatten() {
+            let line = self.line(&waiting);
+            self.places.insert(place.1, (line.clone(), place.0));
+            self.lines.entry(line).or_default().insert(place, waiting);
+        }
     }
 
     fn stamp(&mut self, term: Term) -> OrderKey {
@@ -266,6 +286,7 @@ mod tests {
     fn request(job: u64, key: Option<OrderKey>) -> ResourceRequest {
         let attempt = AttemptId { job: JobId::from_bits(job), attempt: Attempt(1) };
         ResourceRequest {
+            submitter: None,
             attempt,
             need: Need::default(),
             owner: "o".into(),

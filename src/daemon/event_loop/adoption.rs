@@ -37,6 +37,7 @@ impl EventLoop {
             gpus: leased,
             home: me.into(),
             owner: owner.clone(),
+            submitter: None,
             name: name.clone(),
             since: now,
             max_secs: None,
@@ -78,6 +79,8 @@ impl EventLoop {
             held: false,
             earlier: Vec::new(),
             progress: None,
+            mandate: None,
+            copy_of: None,
             gang: None,
         };
         let launcher = Arc::clone(&self.streams.executor.launcher);

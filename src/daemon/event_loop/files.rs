@@ -25,8 +25,10 @@ impl EventLoop {
             files.into_iter().chain(task.shared_manifests()).chain(carried.flatten())
         });
         let held = self.node.replicas().all_files();
-        own.chain(held.flat_map(|(_, files)| [files.manifest].into_iter().chain(files.carried)))
-            .collect()
+        let held = held.flat_map(|(_, files)| {
+            [files.manifest].into_iter().chain(files.carried).chain(files.data)
+        });
+        own.chain(held).collect()
     }
 
     /// The manifest of a job, if this node may get its files: it runs this task of the job, or
@@ -56,12 +58,13 @@ impl EventLoop {
                 (manifest, vec![executor])
             }
             None => {
-                let files = self.node.replicas().files(job)?;
+                let files = self.node.replicas().files_to_give(job, self.node.jobs().find(job))?;
                 let manifest = match which {
                     Which::Sent => files.manifest,
                     Which::Carried => files.carried?,
+                    Which::Data(data) => files.data.iter().copied().find(|it| *it == data)?,
                     // Only the home has them.
-                    Which::CarriedBefore | Which::Data(_) => return None,
+                    Which::CarriedBefore => return None,
                 };
                 (manifest, files.nodes)
             }
@@ -83,6 +86,9 @@ impl EventLoop {
     fn find_carrying(&self, task: TaskId) -> Option<Carrying> {
         let record = self.node.jobs().find(task.job).filter(|record| record.task() == task)?;
         let JobState::Running { place, .. } = &record.state else { return None };
+        if record.copy_of.is_some() {
+            return None;
+        }
         let spec = record.spec.task.as_ref()?;
         // Of several tasks, only those of the first.
         let is_first = record.spec.member().is_none_or(|(_, rank)| rank == 0);
@@ -121,6 +127,12 @@ impl EventLoop {
             let _ = carry_once(&streams, &inbox, task, false).await;
             drop(done);
         });
+    }
+
+    /// Gets all that the home of a job needs, and tells the core when it is here.
+    pub(super) fn fetch_files(&self, job: JobId) {
+        let Some(held) = self.node.replicas().files(job) else { return };
+        tokio::spawn(self.streams.executor.launcher.job_files.clone().hold_as_home(job, held));
     }
 
     /// Gets the files of a job whose record this node stores, or forgets a job that has ended.

@@ -10,7 +10,7 @@ use super::EventLoop;
 use crate::api::{ApiError, NO_SUCH_ELEMENT, NO_SUCH_JOB, messages};
 use crate::clock;
 use crate::core::jobs::stream::First;
-use crate::core::jobs::{self, JobRecord, JobState};
+use crate::core::jobs::{self, JobRecord, JobSpec, JobState};
 use crate::core::node::Input;
 use crate::core::policy::Realm;
 use crate::daemon::attachment::Attachment;
@@ -18,9 +18,11 @@ use crate::daemon::home::{self, ORDERS_MAX, Order};
 use crate::daemon::inbox::{Found, Named};
 use crate::daemon::views;
 use crate::model::gang::{Rendezvous, Team, TeamNode};
-use crate::model::grant::Refusal;
+use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
+use crate::model::mandate::Presented;
 use crate::model::report::Report;
+use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::{TaskId, TaskSpec};
 use crate::model::time::{Duration, Instant};
@@ -53,47 +55,14 @@ impl EventLoop {
             | jobs::Effect::Confirm(_)
             | jobs::Effect::Control(_)
             | jobs::Effect::Present(_) => {}
+            jobs::Effect::FetchFiles(job) => self.fetch_files(job),
             jobs::Effect::Forget(job) => {
                 self.watchers.forget(job);
                 self.store.write(StoreWrite::ForgetJob(job), None::<fn()>);
             }
             jobs::Effect::HomeConfirmed { task, at } => self.confirm_home(task, at),
             jobs::Effect::Offer { task, grant } => {
-                let Some(record) = self.node.jobs().find(task.job) else { return };
-                let JobRecord { spec, epoch, .. } = record;
-                let Some(command) = &spec.task else { return };
-                let node = grant.value().node;
-                let report = self.node.directory().get(node).map(|entry| entry.report());
-                let lacks = lacks(report, spec.batch.is_some(), command);
-                if let Some(lacks) = lacks {
-                    let why = format!("it runs an earlier version of gpuvine, without {lacks}");
-                    let refusal = Refusal::CannotStart { why, elsewhere: true };
-                    let inbox = self.inbox.clone();
-                    tokio::spawn(async move {
-                        inbox.job(jobs::Input::Refused { task, refusal }).await;
-                    });
-                    return;
-                }
-                let offer = Offer {
-                    grant,
-                    owner: spec.owner.clone(),
-                    name: spec.name.clone(),
-                    home_name: self.name.clone(),
-                    command: command.deref().clone(),
-                    // Decided when there is a stream.
-                    follow: false,
-                    epoch: *epoch,
-                    is_from_elsewhere: spec.origin.is_some_and(|origin| origin != self.node.id()),
-                    secret: spec.task_secret(),
-                    asks: self.node.jobs().awaits_question(task),
-                    restarts: record.restarts(),
-                    batch: spec.batch.clone(),
-                    team: self.team(task.job),
-                    machine: spec.need.machine,
-                };
-                // If this daemon ends now, the next start has to know which node to ask.
-                let stored = self.store.journaled();
-                self.connect(task, node, First::Open(Box::new(offer)), Some(stored));
+                self.offer(task, grant);
             }
             jobs::Effect::Stop { task, now } => self.order(task.job, Order::Stop { now }),
             jobs::Effect::Store(record) => {
@@ -104,6 +73,62 @@ impl EventLoop {
                 self.store.write(StoreWrite::Job(record), Some(done));
             }
         }
+    }
+
+    /// Presents a grant to its node.
+    fn offer(&mut self, task: TaskId, grant: Signed<Grant>) {
+        let Some(record) = self.node.jobs().find(task.job) else { return };
+        let JobRecord { spec, epoch, .. } = record;
+        let Some(command) = &spec.task else { return };
+        let node = grant.value().node;
+        let report = self.node.directory().get(node).map(|entry| entry.report());
+        let lacks = lacks(report, spec.batch.is_some(), command)
+            .or_else(|| self.lacks_mandates(report, spec).then_some("jobs of other homes"));
+        if let Some(lacks) = lacks {
+            let why = format!("it runs an earlier version of gpuvine, without {lacks}");
+            let refusal = Refusal::CannotStart { why, elsewhere: true };
+            let inbox = self.inbox.clone();
+            tokio::spawn(async move {
+                inbox.job(jobs::Input::Refused { task, refusal }).await;
+            });
+            return;
+        }
+        let offer = Offer {
+            grant,
+            owner: spec.owner.clone(),
+            name: spec.name.clone(),
+            home_name: self.name.clone(),
+            command: command.deref().clone(),
+            // Decided when there is a stream.
+            follow: false,
+            epoch: *epoch,
+            is_from_elsewhere: spec.origin.is_some_and(|origin| origin != self.node.id()),
+            mandate: self.mandate(task.job),
+            secret: spec.task_secret(),
+            asks: self.node.jobs().awaits_question(task),
+            restarts: record.restarts(),
+            batch: spec.batch.clone(),
+            team: self.team(task.job),
+            machine: spec.need.machine,
+        };
+        // If this daemon ends now, the next start has to know which node to ask.
+        let stored = self.store.journaled();
+        self.connect(task, node, First::Open(Box::new(offer)), Some(stored));
+    }
+
+    /// The mandate of a task's job, if that was submitted on another node.
+    fn mandate(&self, task: JobId) -> Option<Presented> {
+        let (me, jobs) = (self.node.id(), self.node.jobs());
+        let record = jobs.find(jobs.stored_with(task)).filter(|it| it.spec.origin != Some(me))?;
+        Some(Presented::new(record.mandate.clone()?, record.spec.secret, me))
+    }
+
+    /// Whether a node would run a job as the user that this node's membership names, although it
+    /// belongs to another.
+    fn lacks_mandates(&self, report: Option<&Report>, spec: &JobSpec) -> bool {
+        let is_of_other = self.streams.own.user().is_some_and(|user| user != spec.owner);
+        let is_from_elsewhere = spec.origin.is_some_and(|origin| origin != self.node.id());
+        is_of_other && is_from_elsewhere && report.is_none_or(|report| report.always_on.is_none())
     }
 
     /// Answers an executor that this node still is the home of a task.

@@ -10,7 +10,7 @@ use super::EventLoop;
 use crate::api::{ApiError, NOT_READY, messages};
 use crate::clock;
 use crate::core::jobs::replicas::HOLDERS;
-use crate::core::jobs::{self, After, JobSpec, replicas};
+use crate::core::jobs::{self, JobSpec, replicas};
 use crate::core::node::Input;
 use crate::daemon::inbox::{CancelOnDrop, Draft, Submitted};
 use crate::model::filter::{Comparison, Filter, FilterError, Text};
@@ -51,23 +51,7 @@ impl EventLoop {
         let need = self.need(draft.need, draft.node)?;
         let (id, secret) =
             known.map_or_else(|| self.new_id(), |secret| (JobId::from_secret(secret), secret));
-        let holders = match draft.attachment {
-            Some(_) => Vec::new(),
-            None if is_copied => {
-                self.holders(id, draft.start.after.first(), draft.command.files.is_some())
-            }
-            None => vec![self.node.id()],
-        };
-        let has_few = is_copied && holders.len() < HOLDERS;
-        if known.is_some() && has_few && self.is_settling() && self.expects_others() {
-            // They may have the record of an earlier submission, whose answer was lost.
-            let told = "the nodes that store the records of jobs are not connected yet";
-            return Err(self.too_early(told.into()));
-        }
-        let stored_alone =
-            is_copied && holders.len() == 1 && self.node.directory().alive().nth(1).is_some();
-        let is_shared = holders.len() > 1 && draft.command.files.is_some();
-        let sharing = is_shared.then(|| self.streams.executor.launcher.job_files.jobs.share(id));
+        let is_detached = draft.attachment.is_none();
         let spec = JobSpec {
             id,
             owner: draft.owner,
@@ -78,15 +62,24 @@ impl EventLoop {
             task: Some(draft.command.into()),
             command_line: Some(Box::new(draft.command_line)),
             submitted: clock::wall(),
-            detached: draft.attachment.is_none(),
-            origin: (!holders.is_empty()).then(|| self.node.id()),
-            secret: if holders.is_empty() { 0 } else { secret },
+            detached: is_detached,
+            origin: is_detached.then(|| self.node.id()),
+            secret: if is_detached { secret } else { 0 },
             start: draft.start,
             priority: draft.priority,
             array: draft.array,
             batch: None,
             gang: draft.gang,
         };
+        let holders = self.holders(&spec, is_copied, known.is_some())?;
+        let is_handed_over = is_detached && !holders.contains(&self.node.id());
+        let has_files = spec.task.as_ref().is_some_and(|task| task.files.is_some());
+        let sharing = (is_handed_over || holders.len() > 1 && has_files).then(|| {
+            let inbox = is_handed_over.then(|| self.inbox.clone());
+            self.streams.executor.launcher.job_files.jobs.share(id, inbox)
+        });
+        let has_others = self.node.directory().alive().nth(1).is_some();
+        let stored_alone = holders == [self.node.id()] && has_others && self.node.report().sleeps();
         if let Some(attachment) = draft.attachment {
             self.start_home(id, attachment);
         }
@@ -155,16 +148,23 @@ impl EventLoop {
         written.map_err(|error: FilterError| ApiError::new("bad_condition", error.to_string()))
     }
 
-    /// The nodes that will hold the record of a new job. The same ones as for a job that has to end
-    /// first, so that they get the same new home.
-    fn holders(&self, job: JobId, after: Option<&After>, has_files: bool) -> Vec<NodeId> {
-        let me = self.node.id();
-        let is_alive =
-            |node: &NodeId| self.node.directory().get(*node).is_some_and(|entry| entry.is_alive());
-        let holders = after.and_then(|after| self.node.replicas().holders(after.job));
-        let holders = holders.map(|holders| holders.nodes.clone());
-        let holders = holders.filter(|all| all.contains(&me) && all.iter().all(is_alive));
-        holders.unwrap_or_else(|| self.node.holders(job, vec![me], has_files))
+    /// The nodes that will hold the record of a new job.
+    fn holders(
+        &self,
+        spec: &JobSpec,
+        is_copied: bool,
+        may_be_known: bool,
+    ) -> Result<Vec<NodeId>, ApiError> {
+        if !is_copied {
+            return Ok(spec.origin.into_iter().collect());
+        }
+        let holders = self.node.holders_of_new(spec);
+        if may_be_known && holders.len() < HOLDERS && self.is_settling() && self.expects_holders() {
+            // They may have the record of an earlier submission, whose answer was lost.
+            let told = "the nodes that store the records of jobs are not connected yet";
+            return Err(self.too_early(told.into()));
+        }
+        Ok(holders)
     }
 
     /// The secret of a job that its user may submit again. It is the same then, and with it the
@@ -190,8 +190,11 @@ impl EventLoop {
         clock::now().since(self.started) < SETTLES_WITHIN
     }
 
-    fn expects_others(&self) -> bool {
-        self.node.expected(clock::now()).next().is_some()
+    /// Whether a node that could hold records has not been seen since the start. Laptops hold none
+    /// if any node is always on.
+    fn expects_holders(&self) -> bool {
+        let has_servers = self.node.directory().alive().any(Report::stays_on);
+        self.node.expected(clock::now()).any(|report| !has_servers || !report.sleeps())
     }
 
     /// Right after the start the client may retry, because the problem may be temporary.

@@ -3,7 +3,6 @@
 use std::io::{self, ErrorKind};
 
 use super::{Caller, Executor, Served, end_with};
-use crate::core::policy::Action;
 use crate::daemon::local_tasks::LocalTask;
 use crate::model::access::{AccessTo, NoAccess};
 use crate::model::stream::{ToExecutor, ToHome};
@@ -36,8 +35,7 @@ impl Executor {
             found = self.launcher.table.wait(task) => found,
             end = ends.0.next::<ToExecutor>() => return end.map(drop),
         };
-        let access = |found: &LocalTask| Action::AccessTask { home: *found.home.lock(), secret };
-        let found = found.filter(|found| caller.may(access(found)));
+        let found = found.filter(|found| found.is_open_to(caller.node, secret));
         let is_running = |found: &LocalTask| found.progress.borrow().ended.is_none();
         let Some(found) = found.filter(|found| is_running(found)) else {
             return end_with(ends, &ToHome::NoAccess(NoAccess::NotRunning)).await;

@@ -15,7 +15,6 @@ use crate::content::{
     self, Checksums, CollectError, Destination, Request, Selection, Serve, Source, Writers,
     while_wanted,
 };
-use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::files::FolderLanes;
 use crate::daemon::local_tasks::LocalTask;
 use crate::model::files::{FileHash, split};
@@ -104,11 +103,7 @@ impl Executor {
             Some(running) => Some(running),
             None => self.find(of.task).await?,
         };
-        let may = |found: &LocalTask| {
-            let action = Action::AccessTask { home: *found.home.lock(), secret: of.secret };
-            Principal::Peer(from, Rights::NONE).may(action)
-        };
-        let Some(task) = found.filter(|found| may(found)) else {
+        let Some(task) = found.filter(|found| found.is_open_to(from, of.secret)) else {
             return Ok(Err("its node no longer has a record of the task".into()));
         };
         if let Some(why) = task.removed() {

@@ -1,9 +1,12 @@
 //! Stores the files of detached jobs: a node that stores the record of a job stores its files, too.
 
+use tokio::time::timeout;
+
 use super::Files;
 use crate::clock;
 use crate::content::{Fetch, FetchError};
 use crate::core::jobs::replicas::HeldFiles;
+use crate::core::node::Input;
 use crate::daemon::inbox::{Request, Which};
 use crate::model::backoff::Backoff;
 use crate::model::files::FileHash;
@@ -18,20 +21,40 @@ const TRY_AGAIN: Backoff = Backoff::new(Duration::from_millis(100), Duration::fr
 /// How often they are asked. After that, the next change of the job's record starts it again.
 const TRIES: u32 = 100;
 
+/// The longest time between two requests of the core for the files of one job.
+const ASKED_AGAIN_WITHIN: Duration = Duration::from_secs(20);
+
 impl Files {
     /// Gets the files of a job whose record this node stores, unless it has them.
     pub(crate) fn hold(&self, job: JobId, files: HeldFiles) {
-        let HeldFiles { manifest, carried, nodes } = files;
-        self.jobs.keep(job, &[Some(manifest), carried]);
-        let carried = carried.map(|carried| (carried, ToSource::CarriedForJob(job)));
-        for (manifest, first) in [(manifest, ToSource::ForJob(job))].into_iter().chain(carried) {
-            if self.jobs.begin(job, manifest) {
-                let (this, nodes) = (self.clone(), nodes.clone());
-                tokio::spawn(async move {
-                    let is_here = this.get_for_job(job, manifest, &first, &nodes).await;
-                    this.jobs.end(job, manifest, is_here);
-                });
-            }
+        let HeldFiles { manifest, carried, data, nodes } = files;
+        self.jobs.keep(job, &[&[manifest], carried.as_slice(), &data].concat());
+        self.begin(job, manifest, ToSource::ForJob(job), &nodes);
+        if let Some(carried) = carried {
+            self.begin(job, carried, ToSource::CarriedForJob(job), &nodes);
+        }
+    }
+
+    /// Gets the data of the job, too, and tells the core when all is here. If that takes long, the
+    /// core asks again.
+    pub(crate) async fn hold_as_home(self, job: JobId, files: HeldFiles) {
+        let needed = [&[files.manifest], &files.data[..]].concat();
+        for data in &files.data {
+            self.begin(job, *data, ToSource::DataForJob(job, *data), &files.nodes);
+        }
+        self.hold(job, files);
+        if timeout(ASKED_AGAIN_WITHIN, self.jobs.has_all(job, &needed)).await == Ok(true) {
+            self.inbox.input(Input::FilesHere(job)).await;
+        }
+    }
+
+    fn begin(&self, job: JobId, manifest: FileHash, first: ToSource, nodes: &[NodeId]) {
+        if self.jobs.begin(job, manifest) {
+            let (this, nodes) = (self.clone(), nodes.to_vec());
+            tokio::spawn(async move {
+                let is_here = this.get_for_job(job, manifest, &first, &nodes).await;
+                this.jobs.end(job, manifest, is_here);
+            });
         }
     }
 
@@ -95,6 +118,8 @@ impl Files {
         }
         let home = nodes.first().copied().unwrap_or(self.me);
         let Ok(store) = self.store.of_node(home).await else { return false };
+        // Many jobs of one user have the same files. They are fetched once.
+        let _place = self.preparing.part(&format!("{manifest} of {home}"), 1).take().await;
         // The user may switch the home off as soon as it hears that they are here.
         let mut fetch = Fetch::new(store, manifest).durable();
         for tries in 0..TRIES {

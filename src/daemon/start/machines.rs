@@ -1,5 +1,9 @@
 //! Creates the state machines of a node from its settings and its stored state.
 
+mod always_on;
+
+use anyhow::{Result, bail};
+
 use super::identity::Identity;
 use crate::clock;
 use crate::config::Config;
@@ -8,11 +12,12 @@ use crate::core::mesh::reporting::Facts;
 use crate::core::node::{self, Node};
 use crate::core::policy::Rights;
 use crate::daemon::isolation::enforced;
-use crate::daemon::members::{self};
+use crate::daemon::members;
 use crate::daemon::memory::{cpus, memory};
 use crate::daemon::{setup, user_limits};
+use crate::model::report::{ALL_USERS, ALLOWED_USERS_MAX};
+use crate::model::text::{NAME_RULE, is_name, printable};
 use crate::model::time::Duration;
-use anyhow::Result;
 
 pub(super) fn node(
     config: &Config,
@@ -50,6 +55,8 @@ pub(super) fn node(
             software: env!("CARGO_PKG_VERSION").to_owned(),
             enforced: enforced(config, isolation.as_deref()),
             isolation,
+            always_on: config.always_on.or_else(always_on::guess),
+            allow_users: allowed_users(config)?,
             gpus_per_user: user_limits::allowed(&config.gpus_per_user, key.id(), own.rights())
                 .unwrap_or_default(),
         },
@@ -66,4 +73,17 @@ pub(super) fn node(
         keep_jobs: config.keep_jobs,
     };
     Ok(Node::new(node, clock::now()))
+}
+
+/// The setting `allow_users`. Other nodes would drop a report with names that are not valid.
+fn allowed_users(config: &Config) -> Result<Option<Vec<String>>> {
+    let Some(users) = &config.allow_users else { return Ok(None) };
+    let users: Vec<String> = users.iter().map(|user| user.trim().to_owned()).collect();
+    if let Some(user) = users.iter().find(|user| !is_name(user) || user.contains(',')) {
+        bail!("allow_users: `{}`: {NAME_RULE}; example: [\"ada\", \"bob\"]", printable(user));
+    }
+    if users.len() > ALLOWED_USERS_MAX {
+        bail!("allow_users: {} users, but at most {ALLOWED_USERS_MAX} can be named", users.len());
+    }
+    Ok(Some(users).filter(|users| !users.iter().any(|user| user == ALL_USERS)))
 }

@@ -293,6 +293,7 @@ impl<'a> Run<'a> {
         self.jobs += 1;
         let task = TaskId { job: JobId::from_bits(self.jobs), attempt: Attempt(1), rank: 0 };
         let lease = LeaseRecord {
+            submitter: None,
             task,
             gpus: vec![(gpu.uuid, gpu.seq.next())],
             home: self.mesh.names[machine].into(),

@@ -106,6 +106,7 @@ fn node(number: u64, percent: u64) -> Report {
 
 fn lease(number: u64) -> LeaseView {
     LeaseView {
+        submitter: None,
         job: JobId::from_bits(number),
         attempt: Attempt(1),
         name: "train.py".into(),

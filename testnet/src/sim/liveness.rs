@@ -173,6 +173,13 @@ impl World {
             return true;
         }
         let gone = |node| !self.present().any(|(_, machine)| machine.id == node);
+        if job.copy_of.is_some() {
+            let nodes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
+            let records = nodes.filter_map(|node| node.jobs().find(job.spec.id));
+            let mut originals = records.filter(|record| record.copy_of.is_none());
+            return !job.holders.agree(|holder| !gone(*holder))
+                || originals.any(|record| self.is_stranded(record));
+        }
         let homes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
         let mut holders =
             homes.filter_map(|node| node.replicas().holders(node.jobs().stored_with(job.spec.id)));
@@ -187,7 +194,9 @@ impl World {
             JobState::Running { place, connected: false, .. } => gone(place.node),
             JobState::Waiting { .. } => {
                 let mut homes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
-                let home = homes.find(|node| node.jobs().find(job.spec.id).is_some());
+                let home = homes.find(|node| {
+                    node.jobs().find(job.spec.id).is_some_and(|record| record.copy_of.is_none())
+                });
                 // A new home does not know jobs that were lost with the one before.
                 let is_stranded = |after: &After| {
                     let awaited = home.and_then(|home| home.jobs().find(after.job));
@@ -195,11 +204,19 @@ impl World {
                 };
                 job.held
                     || job.spec.start.after.iter().any(is_stranded)
-                    || self.present().filter(|(_, it)| it.could_fill(&job.spec.need)).count()
-                        < nodes
+                    || self.could_fill(&job.spec.need, nodes) < nodes
             }
             _ => false,
         }
+    }
+
+    /// How many machines are left for a job on so many nodes. Laptops do not get it while servers
+    /// that could run it may come back.
+    fn could_fill(&self, need: &Need, nodes: usize) -> usize {
+        let all = (0..self.options.gpus.len()).filter(|it| self.machines[*it].could_fill(need));
+        let is_enough = all.clone().filter(|machine| self.stays_on(*machine)).count() >= nodes;
+        let open = all.filter(|machine| self.stays_on(*machine) || !is_enough);
+        open.filter(|machine| !self.machines[*machine].gone_for_good).count()
     }
 
     /// Whether a request belongs to a stranded job.

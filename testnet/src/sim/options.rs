@@ -9,6 +9,8 @@ use gpuvine::model::time::Duration;
 use rand::rngs::ChaCha12Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::meshes::Mesh;
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Fault {
@@ -61,6 +63,9 @@ pub(crate) enum Fault {
     Prune,
     /// A member sends wrong rumours about who is alive.
     Liar,
+    /// Machines without GPUs are laptops. They are closed at any time, and in the end all for a
+    /// night.
+    Sleep,
 }
 
 impl Fault {
@@ -131,6 +136,8 @@ pub(crate) struct Options {
     pub(crate) seed: u64,
     /// Number of GPUs of each machine.
     pub(crate) gpus: Vec<usize>,
+    /// The kind of mesh, unless its machines are random.
+    pub(crate) mesh: Option<Mesh>,
     /// Number of jobs that users submit during the fault phase.
     pub(crate) jobs: usize,
     /// Length of the fault phase.
@@ -150,6 +157,9 @@ const LONGEST_JOB: Duration = Duration::from_secs(60);
 /// Parameters that the user has set. The seed decides the others.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct Wishes {
+    /// A kind of mesh, in place of random machines; its laptops sleep
+    #[arg(long, value_name = "KIND", conflicts_with_all = ["nodes", "gpus"])]
+    pub(crate) mesh: Option<Mesh>,
     /// Number of nodes
     #[arg(long, value_name = "N")]
     pub(crate) nodes: Option<usize>,
@@ -191,7 +201,7 @@ impl Options {
         let jobs = rng.random_range(10..=60);
         let chaos = Duration::from_secs(rng.random_range(20..=150));
         let share = rng.random_range(0.15..0.9);
-        let earlier = Fault::value_variants().iter().filter(|fault| **fault != Fault::Liar);
+        let earlier = Fault::value_variants().iter().filter(|it| **it < Fault::Liar);
         let mut drawn: BTreeSet<Fault> =
             earlier.copied().filter(|_| rng.random_bool(share)).collect();
         if drawn.contains(&Fault::Vanish) {
@@ -199,11 +209,6 @@ impl Options {
             // one then vanishes, they can only meet again with the help of a person.
             drawn.retain(|fault| !matches!(fault, Fault::Clone | Fault::OldDisk));
         }
-        // All jobs may still be waiting when the last fault ends.
-        let all = u64::try_from(wishes.jobs.unwrap_or(jobs)).unwrap_or(u64::MAX);
-        let share_of_one = all / gpus.iter().sum::<usize>().max(1) as u64;
-        // Tasks that may lose contact can run for 270 s, start again twice, and wait for others.
-        let calm = Duration::from_secs(3_000 + share_of_one.min(10_000) * LONGEST_JOB.as_secs());
         let latency = if rng.random_bool(0.7) { 200..2_000 } else { 10_000..80_000 };
         let fault_every = Duration::from_millis(rng.random_range(500..8_000));
         let latency = Duration::from_micros(rng.random_range(latency));
@@ -211,16 +216,46 @@ impl Options {
         if rng.random_bool(share) {
             drawn.insert(Fault::Liar);
         }
+        if rng.random_bool(0.5) {
+            drawn.insert(Fault::Sleep);
+        }
+        let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
+        let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
+        let mesh = wishes.mesh.or_else(|| draw_mesh(&mut rng).filter(|_| is_open));
+        if let Some(mesh) = mesh {
+            gpus = mesh.gpus();
+            faults.0.insert(Fault::Sleep);
+        }
+        // All jobs may still be waiting when the last fault ends.
+        let all = u64::try_from(wishes.jobs.unwrap_or(jobs)).unwrap_or(u64::MAX);
+        let share_of_one = all / gpus.iter().sum::<usize>().max(1) as u64;
+        // Tasks that may lose contact can run for 270 s, start again twice, and wait for others.
+        let calm = Duration::from_secs(3_000 + share_of_one.min(10_000) * LONGEST_JOB.as_secs());
         Self {
             seed,
             gpus,
+            mesh,
             jobs: wishes.jobs.unwrap_or(jobs),
             chaos: wishes.chaos.unwrap_or(chaos),
             calm,
-            faults: wishes.faults.clone().unwrap_or(Faults(drawn)),
+            faults,
             fault_every,
             latency,
         }
+    }
+
+    /// Whether a machine is always on. Without laptops, all are or none is.
+    pub(crate) fn stays_on(&self, machine: usize) -> bool {
+        if !self.faults.has(Fault::Sleep) {
+            return !self.seed.is_multiple_of(5);
+        }
+        self.gpus.get(machine).is_some_and(|gpus| *gpus > 0)
+            || self.mesh.is_some_and(|mesh| mesh.is_service(machine))
+    }
+
+    /// The user that the membership of a machine names.
+    pub(crate) fn user(&self, machine: usize) -> Option<String> {
+        self.mesh.is_some_and(Mesh::names_users).then(|| format!("user{machine}"))
     }
 
     /// A random generator for one part of the run, so that a change there does not affect other
@@ -229,6 +264,17 @@ impl Options {
         let mut seed = [part; 32];
         seed[..8].copy_from_slice(&self.seed.to_le_bytes());
         ChaCha12Rng::from_seed(seed)
+    }
+}
+
+/// Large meshes are rare, because they take long.
+fn draw_mesh(rng: &mut ChaCha12Rng) -> Option<Mesh> {
+    match rng.random_range(0..20) {
+        0 => Some(Mesh::Lab),
+        1 => Some(Mesh::Slurm),
+        2..=4 => Some(Mesh::Friends),
+        5..=9 => Some(Mesh::OneServer),
+        _ => None,
     }
 }
 

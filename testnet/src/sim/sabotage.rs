@@ -56,6 +56,8 @@ pub(crate) enum Sabotage {
     KeepStreams,
     /// A home uses the stream that was opened last, even if an earlier one works.
     LatestStream,
+    /// Laptops say that they are always on.
+    LaptopsStayOn,
 }
 
 #[cfg(test)]
@@ -96,6 +98,11 @@ mod tests {
     #[test]
     fn two_tasks_on_one_gpu_are_seen() {
         caught_from(21, Sabotage::IgnoreTaken, "one_lease_per_gpu", "split,freeze,isolate");
+    }
+
+    #[test]
+    fn a_job_that_needs_a_closed_laptop_is_seen() {
+        caught(Sabotage::LaptopsStayOn, "jobs_end_without_laptops", "sleep");
     }
 
     #[test]

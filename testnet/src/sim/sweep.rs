@@ -27,7 +27,10 @@ pub(crate) struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\nreplay: testnet sim --seed {}", self.violation, self.seed)?;
-        let Wishes { nodes, gpus, jobs, chaos, faults } = &self.wishes;
+        let Wishes { mesh, nodes, gpus, jobs, chaos, faults } = &self.wishes;
+        if let Some(mesh) = mesh {
+            write!(f, " --mesh {}", mesh.name())?;
+        }
         for (flag, value) in [("nodes", nodes), ("gpus", gpus), ("jobs", jobs)] {
             if let Some(value) = value {
                 write!(f, " --{flag} {value}")?;
@@ -138,7 +141,7 @@ fn shrink(seed: u64, mut wishes: Wishes, mut violation: Violation) -> Failure {
 fn candidates(now: &Options, wishes: &Wishes) -> Vec<Wishes> {
     let mut all = Vec::new();
     let nodes = now.gpus.len();
-    if nodes > 2 {
+    if nodes > 2 && wishes.mesh.is_none() {
         all.push(Wishes { nodes: Some(nodes - 1), ..wishes.clone() });
     }
     if now.jobs > 1 {

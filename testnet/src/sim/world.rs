@@ -11,6 +11,7 @@ mod faults;
 pub(super) mod folders;
 mod home;
 mod links;
+mod night;
 mod power;
 mod processes;
 mod users;

@@ -27,6 +27,7 @@ impl Lease {
             name: record.name.clone(),
             owner: record.owner.clone(),
             home: record.home.node,
+            submitter: record.submitter.filter(|it| it.node != record.home.node),
             since: record.since,
             state: self.state,
             max_secs: record.max_secs,

@@ -34,6 +34,8 @@ fn grant(job: u64, gpus: &[(&str, u64)]) -> Grant {
 
 fn offer(grant: Grant) -> Offer {
     Offer {
+        submitter: None,
+        forbidden: None,
         offer: 1,
         home: node(HOME).into(),
         may_submit: true,
@@ -196,6 +198,7 @@ fn what_sigkill_does_not_end_quarantines_its_gpu_and_not_the_node() {
 fn an_adopted_lease_holds_its_gpu_before_and_after_the_inventory() {
     let mut ledger = Ledger::new(node(1), Incarnation(4), 256);
     let record = LeaseRecord {
+        submitter: None,
         task: task(5),
         gpus: vec![(GpuUuid("a".into()), LeaseSeq(9))],
         home: node(HOME).into(),
@@ -304,6 +307,7 @@ fn a_gpu_of_two_adopted_leases_is_free_when_both_have_ended() {
     let mut ledger = ledger();
     for (job, seq) in [(91, 1), (92, 2)] {
         let record = LeaseRecord {
+            submitter: None,
             task: task(job),
             gpus: vec![(GpuUuid("a".into()), LeaseSeq(seq))],
             home: node(2).into(),

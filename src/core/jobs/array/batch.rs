@@ -60,6 +60,7 @@ impl JobRecord {
             gang: None,
             holders: self.holders.clone(),
             earlier: self.earlier.clone(),
+            mandate: None,
             ..*self
         })
     }

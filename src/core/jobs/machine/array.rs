@@ -405,7 +405,7 @@ impl Jobs {
         }
     }
 
-    fn forget_batch(&mut self, batch: JobId) {
+    pub(super) fn forget_batch(&mut self, batch: JobId) {
         let Some(entry) = self.remove(batch) else { return };
         if entry.record.state.is_ended() {
             self.batches.ended.retain(|ended| *ended != batch);

@@ -45,6 +45,9 @@ pub enum Effect {
     Changed(JobId),
     /// Send a message to the controller.
     Control(Message),
+    /// Get the files and the data of a job whose home this node is about to become. The node hears
+    /// when they are here.
+    FetchFiles(JobId),
     /// Remove the job's record.
     Forget(JobId),
     /// Tell the node that this one is still the home. First, the holders of the record must agree.
@@ -82,6 +85,7 @@ impl Effect {
             Self::AskEnd { job, .. }
             | Self::Changed(job)
             | Self::CloseStream(job)
+            | Self::FetchFiles(job)
             | Self::Forget(job) => Some(*job),
             Self::Abandon { task }
             | Self::Acknowledge { task }

@@ -50,6 +50,7 @@ impl Jobs {
         self.unended.remove(&entry.record.spec, self.me);
         // Its arguments and environment may contain secrets.
         entry.record.spec.task = None;
+        entry.record.mandate = None;
         entry.refused = Vec::new();
         out.push(Effect::Store(Box::new(entry.record.clone())));
         out.push(Effect::Changed(job));

@@ -82,8 +82,9 @@ impl Jobs {
             return;
         }
         let attempts = grants.iter().map(|grant| grant.value().attempt_id());
-        let fits =
-            |entry: &&Entry| entry.is_requesting() && entry.request().attempts().eq(attempts);
+        let fits = |entry: &&Entry| {
+            entry.is_requesting() && entry.request(self.me).attempts().eq(attempts)
+        };
         let Some(record) = entry.map(Box::as_ref).filter(fits).map(|entry| entry.record.clone())
         else {
             // The answer to an outdated request: release the GPUs.

@@ -12,7 +12,7 @@ impl Jobs {
     /// A job from before the daemon's restart, or one that ended while another node was its home.
     pub(super) fn on_recall(
         &mut self,
-        mut record: JobRecord,
+        record: JobRecord,
         now: Instant,
         at: WallTime,
         out: &mut Outbox<Effect>,
@@ -34,6 +34,11 @@ impl Jobs {
         }
         // Another node may be its home now.
         out.push(Effect::Confirm(Box::new(record.clone())));
+        self.insert_unconfirmed(record);
+    }
+
+    /// Adds a job for which this node may not act.
+    pub(super) fn insert_unconfirmed(&mut self, mut record: JobRecord) {
         // Their executors must not be told that nobody needs the outcome.
         for part in record.take_batches().into_iter().chain(record.take_members()) {
             self.insert(Entry { unconfirmed: true, ..Entry::new(part) });
@@ -124,6 +129,7 @@ impl Jobs {
         let (batches, members) = (record.take_batches(), record.take_members());
         if record.state.is_ended() {
             record.spec.task = None;
+            record.mandate = None;
         }
         let waits = matches!(record.state, JobState::Waiting { .. });
         // Without its spec, it was never accepted.

@@ -73,7 +73,7 @@ impl Jobs {
             if entry.record.spec.need.is_unknown_to_earlier_versions() {
                 self.request(job, now, out);
             } else {
-                requests.push(entry.request());
+                requests.push(entry.request(self.me));
                 self.set_due(job, Some(now + REQUEST.wait(0)));
             }
         }
@@ -85,7 +85,7 @@ impl Jobs {
 
     /// Sends the request of a waiting job, and schedules its repetition.
     pub(super) fn request(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
-        let Some(entry) = self.jobs.get_mut(&job) else { return };
+        let Some(entry) = self.jobs.get_mut(&job).filter(|it| !it.awaits_home) else { return };
         if entry.record.spec.array.is_some() {
             self.fill(job, now, out);
             return;
@@ -94,7 +94,7 @@ impl Jobs {
             return;
         }
         let answered = !is_unanswered(&entry.record.state);
-        out.push(Effect::Control(Message::Request(entry.request())));
+        out.push(Effect::Control(Message::Request(entry.request(self.me))));
         let wait = if answered { REQUEST.longest() } else { REQUEST.wait(entry.tries) };
         entry.tries = entry.tries.saturating_add(1);
         self.set_due(job, Some(now + wait));
@@ -176,7 +176,9 @@ impl Jobs {
             return;
         };
         match &entry.record.state {
-            JobState::Waiting { .. } if entry.blocked.is_none() => {
+            JobState::Waiting { .. }
+                if entry.blocked.is_none() && entry.record.copy_of.is_none() =>
+            {
                 entry.record.state = JobState::Starting { grant: value.clone() };
                 entry.record.key.get_or_insert(value.key);
                 (entry.tries, entry.confirmed_at) = (0, now);
@@ -204,7 +206,7 @@ impl Entry {
     }
 
     /// What the controller has to know about the job.
-    pub(super) fn request(&self) -> ResourceRequest {
+    pub(super) fn request(&self, me: NodeId) -> ResourceRequest {
         let spec = &self.record.spec;
         let limit = spec.task.as_ref().and_then(|task| task.time_limit);
         ResourceRequest {
@@ -217,6 +219,7 @@ impl Entry {
             refused: self.refused.iter().map(|(it, why, _)| (it.clone(), why.clone())).collect(),
             excluded: self.excluded.clone(),
             others: spec.other_tasks().collect(),
+            submitter: spec.submitter().filter(|submitter| submitter.node != me),
         }
     }
 }

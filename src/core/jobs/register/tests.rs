@@ -31,6 +31,7 @@ fn value(writes: Vec<u8>, holders: Holders) -> Replica {
     let (home, record) = (node(1), ByteBuf::from(writes));
     let (files, carried) = (None, None);
     Replica {
+        data: Vec::new(),
         home,
         epoch: 0,
         origin: home,

@@ -1,9 +1,11 @@
 //! Answers questions of other homes, and follows the answers of holders.
 
+use super::record::read;
 use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, Register, Replicas, Role, record};
+use crate::core::jobs::JobRecord;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
-use crate::model::replica::{Message, Replica};
+use crate::model::replica::{Ballot, Message, Replica};
 use crate::model::time::Instant;
 
 impl Replicas {
@@ -84,6 +86,13 @@ impl Replicas {
             Role::Candidate if replica.holders != *entry.writer.holders() => true,
             _ => return,
         };
+        let ballot = self.held.get(job).and_then(Register::accepted);
+        if let (true, Some(ballot)) = (is_replaced, ballot)
+            && let Some(record) = self.record_to_follow(job, replica)
+        {
+            self.become_follower(record, ballot, now, out);
+            return;
+        }
         match record(replica).filter(|_| stands_again) {
             Some(record) => {
                 self.entries.remove(&job);
@@ -98,7 +107,18 @@ impl Replicas {
     pub(super) fn step_down(&mut self, job: JobId, out: &mut Outbox<Effect>) {
         self.entries.remove(&job);
         self.timers.set(job, None);
+        self.following.remove(job);
         out.push(Effect::Tell(JobInput::Moved(job)));
+    }
+
+    /// The record in a register, if this node has submitted the job and leaves it to its home.
+    pub(super) fn record_to_follow(&self, job: JobId, replica: &Replica) -> Option<Box<JobRecord>> {
+        let me = self.first.node;
+        if self.stays_on || replica.origin != me || replica.home == me || replica.ended {
+            return None;
+        }
+        let (record, home_stays_on) = read(replica)?;
+        (home_stays_on && record.spec.id == job).then_some(record)
     }
 
     /// A majority has said what it knows about a job.
@@ -110,6 +130,15 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let me = self.first.node;
+        if let Some(latest) = latest.as_ref().filter(|_| self.entries.contains_key(&job))
+            && let Some(record) = self.record_to_follow(job, latest)
+        {
+            // Any write that its home tells is later.
+            let ballot = Ballot { number: 0, node: latest.home, ..self.first };
+            self.held.learn(me, job, latest.clone());
+            self.become_follower(record, ballot, now, out);
+            return;
+        }
         let Some(entry) = self.entries.get_mut(&job) else { return };
         let latest = latest.filter(|it| {
             // Nobody else was the home since this node wrote last.
@@ -119,7 +148,7 @@ impl Replicas {
             let may_be_home = latest.home == me
                 || latest.origin == me
                 || self.gone.contains_key(&latest.home)
-                || (entry.forgotten_by == Some(latest.home) && !latest.ended);
+                || (entry.relieves == Some(latest.home) && !latest.ended);
             let Some(mut record) = record(&latest).filter(|it| may_be_home && it.spec.id == job)
             else {
                 self.held.learn(me, job, latest);
@@ -127,6 +156,9 @@ impl Replicas {
                 self.look_later(now);
                 return;
             };
+            if latest.is_handed_over() && latest.home != me && latest.home != latest.origin {
+                entry.former.push(latest.home);
+            }
             record.epoch = latest.epoch + u64::from(latest.home != me);
             entry.role = Role::Elect;
             (entry.record, entry.next) = (record, None);
@@ -153,7 +185,9 @@ impl Replicas {
         }
         if entry.record.holders.before.is_empty() {
             self.tell_former(job, out);
+            self.tell_submitter(job, out);
             self.write_next(job, now, out);
+            self.hand_over(job, now, out);
             if self.mend_holders(job, now, out) {
                 self.look_later(now);
             }
@@ -177,6 +211,7 @@ impl Replicas {
         if is_over {
             self.entries.remove(&job);
             self.timers.set(job, None);
+            self.following.remove(job);
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The files of jobs whose records this node stores. The daemon stores them, too.
 
 use super::Replicas;
+#[cfg(feature = "daemon")]
+use crate::core::jobs::JobRecord;
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
 use crate::model::replica::Replica;
@@ -12,6 +14,8 @@ pub struct HeldFiles {
     pub manifest: FileHash,
     /// The manifest of the results that the next attempt gets.
     pub carried: Option<FileHash>,
+    /// The manifests of its data. Only a node that becomes its home gets them.
+    pub data: Vec<FileHash>,
     /// The nodes that have them or get them, most likely first: the home, and the node that
     /// submitted the job.
     pub nodes: Vec<NodeId>,
@@ -20,12 +24,36 @@ pub struct HeldFiles {
 impl Replicas {
     /// The files of a job that has not ended.
     pub fn files(&self, job: JobId) -> Option<HeldFiles> {
-        files(self.held.latest(job)?)
+        files(self.held.latest(job).filter(|replica| self.holds(replica))?)
+    }
+
+    /// The files of a job and the nodes that may get them from here, also if this node is no
+    /// holder. `own` is the record that the jobs of this node have.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn files_to_give(&self, job: JobId, own: Option<&JobRecord>) -> Option<HeldFiles> {
+        let written = self.written(job);
+        let Some(record) = own.filter(|record| record.copy_of.is_some()).or(written) else {
+            return files(self.held.latest(job)?);
+        };
+        let task = record.spec.task.as_ref()?;
+        Some(HeldFiles {
+            manifest: task.files.as_ref()?.manifest,
+            carried: task.carried.as_ref().and_then(|carried| carried.latest),
+            data: task.shared_manifests().collect(),
+            nodes: record.holders.all().chain(record.spec.origin).collect(),
+        })
+    }
+
+    fn holds(&self, replica: &Replica) -> bool {
+        replica.holders.all().any(|holder| holder == self.first.node)
     }
 
     /// The files of all jobs that have not ended.
     pub fn all_files(&self) -> impl Iterator<Item = (JobId, HeldFiles)> {
-        self.held.unended().filter_map(|(job, replica)| Some((job, files(replica)?)))
+        self.held
+            .unended()
+            .filter(|(_, replica)| self.holds(replica))
+            .filter_map(|(job, replica)| Some((job, files(replica)?)))
     }
 }
 
@@ -37,5 +65,5 @@ fn files(replica: &Replica) -> Option<HeldFiles> {
             nodes.push(node);
         }
     }
-    Some(HeldFiles { manifest, carried: replica.carried, nodes })
+    Some(HeldFiles { manifest, carried: replica.carried, data: replica.data.clone(), nodes })
 }

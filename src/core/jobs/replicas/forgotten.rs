@@ -105,7 +105,7 @@ impl Replicas {
                 let Some(record) = record(replica) else { return };
                 self.read_register(record, now, out);
                 if let Some(entry) = self.entries.get_mut(&job) {
-                    entry.forgotten_by = Some(from);
+                    entry.relieves = Some(from);
                 }
             }
         }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{HOLDERS, RECORD_MAX};
 use crate::core::jobs::array::{family, family_of};
 use crate::core::jobs::register::Register;
+use crate::model::data::DATA_MAX;
 use crate::model::id::{JobId, NodeId};
 use crate::model::replica::{Message, Replica};
 
@@ -60,7 +61,9 @@ struct Kept {
 
 /// Whether another node may store this here.
 pub(super) fn is_small(replica: &Replica) -> bool {
-    replica.record.len() <= RECORD_MAX && replica.holders.all().count() <= 2 * HOLDERS
+    replica.record.len() <= RECORD_MAX
+        && replica.holders.all().count() <= 2 * HOLDERS
+        && replica.data.len() <= DATA_MAX + 1
 }
 
 impl Kept {

@@ -42,10 +42,12 @@ impl Replicas {
             is_left = true;
             if now.since(*since) >= TAKE_OVER_AFTER * turn(me, replica) && due.len() < TAKE_OVER_MAX
             {
-                due.extend(record(replica));
+                due.extend(record(replica).map(|record| (record, now.since(*since))));
             }
         }
-        due.into_iter().for_each(|record| self.read_register(record, now, out));
+        for (record, gone_for) in due {
+            self.take_over(record, gone_for, now, out);
+        }
         self.show_ended(out);
         self.ask_homes(now, out);
         if is_left || !self.doubted.is_empty() {
@@ -109,15 +111,15 @@ impl Replicas {
         };
         let origin = entry.record.spec.origin.filter(|node| !self.gone.contains_key(node));
         let mut wanted = vec![me];
+        // The origin, or this node, may not be always on. The choice then needs the third holder.
+        let most = HOLDERS + usize::from(self.stays_on || entry.is_handed_over(me));
         for node in origin.into_iter().chain(holders.iter().copied().filter(|it| !is_gone(it))) {
-            if !wanted.contains(&node) && wanted.len() < HOLDERS {
+            if !wanted.contains(&node) && wanted.len() < most {
                 wanted.push(node);
             }
         }
         let is_left = holders.iter().any(|node| self.gone.contains_key(node));
-        if wanted.len() == HOLDERS {
-            self.change_holders(job, wanted, now, out);
-        } else if entry.record.spec.task.as_deref().is_none_or(fits) {
+        if wanted.len() > 1 || entry.record.spec.task.as_deref().is_none_or(fits) {
             out.push(Effect::Choose(job, wanted));
         }
         is_left
@@ -127,6 +129,7 @@ impl Replicas {
         &mut self,
         job: JobId,
         nodes: Vec<NodeId>,
+        is_urgent: bool,
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
@@ -141,7 +144,10 @@ impl Replicas {
         };
         let is_too_early = nodes.len() < holders.nodes.len() && !holders.nodes.iter().any(has_left);
         // The others must be there to agree.
-        if is_same || is_too_early || !holders.agree(|node| !self.gone.contains_key(node)) {
+        if is_same
+            || is_too_early && !is_urgent
+            || !holders.agree(|node| !self.gone.contains_key(node))
+        {
             return;
         }
         holders.before = std::mem::replace(&mut holders.nodes, nodes);
@@ -162,7 +168,7 @@ impl Replicas {
     /// Writes a job's record, which has changed here.
     pub(super) fn write_again(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
         let Some(entry) = self.entries.get_mut(&job) else { return };
-        entry.writer.write(replica(&entry.record, self.first.node));
+        entry.writer.write(replica(&entry.record, self.first.node, self.stays_on));
         entry.tries = 0;
         self.send(job, now, out);
     }

@@ -15,6 +15,10 @@ use crate::model::task::TaskSpec;
 struct RecordWithSpec {
     record: JobRecord,
     task: Option<TaskSpec>,
+    /// Whether the home that wrote it is always on. Not a field of the replica, because holders of
+    /// earlier versions would drop it there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    home_stays_on: bool,
 }
 
 /// Whether the record of a job that runs this can be copied to other nodes.
@@ -23,20 +27,25 @@ pub fn fits(task: &TaskSpec) -> bool {
 }
 
 /// The value of a job's register.
-pub(super) fn replica(record: &JobRecord, home: NodeId) -> Replica {
+pub(super) fn replica(record: &JobRecord, home: NodeId, home_stays_on: bool) -> Replica {
     let task = record.spec.task.as_deref().cloned();
     let files = task.as_ref().and_then(|task| task.files.as_ref());
     let carried = task.as_ref().and_then(|task| task.carried.as_ref());
     Replica {
         files: files.map(|files| files.manifest),
         carried: carried.and_then(|carried| carried.latest),
+        data: task.iter().flat_map(TaskSpec::shared_manifests).collect(),
         home,
         epoch: record.epoch,
         origin: record.spec.origin.unwrap_or(home),
         secret: record.spec.secret,
         holders: record.holders.clone(),
         ended: record.state.is_ended(),
-        record: ByteBuf::from(encode(&RecordWithSpec { record: record.clone(), task })),
+        record: ByteBuf::from(encode(&RecordWithSpec {
+            record: record.clone(),
+            task,
+            home_stays_on,
+        })),
     }
 }
 
@@ -59,7 +68,13 @@ pub fn owner(replica: &Replica) -> Option<String> {
 
 /// The record in a register. `None` if a newer version wrote it, or a liar.
 pub fn record(replica: &Replica) -> Option<Box<JobRecord>> {
-    let RecordWithSpec { mut record, task } = decode(&replica.record).ok()?;
+    read(replica).map(|(record, _)| record)
+}
+
+/// The same, and whether its home is always on.
+pub(super) fn read(replica: &Replica) -> Option<(Box<JobRecord>, bool)> {
+    let RecordWithSpec { mut record, task, home_stays_on } = decode(&replica.record).ok()?;
     record.spec.task = task.map(Into::into);
-    record.is_valid().then(|| Box::new(record))
+    record.copy_of = None;
+    record.is_valid().then(|| (Box::new(record), home_stays_on))
 }

@@ -34,6 +34,7 @@ fn accept(from: u8, secret: u64, bytes: usize) -> Message {
     let holders = Holders { nodes: vec![node(from), node(ME)], before: Vec::new() };
     let (home, record) = (node(from), ByteBuf::from(vec![0; bytes]));
     let replica = Replica {
+        data: Vec::new(),
         home,
         epoch: 0,
         origin: home,
@@ -127,6 +128,8 @@ fn a_node_remembers_that_others_hold_a_job_now() {
 fn record() -> JobRecord {
     let spec = JobSpec { origin: Some(node(ME)), ..spec() };
     JobRecord {
+        mandate: None,
+        copy_of: None,
         attempt: AttemptId { job: spec.id, attempt: Attempt(1) },
         spec,
         key: None,
@@ -261,7 +264,7 @@ fn a_home_with_an_old_disk_gets_its_ended_jobs_again() {
         let mut ended = JobRecord { state: state.clone(), ..record() };
         (ended.spec.id, ended.attempt.job) = (job, job);
         let ballot = Ballot { number, node: home, incarnation: Incarnation(1) };
-        let message = Message::Accept { ballot, replica: replica(&ended, home) };
+        let message = Message::Accept { ballot, replica: replica(&ended, home, false) };
         holder.handle(Input::Received(home, job, message.clone()), Instant::ZERO, &mut out);
         if number == 1 {
             // The copy of the disk was made then.
@@ -300,7 +303,7 @@ fn ended_jobs_of_a_missing_home_take_a_tenth_of_a_short_history() {
     let (ended, mut out) = (JobRecord { state, ..record() }, Outbox::new());
     let ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
     for job in (1..500).map(JobId::from_bits) {
-        let message = Message::Accept { ballot, replica: replica(&ended, node(ME)) };
+        let message = Message::Accept { ballot, replica: replica(&ended, node(ME), false) };
         holder.handle(Input::Received(node(ME), job, message), Instant::ZERO, &mut out);
     }
     assert_eq!(holder.held.ended().count(), 301);
@@ -388,7 +391,7 @@ fn largest_array() -> JobRecord {
 /// Before the fix, the holders ignored the record of a large array, and it stopped for ever.
 #[test]
 fn other_nodes_accept_the_largest_record_of_an_array() {
-    let largest = replica(&largest_array(), node(ME));
+    let largest = replica(&largest_array(), node(ME), false);
     assert!(held::is_small(&largest), "{} bytes", largest.record.len());
     // There is room for more, so that the limits of arrays can grow.
     assert!(largest.record.len() > RECORD_MAX / 2);

@@ -1,4 +1,5 @@
-//! Ranks the nodes that can become controller: by operator priority, then join order, then id.
+//! Ranks the nodes that can become controller: always-on nodes first, then by operator priority,
+//! join order and id.
 //!
 //! Only the first few are kept in order. The mesh needs no more than a controller and its standbys.
 
@@ -13,6 +14,7 @@ pub const RANKED_MAX: usize = 16;
 /// The rank of a node; lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Standing {
+    sleeps: bool,
     priority: Reverse<i32>,
     seniority: u64,
     node: NodeId,
@@ -23,6 +25,7 @@ impl Standing {
     pub(super) fn of(report: &Report) -> Option<Self> {
         let may_lead = report.state != NodeState::Leaving && report.seniority != NO_SENIORITY;
         may_lead.then_some(Self {
+            sleeps: report.sleeps(),
             priority: Reverse(report.priority),
             seniority: report.seniority,
             node: report.node,
@@ -83,7 +86,7 @@ mod tests {
             let (mut ranked, mut all) = (Ranked::default(), BTreeMap::new());
             for (node, priority, there) in steps {
                 let node = NodeId([node; 32]);
-                let standing = Standing { priority: Reverse(priority), seniority: 1, node };
+                let standing = Standing { sleeps: false, priority: Reverse(priority), seniority: 1, node };
                 let before = all.remove(&node);
                 let after = there.then_some(standing);
                 all.extend(after.map(|after| (node, after)));

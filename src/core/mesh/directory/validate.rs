@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use crate::model::data::DATA_REPORTED_MAX;
 use crate::model::id::GpuUuid;
 use crate::model::report::{
-    GPU_TIME_MAX, GPUS_MAX, Gpu, GpuHealth, GpuProcess, LABELS_MAX, LeaseView, PROCESSES_MAX,
-    PROOF_MAX, Report, SHARES_MAX, USER_LIMITS_MAX, fits,
+    ALLOWED_USERS_MAX, GPU_TIME_MAX, GPUS_MAX, Gpu, GpuHealth, GpuProcess, LABELS_MAX, LeaseView,
+    PROCESSES_MAX, PROOF_MAX, Report, SHARES_MAX, USER_LIMITS_MAX, fits,
 };
+use crate::model::text::is_name;
 
 /// Limits for one report.
 const ADDRESSES_MAX: usize = 64;
@@ -32,13 +33,16 @@ pub(super) fn is_valid(report: &Report) -> bool {
             && gpu.processes.len() <= PROCESSES_MAX
             && gpu.processes.iter().all(process)
     };
+    let allowed =
+        |all: &Vec<String>| all.len() <= ALLOWED_USERS_MAX && all.iter().all(|user| is_name(user));
     let uuids: BTreeSet<&GpuUuid> = report.gpus.iter().map(|gpu| &gpu.uuid).collect();
     report.gpus.len() <= GPUS_MAX
         && uuids.len() == report.gpus.len()
         && report.labels.len() <= LABELS_MAX
         && report.addresses.len() <= ADDRESSES_MAX
         && report.proof.len() <= PROOF_MAX
-        && fits(&report.name)
+        && is_name(&report.name)
+        && report.allow_users.as_ref().is_none_or(allowed)
         && fits(&report.software)
         && report.gpus_note.as_deref().is_none_or(fits)
         && report.disk_full.as_deref().is_none_or(fits)

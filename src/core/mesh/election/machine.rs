@@ -2,16 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::terms::Witness;
 use super::{Claim, Message, Why};
 use crate::model::id::{Leadership, NodeId, Term};
 use crate::model::outbox::Outbox;
 use crate::model::signed::{Key, Signed};
 use crate::model::time::{Duration, Instant, earliest};
-
-/// By how much a claim can raise the term that a node has followed, and the highest term that a
-/// node believes before that. Each change of the controller raises it by one.
-const TERM_STEP: u64 = 1 << 20;
-const TERM_MAX: u64 = 1 << 62;
 
 /// How long a new node listens before it may claim, unless it knows that there is no other node. It
 /// stops earlier after a complete pull.
@@ -68,6 +64,8 @@ pub enum Input {
     Linked(NodeId),
     /// A whole directory was pulled, so this node need not listen any longer.
     Pulled,
+    /// The controller is not always on, and this node is.
+    Relieve,
     /// A message from a linked peer.
     Received(NodeId, Message),
     /// A term is on disk.
@@ -115,6 +113,7 @@ pub struct Election {
     listen_until: Option<Instant>,
     claim_at: Option<Instant>,
     watch: Watch,
+    witness: Witness,
     /// Other standbys that suspect the controller, and until when that counts.
     suspicions: BTreeMap<NodeId, Instant>,
 }
@@ -147,6 +146,7 @@ impl Election {
             listen_until: Some(now + listen),
             claim_at: None,
             watch: Watch::default(),
+            witness: Witness::default(),
             suspicions: BTreeMap::new(),
         }
     }
@@ -212,6 +212,7 @@ impl Election {
             Input::Linked(node) => self.on_linked(node, now, out),
             Input::Pulled => self.listen_until = None,
             Input::Received(from, message) => self.on_message(from, message, now, out),
+            Input::Relieve => _ = self.lost.get_or_insert(Why::NoController),
             Input::TermStored(term) => self.on_term_stored(term, out),
             Input::Unlinked(node) => self.on_unlinked(node, now, out),
         }
@@ -318,7 +319,7 @@ impl Election {
 
     fn on_claim(&mut self, from: Option<NodeId>, claim: Signed<Claim>, out: &mut Outbox<Effect>) {
         let leadership = leadership_of(&claim);
-        if leadership.term > self.highest_plausible() {
+        if !self.witness.believes(self.term, leadership.term, from) {
             return;
         }
         if let Some(ours) = &self.followed {
@@ -340,13 +341,6 @@ impl Election {
             return;
         }
         self.follow(claim, out);
-    }
-
-    /// A liar that claims a higher term could otherwise leave no number for the next controller.
-    /// Who has just started may have been away for long.
-    fn highest_plausible(&self) -> Term {
-        let knows_mesh = self.followed.is_some();
-        Term(if knows_mesh { self.term.0.saturating_add(TERM_STEP) } else { TERM_MAX })
     }
 
     fn follow(&mut self, claim: Signed<Claim>, out: &mut Outbox<Effect>) {

@@ -134,7 +134,12 @@ impl Node {
                 Some(batch) if record.spec.may_restart() => (readable(batch).0, Vec::new()),
                 Some(batch) => readable(batch),
                 None => {
-                    let (first, count) = record.ran_in(*id).unwrap_or_default();
+                    let ran = record.ran_in(*id);
+                    if ran.is_none() && record.copy_of.is_some() && !record.state.is_ended() {
+                        // A copy does not contain the batches that wait.
+                        return true;
+                    }
+                    let (first, count) = ran.unwrap_or_default();
                     ((first..first.saturating_add(count)).collect(), Vec::new())
                 }
             };

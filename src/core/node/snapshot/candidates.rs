@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{GpuStatus, JobSnapshot, NodeRef, NodeSnapshot, NodeStatus, Snapshot, as_text};
-use crate::core::scheduler::placement::{Closeness, closeness, could_fill, matching};
+use crate::core::policy::Realm;
+use crate::core::scheduler::placement::{
+    Closeness, closeness, could_fill, fits_always_on, matching,
+};
 use crate::model::cbor::is_default;
 use crate::model::id::JobId;
 use crate::model::machine_need::MachineNeed;
@@ -105,8 +108,12 @@ impl Snapshot {
             let is_member = node.state != NodeStatus::Joining && !node.state.has_left();
             let report = node.report();
             let may = is_member && node.may_run_tasks && !refused(report.node);
-            may && could_fill(need, report)
+            let account_on = Some(self.me).filter(|_| job.realm != Realm::Mesh);
+            may && report.allows(account_on, &job.owner) && could_fill(need, report)
         });
+        let tasks = job.gang.as_ref().map_or(1, |gang| gang.tasks.len().max(1));
+        let is_enough = fits_always_on(need, tasks, could.clone().map(NodeSnapshot::report));
+        let could = could.filter(|node| !is_enough || !node.report().sleeps());
         let mut nearest: Vec<Candidate> = could.map(|node| node.candidate(need)).collect();
         nearest.sort_by_key(|it| {
             let missing = (need.gpus as usize).saturating_sub(it.free);

@@ -35,6 +35,8 @@ pub struct JobSnapshot {
     pub is_stored: bool,
     /// Name of its home.
     pub home: String,
+    /// Whether that is another node, to which this one has handed it.
+    pub is_copy: bool,
     /// The GPUs that it needs.
     pub need: Need,
     /// Its priority; 0 if only its home knows.
@@ -226,7 +228,9 @@ impl Node {
                 job.reason = Some(self.rejection(why.clone(), now));
             }
         }
-        self.with_other_tasks(record, job, now)
+        let mut job = self.with_other_tasks(record, job, now);
+        self.as_copy(record, &mut job, now);
+        job
     }
 
     /// What its user should know of a task that is running.
@@ -280,6 +284,7 @@ impl Node {
             secret: spec.task_secret(),
             is_stored: !self.replicas.is_writing(self.jobs.stored_with(spec.id)),
             home: self.report().name.clone(),
+            is_copy: record.copy_of.is_some(),
             need: spec.need.clone(),
             priority: spec.priority,
             only_on: spec.need.node.map(|node| self.node_ref(node, now)),

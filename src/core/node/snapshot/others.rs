@@ -20,7 +20,10 @@ impl Snapshot {
             let gpus =
                 report.gpus.iter().flat_map(|gpu| gpu.leases().map(move |it| (Some(gpu), it)));
             let gpuless = report.gpuless_tasks.iter().map(|lease| (None, lease));
-            for (gpu, lease) in gpus.chain(gpuless).filter(|(_, lease)| lease.home != self.me) {
+            let is_of_other = |lease: &LeaseView| {
+                lease.home != self.me && !self.leased_here.contains(&lease.shown_job())
+            };
+            for (gpu, lease) in gpus.chain(gpuless).filter(|(_, lease)| is_of_other(lease)) {
                 let job = found.entry(lease.shown_job());
                 let job = job.or_insert_with(|| self.job_of(lease, report));
                 job.started = job.started.min(Some(lease.since));
@@ -47,6 +50,7 @@ impl Snapshot {
             secret: 0,
             is_stored: true,
             home: self.name(lease.home),
+            is_copy: false,
             need: Need {
                 shared: lease.share_bytes.is_some(),
                 memory_bytes: lease.share_bytes,

@@ -22,10 +22,14 @@ impl Current {
         &'a self,
         fleet: &'a Fleet<'_>,
     ) -> impl Iterator<Item = &'a Waiting> {
-        let used = match self.queue.is_shared() {
-            true => fleet.gpu_time(self.granted.values()),
-            false => GpuTime::new(),
-        };
+        let mut used = GpuTime::new();
+        if self.queue.is_shared() {
+            used = fleet.gpu_time(self.granted.values());
+            for (user, secs) in self.unused.seconds() {
+                let sum = used.entry(user).or_default();
+                *sum = sum.saturating_add(secs);
+            }
+        }
         self.queue.in_order(used)
     }
 

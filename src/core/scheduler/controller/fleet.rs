@@ -6,17 +6,19 @@ use std::collections::BTreeMap;
 use super::eligible_nodes::is_excluded;
 use super::{GRANT_MARGIN, GRANT_TTL, Granted};
 use crate::core::scheduler::placement::{
-    FreeAt, GpuMap, Placed, TakenGpus, could_fill, feasible_on,
+    FreeAt, GpuMap, Placed, TakenGpus, could_fill, feasible_on, fits_always_on,
 };
 use crate::core::scheduler::queue::{GPU_SECS, GpuTime, User, Waiting};
-use crate::model::control::{Message, ResourceRequest};
+use crate::model::control::Message;
 use crate::model::grant::Grant;
 use crate::model::id::{GpuUuid, LeaseSeq, NodeId, Term};
-use crate::model::report::{Gpu, Report};
+use crate::model::mandate::Submitter;
+use crate::model::report::{Gpu, GpuTime as GpuSeconds, Report};
 use crate::model::request::{Best, Need};
 use crate::model::signed::Key;
 use crate::model::task::AttemptId;
 use crate::model::time::{Duration, Instant};
+use crate::model::user_rule::UserRules;
 
 /// The latest reports that a controller decides on.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +33,8 @@ pub struct Fleet<'a> {
     pub users: BTreeMap<NodeId, &'a str>,
     /// Most GPUs that each user may have at once, see [`Report::gpus_per_user`].
     pub gpus_per_user: Option<&'a BTreeMap<String, u32>>,
+    /// What admins have set for users. It comes before the founder's limits.
+    pub rules: Option<&'a UserRules>,
 }
 
 impl<'a> Fleet<'a> {
@@ -39,13 +43,37 @@ impl<'a> Fleet<'a> {
         self.alive.iter().chain(&self.guests).find(|report| report.node == node).copied()
     }
 
-    /// The user who has a job of this home. Its owner is proven only if the home's membership names
-    /// a user.
-    pub(super) fn user<'b>(&self, home: NodeId, owner: &'b str) -> User<&'b str>
+    /// The user who has a job of this home. Its owner is proven only if the membership of the node
+    /// that has submitted it names a user.
+    pub(super) fn user<'b>(
+        &self,
+        home: NodeId,
+        submitter: Option<Submitter>,
+        owner: &'b str,
+    ) -> User<&'b str>
     where
         'a: 'b,
     {
-        self.users.get(&home).map_or((Some(home), owner), |user| (None, *user))
+        let node = submitter.map_or(home, |submitter| submitter.node);
+        let in_mesh = submitter.is_some_and(|it| it.in_mesh) || node == GpuSeconds::IN_MESH;
+        let named = self.users.get(&node).map(|user| (None, *user));
+        named.unwrap_or_else(|| (Some(node).filter(|_| !in_mesh), owner))
+    }
+
+    /// Whether the membership of a node allows it to run tasks.
+    pub(super) fn runs_tasks(&self, node: NodeId) -> bool {
+        self.known().any(|report| report.node == node)
+    }
+
+    /// Those of `nodes` whose owners allow the user of a request. Nodes that are not always on are
+    /// left out if the others could run it.
+    pub(super) fn open_to<'b>(&self, waiting: &Waiting, nodes: &[&'b Report]) -> Vec<&'b Report> {
+        let (request, (account_on, user)) = (&waiting.request, waiting.user());
+        let known = self.known().filter(|it| it.allows(account_on, user));
+        let known = known.filter(|report| !is_excluded(request, report));
+        let is_enough = fits_always_on(&request.need, 1 + request.others.len(), known);
+        let is_open = |it: &&Report| it.allows(account_on, user) && !(is_enough && it.sleeps());
+        nodes.iter().copied().filter(is_open).collect()
     }
 
     /// The GPU time that users have had, as reported by the nodes. Each GPU of a running task or an
@@ -55,7 +83,7 @@ impl<'a> Fleet<'a> {
         granted: impl Iterator<Item = &'b Granted>,
     ) -> GpuTime<'b> {
         let had = self.alive.iter().flat_map(|report| &report.gpu_time);
-        let had = had.map(|it| (self.user(it.home, &it.owner), it.secs));
+        let had = had.map(|it| (self.user(it.home, None, &it.owner), it.secs));
         let mut time = GpuTime::new();
         for (user, secs) in had.chain(self.gpus_in_use(granted)) {
             let sum = time.entry(user).or_default();
@@ -73,7 +101,7 @@ impl<'a> Fleet<'a> {
         let gpus = self.alive.iter().flat_map(|report| &report.gpus);
         let leases = gpus.flat_map(|gpu| gpu.leases().map(move |lease| (gpu, lease)));
         let leases = leases.map(|(gpu, lease)| {
-            (self.user(lease.home, &lease.owner), gpu.part_of(lease, GPU_SECS))
+            (self.user(lease.home, lease.submitter, &lease.owner), gpu.part_of(lease, GPU_SECS))
         });
         leases.chain(granted.map(|Granted { grant, user, .. }| {
             ((user.0, user.1.as_str()), grant.value().gpus.len() as u64 * GPU_SECS)
@@ -127,22 +155,25 @@ impl<'a> Fleet<'a> {
     /// The answer to its home if there is no such node; `None` if that is not certain yet.
     pub(super) fn check(
         &self,
-        request: &ResourceRequest,
+        waiting: &Waiting,
         limit: Option<u32>,
         is_new: bool,
     ) -> Result<(), Option<Box<Message>>> {
+        let (request, (account_on, user)) = (&waiting.request, waiting.user());
+        let allowed = self.known().filter(|report| report.allows(account_on, user));
         let (attempt, need, nodes) = (request.attempt, &request.need, 1 + request.others.len());
         let fewest = u64::from(self.fewest_gpus(need)) * nodes as u64;
         if is_new && let Some(limit) = limit.filter(|limit| fewest > u64::from(*limit)) {
             let best = Best { user_limit: Some(limit), ..Best::default() };
             return Err(Some(Box::new(Message::Infeasible { attempt, best })));
         }
-        if is_new && let Err(best) = feasible_on(need, nodes, self.known()) {
+        if is_new && let Err(mut best) = feasible_on(need, nodes, allowed.clone()) {
+            best.is_not_allowed = feasible_on(need, nodes, self.known()).is_ok();
             // A node that has just started may still report the right GPUs.
             let is_certain = !self.alive.iter().any(|report| report.gpus_unknown);
             return Err(is_certain.then(|| Box::new(Message::Infeasible { attempt, best })));
         }
-        let left = self.known().filter(|report| !is_excluded(request, report));
+        let left = allowed.filter(|report| !is_excluded(request, report));
         if !request.excluded.is_empty() && feasible_on(need, nodes, left).is_err() {
             return Err(Some(Box::new(Message::NoNodeLeft { attempt })));
         }

@@ -24,6 +24,7 @@ fn attempt(job: u64) -> AttemptId {
 fn request(job: u64, gpus: u32) -> ResourceRequest {
     let need = Need { gpus, ..Need::default() };
     ResourceRequest {
+        submitter: None,
         attempt: attempt(job),
         need,
         owner: "o".into(),
@@ -45,6 +46,7 @@ struct TestScheduler {
     /// The users that the memberships of nodes name.
     users: Vec<(NodeId, &'static str)>,
     gpus_per_user: BTreeMap<String, u32>,
+    rules: crate::model::user_rule::UserRules,
     now: Instant,
 }
 
@@ -56,7 +58,16 @@ impl TestScheduler {
         controller.handle(elected, &Fleet::default(), T0, &mut out);
         let (absent, guests, users) = (Vec::new(), Vec::new(), Vec::new());
         let gpus_per_user = BTreeMap::new();
-        Self { controller, fleet, absent, guests, users, gpus_per_user, now: T0 }
+        Self {
+            controller,
+            fleet,
+            absent,
+            guests,
+            users,
+            gpus_per_user,
+            rules: BTreeMap::new(),
+            now: T0,
+        }
     }
 
     fn handle(&mut self, input: Input) -> Vec<Send> {
@@ -67,6 +78,7 @@ impl TestScheduler {
             absent: self.absent.iter().collect(),
             users: self.users.iter().copied().collect(),
             gpus_per_user: Some(&self.gpus_per_user).filter(|limits| !limits.is_empty()),
+            rules: Some(&self.rules),
         };
         self.controller.handle(input, &fleet, self.now, &mut out);
         out.drain().collect()

@@ -15,10 +15,12 @@ use crate::core::scheduler::queue::{GPU_SECS, User, Waiting};
 use crate::model::control::ResourceRequest;
 use crate::model::report::{ALL_USERS, Report};
 use crate::model::request::{Need, UserLimit};
+use crate::model::user_rule::UserRules;
 
 /// The limits, and how many GPUs users have, for one walk through the queue.
 pub(super) struct UserLimits<'a> {
     limits: Option<&'a BTreeMap<String, u32>>,
+    rules: Option<&'a UserRules>,
     /// In the unit of [`Fleet::gpus_in_use`]. Empty if there are no limits.
     used: BTreeMap<User<&'a str>, u64>,
 }
@@ -26,18 +28,22 @@ pub(super) struct UserLimits<'a> {
 impl<'a> UserLimits<'a> {
     pub(super) fn new(fleet: &'a Fleet<'_>, granted: impl Iterator<Item = &'a Granted>) -> Self {
         let mut used = BTreeMap::new();
-        if fleet.gpus_per_user.is_some() {
+        let rules = fleet.rules.filter(|rules| rules.values().any(|rule| rule.gpus.is_some()));
+        if fleet.gpus_per_user.is_some() || rules.is_some() {
             for (user, gpus) in fleet.gpus_in_use(granted) {
                 *used.entry(user).or_default() += gpus;
             }
         }
-        Self { limits: fleet.gpus_per_user, used }
+        Self { limits: fleet.gpus_per_user, rules, used }
     }
 
     /// Most GPUs that the user of a request may have at once.
     pub(super) fn limit(&self, waiting: &Waiting) -> Option<u32> {
-        let limits = self.limits?;
-        limits.get(&waiting.user.1).or_else(|| limits.get(ALL_USERS)).copied()
+        let of = |user: &str| {
+            let set = self.rules.and_then(|rules| rules.get(user)?.gpus);
+            set.or_else(|| self.limits?.get(user).copied())
+        };
+        of(&waiting.user.1).or_else(|| of(ALL_USERS)).filter(|limit| *limit != u32::MAX)
     }
 
     /// Set if the user of a request would have too many GPUs with it.
@@ -89,7 +95,7 @@ impl<'a> UserLimits<'a> {
 
     /// A request gets so many GPUs.
     pub(super) fn granted(&mut self, waiting: &'a Waiting, gpus: usize) {
-        if self.limits.is_some() {
+        if self.limits.is_some() || self.rules.is_some() {
             *self.used.entry(waiting.user()).or_default() += gpus as u64 * GPU_SECS;
         }
     }

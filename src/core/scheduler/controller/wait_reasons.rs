@@ -38,7 +38,7 @@ fn behind(ahead: u32) -> WaitReason {
     WaitReason::Behind { ahead, user_limit: None }
 }
 
-/// Most waiting requests of one home that are examined in one walk; its later ones wait behind
+/// Most waiting requests of one submitter that are examined in one walk; its later ones wait behind
 /// them. This way a home with thousands of different needs cannot slow down the controller.
 pub(super) const LOOKED_AT_MAX: usize = 128;
 
@@ -49,13 +49,18 @@ fn asked(request: &ResourceRequest) -> Asked<'_> {
     (&request.need, request.others.len(), request.time_limit_secs)
 }
 
+/// The node that has submitted a job. One server is the home of the jobs of many laptops.
+fn submitter(waiting: &Waiting) -> NodeId {
+    waiting.request.submitter.map_or(waiting.home, |submitter| submitter.node)
+}
+
 /// What was found to wait in this walk.
 #[derive(Debug, Default)]
 pub(super) struct WaitReasonCache<'a> {
     /// By need and time limit: the reason, and how many requests had been served before. Each one
     /// served leaves fewer free GPUs.
     needs: BTreeMap<Asked<'a>, (Wait, usize)>,
-    /// How many waiting requests of each home were examined.
+    /// How many waiting requests of each submitter were examined.
     looked_at: BTreeMap<NodeId, usize>,
 }
 
@@ -65,9 +70,9 @@ impl<'a> WaitReasonCache<'a> {
         self.needs.insert(asked(request), (wait, served));
     }
 
-    /// Counts a request of this home that was examined and has to wait.
-    pub(super) fn looked_at(&mut self, home: NodeId) {
-        *self.looked_at.entry(home).or_default() += 1;
+    /// Counts a request that was examined and has to wait.
+    pub(super) fn looked_at(&mut self, waiting: &Waiting) {
+        *self.looked_at.entry(submitter(waiting)).or_default() += 1;
     }
 
     /// Why a request has to wait, if that is known without examining it. A request is `plain` if no
@@ -84,7 +89,7 @@ impl<'a> WaitReasonCache<'a> {
         if let Some((wait, _)) = known {
             return Some(wait.reason(ahead, None));
         }
-        let looked_at = self.looked_at.get(&waiting.home).copied().unwrap_or(0);
+        let looked_at = self.looked_at.get(&submitter(waiting)).copied().unwrap_or(0);
         (looked_at >= LOOKED_AT_MAX).then_some(behind(ahead))
     }
 

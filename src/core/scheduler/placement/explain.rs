@@ -1,6 +1,6 @@
 //! Says which nodes a need would get now, and why not the others.
 
-use super::{Rank, could_fill, fit};
+use super::{Rank, could_fill, fit, fits_always_on};
 use crate::model::report::{Gpu, Report};
 use crate::model::request::Need;
 
@@ -26,6 +26,8 @@ pub enum Choice {
     LacksData,
     /// It could fit, but not now.
     NotNow,
+    /// It is not always on, and nodes that are could run the job.
+    NotAlwaysOn,
     /// It would not fit with all its GPUs free.
     Never,
 }
@@ -37,7 +39,12 @@ pub fn explain<'a>(
     fleet: &[&'a Report],
 ) -> Vec<(&'a Report, Vec<&'a Gpu>, Choice)> {
     let (mut fits, mut others) = (Vec::new(), Vec::new());
+    let is_enough = fits_always_on(need, nodes, fleet.iter().copied());
     for report in fleet {
+        if is_enough && report.sleeps() && could_fill(need, report) {
+            others.push((*report, Vec::new(), Choice::NotAlwaysOn));
+            continue;
+        }
         match fit(need, report, |_, _| 0).filter(|_| need.machine.fits(report.machine_left())) {
             Some(found) => fits.push(found),
             None if could_fill(need, report) => others.push((*report, Vec::new(), Choice::NotNow)),

@@ -27,6 +27,7 @@ pub(super) fn answers(cast: &Cast, number: u8, task: TaskId, seen: &Report) -> V
     controller.handle(elected, &fleet, Instant::ZERO, &mut out);
     let need = cast.spec(cast.job(task.job)).need;
     let request = ResourceRequest {
+        submitter: None,
         attempt: task.attempt_id(),
         need,
         owner: "user".into(),

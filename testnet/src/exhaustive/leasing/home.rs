@@ -218,6 +218,7 @@ impl Home {
                     self.noted.clone_from(&self.written);
                     let node = turn.cast.node(grant.value().node) as u8;
                     let offer = Offer {
+                        mandate: None,
                         grant,
                         owner: String::new(),
                         name: String::new(),
@@ -260,6 +261,7 @@ impl Home {
                 | Effect::Changed(_)
                 | Effect::CloseStream(_)
                 | Effect::Confirm(_)
+                | Effect::FetchFiles(_)
                 | Effect::Forget(_)
                 | Effect::HomeConfirmed { .. }
                 | Effect::Stop { .. } => {}

@@ -316,6 +316,8 @@ impl Member {
                     let holders = self.choose(holders, turn);
                     self.replicate(replicas::Input::Holders(job, holders), turn)?;
                 }
+                // No node of this model is always on, so none hands its job over.
+                replicas::Effect::Following(..) => {}
                 replicas::Effect::Forget(_) => self.disk = None,
                 replicas::Effect::Job(effect) => self.perform(effect, decided.as_ref(), turn)?,
                 replicas::Effect::Send(to, _, message) => self.send(to, message, turn)?,

@@ -18,6 +18,7 @@ impl Invariant for Rule {
         match fact {
             Fact::Synced { record, .. }
                 if record.spec.detached
+                    && record.copy_of.is_none()
                     && record.spec.array.is_none()
                     && matches!(
                         record.state,

@@ -139,6 +139,7 @@ impl World {
                     follow: false,
                     epoch,
                     is_from_elsewhere: false,
+                    mandate: None,
                     secret,
                     asks,
                     restarts: 0,
@@ -154,6 +155,7 @@ impl World {
             jobs::Effect::AskEnd { .. }
             | jobs::Effect::Confirm(_)
             | jobs::Effect::Control(_)
+            | jobs::Effect::FetchFiles(_)
             | jobs::Effect::Present(_) => {}
         }
     }

@@ -127,6 +127,8 @@ impl World {
             offer: id.0,
             home: TaskHome { node: self.machines[thief].id, epoch, secret },
             may_submit: true,
+            submitter: None,
+            forbidden: None,
             follows: node.election().leadership(),
             owner: "user".into(),
             name: "job".into(),
@@ -291,6 +293,7 @@ impl World {
         if let (true, Some(offer)) = (ignored, offer) {
             let value = offer.grant.value();
             let lease = LeaseRecord {
+                submitter: None,
                 task: value.attempt_id().task(0),
                 gpus: value.gpus.clone(),
                 home: if refusal == Refusal::OtherHome { value.node } else { value.home }.into(),

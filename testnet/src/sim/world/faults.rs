@@ -102,6 +102,12 @@ impl World {
                 self.freeze(machine, fault == Fault::Suspend);
                 self.undo(200, 60_000, move |world| world.thaw(machine));
             }
+            Fault::Sleep => {
+                if let Some(laptop) = self.laptops().choose(&mut self.chance).copied() {
+                    self.freeze(laptop, true);
+                    self.undo(5_000, 200_000, move |world| world.thaw(laptop));
+                }
+            }
             Fault::Liar => {
                 for lie in 0..self.chance.random_range(1..50) {
                     let wait = Duration::from_millis(lie * 100);

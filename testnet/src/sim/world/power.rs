@@ -72,6 +72,7 @@ impl World {
         let (life, incarnation) = (here.life, image.incarnation);
         self.say(machine, "boots", format_args!("life {life} incarnation {incarnation}"));
         self.checks.see(&Fact::Boots { machine });
+        self.recognize_members(machine);
         self.recover(machine);
         self.remind_later(machine);
         for (job, register) in image.registers {
@@ -86,6 +87,30 @@ impl World {
         self.input(machine, Input::Addresses(vec![format!("m{machine}")]));
         self.look(machine);
         self.set_timer(machine);
+    }
+
+    /// Whether a machine is always on. A copy is like its original.
+    pub(crate) fn stays_on(&self, machine: usize) -> bool {
+        let is_forgotten = self.sabotage == Some(Sabotage::LaptopsStayOn);
+        let original = self.machine_of(self.machines[machine].id).unwrap_or(machine);
+        is_forgotten || self.options.stays_on(original)
+    }
+
+    /// The user that the membership of a machine names.
+    pub(super) fn user(&self, machine: usize) -> Option<String> {
+        self.options.user(self.machine_of(self.machines[machine].id)?)
+    }
+
+    /// Tells a core the users of the other machines, if memberships name any.
+    fn recognize_members(&mut self, machine: usize) {
+        let me = self.machines[machine].id;
+        for other in 0..self.options.gpus.len() {
+            let (node, user) = (self.machines[other].id, self.user(other));
+            if node != me && user.is_some() {
+                let rights = Rights { take_over: false, ..Rights::ALL };
+                self.input(machine, Input::Recognized(node, rights, user));
+            }
+        }
     }
 
     /// For a sabotage: replaces the core without reporting a restart.
@@ -236,6 +261,7 @@ impl World {
             cpus: 8,
             memory_bytes: 64 << 30,
             software: "simulated".into(),
+            always_on: Some(self.stays_on(machine)),
             ..Facts::default()
         };
         let others = image.reports.keys().filter(|node| **node != here.id);
@@ -250,7 +276,7 @@ impl World {
             term: image.term,
             seniority: image.seniority,
             rights: Rights::ALL,
-            user: None,
+            user: self.user(machine),
             unproven_rights: Rights::ALL,
             facts,
             bootstrap,

@@ -17,7 +17,10 @@ use crate::sim::machine::{Home, Temper};
 use crate::sim::options::Fault;
 use crate::sim::sabotage::Sabotage;
 
-/// Who owns all jobs.
+/// How long the daemon waits for an always-on home before it starts a job itself.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
+
+/// Who owns the jobs of machines whose memberships name no user.
 const OWNER: &str = "user";
 
 /// How long a task of an array runs at most.
@@ -178,18 +181,27 @@ impl World {
 
     pub(crate) fn submit(&mut self, machine: usize, job: JobId, mut need: Need, temper: Temper) {
         need.node.take_if(|_| temper.nodes > 1);
+        let spec = self.spec(machine, job, need, temper);
         let here = &mut self.machines[machine];
-        let has_room = |node: &&Node| node.jobs().has_room_for(OWNER);
+        let has_room = |node: &&Node| node.jobs().has_room_for(&spec.owner);
         let Some(node) = here.node.as_ref().filter(has_room) else { return };
-        let holders =
-            if temper.detached { node.holders(job, vec![node.id()], false) } else { Vec::new() };
+        let holders = if temper.detached { node.holders_of_new(&spec) } else { Vec::new() };
         if !temper.detached {
             here.memory.homes.insert(job, Home::new(Some(temper.input)));
+        } else if !holders.contains(&node.id()) {
+            let keep = Input::Job(jobs::Input::Keep(job));
+            self.later(machine, HANDED_OVER_WITHIN, move |world| world.input(machine, keep));
         }
-        self.say(machine, "submits", format_args!("{job}, {} GPUs", need.gpus));
+        self.say(machine, "submits", format_args!("{job}, {} GPUs", spec.need.gpus));
         let homes = holders.iter().filter_map(|node| self.machine_of(*node)).chain([machine]);
         let homes: Vec<usize> = homes.collect();
-        self.checks.see(&Fact::Submitted { homes: &homes, job, need: &need, temper: &temper });
+        self.checks.see(&Fact::Submitted { homes: &homes, job, need: &spec.need, temper: &temper });
+        self.tempers.insert(job, temper);
+        self.input(machine, Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
+    }
+
+    fn spec(&self, machine: usize, job: JobId, need: Need, temper: Temper) -> JobSpec {
+        let user = self.user(machine);
         let detached = temper.detached;
         let latest =
             self.machines[machine].node.as_ref().and_then(|node| node.jobs().iter().last());
@@ -200,13 +212,12 @@ impl World {
         let task = TaskSpec { time_limit, contact_limit, ..TaskSpec::default() };
         let (priority, retries) = (temper.priority, temper.retries);
         let at_once = job.bits().is_multiple_of(3).then_some(2);
-        self.tempers.insert(job, temper);
         let delay = u64::try_from(temper.begins.as_millis()).unwrap_or(u64::MAX);
         let begin = (delay > 0).then(|| WallTime(self.wall().0 + delay));
-        let spec = JobSpec {
+        JobSpec {
             id: job,
-            owner: OWNER.into(),
-            in_mesh: false,
+            in_mesh: user.is_some(),
+            owner: user.unwrap_or_else(|| OWNER.into()),
             name: "job".into(),
             need,
             task: (detached || time_limit.is_some() || contact_limit.is_some())
@@ -215,7 +226,7 @@ impl World {
             command_line: None,
             submitted: self.wall(),
             detached,
-            origin: holders.first().copied(),
+            origin: detached.then_some(self.machines[machine].id),
             secret: if detached { job.bits() } else { 0 },
             start: StartOptions { begin, after, retries, held },
             array: (temper.elements > 0)
@@ -228,8 +239,19 @@ impl World {
                 member: None,
             }),
             priority,
-        };
-        self.input(machine, Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
+        }
+    }
+
+    /// Submits a random detached job that the always-on machines can run, or none.
+    pub(super) fn submit_for_the_night(&mut self, machine: usize) -> JobId {
+        let job = JobId::from_bits(self.rng.random());
+        let need = Need { node: None, ..self.draw_need() };
+        let after = self.rng.random_bool(0.2).then_some(ExpectedEnd::Any);
+        let temper = Temper { detached: true, after, ..self.draw_temper() };
+        // Several tasks without GPUs may need more nodes than there are servers.
+        let temper = if need.gpus == 0 { temper } else { ranked(job, temper) };
+        self.submit(machine, job, shared(job, need), temper);
+        job
     }
 
     fn hold(&mut self, machine: usize, job: JobId, held: bool) {

@@ -27,6 +27,8 @@ impl Executor {
         turn: &mut Turn<'_>,
     ) -> Result<(), Violation> {
         let offer = Offer {
+            submitter: None,
+            forbidden: None,
             offer: 0,
             home: home.into(),
             may_submit: true,
@@ -101,6 +103,7 @@ impl Executor {
         };
         if ignored {
             let lease = LeaseRecord {
+                submitter: None,
                 task,
                 gpus: value.gpus.clone(),
                 home: home.into(),

@@ -1,0 +1,79 @@
+//! What a home knows about the writes of one job.
+
+use crate::core::jobs::register::Writer;
+use crate::core::jobs::{Effect as JobEffect, JobRecord};
+use crate::model::id::NodeId;
+use crate::model::task::TaskId;
+
+/// A job that this node writes to its register.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Entry {
+    pub(super) writer: Writer,
+    pub(super) role: Role,
+    /// The record that was written last.
+    pub(super) record: Box<JobRecord>,
+    /// Effects that wait for that write.
+    pub(super) current: Vec<JobEffect>,
+    /// A later record, and the effects that wait for it.
+    pub(super) next: Option<(Box<JobRecord>, Vec<JobEffect>)>,
+    /// Nodes that do not hold the job any more, and may not know that.
+    pub(super) former: Vec<NodeId>,
+    /// A home that this node replaces although it is up: it has handed the job over, or does not
+    /// know it because of an old disk.
+    pub(super) relieves: Option<NodeId>,
+    pub(super) tries: u32,
+    /// The number of the submitter's latest wish that the jobs know.
+    pub(super) wished: u64,
+    /// The same for the record that was written last.
+    pub(super) wished_in_record: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Role {
+    /// It reads the register, to become the home or to find out whether it still is.
+    Candidate,
+    /// It writes that it is the home.
+    Elect,
+    /// It is the home.
+    Home,
+}
+
+impl Entry {
+    pub(super) fn new(writer: Writer, role: Role, record: Box<JobRecord>) -> Self {
+        Self {
+            writer,
+            role,
+            record,
+            current: Vec::new(),
+            next: None,
+            former: Vec::new(),
+            relieves: None,
+            tries: 0,
+            wished: 0,
+            wished_in_record: 0,
+        }
+    }
+
+    /// Whether the latest record may not be on a majority yet.
+    pub(super) fn is_busy(&self) -> bool {
+        self.writer.is_busy() || self.next.is_some()
+    }
+
+    /// Whether this node is the home but no holder, and so waits for a holder to replace it.
+    pub(super) fn is_handed_over(&self, me: NodeId) -> bool {
+        self.role == Role::Home && !self.record.holders.nodes.contains(&me)
+    }
+
+    /// Removes the offers that wait, and returns their tasks.
+    pub(super) fn take_offers(&mut self) -> Vec<TaskId> {
+        let later = self.next.iter_mut().flat_map(|(_, waiting)| waiting.extract_if(.., is_offer));
+        let offers = self.current.extract_if(.., is_offer).chain(later);
+        let task =
+            |offer| if let JobEffect::Offer { task, .. } = offer { Some(task) } else { None };
+        offers.filter_map(task).collect()
+    }
+}
+
+pub(super) fn is_offer(effect: &mut JobEffect) -> bool {
+    matches!(effect, JobEffect::Offer { .. })
+}

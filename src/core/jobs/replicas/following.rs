@@ -1,0 +1,372 @@
+//! A node that is not always on hands its jobs to an always-on home, and then follows them: it
+//! keeps a copy of each record, and passes on what users want changed.
+//!
+//! The home sends each write. This node also asks, when a holder comes or goes and once a minute,
+//! because it may have slept or a message may be lost. Wishes are repeated until a write has them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_bytes::ByteBuf;
+
+use super::record::read;
+use super::{Effect, JobEffect, JobInput, JobRecord, REPEAT, Replicas};
+use crate::model::cbor::decode;
+use crate::model::following::{Message, WISHES_MAX, Wish};
+use crate::model::id::{Incarnation, JobId, NodeId};
+use crate::model::outbox::Outbox;
+use crate::model::replica::{Ballot, Holders, Replica};
+use crate::model::time::{Duration, Instant};
+use crate::model::timers::Timers;
+
+/// When to ask about a job whose home has answered.
+const ASK_EVERY: Duration = Duration::from_mins(1);
+
+/// The time between the questions about two jobs. A link drops messages if a thousand wait.
+const PACE: Duration = Duration::from_millis(1);
+
+/// After so many questions that the home has not answered, the other holders are asked, too.
+const HOME_TRIES: u32 = 2;
+
+/// Most bytes of a remark that are kept.
+const REMARK_MAX: usize = 16 * 1024;
+
+/// The jobs that this node hands over, or has handed over.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Following {
+    jobs: BTreeMap<JobId, Followed>,
+    timers: Timers<JobId>,
+    /// The number of the latest wish. It begins above those of earlier starts.
+    wished: u64,
+    expelled: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Followed {
+    /// The write that the copy shows, by the job's home. `None` while this node is the home.
+    known: Option<Ballot>,
+    secret: u64,
+    holders: Holders,
+    /// Wishes that no write is known to include.
+    wishes: Vec<(u64, Wish)>,
+    /// See [`Message::Ask`].
+    batches: u64,
+    /// While the batches arrive in several answers: where the next question starts after those.
+    first_open: Option<u64>,
+    remark: ByteBuf,
+    /// Questions since the last answer.
+    tries: u32,
+}
+
+impl Followed {
+    /// Notes where to continue with the batches. Those that have not ended are asked for again.
+    fn note_batches(&mut self, first_open: Option<u64>, next: Option<u64>, has_more: bool) {
+        let Some(next) = next else { return };
+        self.first_open = self.first_open.into_iter().chain(first_open).min();
+        self.batches = if has_more { next } else { self.first_open.take().unwrap_or(next) };
+    }
+}
+
+impl Following {
+    pub(super) fn new(incarnation: Incarnation) -> Self {
+        Self {
+            jobs: BTreeMap::new(),
+            timers: Timers::default(),
+            wished: incarnation.0 << 32,
+            expelled: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.timers.next()
+    }
+
+    /// Whether the other home of a job has yet to confirm a change.
+    pub(super) fn has_wishes(&self, job: JobId) -> bool {
+        self.jobs.get(&job).is_some_and(|it| it.known.is_some() && !it.wishes.is_empty())
+    }
+
+    pub(super) fn remove(&mut self, job: JobId) {
+        self.jobs.remove(&job);
+        self.timers.set(job, None);
+    }
+
+    fn wish(&mut self, job: JobId, wish: Wish) {
+        let wishes = &mut self.jobs.entry(job).or_default().wishes;
+        let is_hold = |it: &Wish| matches!(it, Wish::Hold(_));
+        wishes.retain(|(_, old)| *old != wish && !(is_hold(old) && is_hold(&wish)));
+        self.wished += 1;
+        wishes.push((self.wished, wish));
+    }
+}
+
+impl Replicas {
+    /// What the other home of a job has last said about it for users, encoded.
+    pub(crate) fn remark(&self, job: JobId) -> Option<&[u8]> {
+        self.following.jobs.get(&job).map(|followed| followed.remark.as_slice())
+    }
+
+    /// Asks a holder to become the home of a job, if this node is not one of its holders.
+    pub(super) fn hand_over(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
+        let entry = self.entries.get(&job).filter(|it| it.is_handed_over(self.first.node));
+        let Some(entry) = entry.filter(|entry| !entry.record.state.is_ended()) else { return };
+        let followed = self.following.jobs.entry(job).or_default();
+        followed.secret = entry.record.spec.secret;
+        followed.holders.clone_from(&entry.record.holders);
+        self.ask(job, now, out);
+    }
+
+    /// Begins to follow the job of a copy.
+    pub(super) fn follow(&mut self, copy: &JobRecord, now: Instant) {
+        let job = copy.spec.id;
+        let followed = self.following.jobs.entry(job).or_default();
+        followed.known = copy.copy_of;
+        followed.secret = copy.spec.secret;
+        followed.holders.clone_from(&copy.holders);
+        followed.tries = 0;
+        self.following.timers.set(job, Some(now));
+        if copy.cancelled {
+            // A restart may have lost the wish.
+            self.following.wish(job, Wish::Cancel { element: None, now: false });
+        }
+    }
+
+    /// An always-on node has replaced this one as the home of a job.
+    pub(super) fn become_follower(
+        &mut self,
+        mut record: Box<JobRecord>,
+        ballot: Ballot,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let job = record.spec.id;
+        let before = self.entries.remove(&job);
+        self.timers.set(job, None);
+        let latest = before.as_ref().map(|it| it.next.as_ref().map_or(&it.record, |(it, _)| it));
+        record.cancelled |= latest.is_some_and(|latest| latest.cancelled);
+        record.copy_of = Some(ballot);
+        self.follow(&record, now);
+        out.push(Effect::Tell(JobInput::Copy(record)));
+    }
+
+    /// Notes a wish if the job has another home, or may get one before the change is written.
+    pub(super) fn on_wish(
+        &mut self,
+        job: JobId,
+        wish: Wish,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let is_followed = self.following.jobs.get(&job).is_some_and(|it| it.known.is_some());
+        let may_move = !self.stays_on && self.entries.contains_key(&job);
+        if is_followed || may_move {
+            self.following.wish(job, wish);
+        }
+        if is_followed {
+            self.ask(job, now, out);
+        }
+    }
+
+    /// A node has come or gone: asks about the jobs that it holds.
+    pub(super) fn ask_again(&mut self, node: NodeId, now: Instant) {
+        let Following { jobs, timers, .. } = &mut self.following;
+        let is_there = |it: &Followed| it.holders.all().any(|holder| holder == node);
+        let jobs = jobs.iter_mut().filter(|(_, followed)| is_there(followed));
+        for (number, (job, followed)) in (0..).zip(jobs) {
+            followed.tries = 0;
+            timers.set(*job, Some(now + PACE * number));
+        }
+    }
+
+    pub(super) fn ask_due(&mut self, now: Instant, out: &mut Outbox<Effect>) {
+        while let Some(job) = self.following.timers.pop(now) {
+            self.ask(job, now, out);
+        }
+    }
+
+    fn ask(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
+        let Some(followed) = self.following.jobs.get_mut(&job) else { return };
+        let home = followed.known.map(|ballot| ballot.node);
+        let holders = followed.holders.all().filter(|node| self.up.contains(node));
+        let mut asked: Vec<NodeId> = holders.collect();
+        match (home, self.entries.get(&job)) {
+            (Some(home), _) if self.up.contains(&home) && followed.tries < HOME_TRIES => {
+                asked = vec![home];
+            }
+            (Some(_), _) => {}
+            // Not before the latest write: it may cancel the job.
+            (None, Some(entry)) if entry.is_handed_over(self.first.node) && !entry.is_busy() => {
+                asked.truncate(1);
+            }
+            (None, _) => asked.clear(),
+        }
+        if asked.is_empty() {
+            return;
+        }
+        let wishes = followed.wishes.iter().take(WISHES_MAX).copied().collect();
+        let question = Message::Ask { known: followed.known, wishes, batches: followed.batches };
+        for node in asked {
+            out.push(Effect::Following(node, job, followed.secret, question.clone()));
+        }
+        self.following.timers.set(job, Some(now + REPEAT.wait(followed.tries)));
+        followed.tries = followed.tries.saturating_add(1);
+    }
+
+    pub(super) fn on_following(
+        &mut self,
+        (from, job, secret): (NodeId, JobId, u64),
+        message: Message,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        if let Message::Ask { known, wishes, .. } = &message {
+            self.on_asked((from, job, secret), *known, wishes, now, out);
+            return;
+        }
+        let followed = self.following.jobs.get_mut(&job);
+        let Some(followed) = followed.filter(|it| it.secret == secret && secret != 0) else {
+            return;
+        };
+        let is_from_home = followed.known.is_some_and(|known| known.node == from);
+        match message {
+            Message::Batches { records, first_open, next, has_more }
+                if followed.known.is_some() =>
+            {
+                followed.note_batches(first_open, next, has_more);
+                let records: Vec<Box<JobRecord>> = decode(&records).unwrap_or_default();
+                let is_of_job = |it: &JobRecord| {
+                    it.spec.batch.as_ref().is_some_and(|it| it.array == job && it.is_valid())
+                };
+                for mut record in records.into_iter().filter(|record| is_of_job(record)) {
+                    record.copy_of = followed.known;
+                    out.push(Effect::Tell(JobInput::Copy(record)));
+                }
+                if has_more {
+                    followed.tries = 0;
+                    self.ask(job, now, out);
+                }
+            }
+            Message::Record { ballot, replica, wished, is_answer } => {
+                if ballot.node == from {
+                    self.on_confirmed(job, wished, is_answer, now, out);
+                }
+                if let Some(replica) = replica.filter(|it| it.secret == secret) {
+                    self.on_record(from, job, (ballot, *replica), is_answer, now, out);
+                }
+            }
+            Message::Remark(remark) if is_from_home && remark.len() <= REMARK_MAX => {
+                followed.remark = remark;
+                out.push(Effect::Job(JobEffect::Changed(job)));
+            }
+            Message::Unknown { known, has_ended } if known == followed.known => {
+                let is_only_holder = followed.holders.all().eq([from]);
+                match known {
+                    None => self.write_if_idle(job, now, out),
+                    Some(_) if has_ended => self.lose(job, "it ended too long ago", out),
+                    Some(_) if is_only_holder => self.lose(job, "its home has lost it", out),
+                    Some(_) => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A home has written the wishes up to this number.
+    fn on_confirmed(
+        &mut self,
+        job: JobId,
+        wished: u64,
+        is_answer: bool,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let followed = self.following.jobs.get_mut(&job);
+        let Some(followed) = followed.filter(|it| it.known.is_some()) else { return };
+        let before = followed.wishes.len();
+        followed.wishes.retain(|(number, _)| *number > wished);
+        let is_confirmed = followed.wishes.len() < before;
+        if is_confirmed || is_answer && followed.wishes.is_empty() {
+            followed.tries = 0;
+            let wait = if followed.wishes.is_empty() { ASK_EVERY } else { Duration::ZERO };
+            self.following.timers.set(job, Some(now + wait));
+        }
+        out.extend(is_confirmed.then_some(Effect::Job(JobEffect::Changed(job))));
+    }
+
+    /// A holder tells the record that it has. Only the home knows that a majority has it, too.
+    fn on_record(
+        &mut self,
+        from: NodeId,
+        job: JobId,
+        (ballot, replica): (Ballot, Replica),
+        is_answer: bool,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let me = self.first.node;
+        let Some(followed) = self.following.jobs.get_mut(&job) else { return };
+        let Some((mut record, home_stays_on)) = read(&replica) else { return };
+        if replica.home == me || ballot.node != replica.home || record.spec.id != job {
+            return;
+        }
+        let Some(known) = followed.known else {
+            let is_later = self.entries.get(&job).is_some_and(|it| it.record.epoch < replica.epoch);
+            match self.record_to_follow(job, &replica).filter(|_| is_later && from == replica.home)
+            {
+                Some(record) => self.become_follower(record, ballot, now, out),
+                // The write meets the later one, and this node reads the register.
+                None => self.write_if_idle(job, now, out),
+            }
+            return;
+        };
+        let is_final = from == replica.home || !self.up.contains(&replica.home);
+        // Before an answer, the home has sent the batches that this node lacks.
+        let is_complete = is_answer || record.spec.array.is_none();
+        if ballot > known {
+            followed.known = Some(ballot);
+            followed.holders.clone_from(&replica.holders);
+        }
+        record.copy_of = Some(ballot);
+        match replica.ended {
+            true if is_final && is_complete => self.following.remove(job),
+            true if ballot > known => {
+                self.following.timers.set(job, Some(now));
+                return;
+            }
+            _ if replica.ended || ballot <= known => return,
+            // That home sends nothing, and may be closed next.
+            _ if !home_stays_on => {
+                followed.known = None;
+                record.copy_of = None;
+                self.read_register(record, now, out);
+                return;
+            }
+            _ => {}
+        }
+        self.held.learn(me, job, replica);
+        out.push(Effect::Tell(JobInput::Copy(record)));
+    }
+
+    fn write_if_idle(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
+        let me = self.first.node;
+        if self.entries.get(&job).is_some_and(|it| it.is_handed_over(me) && !it.is_busy()) {
+            self.write_again(job, now, out);
+        }
+    }
+
+    /// Gives up the jobs that only expelled nodes hold.
+    pub(super) fn on_expelled(&mut self, node: NodeId, out: &mut Outbox<Effect>) {
+        let Following { jobs, expelled, .. } = &mut self.following;
+        expelled.insert(node);
+        let is_lost = |it: &Followed| !it.holders.agree(|holder| !expelled.contains(holder));
+        let lost = jobs.iter().filter(|(_, it)| it.known.is_some() && is_lost(it));
+        for job in lost.map(|(job, _)| *job).collect::<Vec<_>>() {
+            self.lose(job, "its home was expelled from the mesh", out);
+        }
+    }
+
+    fn lose(&mut self, job: JobId, why: &str, out: &mut Outbox<Effect>) {
+        self.following.remove(job);
+        let why = format!("nobody knows what became of it: {why}");
+        out.push(Effect::Tell(JobInput::CopyLost(job, why)));
+    }
+}

@@ -1,0 +1,147 @@
+//! Routes what the submitter of a job and its always-on home tell each other, and adds what only
+//! the jobs of the home know: why a job waits, and how the batches of an array have ended.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::snapshot::{JobReason, JobSnapshot, JobStatus, NodeRefusal};
+use super::{Node, Turn};
+use crate::core::jobs::{self, JobRecord, JobState, replicas};
+use crate::model::cbor::encode;
+use crate::model::control;
+use crate::model::following::{Message, Wish};
+use crate::model::id::{JobId, NodeId};
+use crate::model::time::Instant;
+
+/// About how many bytes of batches are sent in one message.
+const BATCH_BYTES: usize = 256 * 1024;
+
+/// What users see of a job that its record does not say.
+#[derive(Serialize, Deserialize)]
+struct Remark {
+    /// The remark is shown only with this state: it does not arrive together with the record.
+    state: JobStatus,
+    reason: Option<JobReason>,
+    refusals: Vec<NodeRefusal>,
+}
+
+impl Node {
+    /// Passes an input of the daemon to the jobs. What a user wants changed may be for another home.
+    pub(super) fn on_job_input(&mut self, input: jobs::Input, turn: &mut Turn<'_>) {
+        let also = match input {
+            jobs::Input::Cancel { job, now } => {
+                Some(replicas::Input::Wish(job, Wish::Cancel { element: None, now }))
+            }
+            jobs::Input::CancelElement { array, index, now } => {
+                Some(replicas::Input::Wish(array, Wish::Cancel { element: Some(index), now }))
+            }
+            jobs::Input::Hold { job, held } => Some(replicas::Input::Wish(job, Wish::Hold(held))),
+            jobs::Input::NodeExpelled(node) => Some(replicas::Input::NodeExpelled(node)),
+            _ => None,
+        };
+        if let Some(also) = also {
+            self.tell_replicas(also, turn);
+        }
+        self.tell_jobs(input, turn);
+    }
+
+    pub(super) fn on_following(
+        &mut self,
+        (from, job, secret): (NodeId, JobId, u64),
+        message: Message,
+        turn: &mut Turn<'_>,
+    ) {
+        if !self.peer_rights.may_keep_jobs(from) {
+            return;
+        }
+        if let Message::Ask { batches, .. } = message
+            && let Some(answer) = self.ended_batches((from, job, secret), batches)
+        {
+            let has_more = matches!(answer, Message::Batches { has_more: true, .. });
+            self.say(from, control::Message::Following { job, secret, message: answer }, turn);
+            if has_more {
+                return;
+            }
+        }
+        self.tell_replicas(replicas::Input::Following(from, job, secret, message), turn);
+    }
+
+    /// The next ended batches of an array for its submitter, which knows the `known` first ones.
+    fn ended_batches(
+        &self,
+        (from, job, secret): (NodeId, JobId, u64),
+        known: u64,
+    ) -> Option<Message> {
+        let array = self.jobs.find(job).filter(|record| record.spec.array.is_some())?;
+        self.replicas.follower(array).filter(|follower| *follower == (from, secret))?;
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        let (mut first_open, mut next, mut has_more) = (None, known, false);
+        for (number, batch) in self.jobs.batches_from(job, known.min(u32::MAX.into())) {
+            if bytes >= BATCH_BYTES {
+                has_more = true;
+                break;
+            }
+            next = number + 1;
+            match batch {
+                Some(batch) if self.jobs.end_of(batch.spec.id).flatten().is_some() => {
+                    bytes += encode(batch).len();
+                    records.push(batch);
+                }
+                Some(_) => _ = first_open.get_or_insert(number),
+                None => {}
+            }
+        }
+        let records = ByteBuf::from(encode(&records));
+        Some(Message::Batches { records, first_open, next: Some(next), has_more })
+    }
+
+    /// Tells the submitter of a job of an effect that its users would notice.
+    pub(super) fn inform_submitter(&mut self, effect: &jobs::Effect, turn: &mut Turn<'_>) {
+        let (job, batch) = match effect {
+            jobs::Effect::Changed(job) => (*job, None),
+            jobs::Effect::Store(record) => match &record.spec.batch {
+                Some(batch) => (batch.array, Some(record)),
+                None => return,
+            },
+            _ => return,
+        };
+        let Some(record) = self.jobs.find(job).filter(|it| !it.spec.is_part()) else { return };
+        let Some((submitter, secret)) = self.replicas.follower(record) else { return };
+        let message = match batch {
+            Some(batch) => {
+                let records = ByteBuf::from(encode(&[batch]));
+                Message::Batches { records, first_open: None, next: None, has_more: false }
+            }
+            None if record.state.is_ended() => return,
+            None => {
+                let JobSnapshot { state, reason, refusals, .. } =
+                    self.job_snapshot(record, turn.now);
+                let remark = serde_json::to_vec(&Remark { state, reason, refusals });
+                Message::Remark(remark.unwrap_or_default().into())
+            }
+        };
+        self.say(submitter, control::Message::Following { job, secret, message }, turn);
+    }
+
+    /// Completes the snapshot of a job that has another home with what that home has said.
+    pub(super) fn as_copy(&self, record: &JobRecord, job: &mut JobSnapshot, now: Instant) {
+        let Some(home) = record.copy_of.map(|ballot| ballot.node) else { return };
+        let home = self.node_ref(home, now);
+        job.home.clone_from(&home.name);
+        if record.state.is_ended() || record.spec.is_part() {
+            return;
+        }
+        let remark = self.replicas.remark(record.spec.id);
+        let remark = remark.and_then(|bytes| serde_json::from_slice::<Remark>(bytes).ok());
+        if let Some(remark) = remark.filter(|remark| remark.state == job.state) {
+            job.reason = remark.reason;
+            job.refusals = remark.refusals;
+        }
+        if record.held && matches!(record.state, JobState::Waiting { .. }) {
+            job.reason = Some(JobReason::Held);
+        }
+        if !self.directory.get(home.id).is_some_and(|entry| entry.is_alive()) {
+            job.reason = Some(JobReason::NoMajority { nodes: vec![home] });
+        }
+    }
+}

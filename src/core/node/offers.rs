@@ -1,0 +1,47 @@
+//! Checks an offer against what only the node knows: who the controller is, and whom the node's
+//! owner allows. The ledger checks the GPUs.
+
+use super::{Node, Turn};
+use crate::core::executor::ledger::{self, Offer};
+use crate::core::mesh::election;
+use crate::core::policy::Action;
+use crate::model::control::Message;
+use crate::model::grant::Refusal;
+use crate::model::id::{Leadership, NodeId};
+use crate::model::text::printable;
+
+impl Node {
+    pub(super) fn on_offer(&mut self, mut offer: Box<Offer>, turn: &mut Turn<'_>) {
+        let controller = offer.grant.signer();
+        let claimed = Leadership { term: offer.grant.value().term, controller };
+        if self.election.leadership() != Some(claimed) || !self.may_run_tasks(controller) {
+            offer.forbidden = Some(Refusal::NotController);
+            // An honest home knows the claim, and sends it in its answer.
+            if offer.home.node != self.me {
+                self.tell_election(election::Input::Compare(offer.home.node), turn);
+            }
+        } else if !self.allows(&offer) {
+            let why = format!("its owner does not allow jobs of {}", printable(&offer.owner));
+            offer.forbidden = Some(Refusal::CannotStart { why, elsewhere: true });
+        }
+        self.tell_ledger(ledger::Input::Offer(offer), turn);
+    }
+
+    fn allows(&self, offer: &Offer) -> bool {
+        let report = self.report();
+        let Some(submitter) = offer.submitter else { return report.allow_users.is_none() };
+        report.allows(Some(submitter.node).filter(|_| !submitter.in_mesh), &offer.owner)
+    }
+
+    /// Whether a home may ask the controller for GPUs. Without the role `submit`, it may only for
+    /// jobs of others.
+    pub(super) fn may_request(&self, home: NodeId, message: &Message) -> bool {
+        let requests = match message {
+            Message::Request(request) => std::slice::from_ref(request),
+            Message::Present { requests, .. } => requests,
+            _ => &[],
+        };
+        self.peer_rights.may(home, Action::Submit)
+            || self.may_run_tasks(home) && requests.iter().all(|it| it.submitter.is_some())
+    }
+}

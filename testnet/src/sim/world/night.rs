@@ -1,0 +1,132 @@
+//! Rule 8 of the design: an accepted job ends while only always-on nodes are up.
+//!
+//! After the mesh has recovered, users submit detached jobs and close all laptops at once. A server
+//! may be restarted. When the laptops are opened, each has to learn how its jobs have ended.
+
+use gpuvine::core::jobs::{JobRecord, JobState};
+use gpuvine::model::id::JobId;
+use gpuvine::model::time::Duration;
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
+
+use super::{Scope, World};
+
+const RULE: &str = "jobs_end_without_laptops";
+
+/// How long `gpuvine submit` may take.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a laptop that was opened may take to learn of the ends.
+const KNOWN_WITHIN: Duration = Duration::from_secs(120);
+
+/// One night in so many lasts for hours after its last job. They take long to simulate.
+const LONG_NIGHTS: u32 = 25;
+
+/// A job, and the machine that has submitted it.
+type Submitted = (usize, JobId);
+
+impl World {
+    /// The machines that are not always on.
+    pub(super) fn laptops(&self) -> Vec<usize> {
+        (0..self.options.gpus.len()).filter(|machine| !self.options.stays_on(*machine)).collect()
+    }
+
+    pub(crate) fn spend_a_night(&mut self) {
+        // The rule holds as long as the servers are on.
+        if self.machines[..self.options.gpus.len()].iter().any(|machine| machine.gone_for_good) {
+            return;
+        }
+        let Some(jobs) = self.submit_in_the_evening() else { return };
+        let laptops = self.laptops();
+        self.say(0, "NIGHT", format_args!(""));
+        laptops.iter().for_each(|laptop| self.freeze(*laptop, true));
+        self.restart_a_server(&laptops);
+        let has_ended = |world: &Self, (_, job): Submitted| world.end_on_servers(job).is_some();
+        if !self.wait_for_all(&jobs, self.options.calm, "has not ended", has_ended) {
+            return;
+        }
+        if self.chance.random_ratio(1, LONG_NIGHTS) {
+            let hours = self.chance.random_range(2..=8);
+            self.run(Duration::from_hours(hours));
+        }
+        self.say(0, "MORNING", format_args!(""));
+        laptops.iter().for_each(|laptop| self.thaw(*laptop));
+        let is_known = |world: &Self, (machine, job): Submitted| {
+            let state = world.record(machine, job).map(|record| &record.state);
+            state.is_some() && state == world.end_on_servers(job)
+        };
+        if self.wait_for_all(&jobs, KNOWN_WITHIN, "has an end that its submitter lacks", is_known) {
+            self.settle();
+        }
+    }
+
+    /// Returns when `gpuvine submit` would have returned for all jobs.
+    fn submit_in_the_evening(&mut self) -> Option<Vec<Submitted>> {
+        let mut jobs = Vec::new();
+        for _ in 0..self.rng.random_range(5..=20) {
+            let machine = self.rng.random_range(0..self.options.gpus.len());
+            let job = (machine, self.submit_for_the_night(machine));
+            let is_accepted = |world: &Self, (machine, job): Submitted| {
+                let node = world.machines[machine].node.as_ref();
+                let is_stored = node.is_some_and(|node| !node.replicas().is_writing(job));
+                let is_copy = world.record(machine, job).is_some_and(|it| it.copy_of.is_some());
+                let has_ended = world.record(machine, job).is_some_and(|it| it.state.is_ended());
+                is_stored && (is_copy || has_ended || world.stays_on(machine))
+            };
+            if !self.wait_for_all(&[job], ACCEPTED_WITHIN, "was not handed over", is_accepted) {
+                return None;
+            }
+            let has_ended = self.record(machine, job.1).is_some_and(|it| it.state.is_ended());
+            jobs.extend((!has_ended).then_some(job));
+        }
+        Some(jobs)
+    }
+
+    fn restart_a_server(&mut self, laptops: &[usize]) {
+        let servers = (0..self.options.gpus.len()).filter(|machine| !laptops.contains(machine));
+        let server = servers.collect::<Vec<_>>().choose(&mut self.chance).copied();
+        let Some(server) = server.filter(|_| self.chance.random_bool(0.5)) else { return };
+        let wait = Duration::from_millis(self.chance.random_range(0..20_000));
+        self.run(wait);
+        match self.chance.random_bool(0.5) {
+            true => self.kill(server),
+            false => self.power_off(server),
+        }
+        let wait = Duration::from_millis(self.chance.random_range(100..60_000));
+        self.schedule(wait, Scope::World, move |world| world.start(server));
+        self.run(wait);
+    }
+
+    fn record(&self, machine: usize, job: JobId) -> Option<&JobRecord> {
+        self.machines[machine].node.as_ref()?.jobs().find(job)
+    }
+
+    /// How a job has ended, if an always-on machine has stored that.
+    fn end_on_servers(&self, job: JobId) -> Option<&JobState> {
+        let servers = (0..self.options.gpus.len()).filter(|it| self.options.stays_on(*it));
+        let mut records =
+            servers.filter_map(|server| self.machines[server].disk.image.jobs.get(&job));
+        records.find(|record| record.state.is_ended()).map(|record| &record.state)
+    }
+
+    /// Lets time pass until something is true of all jobs. Returns false if a rule is broken.
+    fn wait_for_all(
+        &mut self,
+        jobs: &[Submitted],
+        within: Duration,
+        what: &str,
+        is_so: impl Fn(&Self, Submitted) -> bool,
+    ) -> bool {
+        let until = self.now + within;
+        while let Some((machine, job)) = jobs.iter().copied().find(|job| !is_so(self, *job)) {
+            if self.now >= until {
+                self.checks.fail(RULE, format!("after {within:?}: {job} of n{machine} {what}"));
+            }
+            if self.violation().is_some() {
+                return false;
+            }
+            self.run(within / 1_000);
+        }
+        self.violation().is_none()
+    }
+}
