@@ -1,6 +1,8 @@
 //! How the programs of both packages are linked.
 
 fn main() {
+    // `fuzz/run` sets it.
+    println!("cargo::rustc-check-cfg=cfg(fuzzing)");
     // Only this file matters, and cargo looks at that anyway.
     println!("cargo::rerun-if-env-changed=CARGO_CFG_TARGET_FEATURE");
     println!("cargo::rerun-if-env-changed=GPUVINE_PIE");

@@ -20,6 +20,9 @@ mod content;
 pub mod core;
 #[cfg(feature = "daemon")]
 pub mod daemon;
+#[cfg(all(feature = "daemon", any(test, fuzzing)))]
+#[doc(hidden)]
+pub mod fuzzing;
 #[cfg(feature = "daemon")]
 mod gpu;
 #[cfg(feature = "daemon")]

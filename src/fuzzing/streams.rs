@@ -1,0 +1,261 @@
+//! The frames of streams: of tasks, files, folders, shells, and of `attach` through another node.
+
+use std::fmt::Debug;
+use std::io::Cursor;
+
+use bytes::BytesMut;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use serde_json::{Value, json};
+use tokio_util::codec::Decoder as _;
+
+use super::{assert_round_trip, block_on, encoded, example, key};
+use crate::api::attach::Frames;
+use crate::core::executor::stream::{ExecutorStream, Questions};
+use crate::core::jobs::input::Limits;
+use crate::core::jobs::stream::{First, HomeStream};
+use crate::model::access::{ToTask, ToUser};
+use crate::model::cbor;
+use crate::model::folder::{FromFolder, ToFolder};
+use crate::model::grant::Grant;
+use crate::model::stream::{Frame, ToExecutor, ToHome};
+use crate::model::task::TaskId;
+use crate::model::time::Instant;
+use crate::model::transfer::{Permit, ToFetcher, ToSource};
+use crate::wire::stream::{Ends, split};
+
+/// A piece of a stream. The target adds the lengths, so that they fit after a mutation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Part {
+    /// A frame of `attach`, with its kind.
+    Attach(u8, ByteBuf),
+    /// A frame of data: its kind, offset and bytes.
+    Data(u8, u64, ByteBuf),
+    Message(ByteBuf),
+    /// Bytes without a length.
+    Raw(ByteBuf),
+}
+
+impl Part {
+    pub(super) fn message<M: Serialize + DeserializeOwned>(json: &Value) -> Self {
+        Self::Message(encoded(&example::<M>(json)))
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        let framed = |body: &[u8]| [&(body.len() as u32).to_be_bytes(), body].concat();
+        match self {
+            Self::Attach(kind, body) => [&[*kind][..], &framed(body)].concat(),
+            Self::Data(kind, offset, bytes) => {
+                framed(&[&[*kind][..], &offset.to_be_bytes(), bytes].concat())
+            }
+            Self::Message(message) => framed(&[&[0][..], message].concat()),
+            Self::Raw(bytes) => bytes.to_vec(),
+        }
+    }
+}
+
+/// A stream whose other end sends these parts, and discards what it gets.
+pub(super) fn ends(parts: &[Part]) -> Ends {
+    let bytes: Vec<u8> = parts.iter().flat_map(Part::bytes).collect();
+    split(Box::new(tokio::io::join(Cursor::new(bytes), tokio::io::sink())))
+}
+
+/// Who reads a stream.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Reader {
+    Attached,
+    Executor,
+    Fetcher,
+    Folder,
+    FolderClient,
+    Home,
+    Source,
+    Task,
+    User,
+}
+
+fn task() -> TaskId {
+    example(&json!({"job": 7, "attempt": 2}))
+}
+
+/// Whether each part is a frame.
+async fn read<M>(parts: &[Part], mut each: impl FnMut(Frame<M>)) -> bool
+where
+    M: Serialize + DeserializeOwned + PartialEq + Debug,
+{
+    let (mut reader, _writer) = ends(parts);
+    let mut frames = 0;
+    while let Ok(frame) = reader.next::<M>().await {
+        if let Frame::Control(message) = &frame {
+            assert_round_trip(message);
+        }
+        each(frame);
+        frames += 1;
+    }
+    frames >= parts.len()
+}
+
+async fn read_as_home(parts: &[Part]) -> bool {
+    let mut stream = HomeStream::new(Limits { frame: 16, window: 64 }, true);
+    assert!(stream.connected(task(), First::Attach { epoch: 1, secret: 5 }));
+    stream.input.push(&[0; 40]);
+    let receive = |frame| {
+        if let Frame::Control(ToHome::Ended { outcome, .. }) = &frame {
+            outcome.exit_code();
+        }
+        let _ = stream.receive(frame);
+        while stream.next_frame().is_some() || stream.take_piece().is_some() {}
+    };
+    read(parts, receive).await
+}
+
+async fn read_as_executor(parts: &[Part]) -> bool {
+    let mut stream = ExecutorStream::home(ToHome::Unknown, None);
+    let receive = |frame| {
+        if let Frame::Control(ToExecutor::Open(offer)) = &frame {
+            offer.batch.iter().filter(|it| it.is_valid()).for_each(|it| _ = it.iter().count());
+            if let Some(limit) = offer.start_limit() {
+                limit.killed_after();
+                Questions::new(limit).ask(Instant::ZERO);
+            }
+        }
+        let _ = stream.receive(frame);
+    };
+    read(parts, receive).await
+}
+
+fn read_as_attached(parts: &[Part]) -> bool {
+    let mut received: BytesMut = parts.iter().flat_map(Part::bytes).collect();
+    std::iter::from_fn(|| Frames.decode(&mut received).ok()?).count() >= parts.len()
+}
+
+pub(super) fn run(input: &[u8]) -> bool {
+    let Ok((reader, parts)) = cbor::decode::<(Reader, Vec<Part>)>(input) else { return false };
+    block_on(async {
+        match reader {
+            Reader::Attached => read_as_attached(&parts),
+            Reader::Executor => read_as_executor(&parts).await,
+            Reader::Fetcher => read::<ToFetcher>(&parts, drop).await,
+            Reader::Folder => read::<ToFolder>(&parts, drop).await,
+            Reader::FolderClient => read::<FromFolder>(&parts, drop).await,
+            Reader::Home => read_as_home(&parts).await,
+            Reader::Source => read::<ToSource>(&parts, drop).await,
+            Reader::Task => read::<ToTask>(&parts, drop).await,
+            Reader::User => read::<ToUser>(&parts, drop).await,
+        }
+    })
+}
+
+/// A stream for each message of a JSON array, with data after it.
+fn streams<M: Serialize + DeserializeOwned>(reader: Reader, messages: &Value) -> Vec<Vec<u8>> {
+    let data = Part::Data(2, 0, b"output".to_vec().into());
+    let stream = |message| cbor::encode(&(reader, [Part::message::<M>(message), data.clone()]));
+    messages.as_array().unwrap().iter().map(stream).collect()
+}
+
+fn offer() -> Value {
+    let node = key(1).id();
+    let hash = node.0;
+    let grant = key(1).sign::<Grant>(example(&json!({
+        "term": 3, "job": 7, "attempt": 2, "home": node, "node": node, "incarnation": 4,
+        "gpus": [["GPU-1", 9]], "key": {"term": 3, "seq": 4}, "ttl_ms": 20_000,
+    })));
+    let wanted = json!({"folder": "", "patterns": ["runs"], "bytes_max": 100});
+    let command = json!({
+        "args": ["python"], "env": [["A", "1"]], "chdir": "src", "stdin": true,
+        "time_limit": {"secs": 60, "warning": {"signal": 10, "before_secs": 5}},
+        "contact_limit": 300, "files": {"manifest": hash, "folder": "src"},
+        "data": [{"manifest": hash, "address": null, "path": "data"}],
+        "carried": {"wanted": wanted, "latest": hash}, "image": {"name": "busybox"},
+    });
+    let indexes = json!([{"first": 0, "last": 40, "step": 2}]);
+    json!({
+        "grant": grant, "owner": "ada", "name": "train", "home_name": "alpha", "follow": true,
+        "command": command, "epoch": 1, "secret": 5, "asks": true,
+        "batch": {"array": 8, "indexes": indexes, "first": 2, "count": 3, "tries": [1, 0]},
+        "team": {"job": 7, "rank": 0, "nodes": [{"name": "a", "addresses": ["::1"], "gpus": 1}]},
+    })
+}
+
+fn task_seeds() -> Vec<Vec<u8>> {
+    let task = task();
+    let offsets = json!({"stdout": 6, "stderr": 0});
+    let to_executor = json!([
+        {"Open": offer()}, "Acknowledge", "Figures", "StdinEof", {"Stop": {"now": true}},
+        {"Access": {"task": task, "to": {"Process": {"login": "ada"}}, "secret": 5}},
+        {"Attach": {"task": task, "follow": offsets}}, {"Files": {"tasks": [task]}},
+        {"HomeConfirmed": {"at": 7, "port": 29_500, "addresses": ["10.0.0.1"]}},
+        {"View": {"task": task, "stdout": 0, "stderr": null, "follow": true, "tail": 10}},
+    ]);
+    let to_home = json!([
+        {"Accepted": {"since": 5}}, "Accessed", "Enough", "Unknown", {"StdinTaken": 8},
+        {"Attached": {"since": 5, "stdin_taken": 4, "stdin_received": 8}},
+        {"ConfirmHome": {"at": 7}}, {"TailStart": offsets}, {"NoAccess": "PortClosed"},
+        {"Ended": {"outcome": {"kind": "signaled", "signal": 9}, "at": 9}},
+        {"Ended": {"outcome": {"kind": "failed", "why": "a", "time_limit_secs": 9}, "at": 9}},
+        {"Ended": {"outcome": {"kind": "batch", "ended": [[0, 20, 0], [265, 20, 0]]}, "at": 9}},
+        {"Gap": {"output": "stdout", "from": 0, "to": 9}}, {"Preparing": {"what": "torch"}},
+        {"Figures": [{"uuid": "GPU-1", "utilization": 3, "processes": [[1, 2]]}]},
+        {"Files": {"removed": [[task, "old"]]}},
+        {"Refused": {"kind": "old_term", "newest": 4}},
+    ]);
+    let size = json!({"rows": 24, "columns": 80});
+    let to_task = json!([
+        {"Run": {"args": ["sh"], "env": [["A", "1"]], "terminal": size}},
+        {"Ssh": {"key": "ssh-ed25519 AAAA"}}, {"Resize": size}, "InputEnd",
+    ]);
+    let to_user = json!([{"Ended": {"kind": "exited", "code": 3}}, {"Failed": "no"}, "Ready"]);
+    [
+        streams::<ToExecutor>(Reader::Executor, &to_executor),
+        streams::<ToHome>(Reader::Home, &to_home),
+        streams::<ToTask>(Reader::Task, &to_task),
+        streams::<ToUser>(Reader::User, &to_user),
+    ]
+    .concat()
+}
+
+fn file_seeds() -> Vec<Vec<u8>> {
+    let task = task();
+    let node = key(2).id();
+    let hash = node.0;
+    let permit = key(1).sign::<Permit>(example(&json!({"manifest": hash, "node": node})));
+    let to_source = json!([
+        {"ForJob": 7}, {"ForTask": task}, {"DataForTask": [task, hash]}, {"Permitted": permit},
+        {"Carry": {"job": 7, "manifest": hash}}, {"InTask": {"task": task, "secret": 5}},
+        {"Contents": {"entries": [[0, 2]], "skip": 1, "known": [4]}}, {"Changed": 1}, "Done",
+    ]);
+    let to_fetcher = json!([{"Sending": 6}, {"Known": 4}, {"Permit": permit}]);
+    let to_folder = json!([
+        {"List": "runs"}, {"Put": {"manifest": hash, "to": "a"}}, "Written",
+        {"Get": {"folder": "", "patterns": ["*.pt"], "changed": true, "bytes_max": 9}},
+    ]);
+    let entry = json!({"name": "a", "kind": "file", "size": 1, "modified": 5});
+    let from_folder = json!([
+        {"Listed": {"entries": [entry], "is_cut": false}}, {"Reading": 4}, {"Written": ["a"]},
+        {"Found": {"manifest": hash, "left_out": [["a", "a link"]]}},
+    ]);
+    [
+        streams::<ToSource>(Reader::Source, &to_source),
+        streams::<ToFetcher>(Reader::Fetcher, &to_fetcher),
+        streams::<ToFolder>(Reader::Folder, &to_folder),
+        streams::<FromFolder>(Reader::FolderClient, &from_folder),
+    ]
+    .concat()
+}
+
+pub(super) fn seeds() -> Vec<Vec<u8>> {
+    let mut seeds = [task_seeds(), file_seeds()].concat();
+    let frame = |kind, json: &Value| Part::Attach(kind, json.to_string().into_bytes().into());
+    let gap = frame(18, &json!({"output": "stdout", "from": 0, "to": 9}));
+    let jobs: Vec<Value> = serde_json::from_str(include_str!("../cli/golden/jobs.json")).unwrap();
+    for job in &jobs {
+        let parts = [frame(16, &json!("output")), gap.clone(), frame(19, job)];
+        seeds.push(cbor::encode(&(Reader::Attached, parts)));
+    }
+    let done = Part::message::<ToSource>(&json!("Done"));
+    for (reader, part) in [(Reader::Attached, gap), (Reader::Source, done)] {
+        seeds.push(cbor::encode(&(reader, [Part::Raw(part.bytes().into())])));
+    }
+    seeds
+}
