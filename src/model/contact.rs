@@ -27,7 +27,8 @@ impl ContactLimit {
 
     /// After this time without an answer, the task gets SIGTERM.
     pub const fn time(self) -> Duration {
-        Duration::from_secs(self.0)
+        // The limit comes from another node, and the multiples below must not overflow.
+        Duration::from_secs(if self.0 < Self::MAX.0 { self.0 } else { Self::MAX.0 })
     }
 
     /// How often the executor asks.

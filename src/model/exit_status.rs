@@ -28,7 +28,7 @@ impl ExitStatus {
         match self {
             Self::Code(code) => code,
             Self::Lost => 1,
-            Self::Signal(signal) => 128 + signal,
+            Self::Signal(signal) => signal.saturating_add(128),
             Self::TimeLimit => 124,
         }
     }
@@ -49,7 +49,7 @@ impl From<ExitStatus> for i32 {
     fn from(status: ExitStatus) -> Self {
         match status {
             ExitStatus::Code(code) => code,
-            status => UNUSUAL + status.exit_code(),
+            status => UNUSUAL.saturating_add(status.exit_code()),
         }
     }
 }

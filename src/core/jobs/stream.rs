@@ -161,7 +161,8 @@ impl HomeStream {
         let Some(task) = self.task.filter(|_| self.is_open) else { return Ok(None) };
         let message = match frame {
             Frame::Data { output: Some(output), offset, bytes } => {
-                let end = offset + bytes.len() as u64;
+                let end = offset.checked_add(bytes.len() as u64);
+                let end = end.ok_or(ProtocolError("output at a wrong offset"))?;
                 self.pass(task, output, (offset, end), Piece::Data(output, bytes))?;
                 return Ok(None);
             }
