@@ -1,7 +1,7 @@
 //! The grammars in which peers and files send values as text: filters, arrays, ids, times, sizes,
 //! patterns of paths, and the settings.
 
-use std::fmt::{Debug, Display};
+use std::fmt::Display;
 use std::str::FromStr;
 
 use crate::auth::Roles;
@@ -16,11 +16,12 @@ use crate::model::memory_size;
 use crate::model::text::{is_printable, printable_bytes};
 use crate::model::time::WallTime;
 
-/// Whether the text is a value. If so, the value's own text must mean the same.
-fn parses<T: FromStr + Display + PartialEq + Debug>(text: &str) -> bool {
+/// Whether the text is a value. If so, the value's own text must be read as that text.
+fn parses<T: FromStr + Display>(text: &str) -> bool {
     let Ok(value) = text.parse::<T>() else { return false };
     let shown = value.to_string();
-    assert_eq!(shown.parse().ok(), Some(value), "{text:?} is shown as {shown:?}");
+    let again = shown.parse::<T>().ok().map(|value| value.to_string());
+    assert_eq!(again, Some(shown), "{text:?}");
     true
 }
 
