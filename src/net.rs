@@ -7,6 +7,7 @@
 mod address;
 mod admission;
 mod behaviour;
+mod budget;
 mod connection_stream;
 mod dialer;
 mod frames;
@@ -15,28 +16,36 @@ mod link;
 mod pending;
 mod port;
 mod presence;
+mod quic;
+mod requests;
 mod streams;
 mod swarm_task;
 mod tcp_keepalive;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod unadmitted;
 mod write_buffer;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use libp2p::Multiaddr;
+use libp2p::gossipsub::{MessageAcceptance, MessageId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 pub use self::address::{is_link_local, is_loopback};
 pub use self::admission::{Admission, Admitted};
+pub(crate) use self::budget::Findings;
+pub use self::budget::{Limit, Receipt};
 use self::connection_stream::ConnectionStream;
 pub(crate) use self::port::tcp as tcp_address;
+pub(crate) use self::requests::Requests;
 use crate::core::mesh::message::{Gossip, Message};
 use crate::core::policy::Rights;
 use crate::model::id::{MeshId, NodeId};
+use crate::wire::stream::FrameRoom;
 
 /// A stream to a peer, for use with tokio.
 pub type PeerStream = Compat<ConnectionStream>;
@@ -111,6 +120,15 @@ pub enum Event {
     },
     /// A gossip message.
     Gossiped(Gossip),
+    /// A peer has reached a limit. Comes again whenever the count has doubled.
+    Limited {
+        /// The peer; `None` for connections that are not admitted.
+        peer: Option<NodeId>,
+        /// The limit.
+        limit: Limit,
+        /// How often it was reached.
+        count: u64,
+    },
     /// A link is open, so messages can be sent. Comes again if the peer reconnects.
     Linked {
         /// The peer.
@@ -148,6 +166,9 @@ pub enum Event {
         /// The stream.
         stream: PeerStream,
     },
+    /// [`Self::Gossiped`] or [`Self::Received`] for the daemon, which checks the message and then
+    /// settles the receipt. The events of [`start`] contain only the inner event.
+    Unchecked(Box<Self>, Receipt),
     /// A link was lost.
     Unlinked(NodeId),
 }
@@ -180,6 +201,7 @@ enum Command {
     DialThrough(NodeId, Vec<NodeId>),
     Gossip(Gossip),
     Disconnect(NodeId, Option<oneshot::Sender<()>>),
+    Judge(NodeId, MessageId, MessageAcceptance),
     Open(NodeId, &'static str, oneshot::Sender<Result<ConnectionStream, NetError>>),
     Send(NodeId, Message),
     Stop,
@@ -191,28 +213,77 @@ pub struct Handle {
     commands: mpsc::Sender<Command>,
     /// Commands that were dropped because the queue was full.
     dropped: Arc<AtomicU64>,
-    admitted_peers: admission::AdmittedPeers,
+    shared: swarm_task::Shared,
 }
 
-/// Starts the network on the current tokio runtime.
+/// Starts the network on the current tokio runtime. It forwards all gossip that is correctly
+/// signed.
 ///
 /// # Errors
 /// If the swarm cannot be built, or none of the addresses works.
 pub fn start(config: Config) -> anyhow::Result<(Handle, mpsc::Receiver<Event>)> {
+    let (handle, mut unchecked) = start_unchecked(config)?;
+    let (events_out, events) = mpsc::channel(EVENTS_MAX);
+    // Weak, because the network stops when its last handle is dropped.
+    let commands = handle.commands.downgrade();
+    tokio::spawn(async move {
+        while let Some(mut event) = unchecked.recv().await {
+            if let Event::Unchecked(inner, receipt) = event {
+                if let Some((commands, judge)) = commands.upgrade().zip(judge(receipt, true)) {
+                    let _ = commands.try_send(judge);
+                }
+                event = *inner;
+            }
+            if events_out.send(event).await.is_err() {
+                break;
+            }
+        }
+    });
+    Ok((handle, events))
+}
+
+/// Like [`start`], but messages come as [`Event::Unchecked`], for [`Handle::settle`].
+pub(crate) fn start_unchecked(config: Config) -> anyhow::Result<(Handle, mpsc::Receiver<Event>)> {
     let (commands, commands_in) = mpsc::channel(COMMANDS_MAX);
     let (events_out, events) = mpsc::channel(EVENTS_MAX);
-    let admitted_peers = admission::AdmittedPeers::default();
-    let task = swarm_task::SwarmTask::new(
-        config,
-        admitted_peers.clone(),
-        commands.downgrade(),
-        events_out,
-    )?;
+    let shared = swarm_task::Shared {
+        admitted_peers: admission::AdmittedPeers::default(),
+        budgets: budget::Budgets::new(events_out.downgrade()),
+        is_behind_router: Arc::new(AtomicBool::new(false)),
+    };
+    let task =
+        swarm_task::SwarmTask::new(config, shared.clone(), commands.downgrade(), events_out)?;
     tokio::spawn(task.run(commands_in));
-    Ok((Handle { commands, dropped: Arc::default(), admitted_peers }, events))
+    Ok((Handle { commands, dropped: Arc::default(), shared }, events))
+}
+
+/// The command that forwards or drops the message of a receipt, if it is gossip.
+fn judge(receipt: Receipt, is_accepted: bool) -> Option<Command> {
+    let verdict = if is_accepted { MessageAcceptance::Accept } else { MessageAcceptance::Ignore };
+    Some(Command::Judge(receipt.peer()?, receipt.gossip?, verdict))
 }
 
 impl Handle {
+    /// Charges a peer for a message that was checked, and forwards accepted gossip.
+    pub(crate) fn settle(&self, receipt: Receipt, findings: Findings) {
+        if let (true, Some(peer)) = (receipt.pay(findings), receipt.peer()) {
+            self.disconnect(peer);
+        }
+        if let Some(judge) = judge(receipt, findings.is_accepted) {
+            self.command(judge);
+        }
+    }
+
+    /// The memory for large frames on the streams that a peer opens.
+    pub(crate) fn frame_room(&self, peer: NodeId) -> Arc<dyn FrameRoom> {
+        self.shared.budgets.of(peer)
+    }
+
+    /// Whether this node is behind a router. A failed dial is then followed by one through a relay.
+    pub(crate) fn is_behind_router(&self) -> bool {
+        self.shared.is_behind_router.load(Ordering::Relaxed)
+    }
+
     /// Sends a message over the link to a peer. Never blocks: drops the message if it cannot be
     /// sent.
     pub fn send(&self, to: NodeId, message: Message) {
@@ -249,7 +320,7 @@ impl Handle {
 
     /// A peer's rights; `None` if it is not connected.
     pub fn rights(&self, peer: NodeId) -> Option<Rights> {
-        Some(self.admitted_peers.find(peer)?.admitted.rights)
+        Some(self.shared.admitted_peers.find(peer)?.admitted.rights)
     }
 
     /// Closes all connections to a peer.

@@ -8,6 +8,7 @@
 //! | [`FILES`] | one substream for each transfer | [`task`] frames: the files of a job |
 //! | [`API`] | one substream for each request | HTTP/1.1: requests about the jobs of a home |
 //! | [`PRESENCE`] | one substream for each request | [`Presence`]: is the peer still there? |
+//! | `OBSERVED` | one substream for each address | the address at which the sender sees the receiver |
 //! | [`gossip_topic`] | gossipsub | [`Gossip`] |
 //!
 //! A change of meaning gets a new version in the protocol's name. A peer that does not know it
@@ -41,6 +42,10 @@ pub const FILES: &str = "/gpuvine/files/1";
 
 /// The protocol that checks whether a peer is still there.
 pub const PRESENCE: &str = "/gpuvine/presence/1";
+
+/// The protocol that tells a peer at which address it is seen.
+#[cfg(feature = "daemon")]
+pub(crate) const OBSERVED: &str = "/gpuvine/observed/1";
 
 /// The gossipsub topic of a mesh.
 pub fn gossip_topic(mesh: MeshId) -> String {

@@ -1,5 +1,6 @@
-//! Notes for the operator in `gpuvine status`: problems at the start, refused peers and, for a node
-//! that is joining, which addresses it has tried and why they failed.
+//! Notes for the operator in `gpuvine status`: problems at the start, refused peers, peers at
+//! their limits and, for a node that is joining, which addresses it has tried and why they
+//! failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +9,7 @@ use libp2p::Multiaddr;
 use crate::api::messages;
 use crate::auth::AuthError;
 use crate::model::id::{MeshId, NodeId};
+use crate::net::Limit;
 
 /// Maximum numbers of refusals (the latest for each peer) and of tried addresses.
 const REFUSALS_MAX: usize = 10;
@@ -17,6 +19,8 @@ const TRIED_MAX: usize = 8;
 pub(super) struct Diagnostics {
     start: Vec<String>,
     refusals: Vec<(String, String)>,
+    /// The limits that peers have reached, and how often; the latest [`REFUSALS_MAX`].
+    limits: Vec<(Option<NodeId>, Limit, u64)>,
     joining: Option<Joining>,
     /// Whether a member says that this node was expelled from the mesh.
     is_expelled: bool,
@@ -38,7 +42,7 @@ impl Diagnostics {
     pub(super) fn new(start: Vec<String>, joining: Option<(MeshId, BTreeSet<NodeId>)>) -> Self {
         let tried = BTreeMap::new();
         let joining = joining.map(|(mesh, inviters)| Joining { mesh, inviters, tried });
-        Self { start, refusals: Vec::new(), joining, is_expelled: false }
+        Self { start, refusals: Vec::new(), limits: Vec::new(), joining, is_expelled: false }
     }
 
     /// Marks the node as admitted. Returns whether it was joining before.
@@ -97,6 +101,15 @@ impl Diagnostics {
         }
     }
 
+    /// Records how often a peer has reached a limit; `None` stands for all strangers.
+    pub(super) fn limited(&mut self, peer: Option<NodeId>, limit: Limit, count: u64) {
+        self.limits.retain(|known| (known.0, known.1) != (peer, limit));
+        self.limits.push((peer, limit, count));
+        if self.limits.len() > REFUSALS_MAX {
+            self.limits.remove(0);
+        }
+    }
+
     /// Whether this node was expelled from the mesh.
     pub(super) fn is_expelled(&self) -> bool {
         self.is_expelled
@@ -111,7 +124,14 @@ impl Diagnostics {
     /// All notes, the most important first.
     pub(super) fn all(&self) -> impl Iterator<Item = String> {
         let refusals = self.refusals.iter().map(|(who, why)| format!("{who}: {why}"));
-        self.start.iter().cloned().chain(self.not_admitted()).chain(refusals)
+        let limits = self.limits.iter().map(|(peer, limit, count)| {
+            let who = peer.map_or_else(|| "strangers".to_owned(), NodeId::short);
+            match count {
+                1 => format!("{who} {limit}"),
+                _ => format!("{who} {limit} (at least {count} times)"),
+            }
+        });
+        self.start.iter().cloned().chain(self.not_admitted()).chain(refusals).chain(limits)
     }
 }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 
 use super::admission::AdmissionPolicy;
+use crate::auth::AuthError;
 use crate::core::jobs;
 use crate::core::mesh::election::{self, Claim};
 use crate::core::mesh::message::{Gossip, Message};
@@ -30,6 +31,7 @@ use crate::model::limits::NODES_MAX;
 use crate::model::report::Report;
 use crate::model::signed::Signed;
 use crate::model::time::Instant;
+use crate::net::Findings;
 
 /// Maximum number of claims that are held back. Later ones are dropped; they are sent again.
 const CLAIMS_MAX: usize = 16;
@@ -110,8 +112,9 @@ impl MemberFilter {
         std::mem::take(&mut self.expelled)
     }
 
-    /// Returns the inputs for the core that result from one message, in order.
-    pub(super) fn filter(&mut self, node: &Node, mut said: Input) -> Vec<Input> {
+    /// Returns the inputs for the core that result from one message, in order, and what the check
+    /// has found.
+    pub(super) fn filter(&mut self, node: &Node, mut said: Input) -> (Vec<Input>, Findings) {
         let mut extra = ExtraInputs::default();
         let passes = match &mut said {
             Input::Gossiped(Gossip::Report(report)) => self.report(node, report, &mut extra),
@@ -127,15 +130,16 @@ impl MemberFilter {
                     && self.control(node, &relayed.value().message, &mut extra)
             }
             Input::Received(_, Message::Repair(repair::Message::Reports { reports, .. })) => {
+                reports.truncate(repair::PAGE);
                 reports.retain(|report| self.report(node, report, &mut extra));
                 true
             }
             _ => true,
         };
-        let ExtraInputs { mut before, after } = extra;
+        let ExtraInputs { mut before, after, findings } = extra;
         before.extend(passes.then_some(said));
         before.extend(after);
-        before
+        (before, Findings { is_accepted: passes, ..findings })
     }
 
     fn control(
@@ -180,6 +184,8 @@ impl MemberFilter {
             }
             Err(why) => {
                 tracing::debug!(node = %about.short(), why, "a report is dropped");
+                extra.findings.bad_proofs += 1;
+                extra.findings.expelled += u32::from(why == AuthError::Expelled.to_string());
                 self.proven.remove(&about);
                 if is_known(node, about) {
                     // It has lost its membership: it may neither submit jobs nor run tasks.
@@ -213,11 +219,12 @@ impl MemberFilter {
     }
 }
 
-/// Extra inputs for the core, before and after a message.
+/// Extra inputs for the core, before and after a message, and its bad proofs.
 #[derive(Default)]
 struct ExtraInputs {
     before: Vec<Input>,
     after: Vec<Input>,
+    findings: Findings,
 }
 
 /// Whether a node has proven that it is a member. Only members are in the directory or have links.

@@ -18,13 +18,50 @@ pub const ADMIT_MAX: usize = 32 * 1024;
 /// Nesting depth of a message. Ours have at most a dozen levels.
 pub const DEPTH_MAX: usize = 64;
 
-/// Messages from one peer that are handled per second. Above that, reading pauses, and the peer
-/// queues its messages and drops what does not fit. A home that runs 200 short tasks per second
-/// sends 1,600.
+/// Bytes of a message that count as one unit of work: about one report, and so one signature. A
+/// smaller message counts as one unit too.
+pub const WORK_BYTES: usize = 2 * 1024;
+
+/// Units of work that a refused proof of membership costs its sender.
+pub const BAD_PROOF_WORK: u32 = 16;
+
+/// Units of work from one peer's links that are handled per second. Above that, reading pauses, and
+/// the peer queues its messages and drops what does not fit. A home that runs 200 short tasks per
+/// second sends 1,600.
 pub const LINK_RATE: u32 = 4_000;
 
-/// Messages from one peer that are handled in one burst.
+/// Units of work from one peer's links that are handled in one burst.
 pub const LINK_BURST: u32 = 8_000;
+
+/// Messages from one peer's links that wait for the event loop; together they have at most
+/// [`LINK_FRAME_MAX`] bytes. So the messages of other peers never wait long.
+pub const UNHANDLED_MAX: usize = 64;
+
+/// Units of work from one peer's gossip per second. Above that, its gossip is
+/// dropped, and other peers or repair bring the reports. Gossipsub keeps each message for 25 s.
+pub const GOSSIP_RATE: u32 = 512;
+
+/// The burst of [`GOSSIP_RATE`].
+pub const GOSSIP_BURST: u32 = 2_048;
+
+/// Invalid proofs of membership on one peer's links per second. Above that, it is
+/// disconnected. An honest peer sends a few with each repair, if it has not heard yet that a ticket
+/// was used twice.
+pub const FAULT_RATE: u32 = 16;
+
+/// The burst of [`FAULT_RATE`].
+pub const FAULT_BURST: u32 = 256;
+
+/// How long a peer that was disconnected for its faults may not connect.
+pub const BARRED_FOR: Duration = Duration::from_secs(60);
+
+/// Bytes of large frames and of requests that may be arriving on all streams that one peer has
+/// opened: ten of the largest frames. The stream of a further one is closed. Frames of input and
+/// output do not count.
+pub const UNFINISHED_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Bytes that a connection can make this node buffer before it is admitted.
+pub const UNADMITTED_BYTES_MAX: usize = 2 * ADMIT_MAX;
 
 /// Messages that wait for one slow peer. Further messages are dropped and counted. SWIM, repair and
 /// repeated requests tolerate that.
@@ -46,6 +83,13 @@ pub const LINK_SILENCE: Duration = Duration::from_secs(10);
 /// A connection that is idle for this long is probed.
 pub const LINK_PROBE: Duration = Duration::from_secs(4);
 
+/// [`LINK_SILENCE`] of a QUIC connection through a punched hole. It breaks when
+/// one of the routers gets a new address, and a relay can replace it at once.
+pub const PUNCHED_SILENCE: Duration = Duration::from_secs(4);
+
+/// [`LINK_PROBE`] of such a connection.
+pub const PUNCHED_PROBE: Duration = Duration::from_secs(1);
+
 /// How long opening a stream on an existing connection may take.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -56,10 +100,11 @@ pub const PRESENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of a presence statement, with an address.
 pub const PRESENCE_MAX: usize = 2 * 1024;
 
-/// Incoming connections that are being set up. Limits a flood of half-open connections.
+/// Incoming connections that are being set up. A further one replaces an old one.
 pub const PENDING_IN_MAX: u32 = 128;
 
-/// Those of them that come from one address. Many nodes may share it behind a router.
+/// Places that four addresses keep each when they compete for all of [`PENDING_IN_MAX`].
+#[deprecated = "one address may use all places that no other address needs"]
 pub const PENDING_PER_ADDRESS_MAX: usize = 32;
 
 /// Connections with all peers.

@@ -1,5 +1,7 @@
 //! Conversions between libp2p's peer ids and node ids, and helpers for addresses.
 
+use std::net::{IpAddr, SocketAddr};
+
 use libp2p::core::ConnectedPoint;
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
@@ -42,6 +44,31 @@ pub(super) fn remote(point: &ConnectedPoint) -> Multiaddr {
         }
         _ => point.get_remote_address().clone(),
     }
+}
+
+/// The IP address that an address begins with.
+pub(super) fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+    match address.iter().next()? {
+        Protocol::Ip4(ip) => Some(ip.into()),
+        Protocol::Ip6(ip) => Some(ip.into()),
+        _ => None,
+    }
+}
+
+/// The socket of a QUIC address; `None` for other addresses, also for relayed ones.
+pub(super) fn quic_socket(address: &Multiaddr) -> Option<SocketAddr> {
+    match address.iter().skip(1).collect::<Vec<_>>()[..] {
+        [Protocol::Udp(port), Protocol::QuicV1]
+        | [Protocol::Udp(port), Protocol::QuicV1, Protocol::P2p(_)] => {
+            Some(SocketAddr::new(ip_of(address)?, port))
+        }
+        _ => None,
+    }
+}
+
+/// The QUIC address of a socket.
+pub(super) fn quic_address(socket: SocketAddr) -> Multiaddr {
+    Multiaddr::from(socket.ip()).with(Protocol::Udp(socket.port())).with(Protocol::QuicV1)
 }
 
 /// Whether an address is only reachable from the same machine.

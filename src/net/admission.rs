@@ -15,19 +15,21 @@ use std::task::Poll;
 
 use futures::future::poll_fn;
 use futures::{AsyncReadExt as _, AsyncWriteExt as _, FutureExt as _};
-use libp2p::core::ConnectedPoint;
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt as _, SubstreamBox};
+use libp2p::core::{ConnectedPoint, Endpoint};
 use libp2p::{Multiaddr, PeerId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::address::{node_of, remote, split_peer};
+use super::budget::Budgets;
 use super::frames::{read_frame, write_frame};
+use super::unadmitted::Unadmitted;
 use super::{Command, Event, presence};
 use crate::core::mesh::duplicate::{Presence, Verdict};
 use crate::core::policy::Rights;
 use crate::model::id::NodeId;
-use crate::model::limits::{ADMIT_MAX, ADMIT_TIMEOUT, PRESENCE_MAX};
+use crate::model::limits::{ADMIT_MAX, ADMIT_TIMEOUT, BARRED_FOR, PRESENCE_MAX};
 use crate::model::signed::Signed;
 use crate::model::text::printable;
 use crate::wire::ADMIT;
@@ -113,8 +115,9 @@ const SENTENCE_MAX: usize = 1_024;
 pub(super) struct Admitter {
     pub(super) admission: Arc<dyn Admission>,
     pub(super) admitted_peers: AdmittedPeers,
+    pub(super) budgets: Budgets,
     pub(super) commands: mpsc::WeakSender<Command>,
-    /// Refusals are sent here if there is room; they are always logged.
+    /// Refusals are sent here if there is room.
     pub(super) events: mpsc::Sender<Event>,
 }
 
@@ -167,9 +170,12 @@ impl Admitter {
     pub(super) async fn admit(
         self,
         peer: PeerId,
-        mut muxer: StreamMuxerBox,
+        connection: Unadmitted,
         point: ConnectedPoint,
     ) -> Result<(PeerId, StreamMuxerBox), AdmitError> {
+        let Unadmitted { mut muxer, widen } = connection;
+        // When a hole is punched, both sides dial, and one of them acts as the listener.
+        let dials = matches!(point, ConnectedPoint::Dialer { role_override: Endpoint::Dialer, .. });
         let address = remote(&point);
         let wanted = split_peer(address.clone()).0.filter(|_| point.is_dialer());
         if wanted.is_some_and(|wanted| wanted != peer) {
@@ -178,7 +184,7 @@ impl Admitter {
         }
         let result = match node_of(&peer) {
             Some(node) => {
-                let exchange = self.exchange(node, point.is_dialer(), &address, &mut muxer);
+                let exchange = self.exchange(node, dials, &address, &mut muxer);
                 let result = tokio::time::timeout(ADMIT_TIMEOUT, exchange).await;
                 result.unwrap_or(Err(AdmitError::Timeout)).and_then(|admitted| {
                     let address = address.clone();
@@ -188,7 +194,9 @@ impl Admitter {
             None => Err(AdmitError::RefusedHere("its key is not an ed25519 key".into())),
         };
         if let Err(error) = result {
-            tracing::warn!(%peer, %address, %error, "a peer was not admitted");
+            if self.budgets.strangers.may_log() {
+                tracing::warn!(%peer, %address, %error, "a peer was not admitted");
+            }
             let _ = self.events.try_send(Event::Refused {
                 peer: node_of(&peer),
                 address,
@@ -197,6 +205,7 @@ impl Admitter {
             });
             return Err(error);
         }
+        widen();
         Ok((peer, muxer))
     }
 
@@ -255,6 +264,7 @@ impl Admitter {
         self.read_verdict(stream).await?;
         let word = read_frame(stream, ADMIT_MAX).await?;
         let admitted = self.admission.accept(peer, &word).map_err(AdmitError::RefusedHere)?;
+        self.check_barred(peer)?;
         self.check_duplicate(peer, at, &admitted).await?;
         stream.write_all(&[WELCOME]).await?;
         stream.flush().await?;
@@ -275,12 +285,18 @@ impl Admitter {
         let word = read_frame(stream, ADMIT_MAX).await?;
         let (admitted, welcome) =
             self.admission.welcome(peer, &word).map_err(AdmitError::RefusedHere)?;
+        self.check_barred(peer)?;
         self.check_duplicate(peer, at, &admitted).await?;
         stream.write_all(&[WELCOME]).await?;
         write_frame(stream, &welcome).await?;
         stream.flush().await?;
         self.read_verdict(stream).await?;
         Ok(admitted)
+    }
+
+    fn check_barred(&self, peer: NodeId) -> Result<(), AdmitError> {
+        let Some(limit) = self.budgets.of(peer).barred() else { return Ok(()) };
+        Err(AdmitError::RefusedHere(format!("it {limit} for {} s", BARRED_FOR.as_secs())))
     }
 
     /// Checks that no other machine with the peer's identity is connected. An old connection that

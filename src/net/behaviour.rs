@@ -1,36 +1,35 @@
 //! Builds the swarm: transports and protocols.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use libp2p::core::Transport as _;
-use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::timeout::TransportTimeout;
 use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::{Swarm, connection_limits, gossipsub, mdns, quic, relay, swarm, tcp, yamux};
+use libp2p::{Swarm, connection_limits, dcutr, gossipsub, mdns, relay, swarm, tcp};
 
 use super::admission::Admitter;
 use super::pending::Pending;
+use super::quic::Quic;
 use super::streams::Streams;
 use super::tls::Tls;
+use super::unadmitted::Yamux;
 use super::write_buffer::{GatheredTls, reading};
 use super::{Config, gossip, tcp_keepalive};
-use crate::model::limits::{
-    CONNECT_TIMEOUT, CONNECTIONS_MAX, LINK_PROBE, LINK_SILENCE, PENDING_IN_MAX, PER_PEER_MAX,
-    QUIC_STREAM_WINDOW, QUIC_WINDOW, RELAYED_PER_PEER_MAX, STREAMS_MAX,
-};
+use crate::model::limits::{CONNECT_TIMEOUT, CONNECTIONS_MAX, PER_PEER_MAX, RELAYED_PER_PEER_MAX};
 
-/// The protocols of a node. Their order does not matter.
+/// The protocols of a node. The limits come first, so that no other sees a refused connection.
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     pub(super) limits: connection_limits::Behaviour,
-    pub(super) pending: Pending,
     pub(super) gossip: gossipsub::Behaviour,
     pub(super) mdns: Toggle<mdns::tokio::Behaviour>,
+    pub(super) punching: dcutr::Behaviour,
     pub(super) relay: relay::Behaviour,
     pub(super) relay_client: relay::client::Behaviour,
     pub(super) streams: Streams,
@@ -51,8 +50,6 @@ pub(super) fn swarm(
     admitter: Admitter,
 ) -> Result<Swarm<Behaviour>> {
     let tls = Tls::new(keypair).context("TLS cannot be set up")?;
-    let mut muxer = yamux::Config::default();
-    muxer.set_max_num_streams(STREAMS_MAX);
     let peer = keypair.public().to_peer_id();
     let (relayed, relay_client) = relay::client::new(peer);
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
@@ -60,25 +57,17 @@ pub(super) fn swarm(
         .or_transport(relayed.map(|stream, _| reading(stream)))
         .upgrade(Version::V1Lazy)
         .authenticate(GatheredTls(tls))
-        .multiplex(muxer)
-        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
-    let mut settings = quic::Config::new(keypair);
-    settings.handshake_timeout = Duration::from_secs(5);
-    settings.keep_alive_interval = LINK_PROBE;
-    settings.max_idle_timeout = u32::try_from(LINK_SILENCE.as_millis()).unwrap_or(u32::MAX);
-    settings.max_concurrent_stream_limit = u32::try_from(STREAMS_MAX).unwrap_or(u32::MAX);
-    settings.max_stream_data = QUIC_STREAM_WINDOW;
-    settings.max_connection_data = QUIC_WINDOW;
-    let quic = quic::tokio::Transport::new(settings)
-        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
+        .multiplex(Yamux);
+    let quic = Quic::new(keypair, &config.seed).context("QUIC cannot be set up")?;
+    let strangers = Arc::clone(&admitter.budgets.strangers);
     let transport = quic
         .or_transport(tcp)
         .map(|either, _| either.into_inner())
         .and_then(move |(peer, muxer), point| admitter.admit(peer, muxer, point));
     let transport = TransportTimeout::new(transport, CONNECT_TIMEOUT).boxed();
+    let transport = Pending::new(transport, strangers).boxed();
 
     let limits = connection_limits::ConnectionLimits::default()
-        .with_max_pending_incoming(Some(PENDING_IN_MAX))
         .with_max_established_per_peer(Some(PER_PEER_MAX))
         .with_max_established(Some(CONNECTIONS_MAX));
     let mdns = config
@@ -87,9 +76,9 @@ pub(super) fn swarm(
         .transpose()?;
     let behaviour = Behaviour {
         limits: connection_limits::Behaviour::new(limits),
-        pending: Pending::default(),
         gossip: gossip::behaviour(config.mesh).context("gossip cannot be set up")?,
         mdns: mdns.into(),
+        punching: dcutr::Behaviour::new(peer),
         relay: relay::Behaviour::new(peer, relaying(config.relayed_max)),
         relay_client,
         streams: Streams::default(),

@@ -4,22 +4,19 @@
 //! protocols on a link tolerate loss: SWIM, repair, and requests that are repeated. If a peer sends
 //! too much, this node reads more slowly, so the peer's own queue fills up.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::AsyncWriteExt as _;
-use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::Event;
+use super::budget::Budget;
 use super::connection_stream::ConnectionStream;
 use super::frames::{read_frame, write_frame};
 use crate::core::mesh::message::Message;
 use crate::model::id::NodeId;
-use crate::model::limits::{
-    LINK_BURST, LINK_FRAME_MAX, LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MAX, LINK_RATE,
-};
+use crate::model::limits::{LINK_FRAME_MAX, LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MAX};
 use crate::wire::codec::{self, DecodeError};
 
 /// The outgoing side of a link.
@@ -92,21 +89,11 @@ impl Skipped {
     }
 }
 
-/// Limits the rate of a peer's messages, over all its links.
-pub(super) type Pace = Arc<DefaultDirectRateLimiter>;
-
-/// The rate limit for a new peer.
-pub(super) fn pace() -> Pace {
-    let rate = NonZeroU32::new(LINK_RATE).unwrap_or(NonZeroU32::MIN);
-    let burst = NonZeroU32::new(LINK_BURST).unwrap_or(NonZeroU32::MIN);
-    Arc::new(RateLimiter::direct(Quota::per_second(rate).allow_burst(burst)))
-}
-
 /// Reads a peer's messages until the stream ends or something else than a message comes.
 pub(super) async fn read(
     from: NodeId,
     mut stream: ConnectionStream,
-    pace: Pace,
+    budget: Arc<Budget>,
     skipped: Skipped,
     events: mpsc::Sender<Event>,
 ) {
@@ -118,7 +105,7 @@ pub(super) async fn read(
                 return;
             }
         };
-        pace.until_ready().await;
+        let receipt = budget.message(frame.len()).await;
         let message = match codec::decode(&frame) {
             Ok(message) => message,
             Err(DecodeError::Unknown(why)) => {
@@ -131,7 +118,8 @@ pub(super) async fn read(
                 return;
             }
         };
-        if events.send(Event::Received(from, message)).await.is_err() {
+        let received = Box::new(Event::Received(from, message));
+        if events.send(Event::Unchecked(received, receipt)).await.is_err() {
             return;
         }
     }

@@ -1,129 +1,146 @@
-//! Limits how many connections from one address are being set up at the same time.
+//! Limits the incoming connections that are being set up.
 //!
-//! Without this, one machine that opens connections and stays silent keeps all others out: there
-//! are only [`PENDING_IN_MAX`](crate::model::limits::PENDING_IN_MAX) places.
+//! There are [`PENDING_IN_MAX`] places. If all are taken, a new connection replaces the oldest one
+//! of the address that has the most. So connections that never finish keep nobody out, and a
+//! machine that opens many only replaces its own.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::io;
 use std::net::{IpAddr, Ipv6Addr};
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
-use libp2p::PeerId;
-use libp2p::core::transport::PortUse;
-use libp2p::core::{Endpoint, Multiaddr};
-use libp2p::multiaddr::Protocol;
-use libp2p::swarm::behaviour::ListenFailure;
-use libp2p::swarm::{
-    ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
-    THandlerOutEvent, ToSwarm, dummy,
-};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use libp2p::core::transport::{Boxed, DialOpts, ListenerId, TransportEvent};
+use libp2p::{Multiaddr, Transport, TransportError};
+use tokio::sync::oneshot;
 
-use crate::model::limits::PENDING_PER_ADDRESS_MAX;
+use super::address::{ip_of, is_relayed};
+use super::budget::{Budget, Limit};
+use crate::model::limits::PENDING_IN_MAX;
 
-/// The connections that are being set up, and where they come from.
-#[derive(Debug, Default)]
-pub(super) struct Pending(BTreeMap<ConnectionId, IpAddr>);
+/// A transport whose incoming connections need a place until they are admitted.
+pub(super) struct Pending<O> {
+    transport: Boxed<O>,
+    places: Places,
+    strangers: Arc<Budget>,
+}
 
-/// There are too many from this address.
-#[derive(Debug, thiserror::Error)]
-#[error("{PENDING_PER_ADDRESS_MAX} connections from {0} are already being set up")]
-struct TooMany(IpAddr);
+/// Where each connection comes from, oldest first. Dropping a sender closes its connection.
+#[derive(Default)]
+struct Places(Vec<(Option<IpAddr>, oneshot::Sender<()>)>);
 
-impl Pending {
-    fn add(&mut self, connection: ConnectionId, from: &Multiaddr) -> Result<(), TooMany> {
-        let Some(from) = source(from) else { return Ok(()) };
-        if self.0.values().filter(|it| **it == from).count() >= PENDING_PER_ADDRESS_MAX {
-            return Err(TooMany(from));
+impl Places {
+    /// Frees a place if there is none. Returns whether a connection was closed for that.
+    fn make_room(&mut self) -> bool {
+        self.0.retain(|(_, connection)| !connection.is_closed());
+        if self.0.len() < PENDING_IN_MAX as usize {
+            return false;
         }
-        self.0.insert(connection, from);
-        Ok(())
+        let mut counts = BTreeMap::<_, usize>::new();
+        self.0.iter().for_each(|(from, _)| *counts.entry(*from).or_default() += 1);
+        let most = counts.values().max();
+        let oldest = self.0.iter().position(|(from, _)| counts.get(from) == most);
+        oldest.map(|oldest| self.0.remove(oldest)).is_some()
+    }
+
+    /// Takes a place. The receiver completes when the place is lost.
+    fn take(&mut self, from: &Multiaddr) -> oneshot::Receiver<()> {
+        let (place, lost) = oneshot::channel();
+        self.0.push((source(from), place));
+        lost
     }
 }
 
 /// The machine that a connection comes from. With IPv6, each has a whole network of addresses.
-/// Relays set up their connections quickly, and for many nodes.
+/// Relayed connections count as one machine.
 fn source(from: &Multiaddr) -> Option<IpAddr> {
-    if from.iter().any(|part| part == Protocol::P2pCircuit) {
-        return None;
+    match ip_of(from).filter(|_| !is_relayed(from))? {
+        IpAddr::V6(ip) => Some(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()),
+        ip => Some(ip),
     }
-    from.iter().find_map(|part| match part {
-        Protocol::Ip4(ip) => Some(ip.into()),
-        Protocol::Ip6(ip) => Some(Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()),
-        _ => None,
-    })
 }
 
-impl NetworkBehaviour for Pending {
-    type ConnectionHandler = dummy::ConnectionHandler;
-    type ToSwarm = Infallible;
+impl<O> Pending<O> {
+    pub(super) fn new(transport: Boxed<O>, strangers: Arc<Budget>) -> Self {
+        Self { transport, places: Places::default(), strangers }
+    }
+}
 
-    fn handle_pending_inbound_connection(
+impl<O: 'static> Transport for Pending<O> {
+    type Output = O;
+    type Error = io::Error;
+    type ListenerUpgrade = BoxFuture<'static, io::Result<O>>;
+    type Dial = <Boxed<O> as Transport>::Dial;
+
+    fn listen_on(
         &mut self,
-        connection: ConnectionId,
-        _: &Multiaddr,
-        from: &Multiaddr,
-    ) -> Result<(), ConnectionDenied> {
-        self.add(connection, from).map_err(ConnectionDenied::new)
+        id: ListenerId,
+        at: Multiaddr,
+    ) -> Result<(), TransportError<io::Error>> {
+        self.transport.listen_on(id, at)
     }
 
-    fn handle_established_inbound_connection(
-        &mut self,
-        connection: ConnectionId,
-        _: PeerId,
-        _: &Multiaddr,
-        _: &Multiaddr,
-    ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.0.remove(&connection);
-        Ok(dummy::ConnectionHandler)
+    fn remove_listener(&mut self, id: ListenerId) -> bool {
+        self.transport.remove_listener(id)
     }
 
-    fn handle_established_outbound_connection(
+    fn dial(
         &mut self,
-        _: ConnectionId,
-        _: PeerId,
-        _: &Multiaddr,
-        _: Endpoint,
-        _: PortUse,
-    ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(dummy::ConnectionHandler)
+        to: Multiaddr,
+        options: DialOpts,
+    ) -> Result<Self::Dial, TransportError<io::Error>> {
+        self.transport.dial(to, options)
     }
 
-    fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
-        if let FromSwarm::ListenFailure(ListenFailure { connection_id, .. }) = event {
-            self.0.remove(&connection_id);
+    fn poll(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
+        let event = ready!(Pin::new(&mut self.transport).poll(cx));
+        let TransportEvent::Incoming { send_back_addr, .. } = &event else {
+            return Poll::Ready(event);
+        };
+        if self.places.make_room() {
+            self.strangers.refuse(Limit::Places);
         }
-    }
-
-    fn on_connection_handler_event(
-        &mut self,
-        _: PeerId,
-        _: ConnectionId,
-        event: THandlerOutEvent<Self>,
-    ) {
-        match event {}
-    }
-
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
-        Poll::Pending
+        let lost = self.places.take(send_back_addr);
+        Poll::Ready(event.map_upgrade(|upgrade| {
+            let unless_lost = async move {
+                tokio::select! {
+                    biased;
+                    _ = lost => Err(io::Error::other("a newer connection has taken its place")),
+                    connection = upgrade => connection,
+                }
+            };
+            unless_lost.boxed()
+        }))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
     use super::*;
 
     #[test]
     fn one_machine_cannot_take_all_places() {
-        let mut pending = Pending::default();
-        let mut add = |number: usize, from: &str| {
-            let from = from.parse().unwrap();
-            pending.add(ConnectionId::new_unchecked(number), &from).is_ok()
-        };
-        let port = |number| format!("/ip4/10.0.0.1/tcp/{number}");
-        assert!((0..PENDING_PER_ADDRESS_MAX).all(|number| add(number, &port(number))));
-        assert!(!add(1_000, &port(1_000)) && add(1_000, "/ip4/10.0.0.2/tcp/1"));
-        let host = |number| format!("/ip6/fd00::{number}/udp/1/quic-v1");
-        assert!((0..PENDING_PER_ADDRESS_MAX).all(|number| add(2_000 + number, &host(number))));
-        assert!(!add(3_000, &host(3_000)) && add(3_000, "/ip6/fd00:0:0:1::1/tcp/1"));
+        let tcp = |number| format!("/ip4/10.0.0.1/tcp/{number}");
+        let quic = |number| format!("/ip6/fd00::{number}/udp/1/quic-v1");
+        for stranger in [&tcp as &dyn Fn(u32) -> String, &quic] {
+            let mut places = Places::default();
+            let mut add = |from: &str| {
+                places.make_room();
+                places.take(&from.parse().unwrap())
+            };
+            let mut member = add("/ip4/10.0.0.2/tcp/1");
+            let mut flood: Vec<_> = (0..1_000).map(|number| add(&stranger(number))).collect();
+            assert_eq!(member.try_recv(), Err(TryRecvError::Empty));
+            flood.retain_mut(|place| place.try_recv() == Err(TryRecvError::Empty));
+            assert_eq!(flood.len(), PENDING_IN_MAX as usize - 1);
+        }
     }
 }

@@ -30,13 +30,14 @@ use tokio_util::sync::CancellationToken;
 use super::NetError;
 use super::connection_stream::ConnectionStream;
 use crate::model::limits::{STREAM_TIMEOUT, STREAMS_MAX};
-use crate::wire::{API, FILES, LINK, PRESENCE, TASK};
+use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE, TASK};
 
 /// The protocols that this node accepts.
-const SERVED: [StreamProtocol; 5] = [
+const SERVED: [StreamProtocol; 6] = [
     StreamProtocol::new(API),
     StreamProtocol::new(FILES),
     StreamProtocol::new(LINK),
+    StreamProtocol::new(OBSERVED),
     StreamProtocol::new(PRESENCE),
     StreamProtocol::new(TASK),
 ];
@@ -47,6 +48,15 @@ const RELAY_IDLE: Duration = Duration::from_secs(11);
 
 /// Receives the opened stream.
 type Waiting = oneshot::Sender<Result<ConnectionStream, NetError>>;
+
+/// An event of a connection.
+#[derive(Debug)]
+pub(super) enum StreamsEvent {
+    /// The peer opened a stream.
+    Incoming(Incoming),
+    /// The peer's packets come from this new address.
+    Moved(PeerId, Multiaddr),
+}
 
 /// A stream that a peer opened.
 #[derive(Debug)]
@@ -71,7 +81,7 @@ struct Open {
 pub(super) struct Streams {
     /// The connections, latest last. Each takes requests to open streams.
     connections: Vec<(PeerId, mpsc::Sender<Open>)>,
-    incoming: VecDeque<Incoming>,
+    events: VecDeque<StreamsEvent>,
 }
 
 impl Streams {
@@ -102,7 +112,7 @@ impl Streams {
 
 impl NetworkBehaviour for Streams {
     type ConnectionHandler = Handler;
-    type ToSwarm = Incoming;
+    type ToSwarm = StreamsEvent;
 
     fn handle_established_inbound_connection(
         &mut self,
@@ -125,7 +135,12 @@ impl NetworkBehaviour for Streams {
         Ok(self.connect(peer))
     }
 
-    fn on_swarm_event(&mut self, _: FromSwarm<'_>) {}
+    fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
+        if let FromSwarm::AddressChange(change) = event {
+            let address = change.new.get_remote_address().clone();
+            self.events.push_back(StreamsEvent::Moved(change.peer_id, address));
+        }
+    }
 
     fn on_connection_handler_event(
         &mut self,
@@ -133,13 +148,13 @@ impl NetworkBehaviour for Streams {
         _: ConnectionId,
         (protocol, stream): THandlerOutEvent<Self>,
     ) {
-        self.incoming.push_back(Incoming { peer, protocol, stream });
+        self.events.push_back(StreamsEvent::Incoming(Incoming { peer, protocol, stream }));
     }
 
     fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
-        match self.incoming.pop_front() {
-            Some(incoming) => Poll::Ready(ToSwarm::GenerateEvent(incoming)),
-            // No waker needed: a poll always follows `on_connection_handler_event`.
+        match self.events.pop_front() {
+            Some(event) => Poll::Ready(ToSwarm::GenerateEvent(event)),
+            // No waker needed: a poll always follows the calls that add an event.
             None => Poll::Pending,
         }
     }
@@ -223,7 +238,7 @@ impl ConnectionHandler for Handler {
                 protocol,
                 info,
             }) => {
-                let _ = info.send(Ok(self.tie(protocol)));
+                let _ = info.send(Ok(self.tie(protocol).opened_here()));
             }
             ConnectionEvent::DialUpgradeError(DialUpgradeError { info, error }) => {
                 let error = match error {
@@ -245,7 +260,7 @@ pub(super) struct Serve;
 
 impl UpgradeInfo for Serve {
     type Info = StreamProtocol;
-    type InfoIter = std::array::IntoIter<StreamProtocol, 5>;
+    type InfoIter = std::array::IntoIter<StreamProtocol, 6>;
 
     fn protocol_info(&self) -> Self::InfoIter {
         SERVED.into_iter()

@@ -1,15 +1,18 @@
 //! The task that owns the swarm and routes its commands and events.
 
+mod gossiping;
 mod relaying;
+mod routers;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures::StreamExt as _;
 use libp2p::core::ConnectedPoint;
-use libp2p::core::transport::ListenerId;
 use libp2p::identity::Keypair;
 use libp2p::swarm::dial_opts::DialOpts;
 use libp2p::swarm::{ConnectionId, DialError, SwarmEvent};
@@ -21,65 +24,90 @@ use tokio_util::compat::FuturesAsyncReadCompatExt as _;
 use super::address::{is_private, is_relayed, node_of, peer_of, remote, split_peer};
 use super::admission::{Admission, Admitted, AdmittedPeer, AdmittedPeers, Admitter};
 use super::behaviour::{Behaviour, BehaviourEvent, swarm};
+use super::budget::{Budget, Budgets, Limit};
 use super::connection_stream::ConnectionStream;
 use super::link::{self, Link};
-use super::streams::Incoming;
+use super::streams::{Incoming, StreamsEvent};
 use super::{Command, Config, Event, NetError, dialer, gossip, port, presence};
 use crate::core::mesh::message::Message;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::limits::{
     API_STREAMS_MAX, FILES_STREAMS_MAX, LINKS_IN_MAX, PRESENCE_STREAMS_MAX, TASK_STREAMS_MAX,
 };
-use crate::wire::{API, FILES, LINK, PRESENCE};
+use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE};
 
 /// Time limit for sending queued messages and closing connections when stopping.
 const SHUT_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the tasks of the links report to the swarm's task.
+/// The state that the swarm's task shares with the handles of the network.
+#[derive(Clone, Debug)]
+pub(super) struct Shared {
+    pub(super) admitted_peers: AdmittedPeers,
+    pub(super) budgets: Budgets,
+    pub(super) is_behind_router: Arc<AtomicBool>,
+}
+
+/// What the tasks of links and timers report to the swarm's task.
 #[derive(Debug)]
 enum Notice {
     /// The stream of a link was opened, or failed to open.
     Opened(NodeId, Result<ConnectionStream, NetError>),
     /// The stream of a link has ended.
     Ended(NodeId),
+    /// A peer sees this node at this address; `None` if its message is invalid.
+    Observed(NodeId, Option<Multiaddr>),
+    /// A reservation at a relay was lost a moment ago.
+    Reserve,
+    /// A peer's gossip may be read again.
+    Unmute(NodeId),
 }
 
 /// A connected peer.
 #[derive(Debug)]
 struct Peer {
-    /// The addresses of its connections.
-    connections: BTreeMap<ConnectionId, Multiaddr>,
+    /// The addresses of its connections, latest last. New streams use the latest.
+    connections: Vec<(ConnectionId, Multiaddr)>,
     link: Option<Link>,
-    /// How many more streams the peer may open, by purpose, and the rate limit of its links.
+    /// How many more streams the peer may open, by purpose.
     links_in: Arc<Semaphore>,
     presence: Arc<Semaphore>,
     tasks: Arc<Semaphore>,
     api: Arc<Semaphore>,
     files: Arc<Semaphore>,
-    pace: link::Pace,
+    budget: Arc<Budget>,
+    /// Whether its gossip is being dropped.
+    is_muted: bool,
+    /// The address at which it sees this node.
+    sees: Option<IpAddr>,
     /// The admission of its latest connection.
     admission: Option<Arc<AdmittedPeer>>,
 }
 
 impl Peer {
-    fn new() -> Self {
+    fn new(budget: Arc<Budget>) -> Self {
         let places = |limit| Arc::new(Semaphore::new(limit));
         Self {
-            connections: BTreeMap::new(),
+            connections: Vec::new(),
             link: None,
             links_in: places(LINKS_IN_MAX),
             presence: places(PRESENCE_STREAMS_MAX),
             tasks: places(TASK_STREAMS_MAX),
             api: places(API_STREAMS_MAX),
             files: places(FILES_STREAMS_MAX),
-            pace: link::pace(),
+            budget,
+            is_muted: false,
+            sees: None,
             admission: None,
         }
     }
 
     /// Whether all of its connections go through relays.
     fn is_relayed(&self) -> bool {
-        self.connections.values().all(is_relayed)
+        self.addresses().all(is_relayed)
+    }
+
+    fn addresses(&self) -> impl DoubleEndedIterator<Item = &Multiaddr> {
+        self.connections.iter().map(|(_, address)| address)
     }
 }
 
@@ -89,9 +117,9 @@ pub(super) struct SwarmTask {
     mesh: MeshId,
     admission: Arc<dyn Admission>,
     admitted_peers: AdmittedPeers,
+    budgets: Budgets,
     peers: BTreeMap<NodeId, Peer>,
-    /// The relays through which this node can be reached.
-    reservations: BTreeMap<NodeId, ListenerId>,
+    relaying: relaying::Relaying,
     listening: Vec<Multiaddr>,
     skipped: link::Skipped,
     events: mpsc::Sender<Event>,
@@ -102,7 +130,7 @@ pub(super) struct SwarmTask {
 impl SwarmTask {
     pub(super) fn new(
         config: Config,
-        admitted_peers: AdmittedPeers,
+        shared: Shared,
         commands: mpsc::WeakSender<Command>,
         events: mpsc::Sender<Event>,
     ) -> Result<Self> {
@@ -114,10 +142,12 @@ impl SwarmTask {
         }
         let keypair =
             Keypair::ed25519_from_bytes(config.seed).context("the node's secret key is invalid")?;
+        let Shared { admitted_peers, budgets, is_behind_router } = shared;
         let admission = Arc::clone(&config.admission);
         let admitter = Admitter {
             admission: Arc::clone(&admission),
             admitted_peers: admitted_peers.clone(),
+            budgets: budgets.clone(),
             commands,
             events: events.clone(),
         };
@@ -143,7 +173,8 @@ impl SwarmTask {
             admission,
             admitted_peers,
             peers: BTreeMap::new(),
-            reservations: BTreeMap::new(),
+            budgets,
+            relaying: relaying::Relaying::new(is_behind_router),
             listening: Vec::new(),
             skipped: link::Skipped::default(),
             events,
@@ -196,6 +227,7 @@ impl SwarmTask {
             Command::Dial(node, addresses) => {
                 let is_relayed = self.peers.get(&node).is_some_and(Peer::is_relayed);
                 self.dial(dialer::to_peer(peer_of(node), addresses, is_relayed));
+                self.dial_around_router(node);
             }
             Command::DialAddress(address) => self.dial_address(address),
             Command::DialThrough(node, relays) => self.dial_through(node, relays),
@@ -206,6 +238,7 @@ impl SwarmTask {
                 let _ = self.swarm.disconnect_peer_id(peer_of(node));
                 let _ = done.map(|done| done.send(()));
             }
+            Command::Judge(from, id, acceptance) => self.judge(from, &id, acceptance),
             Command::Open(node, protocol, answer) => {
                 self.swarm.behaviour().streams.open(peer_of(node), protocol, answer);
             }
@@ -222,13 +255,16 @@ impl SwarmTask {
         }
     }
 
-    fn dial(&mut self, options: DialOpts) {
+    /// Returns whether the dial has begun.
+    fn dial(&mut self, options: DialOpts) -> bool {
         let peer = options.get_peer_id();
         match self.swarm.dial(options) {
+            Ok(()) => return true,
             // Already connected or being dialed.
-            Ok(()) | Err(DialError::DialPeerConditionFalse(_)) => {}
+            Err(DialError::DialPeerConditionFalse(_)) => {}
             Err(error) => self.tell_dial_failed(peer, &error),
         }
+        false
     }
 
     /// Reports a failed dial if there is room for the event; the core tries again anyway. A peer
@@ -265,24 +301,34 @@ impl SwarmTask {
                 dst_peer_id: to,
                 status: relay::StatusCode::ResourceLimitExceeded,
             })) => tracing::warn!(%from, %to, "relaying too many connections; refused another"),
-            SwarmEvent::Behaviour(BehaviourEvent::Streams(incoming)) => {
+            SwarmEvent::Behaviour(BehaviourEvent::Streams(StreamsEvent::Incoming(incoming))) => {
                 self.on_incoming(incoming).await;
+            }
+            SwarmEvent::Behaviour(BehaviourEvent::Streams(StreamsEvent::Moved(peer, address))) => {
+                node_of(&peer).inspect(|node| self.tell_observed(*node, address));
+            }
+            // This event comes only for dials that a protocol has begun.
+            SwarmEvent::Dialing { peer_id: Some(peer), .. } => {
+                let known = node_of(&peer).and_then(|node| self.peers.get(&node));
+                if known.is_some_and(|known| known.budget.punch()) {
+                    let _ = self.swarm.disconnect_peer_id(peer);
+                }
             }
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.on_connected(peer_id, connection_id, &endpoint);
+                self.on_dial_ended(connection_id);
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, num_established, .. } => {
                 self.on_closed(peer_id, connection_id, num_established).await;
             }
-            SwarmEvent::ListenerClosed { listener_id, .. } => {
-                self.reservations.retain(|_, listener| *listener != listener_id);
-            }
+            SwarmEvent::ListenerClosed { listener_id, .. } => self.on_listener_closed(listener_id),
             // Otherwise this node, as a relay, would pass its own relays on to its peers.
             SwarmEvent::ExternalAddrConfirmed { address } if is_relayed(&address) => {
                 self.swarm.remove_external_address(&address);
             }
-            SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
+            SwarmEvent::OutgoingConnectionError { peer_id, connection_id, error } => {
                 self.tell_dial_failed(peer_id, &error);
+                self.on_dial_ended(connection_id);
             }
             SwarmEvent::NewListenAddr { address, .. } => self.on_listening(address, true).await,
             SwarmEvent::ExpiredListenAddr { address, .. } => {
@@ -294,11 +340,27 @@ impl SwarmTask {
 
     fn on_connected(&mut self, peer: PeerId, connection: ConnectionId, point: &ConnectedPoint) {
         let Some(node) = node_of(&peer) else { return };
-        let peer = self.peers.entry(node).or_insert_with(Peer::new);
-        peer.connections.insert(connection, remote(point));
+        let peer = self.peers.entry(node).or_insert_with(|| Peer::new(self.budgets.of(node)));
+        let address = remote(point);
+        // The direct dial has won the race.
+        let is_late = point.is_dialer() && is_relayed(&address) && !peer.is_relayed();
+        peer.connections.push((connection, address.clone()));
         peer.admission = self.admitted_peers.find(node);
+        if is_late {
+            self.swarm.close_connection(connection);
+            return;
+        }
         // Open a new link even if there is one: its connection may be dead if the peer came back.
         self.open_link(node);
+        self.tell_observed(node, address);
+    }
+
+    /// Delivers a notice after some time.
+    fn remind(&mut self, after: Duration, notice: Notice) {
+        self.links.spawn(async move {
+            tokio::time::sleep(after).await;
+            notice
+        });
     }
 
     fn open_link(&mut self, node: NodeId) {
@@ -312,9 +374,16 @@ impl SwarmTask {
     async fn on_closed(&mut self, peer: PeerId, connection: ConnectionId, left: u32) {
         let Some(node) = node_of(&peer) else { return };
         if left > 0 {
-            self.peers.get_mut(&node).map(|peer| peer.connections.remove(&connection));
+            let Some(peer) = self.peers.get_mut(&node) else { return };
+            let had_link = peer.connections.last().is_some_and(|(id, _)| *id == connection);
+            peer.connections.retain(|(id, _)| *id != connection);
+            if had_link {
+                self.open_link(node);
+            }
             return;
         }
+        // Gossipsub would ignore the next connection of a muted peer for good.
+        self.unmute(node);
         let Some(Peer { link, admission, .. }) = self.peers.remove(&node) else { return };
         // The peer may already be admitted on a new connection that the swarm has not reported yet.
         if let Some(admission) = admission {
@@ -332,6 +401,10 @@ impl SwarmTask {
                 tracing::debug!(peer = ?node, %error, "a link cannot be opened");
             }
             Notice::Ended(node) => self.on_link_ended(node).await,
+            Notice::Observed(node, Some(address)) => self.on_observed(node, address),
+            Notice::Observed(_, None) => {}
+            Notice::Reserve => self.reserve_if_needed(),
+            Notice::Unmute(node) => self.unmute(node),
         }
     }
 
@@ -342,6 +415,7 @@ impl SwarmTask {
         else {
             return;
         };
+        let Some(address) = peer.addresses().next_back().cloned() else { return };
         let (link, messages) = Link::new();
         peer.link = Some(link);
         self.links.spawn(async move {
@@ -351,11 +425,8 @@ impl SwarmTask {
             Notice::Ended(node)
         });
         let Admitted { rights, user, .. } = admission.admitted.clone();
-        let address = admission.address.clone();
-        if !self.reservations.is_empty() {
-            // This node needs relays, and the peer may be one.
-            self.reserve();
-        }
+        // The peer may be a relay.
+        self.reserve_if_needed();
         let relay = if is_relayed(&address) { self.relay_of(&address) } else { None };
         self.tell(Event::Linked { peer: node, rights, user, address, relay }).await;
     }
@@ -378,24 +449,25 @@ impl SwarmTask {
         };
         let places = match protocol.as_ref() {
             LINK => &peer.links_in,
-            PRESENCE => &peer.presence,
+            OBSERVED | PRESENCE => &peer.presence,
             API => &peer.api,
             FILES => &peer.files,
             _ => &peer.tasks,
         };
         let Ok(place) = Arc::clone(places).try_acquire_owned() else {
-            tracing::warn!(peer = ?from, %protocol, "a peer has too many streams open");
-            return;
+            return peer.budget.refuse(Limit::Streams);
         };
         stream.keep(place);
         match protocol.as_ref() {
             LINK => {
-                let (pace, skipped) = (Arc::clone(&peer.pace), self.skipped.clone());
-                tokio::spawn(link::read(from, stream, pace, skipped, self.events.clone()));
-                if !is_relayed(&admission.address) {
+                let budget = Arc::clone(&peer.budget);
+                let skipped = self.skipped.clone();
+                tokio::spawn(link::read(from, stream, budget, skipped, self.events.clone()));
+                if peer.addresses().next_back().is_some_and(|latest| !is_relayed(latest)) {
                     self.close_relayed(from);
                 }
             }
+            OBSERVED => self.read_observed(from, stream),
             PRESENCE => {
                 let admission = Arc::clone(&self.admission);
                 tokio::spawn(presence::answer(stream, admission, self.events.clone()));
@@ -412,35 +484,12 @@ impl SwarmTask {
         }
     }
 
-    async fn on_gossip(
-        &mut self,
-        from: PeerId,
-        id: &gossipsub::MessageId,
-        message: &gossipsub::Message,
-    ) {
-        let behaviour = &mut self.swarm.behaviour_mut().gossip;
-        if let Some(message) = gossip::receive(behaviour, from, id, message, &self.skipped) {
-            self.tell(Event::Gossiped(message)).await;
-        }
-    }
-
     async fn on_discovered(&mut self, found: Vec<(PeerId, Multiaddr)>) {
         for (peer, address) in found {
             if let Some(peer) = node_of(&peer).filter(|_| is_private(&address)) {
                 self.tell(Event::Discovered { peer, address: split_peer(address).1 }).await;
             }
         }
-    }
-
-    async fn on_listening(&mut self, address: Multiaddr, now: bool) {
-        if is_relayed(&address) {
-            return;
-        }
-        self.listening.retain(|known| *known != address);
-        if now {
-            self.listening.push(address);
-        }
-        self.tell(Event::Listening(self.listening.clone())).await;
     }
 
     /// Waits if the daemon is behind: see [`super::EVENTS_MAX`].

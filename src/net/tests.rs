@@ -1,5 +1,7 @@
 //! Tests with real swarms on loopback: admission, delivery, and limits.
 
+mod bursts;
+
 use std::collections::BTreeSet;
 
 use ciborium::cbor;
@@ -61,23 +63,28 @@ const TCP: &str = "/ip4/127.0.0.1/tcp/0";
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 
 async fn peer(number: u8, friends: &[u8], listen: &str) -> Peer {
-    let me = id(number);
+    listening(number, start(config(number, friends, listen)).unwrap()).await
+}
+
+fn config(number: u8, friends: &[u8], listen: &str) -> Config {
     let friends = friends.iter().map(|friend| id(*friend)).collect();
-    let (handle, mut events) = start(Config {
+    Config {
         seed: [number; 32],
         mesh: MeshId([9; 32]),
         listen: vec![listen.parse().unwrap()],
         mdns: false,
         relayed_max: 1,
-        admission: Arc::new(List { me, friends }),
-    })
-    .unwrap();
+        admission: Arc::new(List { me: id(number), friends }),
+    }
+}
+
+async fn listening(number: u8, (handle, mut events): (Handle, mpsc::Receiver<Event>)) -> Peer {
     let address = loop {
         if let Some(Event::Listening(addresses)) = events.recv().await {
             break addresses[0].clone();
         }
     };
-    Peer { id: me, handle, events, address }
+    Peer { id: id(number), handle, events, address }
 }
 
 impl Peer {
@@ -375,7 +382,7 @@ async fn a_peer_that_comes_back_under_its_id_is_linked_again() {
 #[tokio::test]
 async fn a_hangup_does_not_undo_who_came_through_the_gate_meanwhile() {
     let (mut a, b) = two(TCP).await;
-    let admitted_peers = a.handle.admitted_peers.clone();
+    let admitted_peers = a.handle.shared.admitted_peers.clone();
     // A second connection is admitted, but the swarm has not reported it yet.
     let admitted = admitted_peers.find(b.id).unwrap().admitted.clone();
     let again = admission::AdmittedPeer { admitted, address: b.address.clone() };

@@ -2,15 +2,17 @@
 //! executor are one daemon.
 
 use std::io;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::io::{BufReader, ReadHalf, WriteHalf};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_io_timeout::TimeoutStream;
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tokio_util::codec::{Decoder, FramedRead};
 
 use crate::model::stream::{DATA_MAX, Frame, Output, ProtocolError};
 use crate::model::time::Duration;
@@ -36,7 +38,7 @@ pub(crate) type Ends = (Reader, Writer);
 /// Splits a stream into its two directions.
 pub(crate) fn split(stream: TaskStream) -> Ends {
     let (read, write) = tokio::io::split(stream);
-    let codec = LengthDelimitedCodec::builder().max_frame_length(FRAME_MAX).new_codec();
+    let codec = Frames { room: ROOM.try_with(Arc::clone).ok(), taken: None, free: FIRST_FREE };
     let (buffer, written) = (Vec::new(), 0);
     let writer = Writer { stream: write, buffer, written, is_dirty: false, flush: false };
     (Reader(FramedRead::new(read, codec)), writer)
@@ -104,8 +106,75 @@ pub(crate) enum StreamError {
     Protocol(#[from] ProtocolError),
 }
 
+/// The memory that one peer may use for large frames that have not arrived completely.
+pub(crate) trait FrameRoom: Send + Sync {
+    /// Takes room for a frame; `None` if there is not enough.
+    fn take(&self, bytes: u32) -> Option<OwnedSemaphorePermit>;
+}
+
+tokio::task_local! {
+    static ROOM: Arc<dyn FrameRoom>;
+}
+
+/// Serves a stream that a peer has opened. All streams that `serve` splits use that peer's room.
+pub(crate) fn within<F: Future>(
+    room: Arc<dyn FrameRoom>,
+    serve: F,
+) -> impl Future<Output = F::Output> {
+    ROOM.scope(room, serve)
+}
+
+/// Bytes of a frame that need no [`FrameRoom`]: of the first on a stream, which is usually a small
+/// request, and of later ones, which may be data.
+const FIRST_FREE: usize = 16 * 1024;
+const FREE: usize = DATA_HEAD + DATA_MAX;
+
+/// Cuts a stream into frames.
+struct Frames {
+    room: Option<Arc<dyn FrameRoom>>,
+    /// The room of the frame that is arriving.
+    taken: Option<OwnedSemaphorePermit>,
+    /// The largest next frame that needs no room.
+    free: usize,
+}
+
+impl Decoder for Frames {
+    type Item = BytesMut;
+    type Error = io::Error;
+
+    fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<BytesMut>> {
+        let Some(announced) = buffer.first_chunk().copied().map(u32::from_be_bytes) else {
+            return Ok(None);
+        };
+        let len = announced as usize;
+        if len > FRAME_MAX {
+            let why = format!("a frame has {len} bytes, more than the {FRAME_MAX} allowed");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        if buffer.len() < PREFIX + len {
+            if let Some(room) = &self.room
+                && len > self.free
+                && self.taken.is_none()
+            {
+                self.taken = Some(room.take(announced).ok_or(io::ErrorKind::QuotaExceeded)?);
+            }
+            buffer.reserve(PREFIX + len - buffer.len());
+            return Ok(None);
+        }
+        bytes::Buf::advance(buffer, PREFIX);
+        let frame = buffer.split_to(len);
+        if len > FREE {
+            // Otherwise the buffer keeps the memory of this frame for as long as the stream lasts.
+            *buffer = BytesMut::from(&buffer[..]);
+        }
+        self.taken = None;
+        self.free = FREE;
+        Ok(Some(frame))
+    }
+}
+
 /// The incoming direction.
-pub(crate) struct Reader(FramedRead<ReadHalf<TaskStream>, LengthDelimitedCodec>);
+pub(crate) struct Reader(FramedRead<ReadHalf<TaskStream>, Frames>);
 
 impl Reader {
     /// The next frame. Cancel safe.

@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use gpuvine::clock;
 use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
@@ -46,15 +47,15 @@ async fn linked(mesh: &Mesh, relay: Option<&str>) {
     laptop(mesh).until(&format!("the worker's relay is {relay:?}"), is_linked).await.unwrap();
 }
 
-/// A job of the laptop that runs `cat` on the worker.
-struct Echo {
+/// A job that runs `cat` on a node with a GPU.
+pub(crate) struct Echo {
     job: Child,
     output: Lines<BufReader<ChildStdout>>,
 }
 
 impl Echo {
-    async fn start(mesh: &Mesh) -> Self {
-        let mut job = laptop(mesh).gpuvine(&["run", "-q", "--", "cat"]);
+    pub(crate) async fn start(home: &Node) -> Self {
+        let mut job = home.gpuvine(&["run", "-q", "--", "cat"]);
         let mut job = job.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(job.stdout.take().unwrap()).lines();
         let mut echo = Self { job, output };
@@ -62,7 +63,7 @@ impl Echo {
         echo
     }
 
-    async fn answers(&mut self, line: &str) {
+    pub(crate) async fn answers(&mut self, line: &str) {
         let input = self.job.stdin.as_mut().unwrap();
         input.write_all(format!("{line}\n").as_bytes()).await.unwrap();
         let answer = tokio::time::timeout(PATIENCE, self.output.next_line()).await;
@@ -70,26 +71,57 @@ impl Echo {
     }
 }
 
+/// The job is submitted before the two have found each other.
 #[tokio::test]
-async fn a_laptop_is_back_after_it_was_unplugged() {
+async fn machines_behind_home_routers_connect_directly() {
+    for listen in [quic(), tcp()] {
+        let Some((_lan, mut mesh)) = behind(Uplink::HomeRouter, &listen).await else { return };
+        let mut echo = Echo::start(laptop(&mesh)).await;
+        linked(&mesh, None).await;
+        mesh.nodes[0].kill().await.unwrap();
+        echo.answers("without the relay").await;
+        mesh.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_job_behind_strict_routers_goes_on_after_its_laptop_was_unplugged() {
     let Some((lan, mesh)) = behind(Uplink::StrictRouter, &tcp()).await else { return };
+    let mut echo = Echo::start(laptop(&mesh)).await;
     linked(&mesh, Some("host1")).await;
     lan.unplug(LAPTOP).unwrap();
     let is_lost = |view: &View| view.nodes.iter().any(|node| !node.state.is_alive()).then_some(());
     mesh.nodes[0].until("the laptop is missed", is_lost).await.unwrap();
     lan.plug(LAPTOP).unwrap();
-    let is_back = |view: &View| view.nodes.iter().all(|node| node.state.is_alive()).then_some(());
-    mesh.nodes[0].until("the laptop is back", is_back).await.unwrap();
+    echo.answers("plugged in").await;
+    mesh.stop().await.unwrap();
+}
+
+/// Gives each of the two routers a new address, while a job runs.
+#[expect(clippy::print_stderr, reason = "times are shown, but not asserted")]
+async fn routers_get_new_addresses(router: Uplink, relay: Option<&str>) {
+    let Some((lan, mesh)) = behind(router, &quic()).await else { return };
+    let mut echo = Echo::start(laptop(&mesh)).await;
+    linked(&mesh, relay).await;
+    for host in [WORKER, LAPTOP] {
+        lan.give_address(host, 100 + host).unwrap();
+        let began = clock::now();
+        echo.answers("at a new address").await;
+        eprintln!("{router:?}: output went on after {:?}", clock::now().since(began));
+        linked(&mesh, relay).await;
+    }
+    // The connections to the public machine have moved to the new addresses.
+    let log = std::fs::read_to_string(mesh.nodes[0].log()).unwrap();
+    assert!(!log.contains("link closed"), "{log}");
     mesh.stop().await.unwrap();
 }
 
 #[tokio::test]
-async fn machines_behind_routers_work_together_over_quic() {
-    for router in [Uplink::StrictRouter, Uplink::HomeRouter] {
-        let Some((_lan, mesh)) = behind(router, &quic()).await else { return };
-        linked(&mesh, Some("host1")).await;
-        Echo::start(&mesh).await;
-        assert!(mesh.nodes[usize::from(WORKER)].runs());
-        mesh.stop().await.unwrap();
-    }
+async fn output_through_a_relay_goes_on_when_a_router_gets_a_new_address() {
+    routers_get_new_addresses(Uplink::StrictRouter, Some("host1")).await;
+}
+
+#[tokio::test]
+async fn a_new_hole_is_punched_when_a_router_gets_a_new_address() {
+    routers_get_new_addresses(Uplink::HomeRouter, None).await;
 }

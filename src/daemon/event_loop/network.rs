@@ -6,7 +6,8 @@ use crate::core::node::Input;
 use crate::daemon::ended::{Ended, REMEDY};
 use crate::daemon::executor::Caller;
 use crate::model::id::NodeId;
-use crate::net::Event;
+use crate::net::{Event, Findings, Receipt, Requests};
+use crate::wire::stream::within;
 use libp2p::Multiaddr;
 
 impl EventLoop {
@@ -14,6 +15,7 @@ impl EventLoop {
         match event {
             Event::ApiStream { from, admitted, stream } => {
                 let caller = Caller { node: from, rights: admitted.rights, user: admitted.user };
+                let stream = Requests::new(stream, self.streams.net.frame_room(from));
                 // Fails if more requests arrive than can be accepted; the other node is told.
                 let _ = self.remote_clients.try_send((caller, Box::new(stream)));
             }
@@ -24,9 +26,15 @@ impl EventLoop {
             Event::Duplicate { at, stops } => self.on_duplicate(at, stops)?,
             Event::FilesStream { from, stream } => {
                 let executor = self.streams.executor.clone();
-                tokio::spawn(executor.serve_files(from, Box::new(stream)));
+                let room = self.streams.net.frame_room(from);
+                tokio::spawn(within(room, executor.serve_files(from, Box::new(stream))));
             }
-            Event::Gossiped(message) => self.hear(Input::Gossiped(message)),
+            // These come only within `Unchecked`.
+            Event::Gossiped(_) | Event::Received(..) => {}
+            Event::Limited { peer, limit, count } => {
+                self.diagnostics.limited(peer, limit, count);
+                self.changed();
+            }
             Event::Linked { peer, rights, user, address, relay } => {
                 tracing::info!(peer = %peer.short(), %address, "link opened");
                 self.diagnostics.linked(peer);
@@ -39,7 +47,6 @@ impl EventLoop {
                 });
             }
             Event::Listening(addresses) => self.input(Input::Addresses(dialable(&addresses))),
-            Event::Received(from, message) => self.hear(Input::Received(from, message)),
             Event::Refused { peer, address, by_peer: true, why } => {
                 self.diagnostics.refused_by(peer, &address, &why).map_err(Ended::Refused)?;
                 self.changed();
@@ -51,8 +58,10 @@ impl EventLoop {
             Event::TaskStream { from, admitted, stream } => {
                 let caller = Caller { node: from, rights: admitted.rights, user: admitted.user };
                 let executor = self.streams.executor.clone();
-                tokio::spawn(executor.serve(caller, Box::new(stream)));
+                let room = self.streams.net.frame_room(from);
+                tokio::spawn(within(room, executor.serve(caller, Box::new(stream))));
             }
+            Event::Unchecked(message, receipt) => self.on_message(*message, receipt),
             Event::Unlinked(peer) => {
                 tracing::info!(peer = %peer.short(), "link closed");
                 self.links.send_if_modified(|links| links.open.remove(&peer));
@@ -82,14 +91,27 @@ impl EventLoop {
             self.changed();
         }
         if let Some(peer) = peer {
-            self.links.send_modify(|links| links.dial_failed(peer, clock::now()));
+            // Behind a router, streams keep waiting, because a relay is tried next.
+            if !self.streams.net.is_behind_router() {
+                self.links.send_modify(|links| links.dial_failed(peer, clock::now()));
+            }
             self.input(Input::DialFailed(peer));
         }
     }
 
     /// Passes on messages from members; drops all others.
-    fn hear(&mut self, said: Input) {
-        for input in self.member_filter.filter(&self.node, said) {
+    fn on_message(&mut self, message: Event, receipt: Receipt) {
+        let said = match message {
+            Event::Gossiped(message) => Input::Gossiped(message),
+            Event::Received(from, message) => Input::Received(from, message),
+            _ => return,
+        };
+        if receipt.is_void() {
+            return self.streams.net.settle(receipt, Findings::default());
+        }
+        let (inputs, findings) = self.member_filter.filter(&self.node, said);
+        self.streams.net.settle(receipt, findings);
+        for input in inputs {
             self.input(input);
         }
         self.part_with_expelled();

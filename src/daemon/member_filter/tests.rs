@@ -74,7 +74,7 @@ impl Here {
 
     /// Filters a message and passes the result to the core; returns that result.
     fn hear(&mut self, said: Input) -> Vec<Input> {
-        let heard = self.member_filter.filter(&self.node, said);
+        let (heard, _) = self.member_filter.filter(&self.node, said);
         for input in &heard {
             let mut out = Outbox::new();
             self.node.handle(input.clone(), clock::now(), clock::wall(), &mut out);

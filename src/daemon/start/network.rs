@@ -16,7 +16,7 @@ pub(super) fn network(
     policy: Arc<AdmissionPolicy>,
 ) -> Result<(net::Handle, mpsc::Receiver<net::Event>)> {
     let parse = |address: &String| multiaddress("--listen", address);
-    net::start(net::Config {
+    net::start_unchecked(net::Config {
         seed: *member.seed,
         mesh: member.mesh,
         listen: config.listen.iter().map(parse).collect::<Result<_>>()?,
