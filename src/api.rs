@@ -146,6 +146,12 @@ pub struct NodeView {
     /// Whether its membership has the role `admin`.
     #[serde(default)]
     pub admin: bool,
+    /// Whether the machine stays on; `None` if its version does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub always_on: Option<bool>,
+    /// The only users whose jobs may run there; `None` for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_users: Option<Vec<String>>,
 }
 
 /// `GET /v1/jobs`: one job.
@@ -234,6 +240,10 @@ pub struct JobView {
     /// Set in the answer to a submission if there are too few nodes to copy its record.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub record_only_here: bool,
+    /// In the answer to a submission: why the job needs a machine that is not always on, for the
+    /// user. `None` from earlier versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<Vec<String>>,
     /// Its elements, if it is an array.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub array: Option<ArrayView>,

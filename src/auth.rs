@@ -37,6 +37,7 @@ mod ticket;
 mod tickets;
 mod token;
 
+pub(crate) use self::act::Statement;
 pub(crate) use self::act::{Act, ActError, Actor, Deed, Envelope};
 pub(crate) use self::acts::{
     ACTS_MAX, Acts, Arrivals, Decisions, Page, Pull, RECEIVED_MAX, WITH_BANS_MAX,
@@ -46,6 +47,7 @@ pub use self::credential::{
     AuthError, Credential, Endorsed, Endorsement, EndorsementInfo, Member, TicketUse, verify,
 };
 pub(crate) use self::digest::Digest;
+pub(crate) use self::expulsion::BesideAct;
 pub use self::expulsion::{EXPELLED_MAX, Expelled, Expulsion};
 pub use self::lineage::TicketId;
 pub(crate) use self::membership::Known;

@@ -56,7 +56,7 @@ pub(crate) struct Actor {
 
 /// What is signed.
 #[derive(Debug, Serialize, Deserialize)]
-struct Statement {
+pub(crate) struct Statement {
     /// Names the membership that makes the signer an admin; `None` if the mesh key signs.
     token: Option<Digest>,
     by: Actor,

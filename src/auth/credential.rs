@@ -173,6 +173,21 @@ pub enum AuthError {
     Token(#[from] TokenError),
 }
 
+impl AuthError {
+    /// Whether a refusal follows from acts of admins. An honest node may not know them yet, or may
+    /// be the only one that does.
+    pub(crate) fn is_news(refusal: &str) -> bool {
+        let errors = [
+            Self::Expelled,
+            Self::EndorserExpelled,
+            Self::IssuerExpelled,
+            Self::NotOnRecord,
+            Self::Revoked,
+        ];
+        errors.iter().any(|error| refusal.ends_with(&error.to_string()))
+    }
+}
+
 /// Verifies what a peer presents.
 ///
 /// # Errors

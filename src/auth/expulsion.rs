@@ -29,7 +29,7 @@ impl Signable for Expulsion {
 
 /// An [`Expulsion`] with a field that earlier versions ignore, and pass on.
 #[derive(Debug, Serialize, Deserialize)]
-struct BesideAct {
+pub(crate) struct BesideAct {
     node: NodeId,
     /// An act says the same, and also which acts and invitees of the machine stay.
     has_act: bool,

@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use super::notice::{Notice, TRY_AGAIN};
 use super::output::Printer;
 use crate::api::client::Client;
-use crate::api::messages::{gib, not_enforced};
+use crate::api::messages::{gib, list, not_enforced};
 use crate::api::{NodeStatus, NodeView};
 use crate::clock;
 use crate::model::id::NodeId;
@@ -74,6 +74,12 @@ pub(crate) fn table(nodes: &[NodeView], printer: &Printer) -> String {
         let relay = node.relay.as_ref().map(|relay| format!("only reachable through {relay}"));
         let limits = not_enforced(&node.not_enforced);
         let notes = node.gpus_note.iter().cloned().chain(limits).chain(relay);
+        let sleeps = (node.always_on == Some(false)).then(|| "not always on".to_owned());
+        let users = node.allow_users.as_ref().map(|users| match users.is_empty() {
+            true => "allows no user".to_owned(),
+            false => format!("only for {}", list(users)),
+        });
+        let notes = notes.chain(sleeps).chain(users);
         let notes: Vec<String> = notes.collect();
         vec![
             node.name.clone(),

@@ -9,6 +9,7 @@ mod jobs;
 mod network;
 mod submission;
 mod trace;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::str::FromStr as _;

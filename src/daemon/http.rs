@@ -1,5 +1,6 @@
 //! The API: HTTP over a Unix socket, and in part over streams of other nodes.
 
+mod accepted;
 mod access;
 mod admin;
 mod adopt;

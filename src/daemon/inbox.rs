@@ -199,6 +199,8 @@ pub(crate) struct Submitted {
     pub(crate) sharing: Option<Sharing>,
     /// Whether no other node stores the record of a detached job, although there are others.
     pub(crate) stored_alone: bool,
+    /// Why the job needs a machine that is not always on, for the user.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The sending end of the queue.

@@ -185,7 +185,7 @@ impl MemberFilter {
             Err(why) => {
                 tracing::debug!(node = %about.short(), why, "a report is dropped");
                 extra.findings.bad_proofs += 1;
-                extra.findings.expelled += u32::from(why == AuthError::Expelled.to_string());
+                extra.findings.expelled += u32::from(AuthError::is_news(&why));
                 self.proven.remove(&about);
                 if is_known(node, about) {
                     // It has lost its membership: it may neither submit jobs nor run tasks.

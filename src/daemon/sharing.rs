@@ -51,10 +51,15 @@ pub(crate) struct Sharing {
 pub(super) struct Sending(watch::Sender<Shared>);
 
 impl Sharing {
+    /// Whether the job waits for an always-on home.
+    pub(crate) fn is_hand_over(&self) -> bool {
+        self.inbox.is_some()
+    }
+
     /// Waits until another node has the files or, if the job is handed over, is its home. Also
     /// until the job has ended: nobody asks for them then. False if no node gets them.
     pub(crate) async fn finish(self, mut job: watch::Receiver<JobSnapshot>) -> bool {
-        if self.inbox.is_some() {
+        if self.is_hand_over() {
             return self.handed_over(job).await;
         }
         tokio::select! {

@@ -123,6 +123,8 @@ pub(super) fn nodes(
             labels: report.labels.clone(),
             version: report.software.clone(),
             addresses: report.addresses.clone(),
+            always_on: report.always_on,
+            allow_users: report.allow_users.clone(),
             seniority: Some(report.seniority).filter(|seniority| *seniority != NO_SENIORITY),
             priority: report.priority,
             user: users.get(&report.node).cloned(),
@@ -307,6 +309,7 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         batch: job.element.and(node).filter(|_| job.gang.is_none()).map(|_| job.task.to_string()),
         files_only_here: false,
         record_only_here: false,
+        warnings: None,
         array: job.array.as_ref().map(array),
         gang: job.gang.as_ref().filter(|_| job.element.is_none()).map(|it| gang(it, &job.need)),
     }

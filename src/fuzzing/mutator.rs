@@ -12,12 +12,14 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{KEYS, key};
+use crate::auth::{BesideAct, Statement};
 use crate::auth::{Endorsement, Expulsion};
 use crate::core::mesh::duplicate::Presence;
 use crate::core::mesh::election::Claim;
 use crate::model::cbor;
 use crate::model::control::Relayed;
 use crate::model::grant::Grant;
+use crate::model::mandate::{Bearer, Mandate};
 use crate::model::report::Report;
 use crate::model::signed::Signable;
 use crate::model::transfer::Permit;
@@ -34,7 +36,11 @@ pub(super) const SIGNED: &[ContextOf] = &[
     context::<Presence>,
     context::<Endorsement>,
     context::<Permit>,
+    context::<Statement>,
+    context::<BesideAct>,
     context::<Expulsion>,
+    context::<Mandate>,
+    context::<Bearer>,
 ];
 
 fn context<T: Signable>(bytes: &[u8]) -> Option<&'static [u8]> {

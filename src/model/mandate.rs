@@ -38,7 +38,7 @@ impl Signable for Mandate {
 
 /// Names the home that presents a mandate. Signed with [`Mandate::key`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct Bearer(NodeId);
+pub(crate) struct Bearer(NodeId);
 
 impl Signable for Bearer {
     const CONTEXT: &'static [u8] = b"gpuvine/bearer/1\0";

@@ -147,6 +147,15 @@ class Lab(Mesh):
 
         until(f"tasks of {[job.name for job in jobs]} have {event}", is_reached, PATIENCE)
 
+    def until_on_servers(self, jobs):
+        """Waits until a server is the home of each job, as the node that submitted it sees it."""
+
+        def has_moved(job):
+            listed = self.view(job.origin, "jobs")
+            return any(it["id"] == job.id and it["home"] in self.servers for it in listed)
+
+        until("servers are the homes", lambda: all(map(has_moved, jobs)), PATIENCE)
+
     def check(self, job):
         """The job succeeds, each task runs once, and its output and results arrive whole."""
         self.run(job.origin, "wait", job.id)

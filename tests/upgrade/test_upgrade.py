@@ -93,7 +93,14 @@ def test_jobs_run_once_while_a_mesh_is_updated_node_by_node(lab, mesh):
 
     assert not any(lab.witnessed("ended", running).values())
     assert not any(lab.witnessed("started", waiting).values())
+    # The jobs that the earlier version has accepted move to the servers by themselves.
+    lab.until_on_servers(running + waiting)
+    for laptop in lab.laptops:
+        lab.daemon(laptop).suspend()
     lab.open_gate("last")
+    lab.until_witnessed("ended", running + waiting)
+    for laptop in lab.laptops:
+        lab.daemon(laptop).resume()
     # The short jobs are checked again: a later update must not lose or repeat them.
     for job in lab.jobs:
         lab.check(job)

@@ -45,7 +45,7 @@ async fn accepted(
     let accepted = session::when_ready(notice, async || client.until_answered(send).await);
     let what = match submit.data.is_empty() {
         true => "copying the files to another node, so that the job no longer needs this machine",
-        false => "copying the files to another node",
+        false => "copying the files and the data to another node",
     };
     let mut notice = Notice::new(printer, quiet || submit.files.is_none());
     let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
@@ -103,7 +103,9 @@ pub(super) fn tell_accepted(submit: &Submit, job: &JobView, first: Option<u32>, 
         let when = if first.is_some() { "when it has ended" } else { "while it runs" };
         printer.message(&format!("its results come here {when}: {named}"));
     }
-    if submit.data.iter().any(|data| data.address.is_none()) {
+    if let Some(warnings) = &job.warnings {
+        warnings.iter().for_each(|warning| printer.message(warning));
+    } else if submit.data.iter().any(|data| data.address.is_none()) {
         printer
             .message("keep this machine running until the job has started: it gets its data here");
     } else if job.files_only_here {

@@ -1,6 +1,7 @@
 //! Whole nodes in virtual time: joining, submitting, losing the controller.
 
 mod reasons;
+mod rights;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,14 +9,16 @@ use serde_bytes::ByteBuf;
 
 use super::*;
 use crate::core::executor::ledger::Offer;
+use crate::core::jobs::register::Register;
 use crate::core::jobs::{JobSpec, JobState, Rejection, StartOptions};
 use crate::core::mesh::reporting::Facts;
 use crate::core::node::snapshot::JobStatus;
-use crate::core::policy::Realm;
+use crate::core::policy::{Realm, Rights};
 use crate::model::grant::{Grant, Refusal};
-use crate::model::id::OrderKey;
 use crate::model::id::{Attempt, GpuUuid, JobId};
+use crate::model::id::{Incarnation, OrderKey, Term};
 use crate::model::machine_need::MachineNeed;
+use crate::model::replica;
 use crate::model::report::testing::{gpu, report};
 use crate::model::request::{Best, Need};
 use crate::model::task::{AttemptId, Outcome, TaskId};

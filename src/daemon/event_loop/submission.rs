@@ -41,6 +41,7 @@ impl EventLoop {
                 user,
                 sharing: None,
                 stored_alone: false,
+                warnings: Vec::new(),
             });
         }
         let is_copied = draft.attachment.is_none() && replicas::fits(&draft.command);
@@ -80,13 +81,14 @@ impl EventLoop {
         });
         let has_others = self.node.directory().alive().nth(1).is_some();
         let stored_alone = holders == [self.node.id()] && has_others && self.node.report().sleeps();
+        let warnings = if is_detached { self.warnings(&spec, &holders) } else { Vec::new() };
         if let Some(attachment) = draft.attachment {
             self.start_home(id, attachment);
         }
         self.input(Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
         let found = self.watch(id).ok_or_else(|| not_taken_on("the job was not accepted"))?;
         let user = CancelOnDrop::new(id, self.inbox.clone());
-        Ok(Submitted { changes: found.changes, user, sharing, stored_alone })
+        Ok(Submitted { changes: found.changes, user, sharing, stored_alone, warnings })
     }
 
     /// Finds the nodes that a user has named in a need, or beside it.

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use super::accepted::accepted;
 use super::attach::{Pieces, Upgrade, Watch};
 use super::draft::{carried, check_results, draft};
 use super::viewer::viewer;
@@ -20,7 +21,7 @@ use crate::core::jobs::{AFTER_MAX, After, Input};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
 use crate::core::policy::{Action, Realm};
 use crate::daemon::attachment::{Attachment, PIECES_MAX, UserInput};
-use crate::daemon::inbox::{CancelOnDrop, Found, Request, Submitted};
+use crate::daemon::inbox::{CancelOnDrop, Found, Request};
 use crate::daemon::views;
 use crate::model::command_line::CommandLine;
 use crate::model::id::{JobId, NodeId, split_element};
@@ -32,14 +33,8 @@ use crate::model::time::Duration;
 /// node that is gone.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// How long the answer to a submission waits for that of the controller.
-const ANSWER_WITHIN: Duration = Duration::from_millis(300);
-
 /// How long the disk may take to store a detached job.
-const STORED_WITHIN: Duration = Duration::from_secs(30);
-
-/// How long it may take to store that a job was not accepted.
-const CANCELLED_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const STORED_WITHIN: Duration = Duration::from_secs(30);
 
 /// How often the record of a job may be replaced while a request waits, because its home changes or
 /// is confirmed.
@@ -399,42 +394,6 @@ async fn awaited_jobs(
         found.push(After { job, end: *end });
     }
     Ok(found)
-}
-
-/// Answers the submission of a detached job when a majority of its holders has it on disk. Until
-/// then, the job is cancelled if its user disconnects.
-async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<JobView>, ApiError> {
-    let mut changes = submitted.changes;
-    let job = changes.borrow().task.job;
-    let stored = timeout(STORED_WITHIN, changes.wait_for(|job| job.is_stored)).await;
-    match stored.map(|stored| stored.map(drop)) {
-        Ok(Ok(())) => {}
-        // The next daemon may know the job: the client submits it again with the same key.
-        Ok(Err(_closed)) => {
-            submitted.user.release();
-            return Err(stopping());
-        }
-        Err(_) => {
-            // Before its user submits it again: it must not start if this daemon ends now.
-            api.inbox.job(Input::Cancel { job, now: true }).await;
-            let _ = timeout(CANCELLED_WITHIN, api.ask(Request::Stored)).await;
-            let message = "the job was not accepted: most of the nodes that should store it did \
-                           not answer";
-            let hint = "submit it again: the mesh now leaves out nodes that are gone";
-            return Err(ApiError::new(NOT_STORED, message).hint(hint));
-        }
-    }
-    let files_only_here = match submitted.sharing {
-        Some(sharing) => !sharing.finish(changes.clone()).await,
-        None => false,
-    };
-    submitted.user.release();
-    // The controller answers at once if the job is impossible.
-    let is_answered = |job: &JobSnapshot| job.reason != Some(JobReason::NoController);
-    let _ = timeout(ANSWER_WITHIN, changes.wait_for(is_answered)).await;
-    let record_only_here = submitted.stored_alone;
-    let job = JobView { files_only_here, record_only_here, ..views::job(&changes.borrow()) };
-    Ok(Json(job))
 }
 
 /// Channels for the input of a job and for how much of it the task has taken.

@@ -4,6 +4,7 @@ mod backfill;
 mod fair_share;
 mod machines;
 mod reservations;
+mod rights;
 mod user_limits;
 
 use super::*;

@@ -113,6 +113,10 @@ impl Invariant for Rule {
                     return Ok(());
                 };
                 let id = record.spec.id;
+                if record.copy_of.is_some() && self.stale.include_home(id) {
+                    // A home with an old disk has lost it, and the submitter cannot count.
+                    return Ok(());
+                }
                 let counted = progress.succeeded + progress.failed + progress.cancelled;
                 let ran = self.ran.range((id, 0)..=(id, u32::MAX));
                 let succeeded = ran.filter(|(_, (_, status))| *status == ExitStatus::SUCCESS);

@@ -1,0 +1,173 @@
+//! Members that claim more than they may.
+
+use super::*;
+use crate::core::mesh::election::{Claim, Why};
+
+fn key(number: u8) -> Key {
+    Key::from_seed(&[number + 1; 32])
+}
+
+fn effects(mesh: &mut Mesh, at: usize, input: Input) -> Vec<Effect> {
+    let mut out = Outbox::new();
+    mesh.nodes.get_mut(&mesh.ids[at]).unwrap().handle(input, mesh.now, AT, &mut out);
+    out.drain().collect()
+}
+
+/// A grant for a task without GPUs.
+fn grant(mesh: &Mesh, term: Term, home: usize, node: usize) -> Grant {
+    Grant {
+        term,
+        job: JobId::from_bits(1),
+        attempt: Attempt(1),
+        home: mesh.ids[home],
+        node: mesh.ids[node],
+        node_name: String::new(),
+        incarnation: Incarnation(1),
+        gpus: Vec::new(),
+        share_bytes: None,
+        key: OrderKey { term, seq: 0 },
+        ttl_ms: 20_000,
+    }
+}
+
+/// What the first node answers to a grant that the second presents.
+fn refusal(mesh: &mut Mesh, grant: Signed<Grant>) -> Option<Refusal> {
+    let offer = Offer {
+        offer: 1,
+        home: mesh.ids[1].into(),
+        may_submit: true,
+        owner: "o".into(),
+        submitter: None,
+        forbidden: None,
+        name: "n".into(),
+        follows: mesh.nodes[&mesh.ids[0]].election().leadership(),
+        at: AT,
+        max_secs: None,
+        array: None,
+        machine: MachineNeed::default(),
+        grant,
+    };
+    let effects = effects(mesh, 0, Input::Ledger(ledger::Input::Offer(Box::new(offer))));
+    effects.into_iter().find_map(|effect| match effect {
+        Effect::Ledger(ledger::Effect::Refuse { refusal, .. }) => Some(refusal),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_grant_that_a_guest_has_signed_itself_is_refused() {
+    let mut mesh = Mesh::new(&[1, 0]);
+    let guest = Rights { submit: true, ..Rights::NONE };
+    mesh.input(mesh.ids[0], Input::Recognized(mesh.ids[1], guest, None));
+    let term = mesh.nodes[&mesh.ids[0]].election().term();
+    let claim = key(1).sign(Claim { term: term.next(), why: Why::NoController });
+    mesh.input(mesh.ids[0], Input::Gossiped(Gossip::Claim(claim)));
+    let own = key(1).sign(grant(&mesh, term.next(), 1, 0));
+    assert_eq!(refusal(&mut mesh, own), Some(Refusal::NotController));
+    let real = key(0).sign(grant(&mesh, term, 1, 0));
+    assert_eq!(refusal(&mut mesh, real), None);
+}
+
+#[test]
+fn no_controller_overrides_the_users_that_a_node_allows() {
+    let mut mesh = Mesh::new(&[1, 0]);
+    let mut config = config(0, Some(0));
+    config.facts.allow_users = Some(vec!["ada".into()]);
+    mesh.nodes.insert(mesh.ids[0], Node::new(config, mesh.now));
+    mesh.queue.clear();
+    mesh.run(Duration::from_secs(1));
+    let leadership = mesh.nodes[&mesh.ids[0]].election().leadership().unwrap();
+    let signer = key(u8::from(leadership.controller != mesh.ids[0]));
+    let incarnation = mesh.nodes[&mesh.ids[0]].report().incarnation;
+    let grant = signer.sign(Grant { incarnation, ..grant(&mesh, leadership.term, 1, 0) });
+    let refusal = refusal(&mut mesh, grant);
+    assert!(matches!(refusal, Some(Refusal::CannotStart { elsewhere: true, .. })), "{refusal:?}");
+}
+
+#[test]
+fn a_grant_for_another_node_than_the_user_has_named_is_given_back() {
+    let mut mesh = Mesh::new(&[1, 0, 1]);
+    let term = mesh.nodes[&mesh.ids[1]].election().term();
+    let mut spec = spec(1, 0);
+    spec.need.node = Some(mesh.ids[2]);
+    effects(&mut mesh, 1, Input::Job(jobs::Input::Submit(Box::new(spec), Vec::new())));
+    let mut is_offered = |node, name: &str| {
+        let grant = key(0).sign(Grant { node_name: name.into(), ..grant(&mesh, term, 1, node) });
+        let granted =
+            Input::Received(mesh.ids[0], Message::Control(control::Message::Granted(grant)));
+        let effects = effects(&mut mesh, 1, granted);
+        let offers = effects.iter().any(|it| matches!(it, Effect::Job(jobs::Effect::Offer { .. })));
+        let is_withdrawal = |it: &Effect| {
+            matches!(it, Effect::Send(_, Message::Control(control::Message::Withdraw { .. })))
+        };
+        assert_ne!(offers, effects.iter().any(is_withdrawal));
+        offers
+    };
+    assert!(!is_offered(0, "n0") && !is_offered(2, "n2\n;e id"));
+    assert!(is_offered(2, "n2"));
+}
+
+#[test]
+fn a_report_with_an_invalid_name_is_dropped() {
+    let mut mesh = Mesh::new(&[1]);
+    let report =
+        Key::from_seed(&[9; 32]).sign(Report { name: "a\x1b[2J".into(), ..report(9, vec![]) });
+    mesh.input(mesh.ids[0], Input::Gossiped(Gossip::Report(report)));
+    assert_eq!(mesh.nodes[&mesh.ids[0]].directory().iter().count(), 1);
+}
+
+#[test]
+fn a_restarted_node_believes_a_large_step_of_the_term_only_from_two_members() {
+    let mut node = Node::new(Config { term: Term(7), ..config(0, Some(1)) }, Instant::ZERO);
+    let claim = key(1).sign(Claim { term: Term(1 << 61), why: Why::NoController });
+    let mut hear = |from: u8| {
+        let message = Message::Election(election::Message::Claim(claim.clone()));
+        node.handle(
+            Input::Received(key(from).id(), message),
+            Instant::ZERO,
+            AT,
+            &mut Outbox::new(),
+        );
+        node.election().term()
+    };
+    assert_eq!([hear(1), hear(1), hear(2)], [Term(7), Term(7), Term(1 << 61)]);
+}
+
+/// Whether ada's node stores the record of a job of "ada" that a member without a user sends.
+fn is_stored(origin: usize, in_mesh: bool) -> bool {
+    let mut mesh = Mesh::new(&[1, 0]);
+    let (ada, other) = (mesh.ids[0], mesh.ids[1]);
+    mesh.input(ada, Input::Recognized(ada, Rights::ALL, Some("ada".into())));
+    let origin = Some(mesh.ids[origin]);
+    let spec =
+        JobSpec { owner: "ada".into(), detached: true, secret: 5, origin, in_mesh, ..spec(1, 1) };
+    let submit = Input::Job(jobs::Input::Submit(Box::new(spec), vec![other, ada]));
+    let sent = effects(&mut mesh, 1, submit).into_iter().find_map(|effect| match effect {
+        Effect::Send(_, message @ Message::Control(control::Message::Replica { .. })) => {
+            Some(message)
+        }
+        _ => None,
+    });
+    let effects = effects(&mut mesh, 0, Input::Received(other, sent.unwrap()));
+    let has_value = |register: &Register| register.replica().is_some();
+    effects
+        .iter()
+        .any(|it| matches!(it, Effect::StoreRegister(_, register, ..) if has_value(register)))
+}
+
+#[test]
+fn a_record_cannot_pass_for_a_job_of_this_node_or_of_a_user_of_the_mesh() {
+    assert!(is_stored(1, false));
+    assert!(!is_stored(0, false) && !is_stored(1, true));
+}
+
+#[cfg(feature = "daemon")]
+#[test]
+fn a_holder_that_is_not_the_home_gets_no_access_to_a_running_task() {
+    let [laptop, home, holder] = [1, 2, 3].map(|number| key(number).id());
+    let task = replica::TaskHome { node: home, epoch: 1, secret: 5 };
+    let has_access =
+        |submitter| [laptop, home, holder].map(|node| task.lets_in(node, 5, submitter));
+    assert_eq!(has_access(Some(laptop)), [true, true, false]);
+    assert!(!task.lets_in(laptop, 6, Some(laptop)));
+}

@@ -1,0 +1,58 @@
+//! Says why a detached job needs a machine that is not always on.
+
+use super::EventLoop;
+use crate::api::messages;
+use crate::core::jobs::{JobRecord, JobSpec, replicas};
+use crate::core::scheduler::placement::{could_fill, fits_always_on};
+use crate::model::id::NodeId;
+
+impl EventLoop {
+    /// What the user of a new job with these holders has to know before closing a laptop.
+    pub(super) fn warnings(&self, spec: &JobSpec, holders: &[NodeId]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let me = self.node.id();
+        if self.node.report().sleeps() && self.node.directory().iter().nth(1).is_some() {
+            warnings
+                .extend(self.why_here(spec, holders).map(|why| format!("keep this machine {why}")));
+        }
+        let account_on = Some(me).filter(|_| !spec.in_mesh);
+        let known = self.node.directory().iter().map(|(_, entry)| entry.report());
+        let known = known.filter(|report| self.node.may_run_tasks(report.node));
+        let able =
+            known.filter(|it| it.allows(account_on, &spec.owner) && could_fill(&spec.need, it));
+        let able: Vec<_> = able.collect();
+        let nodes = spec.gang.as_ref().map_or(1, |gang| gang.nodes as usize);
+        let has_servers = self.node.directory().alive().any(|report| report.stays_on());
+        if has_servers
+            && able.len() >= nodes
+            && !fits_always_on(&spec.need, nodes, able.iter().copied())
+        {
+            let names = messages::list(able.iter().filter(|it| it.sleeps()).map(|it| &it.name));
+            warnings.push(format!("the job needs a machine that is not always on: {names}"));
+        }
+        warnings
+    }
+
+    /// For how long and why a job needs this machine as its home, or for another job.
+    fn why_here(&self, spec: &JobSpec, holders: &[NodeId]) -> Option<String> {
+        let me = self.node.id();
+        let task = spec.task.as_ref()?;
+        let mut awaited = spec.start.after.iter().filter_map(|it| self.node.jobs().find(it.job));
+        let is_here = |job: &JobRecord| job.copy_of.is_none() && !job.state.is_ended();
+        Some(if spec.need.node == Some(me) {
+            return None;
+        } else if !replicas::fits(task) {
+            "running until the job has ended: its command and variables are too large for other \
+             nodes; put them into files"
+                .into()
+        } else if holders == [me] {
+            "running until the job has ended: no always-on node can take it over now".into()
+        } else if holders.contains(&me) && task.data.iter().any(|data| data.address.is_none()) {
+            "running until the job has started: it gets its data here".into()
+        } else {
+            let job = awaited
+                .find(|job| is_here(job) && (!holders.contains(&me) || !job.spec.detached))?;
+            format!("running until job {} has ended: this one waits for it", job.spec.id)
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! Waits until a detached job is safe from the loss of this machine, and says so if it is not.
+
+use axum::Json;
+use tokio::time::timeout;
+
+use super::jobs::STORED_WITHIN;
+use super::{Api, stopping};
+use crate::api::{ApiError, JobReason, JobView, NOT_STORED};
+use crate::core::jobs::Input;
+use crate::core::node::snapshot::JobSnapshot;
+use crate::daemon::inbox::{Request, Submitted};
+use crate::daemon::sharing::Sharing;
+use crate::daemon::views;
+use crate::model::time::Duration;
+
+/// How long the answer to a submission waits for that of the controller.
+const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+
+/// How long it may take to store that a job was not accepted.
+const CANCELLED_WITHIN: Duration = Duration::from_secs(5);
+
+const FILES_ONLY_HERE: &str =
+    "keep this machine running until the job has started: no other node could get its files";
+
+const NOT_HANDED_OVER: &str = "keep this machine running until `gpuvine jobs` shows another home: \
+                               no always-on node could take the job and its files";
+
+/// Answers the submission of a detached job when a majority of its holders has it on disk. Until
+/// then, the job is cancelled if its user disconnects.
+pub(super) async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<JobView>, ApiError> {
+    let mut changes = submitted.changes;
+    let job = changes.borrow().task.job;
+    let stored = timeout(STORED_WITHIN, changes.wait_for(|job| job.is_stored)).await;
+    match stored.map(|stored| stored.map(drop)) {
+        Ok(Ok(())) => {}
+        // The next daemon may know the job: the client submits it again with the same key.
+        Ok(Err(_closed)) => {
+            submitted.user.release();
+            return Err(stopping());
+        }
+        Err(_) => {
+            // Before its user submits it again: it must not start if this daemon ends now.
+            api.inbox.job(Input::Cancel { job, now: true }).await;
+            let _ = timeout(CANCELLED_WITHIN, api.ask(Request::Stored)).await;
+            let message = "the job was not accepted: most of the nodes that should store it did \
+                           not answer";
+            let hint = "submit it again: the mesh now leaves out nodes that are gone";
+            return Err(ApiError::new(NOT_STORED, message).hint(hint));
+        }
+    }
+    let is_handed_over = submitted.sharing.as_ref().is_some_and(Sharing::is_hand_over);
+    let files_only_here = match submitted.sharing {
+        Some(sharing) => !sharing.finish(changes.clone()).await,
+        None => false,
+    };
+    submitted.user.release();
+    // The controller answers at once if the job is impossible.
+    let is_answered = |job: &JobSnapshot| job.reason != Some(JobReason::NoController);
+    let _ = timeout(ANSWER_WITHIN, changes.wait_for(is_answered)).await;
+    let record_only_here = submitted.stored_alone;
+    let mut warnings = submitted.warnings;
+    if files_only_here {
+        let warning = if is_handed_over { NOT_HANDED_OVER } else { FILES_ONLY_HERE };
+        warnings.push(warning.into());
+    }
+    let warnings = Some(warnings);
+    let job = views::job(&changes.borrow());
+    Ok(Json(JobView { files_only_here, record_only_here, warnings, ..job }))
+}
