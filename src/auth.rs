@@ -37,6 +37,7 @@ mod ticket;
 mod tickets;
 mod token;
 
+#[cfg(all(feature = "daemon", any(test, fuzzing)))]
 pub(crate) use self::act::Statement;
 pub(crate) use self::act::{Act, ActError, Actor, Deed, Envelope};
 pub(crate) use self::acts::{
@@ -47,6 +48,7 @@ pub use self::credential::{
     AuthError, Credential, Endorsed, Endorsement, EndorsementInfo, Member, TicketUse, verify,
 };
 pub(crate) use self::digest::Digest;
+#[cfg(all(feature = "daemon", any(test, fuzzing)))]
 pub(crate) use self::expulsion::BesideAct;
 pub use self::expulsion::{EXPELLED_MAX, Expelled, Expulsion};
 pub use self::lineage::TicketId;

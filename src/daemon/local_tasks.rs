@@ -314,6 +314,7 @@ mod tests {
     fn ended_task(job: usize, files: &TaskFiles) -> Arc<LocalTask> {
         let outcome = Outcome::Exited { code: i32::try_from(job % 256).unwrap() };
         Arc::new(LocalTask {
+            submitter: None,
             task: task(job),
             home: Mutex::new(NodeId([7; 32]).into()),
             owner: "ada".into(),

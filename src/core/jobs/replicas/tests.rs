@@ -11,6 +11,7 @@ use crate::model::exit_status::ExitStatus;
 use crate::model::grant::Grant;
 use crate::model::id::{Attempt, GpuUuid, LeaseSeq, OrderKey, Term};
 use crate::model::limits::LINK_FRAME_MAX;
+use crate::model::replica::Message;
 use crate::model::replica::Replica;
 use crate::model::report::testing::node;
 use crate::model::request::WaitReason;

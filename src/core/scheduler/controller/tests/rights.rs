@@ -18,7 +18,7 @@ fn a_home_that_never_uses_its_grants_lets_a_second_user_go_first() {
     let mut scheduler = TestScheduler::new(vec![server()]);
     scheduler.request(2, request(1, 1));
     // It also says that its next request is the oldest of all.
-    let key = Some(crate::model::id::OrderKey { term: Term(0), seq: 0 });
+    let key = Some(OrderKey { term: Term(0), seq: 0 });
     scheduler.request(2, ResourceRequest { key, ..request(2, 1) });
     scheduler.request(3, request(3, 1));
     scheduler.wait(Duration::from_secs(5));
