@@ -8,7 +8,7 @@
 //! | [`FILES`] | one substream for each transfer | [`task`] frames: the files of a job |
 //! | [`API`] | one substream for each request | HTTP/1.1: requests about the jobs of a home |
 //! | [`PRESENCE`] | one substream for each request | [`Presence`]: is the peer still there? |
-//! | `OBSERVED` | one substream for each address | the address at which the sender sees the receiver |
+//! | `OBSERVED` | one substream for each address | where the sender sees the receiver |
 //! | [`gossip_topic`] | gossipsub | [`Gossip`] |
 //!
 //! A change of meaning gets a new version in the protocol's name. A peer that does not know it

@@ -342,7 +342,9 @@ impl Files {
         let Some((hash, bytes)) = found else {
             let why = match which {
                 // The home has changed: the other holders of a record do not get its data.
-                Which::Data(_) => "its data is only on a machine that is gone: submit it again",
+                Which::Data(_) => {
+                    "its data is only on the machine that submitted it: submit it again"
+                }
                 _ => "the files are not there any more, or not for this node",
             };
             return ends.1.message(&ToFetcher::Refused { why: why.into() }).await;

@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::inbox::Inbox;
-use crate::core::jobs;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::model::files::FileHash;
 use crate::model::id::JobId;
@@ -43,8 +40,8 @@ pub(crate) struct Sharing {
     job: JobId,
     jobs: Jobs,
     shared: watch::Receiver<Shared>,
-    /// Set if the job waits for an always-on home. It is told when that wait is over.
-    inbox: Option<Inbox>,
+    /// Set if the job waits for an always-on home. Dropping it ends that wait.
+    hand_over: Option<oneshot::Sender<()>>,
 }
 
 /// A node that is getting the files of a job.
@@ -53,7 +50,7 @@ pub(super) struct Sending(watch::Sender<Shared>);
 impl Sharing {
     /// Whether the job waits for an always-on home.
     pub(crate) fn is_hand_over(&self) -> bool {
-        self.inbox.is_some()
+        self.hand_over.is_some()
     }
 
     /// Waits until another node has the files or, if the job is handed over, is its home. Also
@@ -98,11 +95,6 @@ impl Sharing {
 impl Drop for Sharing {
     fn drop(&mut self) {
         self.jobs.new.lock().remove(&self.job);
-        // Without a runtime the daemon is stopping, and the next one does not wait.
-        if let (Some(inbox), Ok(runtime)) = (self.inbox.take(), Handle::try_current()) {
-            let keep = jobs::Input::Keep(self.job);
-            runtime.spawn(async move { inbox.job(keep).await });
-        }
     }
 }
 
@@ -123,11 +115,10 @@ impl Drop for Sending {
 }
 
 impl Jobs {
-    /// Follows who gets the files of a new job. To be called before its record is sent. With
-    /// an inbox, the job is handed over.
-    pub(crate) fn share(&self, job: JobId, inbox: Option<Inbox>) -> Sharing {
+    /// Follows who gets the files of a new job. To be called before its record is sent.
+    pub(crate) fn share(&self, job: JobId, hand_over: Option<oneshot::Sender<()>>) -> Sharing {
         let shared = watch::Sender::default();
-        let sharing = Sharing { job, jobs: self.clone(), shared: shared.subscribe(), inbox };
+        let sharing = Sharing { job, jobs: self.clone(), shared: shared.subscribe(), hand_over };
         self.new.lock().insert(job, shared);
         sharing
     }

@@ -120,9 +120,9 @@ impl TaskHome {
         self.node == other.node || (self.secret != 0 && self.secret == other.secret)
     }
 
-    /// Whether a node that presents `secret` has access to the task. All holders of the job's record
-    /// know the secret, so while the task of a known `submitter` runs, only that node and the
-    /// present home have.
+    /// Whether a node that presents `secret` has access to the task. All holders of the job's
+    /// record know the secret, so while the task of a known `submitter` runs, only that node and
+    /// the present home have.
     #[cfg(feature = "daemon")]
     pub(crate) fn lets_in(&self, node: NodeId, secret: u64, submitter: Option<NodeId>) -> bool {
         self.has_successor(&Self { node, epoch: 0, secret })

@@ -141,7 +141,7 @@ async fn without_its_first_home_a_job_runs_only_where_its_data_is() {
         let line = ["-d", "--name", name, "--data", name, "--", "sh", "-c", "cat */x"];
         let output = submit(&line).await;
         let told = text(&output.stderr);
-        assert!(code(&output) == 0 && told.contains("keep this machine running"), "{told}");
+        assert_eq!(code(&output), 0, "{told}");
     }
     laptop.kill().await.unwrap();
     std::fs::remove_dir_all(&laptop.dir).unwrap();

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::lan::{Lan, PORT, Uplink};
-use crate::support::{Fifo, code, gpuvine, mesh, mesh_of_users, program, rounds, skipped, text};
+use crate::support::{Fifo, LAPTOP, code, gpuvine, mesh_of_users, program, rounds, skipped, text};
 
 const GPU: &str = "sim:1xA100-80G";
 const JOBS: usize = 20;
@@ -43,9 +43,9 @@ impl Site {
         let listen = format!("/ip4/0.0.0.0/tcp/{PORT}");
         for host in 0..servers + laptops {
             let kind: &[&str] = match host {
-                0 if uplink != Uplink::Public => &["--gpus", "none", "--always-on", "true"],
+                0 if uplink != Uplink::Public => &["--gpus", "none"],
                 _ if host < servers => &["--gpus", GPU],
-                _ => &["--gpus", "none"],
+                _ => &LAPTOP,
             };
             let arguments = [&["--no-mdns", "--listen", &listen], kind].concat();
             let program = lan.on(host as u8, &program());
@@ -168,7 +168,7 @@ async fn job(node: &Node, name: &str) -> JobView {
 
 #[tokio::test]
 async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controller() {
-    let mut mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "bob", GPU)]).await;
+    let mut mesh = mesh_of_users(&[("laptop", "ada", "laptop"), ("server", "bob", GPU)]).await;
     let [laptop, server] = &mesh.nodes[..] else { panic!() };
     let leads = |view: &View| (view.controller() == Some("server")).then_some(());
     laptop.until("the server is the controller", leads).await.unwrap();
@@ -194,7 +194,7 @@ async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controlle
 
 #[tokio::test]
 async fn a_job_without_a_server_says_so_and_moves_when_one_is_back() {
-    let mut mesh = mesh(&[("laptop", "none"), ("server", GPU)]).await;
+    let mut mesh = mesh_of_users(&[("laptop", "ada", "laptop"), ("server", "ada", GPU)]).await;
     mesh.node("server").unwrap().kill().await.unwrap();
     let laptop = mesh.node("laptop").unwrap();
     let is_alone = |view: &View| view.nodes.iter().any(|it| !it.state.is_alive()).then_some(());

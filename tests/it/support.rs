@@ -26,11 +26,16 @@ pub(crate) async fn mesh(nodes: &[(&str, &str)]) -> Mesh {
     Mesh::start(&program(), nodes).await.expect("the mesh comes up")
 }
 
-/// Starts a mesh of these nodes: name, user and GPUs.
+/// The arguments of a node without GPUs that is not always on.
+pub(crate) const LAPTOP: [&str; 4] = ["--gpus", "none", "--always-on", "false"];
+
+/// Starts a mesh of these nodes: name, user and GPUs. With the GPUs `laptop`, a node has none and
+/// is not always on.
 pub(crate) async fn mesh_of_users(nodes: &[(&str, &str, &str)]) -> Mesh {
     let mut mesh = Mesh::empty().unwrap();
     for (name, user, gpus) in nodes {
-        let mut node = Node::new(&program(), mesh.root(), name, &["--gpus", gpus]);
+        let arguments: &[&str] = if *gpus == "laptop" { &LAPTOP } else { &["--gpus", gpus] };
+        let mut node = Node::new(&program(), mesh.root(), name, arguments);
         let ticket = match mesh.nodes.first() {
             Some(founder) => Some(founder.output(&["invite", "--user", user]).await.unwrap()),
             None => {

@@ -153,6 +153,8 @@ class Mesh:
     def add(self, name, gpus="sim:4xA100-80G"):
         up = [self.program, "--dir", self.root / name, "--json", "up", "--name", name]
         up += ["--gpus", gpus, "--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns"]
+        # A job leaves a lost server only if another node holds its record.
+        up += ["--always-on", "true"]
         if self.daemons:
             up += ["--join", self.gpuvine("invite", "--user", "ada").output().strip()]
         else:

@@ -1,18 +1,17 @@
 //! Elects the controller: rules, messages and effects of the election.
 //!
 //! Every node knows which nodes are alive, so there is no vote. If there is no living controller,
-//! the highest-ranked node claims the next term. Always-on nodes rank first, then operator priority,
-//! join order and id count. Each rank waits a little longer before it claims. All nodes follow the highest (term, id)
-//! they have heard of. If the mesh splits, each half has a controller; after it heals, the higher
-//! claim wins. Two controllers at once are safe, because each executor's ledger prevents double
-//! leases.
+//! the highest-ranked node claims the next term. Always-on nodes rank first, then operator
+//! priority, join order and id count. Each rank waits a little longer before it claims. All nodes
+//! follow the highest (term, id) they have heard of. If the mesh splits, each half has a
+//! controller; after it heals, the higher claim wins. Two controllers at once are safe, because
+//! each executor's ledger prevents double leases.
 //!
 //! The next nodes in rank are standbys. They keep a link to the controller and ping it several
 //! times a second, so that a failover does not wait for SWIM. A controller is replaced if most
 //! standbys cannot reach it, if SWIM declares it dead, or if it leaves. One bad link among several
-//! standbys is not enough, and a new node with a higher rank does not replace it, unless only the new
-//! node is always on. A node that has
-//! just started listens before it claims.
+//! standbys is not enough, and a new node with a higher rank does not replace it, unless only the
+//! new node is always on. A node that has just started listens before it claims.
 //!
 //! Invariants: the followed term only grows; a term is on disk before it is claimed.
 

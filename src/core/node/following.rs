@@ -26,7 +26,7 @@ struct Remark {
 }
 
 impl Node {
-    /// Passes an input of the daemon to the jobs. What a user wants changed may be for another home.
+    /// Passes an input of the daemon to the jobs. A user's change may be for another home.
     pub(super) fn on_job_input(&mut self, input: jobs::Input, turn: &mut Turn<'_>) {
         let also = match input {
             jobs::Input::Cancel { job, now } => {

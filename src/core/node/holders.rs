@@ -130,8 +130,8 @@ impl Node {
     }
 
     /// Changes the holders of a job, which keeps those that are given if they are fit. A change
-    /// cannot be taken back, and needs a majority of the new ones. Nodes that are only thought to be
-    /// alive must not be that majority: the job would wait for them, perhaps for ever.
+    /// cannot be taken back, and needs a majority of the new ones. Nodes that are only thought to
+    /// be alive must not be that majority: the job would wait for them, perhaps for ever.
     pub(super) fn choose_holders(&mut self, job: JobId, kept: &[NodeId], turn: &mut Turn<'_>) {
         let Some(record) = self.replicas.written(job) else { return };
         let what = ToHold {

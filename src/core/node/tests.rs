@@ -27,7 +27,7 @@ use crate::model::time::Duration;
 const AT: WallTime = WallTime(1);
 
 fn config(number: u8, seniority: Option<u64>) -> Config {
-    let facts = Facts { name: format!("n{number}"), ..Facts::default() };
+    let facts = Facts { name: format!("n{number}"), always_on: Some(true), ..Facts::default() };
     let listen = if seniority == Some(0) { Duration::ZERO } else { election::LISTEN };
     Config {
         key: Key::from_seed(&[number + 1; 32]),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt as _;
 use sha2::{Digest as _, Sha256};
+use tokio::sync::oneshot;
 
 use super::EventLoop;
 use crate::api::{ApiError, NOT_READY, messages};
@@ -76,8 +77,8 @@ impl EventLoop {
         let is_handed_over = is_detached && !holders.contains(&self.node.id());
         let has_files = spec.task.as_ref().is_some_and(|task| task.files.is_some());
         let sharing = (is_handed_over || holders.len() > 1 && has_files).then(|| {
-            let inbox = is_handed_over.then(|| self.inbox.clone());
-            self.streams.executor.launcher.job_files.jobs.share(id, inbox)
+            let hand_over = is_handed_over.then(|| self.keep_unless_handed_over(id));
+            self.streams.executor.launcher.job_files.jobs.share(id, hand_over)
         });
         let has_others = self.node.directory().alive().nth(1).is_some();
         let stored_alone = holders == [self.node.id()] && has_others && self.node.report().sleeps();
@@ -89,6 +90,17 @@ impl EventLoop {
         let found = self.watch(id).ok_or_else(|| not_taken_on("the job was not accepted"))?;
         let user = CancelOnDrop::new(id, self.inbox.clone());
         Ok(Submitted { changes: found.changes, user, sharing, stored_alone, warnings })
+    }
+
+    /// Starts a job from this node when the sender is dropped, if it has no other home by then.
+    fn keep_unless_handed_over(&self, job: JobId) -> oneshot::Sender<()> {
+        let (waits, has_waited) = oneshot::channel();
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            let _ = has_waited.await;
+            inbox.job(jobs::Input::Keep(job)).await;
+        });
+        waits
     }
 
     /// Finds the nodes that a user has named in a need, or beside it.

@@ -3,7 +3,6 @@
 use axum::Json;
 use tokio::time::timeout;
 
-use super::jobs::STORED_WITHIN;
 use super::{Api, stopping};
 use crate::api::{ApiError, JobReason, JobView, NOT_STORED};
 use crate::core::jobs::Input;
@@ -18,6 +17,9 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(300);
 
 /// How long it may take to store that a job was not accepted.
 const CANCELLED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long the disk may take to store a detached job.
+pub(super) const STORED_WITHIN: Duration = Duration::from_secs(30);
 
 const FILES_ONLY_HERE: &str =
     "keep this machine running until the job has started: no other node could get its files";

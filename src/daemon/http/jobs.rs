@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::accepted::accepted;
+use super::accepted::{STORED_WITHIN, accepted};
 use super::attach::{Pieces, Upgrade, Watch};
 use super::draft::{carried, check_results, draft};
 use super::viewer::viewer;
@@ -32,9 +32,6 @@ use crate::model::time::Duration;
 /// How long a request waits for the end of a job. Clients then ask again, so that they notice a
 /// node that is gone.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// How long the disk may take to store a detached job.
-pub(super) const STORED_WITHIN: Duration = Duration::from_secs(30);
 
 /// How often the record of a job may be replaced while a request waits, because its home changes or
 /// is confirmed.

@@ -6,8 +6,8 @@
 //!
 //! A relay only connects to members that have a reservation there. If this node cannot reach a
 //! member, that member cannot reach this node either. So both reserve places at all peers that they
-//! are connected to, and the one that dials later gets through. A mesh without such members needs no
-//! reservations. libp2p refuses to relay over a relayed connection, so there are no loops.
+//! are connected to, and the one that dials later gets through. A mesh without such members needs
+//! no reservations. libp2p refuses to relay over a relayed connection, so there are no loops.
 //!
 //! A node behind a router expects to need relays. It reserves its places at once, and uses them
 //! from its second dial of a peer on.

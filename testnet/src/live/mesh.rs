@@ -127,6 +127,8 @@ impl Node {
         let log = std::fs::File::options().create(true).append(true).open(self.log())?;
         let mut command = self.gpuvine(&["--json", "up"]);
         command.args(&self.arguments);
+        // The default depends on the battery of this machine. `--always-on` comes before it.
+        command.env("GPUVINE_ALWAYS_ON", "true");
         if let Some(ticket) = ticket {
             command.args(["--join", ticket]);
         }

@@ -71,7 +71,7 @@ fn a_job_requests_no_gpus_while_its_record_cannot_be_stored() {
     let leadership = Leadership { term: Term(1), controller: node(CONTROLLER) };
     home.handle(Input::Controller(Some(leadership)));
     let spec = JobSpec { detached: true, origin: Some(node(HOME)), ..spec() };
-    home.handle(Input::Submit(Box::new(spec), vec![node(2), node(3)]));
+    home.handle(Input::Submit(Box::new(spec), vec![node(HOME), node(2), node(3)]));
     assert_eq!(offers(&home.hear(Message::Granted(grant(1)))), 1);
     let given_back = home.handle(Input::NotOffered { task: task(1) });
     assert!(given_back.contains(&Effect::Control(Message::Withdraw { attempt: attempt(1) })));

@@ -86,7 +86,8 @@ mod tests {
             let (mut ranked, mut all) = (Ranked::default(), BTreeMap::new());
             for (node, priority, there) in steps {
                 let node = NodeId([node; 32]);
-                let standing = Standing { sleeps: false, priority: Reverse(priority), seniority: 1, node };
+                let priority = Reverse(priority);
+                let standing = Standing { sleeps: false, priority, seniority: 1, node };
                 let before = all.remove(&node);
                 let after = there.then_some(standing);
                 all.extend(after.map(|after| (node, after)));

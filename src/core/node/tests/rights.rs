@@ -171,3 +171,17 @@ fn a_holder_that_is_not_the_home_gets_no_access_to_a_running_task() {
     assert_eq!(has_access(Some(laptop)), [true, true, false]);
     assert!(!task.lets_in(laptop, 6, Some(laptop)));
 }
+
+#[test]
+fn without_a_setting_a_node_is_always_on_once_it_has_gpus() {
+    for (setting, expected) in [(None, [false, true]), (Some(false), [false, false])] {
+        let mut config = config(0, Some(0));
+        config.facts.always_on = setting;
+        let mut node = Node::new(config, Instant::ZERO);
+        let stays_on = [vec![], vec![gpu("a", "A100", 80)]].map(|gpus| {
+            node.handle(Input::Inventory(gpus, None), Instant::ZERO, AT, &mut Outbox::new());
+            node.report().stays_on()
+        });
+        assert_eq!(stays_on, expected);
+    }
+}
