@@ -60,7 +60,7 @@ pub enum Message {
         replica: Option<Box<Replica>>,
         /// The number of the latest wish that it includes.
         wished: u64,
-        /// Whether this answers [`Message::Ask`].
+        /// Whether this answers [`Message::Ask`] with the end, or from the present home.
         is_answer: bool,
     },
     /// Home to submitter: why the job waits, or what else users should know. Encoded, so that a

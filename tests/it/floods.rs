@@ -237,6 +237,7 @@ async fn works_on_in_a_flood(transport: &str) {
 }
 
 #[tokio::test]
+#[ignore = "it needs all processors; `.ci/run` runs it alone"]
 async fn a_daemon_works_on_while_strangers_and_a_member_flood_it() {
     for transport in ["tcp", "quic"] {
         works_on_in_a_flood(transport).await;

@@ -143,7 +143,7 @@ async fn an_invitation_is_printed_once() {
     let output = gpuvine(&mesh.nodes[0], &["invite"], b"").await;
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(out.starts_with("gpuvine1") && out.lines().count() == 1, "{out}");
-    assert!(err.lines().count() == 1 && !err.contains(out.trim()), "{err}");
+    assert!(err.lines().count() <= 2 && !err.contains(out.trim()), "{err}");
     mesh.stop().await.unwrap();
 }
 

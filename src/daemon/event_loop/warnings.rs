@@ -2,6 +2,7 @@
 
 use super::EventLoop;
 use crate::api::messages;
+use crate::clock;
 use crate::core::jobs::{JobRecord, JobSpec, replicas};
 use crate::core::scheduler::placement::{could_fill, fits_always_on};
 use crate::model::id::NodeId;
@@ -29,6 +30,16 @@ impl EventLoop {
         {
             let names = messages::list(able.iter().filter(|it| it.sleeps()).map(|it| &it.name));
             warnings.push(format!("the job needs a machine that is not always on: {names}"));
+        }
+        if let [home] = holders
+            && spec.leaves_lost_nodes()
+            && able.iter().filter(|report| report.stays_on()).count() > 1
+        {
+            let home = self.node.node_ref(*home, clock::now()).name;
+            warnings.push(format!(
+                "the job cannot start again while {home} is off: only that node holds it, because \
+                 fewer than three nodes are always on"
+            ));
         }
         warnings
     }

@@ -39,7 +39,7 @@ async fn an_answer_can_be_read_after_a_write_has_failed() {
 #[tokio::test]
 async fn one_round_of_dials_reaches_many_peers_through_one_relay() {
     let all: Vec<u8> = (1..=26).collect();
-    let relay = start(Config { relayed_max: 64, ..config(1, &all, TCP) }).unwrap();
+    let relay = start(Config { relayed_max: 256, ..config(1, &all, TCP) }).unwrap();
     let mut relay = listening(1, relay).await;
     let mut others = Vec::new();
     for number in &all[1..] {

@@ -85,7 +85,7 @@ pub(crate) enum Fact<'a> {
     Started { machine: usize, task: TaskId, gpus: &'a [&'a Gpu], share_bytes: Option<u64> },
     /// A task is told to stop.
     Stopping { task: TaskId },
-    /// A user submits a job. `homes`: the machines that can be its home.
+    /// A user submits a job. `homes`: the machines that can be its home, the submitter last.
     Submitted { homes: &'a [usize], job: JobId, need: &'a Need, temper: &'a Temper },
     /// A job's record is synced to a disk.
     Synced { machine: usize, record: &'a JobRecord },

@@ -66,8 +66,10 @@ impl Replicas {
             }
             Some(entry) => entry.wished_in_record,
         };
+        // A former home may not know its successor. The submitter then has to ask the others.
+        let is_answer = replica.ended || self.entries.contains_key(&job);
         let replica = (known != Some(ballot) || replica.ended).then(|| Box::new(replica.clone()));
-        let answer = Message::Record { ballot, replica, wished, is_answer: true };
+        let answer = Message::Record { ballot, replica, wished, is_answer };
         out.push(Effect::Following(from, job, secret, answer));
         // Sends the reason to wait, which is not in the record.
         out.push(Effect::Job(JobEffect::Changed(job)));

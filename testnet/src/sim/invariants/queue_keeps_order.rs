@@ -34,6 +34,8 @@ pub(super) struct Rule {
 /// What a user has asked for.
 #[derive(Debug)]
 struct Submitted {
+    /// The machine on which it was submitted. One home can have the jobs of several.
+    machine: Option<usize>,
     need: Need,
     nodes: u32,
     priority: i8,
@@ -49,11 +51,12 @@ impl Invariant for Rule {
                 self.places.retain(|job, _| self.homes.get(job) != Some(machine));
             }
             Fact::Accepted { lease, .. } => _ = self.accepted.insert(lease.task.attempt_id()),
-            Fact::Submitted { job, need, temper, .. } => {
+            Fact::Submitted { job, need, temper, homes } => {
+                let machine = homes.last().copied();
                 let limit_secs = temper.limit_secs.unwrap_or(u64::MAX);
                 let (need, nodes) = ((*need).clone(), temper.nodes);
                 let priority = temper.priority;
-                self.jobs.insert(*job, Submitted { need, nodes, priority, limit_secs });
+                self.jobs.insert(*job, Submitted { machine, need, nodes, priority, limit_secs });
             }
             // A cancelled job needs no place. Its home may store that with an earlier record.
             Fact::Synced { record, .. } if record.cancelled => {}
@@ -102,6 +105,7 @@ impl Rule {
             let attempt = waiting.request.attempt;
             let Some(theirs) = self.jobs.get(&attempt.job) else { return false };
             let is_earlier = waiting.home == grant.home
+                && theirs.machine == mine.machine
                 && theirs.priority == mine.priority
                 && place(&attempt.job, waiting.key) < my_place;
             (theirs.priority > mine.priority || is_earlier)
