@@ -126,11 +126,12 @@ impl Replicas {
         let job = record.spec.id;
         let Some(replica) = self.held.latest(job) else { return };
         let is_new = replica.is_handed_over() && replica.files.is_some();
-        let has_data = !replica.data.is_empty();
+        let is_elsewhere = replica.origin != replica.home || replica.is_handed_over();
+        let has_data = !replica.data.is_empty() && is_elsewhere;
         if is_new || has_data {
             out.push(Effect::Job(JobEffect::FetchFiles(job)));
         }
-        let may_come = has_data && replica.origin != replica.home && gone_for < DO_WITHOUT_AFTER;
+        let may_come = has_data && gone_for < DO_WITHOUT_AFTER;
         let has_begun = record.progress.as_ref().is_some_and(|it| it.started.is_some());
         let waits = matches!(record.state, JobState::Waiting { .. }) && !has_begun;
         if !(waits && (is_new || may_come)) {
