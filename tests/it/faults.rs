@@ -9,6 +9,7 @@ use crate::support::lan::{Lan, PORT};
 use crate::support::load::Load;
 use crate::support::small_disk::SmallDisk;
 use crate::support::witness::{Told, Witness};
+use futures::TryFutureExt as _;
 use rustix::process::Signal;
 use testnet::live::mesh::{Mesh, Node, View};
 use testnet::live::task::Counter;
@@ -52,7 +53,9 @@ impl Stage {
         assert!(failed.iter().all(|told| may_fail(told)), "{failed:#?}");
         assert!(ran >= told.len() - failed.len());
         for node in &self.mesh.nodes {
-            node.until("all GPUs are free", all_free).await.unwrap();
+            // An offer that its home has given up keeps its GPU for up to a minute.
+            let free = || node.until("all GPUs are free", all_free);
+            free().or_else(|_| free()).or_else(|_| free()).await.unwrap();
         }
         assert_eq!(self.witness.living(), [0; 0]);
         self.mesh.stop().await.unwrap();

@@ -55,6 +55,7 @@ async fn a_stranger_cannot_fill_the_memory_before_admission() {
 
 /// The sender may be an earlier version that forwards everything, so it keeps its link.
 #[tokio::test]
+#[ignore = "it needs all processors; `.ci/run` runs it alone"]
 async fn invented_gossip_stops_at_the_first_node() {
     let mesh = server().await;
     let server = &mesh.nodes[0];
@@ -75,10 +76,17 @@ async fn invented_gossip_stops_at_the_first_node() {
             break;
         }
     }
-    for number in 100..1_100 {
-        sender.net.gossip(Gossip::Report(sender.reports.invented(number)));
+    // On a busy machine, one burst may arrive too slowly to reach the limit.
+    let flood = async {
+        for number in 100.. {
+            sender.net.gossip(Gossip::Report(sender.reports.invented(number)));
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = flood => {}
+        () = noted(server, "sent too much gossip") => {}
     }
-    noted(server, "sent too much gossip").await;
     let status = server.client().status().await.unwrap();
     assert_eq!(status.links, 2, "{:?}", status.notes);
     mesh.stop().await.unwrap();
