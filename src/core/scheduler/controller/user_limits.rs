@@ -39,11 +39,10 @@ impl<'a> UserLimits<'a> {
 
     /// Most GPUs that the user of a request may have at once.
     pub(super) fn limit(&self, waiting: &Waiting) -> Option<u32> {
-        let of = |user: &str| {
-            let set = self.rules.and_then(|rules| rules.get(user)?.gpus);
-            set.or_else(|| self.limits?.get(user).copied())
-        };
-        of(&waiting.user.1).or_else(|| of(ALL_USERS)).filter(|limit| *limit != u32::MAX)
+        let names = [waiting.user.1.as_str(), ALL_USERS];
+        let of_admins = names.iter().find_map(|name| self.rules?.get(*name)?.gpus);
+        let of_founder = || names.iter().find_map(|name| self.limits?.get(*name).copied());
+        of_admins.or_else(of_founder).filter(|limit| *limit != u32::MAX)
     }
 
     /// Set if the user of a request would have too many GPUs with it.
