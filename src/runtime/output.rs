@@ -52,7 +52,8 @@ fn segments(first: &Path) -> io::Result<Vec<u64>> {
         let path = entry?.path();
         if path.file_stem() == first.file_name() {
             let start = path.extension().map_or(Some(0), |start| start.to_str()?.parse().ok());
-            starts.extend(start);
+            // No output gets that long, and the end of such a segment could overflow.
+            starts.extend(start.filter(|start: &u64| i64::try_from(*start).is_ok()));
         }
     }
     starts.sort_unstable();

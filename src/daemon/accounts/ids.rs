@@ -126,15 +126,15 @@ fn make_room(claims: &Path, most: usize, now: u64) -> io::Result<()> {
 }
 
 /// Whether a user namespace with this map has all ids of tasks, see user_namespaces(7).
-fn has_all_ids(map: &str) -> bool {
+pub(crate) fn has_all_ids(map: &str) -> bool {
     map.lines().any(|line| {
         let numbers: Vec<u64> = line.split_whitespace().flat_map(str::parse).collect();
         let [first, _, count] = numbers[..] else { return false };
-        first <= u64::from(*IDS.start()) && u64::from(*IDS.end()) < first + count
+        first <= u64::from(*IDS.start()) && u64::from(*IDS.end()) < first.saturating_add(count)
     })
 }
 
-fn subordinate_ranges(text: &str) -> Vec<Range<u64>> {
+pub(crate) fn subordinate_ranges(text: &str) -> Vec<Range<u64>> {
     let range = |line: &str| {
         let mut numbers = line.split(':').skip(1).map(|number| number.trim().parse::<u64>().ok());
         let first = numbers.next()??;
