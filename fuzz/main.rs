@@ -51,6 +51,7 @@ fn save_seeds() {
     let Some(corpus) = env::var_os("GPUVINE_FUZZ_CORPUS") else { return };
     fs::create_dir_all(&corpus).unwrap();
     for (index, seed) in SEEDS.iter().enumerate() {
+        assert!((TARGET.run)(seed), "seed {index} is refused: its format has changed");
         fs::write(Path::new(&corpus).join(format!("seed-{index}")), seed).unwrap();
     }
 }

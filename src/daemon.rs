@@ -35,3 +35,8 @@ mod unix_users;
 mod user_limits;
 mod views;
 mod watchers;
+
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::accounts::{has_all_ids, subordinate_ranges};
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::administration::describe as describe_deed;

@@ -5,10 +5,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a target fails by panicking")]
 
+mod acts;
 mod auth;
 mod database;
 mod files;
 mod folder;
+mod format_1;
 mod mutator;
 mod node;
 mod streams;
@@ -41,7 +43,8 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 10] = [
+pub const TARGETS: [Target; 11] = [
+    Target { name: "acts", seeds: acts::seeds, run: acts::run },
     Target { name: "database", seeds: database::seeds, run: database::run },
     Target { name: "files", seeds: files::seeds, run: files::run },
     Target { name: "handshake", seeds: auth::handshake_seeds, run: auth::handshake },

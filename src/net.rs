@@ -36,10 +36,14 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 pub use self::address::{is_link_local, is_loopback};
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::admission::is_admitted_on;
 pub use self::admission::{Admission, Admitted};
 pub(crate) use self::budget::Findings;
 pub use self::budget::{Limit, Receipt};
 use self::connection_stream::ConnectionStream;
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::frames::read_frame;
 pub(crate) use self::port::tcp as tcp_address;
 pub(crate) use self::requests::Requests;
 use crate::core::mesh::message::{Gossip, Message};

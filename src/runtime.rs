@@ -91,8 +91,8 @@ pub const TERMINAL: &str = "__terminal";
 
 /// For fuzzing: decodes the private files of a task's folder, and returns whether they are valid.
 /// Unlike recovery, it never signals the processes that they name.
-#[doc(hidden)]
-pub fn decode_task_folder(path: &std::path::Path) -> bool {
+#[cfg(any(test, fuzzing))]
+pub(crate) fn decode_task_folder(path: &std::path::Path) -> bool {
     output::written(path);
     folder::load_about(path).is_ok() && folder::trail(path).is_some()
 }

@@ -73,7 +73,7 @@ pub(crate) fn is_on_nfs(folder: &Path) -> bool {
 }
 
 /// Refuses the state folder of another machine.
-pub(super) fn check(dir: &Path) -> Result<()> {
+pub(crate) fn check(dir: &Path) -> Result<()> {
     let Some(recorded) = Machine::recorded(dir) else { return Ok(()) };
     if recorded.differs(&Machine::this(), is_on_nfs(dir)) {
         bail!(

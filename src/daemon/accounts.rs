@@ -19,6 +19,8 @@ use tokio::time::timeout;
 
 pub(super) use self::ids::IDS;
 use self::ids::Ids;
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::ids::{has_all_ids, subordinate_ranges};
 use super::unix_users;
 use crate::clock;
 use crate::config::Config;

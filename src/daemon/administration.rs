@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+#[cfg(any(test, fuzzing))]
+pub(crate) use self::audit::describe;
 pub(super) use self::commands::Admin;
 use super::admission::AdmissionPolicy;
 use super::inbox::{Inbox, Request};

@@ -68,9 +68,15 @@ impl Scratch {
 
     /// The state folder that the last release has written.
     pub(super) fn released() -> Self {
+        Self::written_by("5792daa2")
+    }
+
+    /// The state folder that this commit has written.
+    pub(super) fn written_by(commit: &str) -> Self {
         let scratch = Self::new();
-        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/state-5792daa2.tar.gz");
-        let tar = Command::new("tar").args(["-xzf", archive, "-C"]).arg(&scratch.path).status();
+        let archive =
+            format!("{}/tests/fixtures/state-{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+        let tar = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(&scratch.path).status();
         assert!(tar.unwrap().success());
         scratch
     }

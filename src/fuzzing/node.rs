@@ -3,6 +3,8 @@
 //! An input is a short story for one node with two linked peers. What the node accepts stays in its
 //! state, so its timers run afterwards, and it makes the snapshots that users see.
 
+mod following;
+
 use std::collections::VecDeque;
 use std::fs;
 use std::sync::LazyLock;
@@ -20,15 +22,16 @@ use crate::core::mesh::message::{Gossip, Message};
 use crate::core::mesh::reporting::Facts;
 use crate::core::node::{Config, Effect, Input, Node};
 use crate::core::policy::Rights;
-use crate::model::cbor;
 use crate::model::id::{GpuUuid, Incarnation, JobId, Term, Version};
+use crate::model::mandate::Submitter;
 use crate::model::outbox::Outbox;
-use crate::model::replica::Replica;
+use crate::model::replica::{Ballot, Replica};
 use crate::model::report::{Gpu, Report};
 use crate::model::signed::Signed;
 use crate::model::stream::{Frame, ToHome};
 use crate::model::task::{TaskId, TaskSpec};
 use crate::model::time::{Duration, Instant, WallTime};
+use crate::model::{cbor, control};
 use crate::wire::codec;
 
 /// The numbers of the nodes' keys. Node 1 has founded the mesh.
@@ -51,6 +54,8 @@ struct Story {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Step {
+    /// The submitter's copy of a record, from its disk, with the write that it shows.
+    Copy(Replica, Ballot),
     /// What the executor of the latest offer says.
     Executor(ToHome),
     Gossip(ByteBuf),
@@ -196,6 +201,12 @@ impl Daemon {
     fn step(&mut self, step: Step) -> Option<()> {
         static SPECS: LazyLock<Vec<JobSpec>> = LazyLock::new(specs);
         let input = match step {
+            Step::Copy(replica, ballot) => {
+                let mut record = replicas::record(&replica)?;
+                record.copy_of = Some(ballot);
+                self.node.jobs().find(record.spec.id).is_none().then_some(())?;
+                Input::Job(jobs::Input::Recall(record))
+            }
             Step::Executor(message) => Input::Job(self.executor_says(message)?),
             Step::Gossip(bytes) => Input::Gossiped(codec::decode(&bytes).ok()?),
             Step::Link(from, bytes) => {
@@ -286,15 +297,22 @@ pub(super) fn message_seeds() -> Vec<Vec<u8>> {
         let steps = vec![follows.clone(), Step::Submit(0), Step::Link(1, bytes.clone())];
         seeds.push(story(false, steps));
         // The golden reports are those of node 1. The controller needs those of another node.
-        if let Ok(Message::Control(crate::model::control::Message::Changed(report))) =
-            codec::decode(bytes)
-        {
-            let report = key(3).sign(Report { node: key(3).id(), ..report.value().clone() });
+        if let Ok(Message::Control(control::Message::Changed(report))) = codec::decode(bytes) {
+            let (always_on, allow_users) = (Some(true), Some(vec!["ada".into()]));
+            let report = report.value().clone();
+            let report =
+                key(3).sign(Report { node: key(3).id(), always_on, allow_users, ..report });
             let gossip = Step::Gossip(encoded(&Gossip::Report(report)));
             seeds.push(story(true, vec![gossip, Step::Submit(3), Step::WaitMs(100)]));
         }
     }
     let node = key(3).id();
+    let (_, request) = golden.iter().find(|(name, _)| name == "request.cbor").unwrap();
+    if let Ok(Message::Control(control::Message::Request(mut request))) = codec::decode(request) {
+        request.submitter = Some(Submitter { node, in_mesh: true });
+        let message = Message::Control(control::Message::Request(request));
+        seeds.push(story(true, vec![Step::Link(2, encoded(&message))]));
+    }
     let claim = key(3).sign(example(&json!({"term": 9, "why": {"kind": "restarted"}})));
     seeds.push(story(true, vec![Step::Gossip(encoded(&Gossip::Claim(claim)))]));
     for message in [
@@ -361,6 +379,7 @@ pub(super) fn records() -> Vec<JobRecord> {
 
 pub(super) fn record_seeds() -> Vec<Vec<u8>> {
     let mut seeds: Vec<_> = lives().into_iter().map(|steps| story(true, steps)).collect();
+    seeds.extend(following::seeds());
     let [holder, home, other] = NODES.map(|number| key(number).id());
     let ballot = json!({"number": 1, "node": home, "incarnation": 1});
     let secret = 5;

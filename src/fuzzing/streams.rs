@@ -1,28 +1,39 @@
-//! The frames of streams: of tasks, files, folders, shells, and of `attach` through another node.
+//! The frames of streams: of links, tasks, files, folders, shells, and of `attach` through another
+//! node.
 
 use std::fmt::Debug;
 use std::io::Cursor;
 
 use bytes::BytesMut;
+use libp2p::Multiaddr;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use serde_json::{Value, json};
+use tokio::io::{Join, Sink};
 use tokio_util::codec::Decoder as _;
+use tokio_util::compat::TokioAsyncReadCompatExt as _;
 
 use super::{assert_round_trip, block_on, encoded, example, key};
 use crate::api::attach::Frames;
 use crate::core::executor::stream::{ExecutorStream, Questions};
 use crate::core::jobs::input::Limits;
 use crate::core::jobs::stream::{First, HomeStream};
+use crate::core::mesh::duplicate::Presence;
+use crate::core::mesh::message::Message;
 use crate::model::access::{ToTask, ToUser};
 use crate::model::cbor;
 use crate::model::folder::{FromFolder, ToFolder};
 use crate::model::grant::Grant;
+use crate::model::limits::{LINK_FRAME_MAX, PRESENCE_MAX};
+use crate::model::mandate::{Mandate, Presented};
+use crate::model::signed::Signed;
 use crate::model::stream::{Frame, ToExecutor, ToHome};
 use crate::model::task::TaskId;
 use crate::model::time::Instant;
 use crate::model::transfer::{Permit, ToFetcher, ToSource};
+use crate::net::{is_link_local, is_loopback, read_frame};
+use crate::wire::codec;
 use crate::wire::stream::{Ends, split};
 
 /// A piece of a stream. The target adds the lengths, so that they fit after a mutation.
@@ -32,6 +43,8 @@ pub(super) enum Part {
     Attach(u8, ByteBuf),
     /// A frame of data: its kind, offset and bytes.
     Data(u8, u64, ByteBuf),
+    /// A frame without a kind, as on links and in handshakes.
+    Frame(ByteBuf),
     Message(ByteBuf),
     /// Bytes without a length.
     Raw(ByteBuf),
@@ -49,6 +62,7 @@ impl Part {
             Self::Data(kind, offset, bytes) => {
                 framed(&[&[*kind][..], &offset.to_be_bytes(), bytes].concat())
             }
+            Self::Frame(body) => framed(body),
             Self::Message(message) => framed(&[&[0][..], message].concat()),
             Self::Raw(bytes) => bytes.to_vec(),
         }
@@ -56,9 +70,12 @@ impl Part {
 }
 
 /// A stream whose other end sends these parts, and discards what it gets.
+pub(super) fn connection(parts: &[Part]) -> Join<Cursor<Vec<u8>>, Sink> {
+    tokio::io::join(Cursor::new(parts.iter().flat_map(Part::bytes).collect()), tokio::io::sink())
+}
+
 pub(super) fn ends(parts: &[Part]) -> Ends {
-    let bytes: Vec<u8> = parts.iter().flat_map(Part::bytes).collect();
-    split(Box::new(tokio::io::join(Cursor::new(bytes), tokio::io::sink())))
+    split(Box::new(connection(parts)))
 }
 
 /// Who reads a stream.
@@ -70,6 +87,9 @@ enum Reader {
     Folder,
     FolderClient,
     Home,
+    Link,
+    Observed,
+    Presence,
     Source,
     Task,
     User,
@@ -96,6 +116,16 @@ where
     frames >= parts.len()
 }
 
+/// Whether each part is a frame without a kind, of at most `max` bytes, that `accepts` takes.
+async fn read_plain(parts: &[Part], max: usize, accepts: fn(Vec<u8>) -> bool) -> bool {
+    let mut stream = connection(parts).compat();
+    let mut frames = 0;
+    while read_frame(&mut stream, max).await.is_ok_and(accepts) {
+        frames += 1;
+    }
+    frames >= parts.len()
+}
+
 async fn read_as_home(parts: &[Part]) -> bool {
     let mut stream = HomeStream::new(Limits { frame: 16, window: 64 }, true);
     assert!(stream.connected(task(), First::Attach { epoch: 1, secret: 5 }));
@@ -115,6 +145,9 @@ async fn read_as_executor(parts: &[Part]) -> bool {
     let receive = |frame| {
         if let Frame::Control(ToExecutor::Open(offer)) = &frame {
             offer.batch.iter().filter(|it| it.is_valid()).for_each(|it| _ = it.iter().count());
+            if let Some(mandate) = &offer.mandate {
+                mandate.valid_for(task().job, key(1).id());
+            }
             if let Some(limit) = offer.start_limit() {
                 limit.killed_after();
                 Questions::new(limit).ask(Instant::ZERO);
@@ -140,6 +173,22 @@ pub(super) fn run(input: &[u8]) -> bool {
             Reader::Folder => read::<ToFolder>(&parts, drop).await,
             Reader::FolderClient => read::<FromFolder>(&parts, drop).await,
             Reader::Home => read_as_home(&parts).await,
+            Reader::Link => {
+                let accepts = |frame: Vec<u8>| codec::decode::<Message>(&frame).is_ok();
+                read_plain(&parts, LINK_FRAME_MAX, accepts).await
+            }
+            Reader::Observed => {
+                let accepts = |frame: Vec<u8>| {
+                    Multiaddr::try_from(frame)
+                        .is_ok_and(|it| !is_loopback(&it) && !is_link_local(&it))
+                };
+                read_plain(&parts, PRESENCE_MAX, accepts).await
+            }
+            Reader::Presence => {
+                type Question = (Signed<Presence>, String);
+                let accepts = |frame: Vec<u8>| codec::decode::<Question>(&frame).is_ok();
+                read_plain(&parts, PRESENCE_MAX, accepts).await
+            }
             Reader::Source => read::<ToSource>(&parts, drop).await,
             Reader::Task => read::<ToTask>(&parts, drop).await,
             Reader::User => read::<ToUser>(&parts, drop).await,
@@ -170,7 +219,9 @@ fn offer() -> Value {
         "carried": {"wanted": wanted, "latest": hash}, "image": {"name": "busybox"},
     });
     let indexes = json!([{"first": 0, "last": 40, "step": 2}]);
+    let mandate = key(2).sign(Mandate::new(task().job, "ada".into(), 5, b"proof".into()));
     json!({
+        "mandate": Presented::new(mandate, 5, node), "is_from_elsewhere": true,
         "grant": grant, "owner": "ada", "name": "train", "home_name": "alpha", "follow": true,
         "command": command, "epoch": 1, "secret": 5, "asks": true,
         "batch": {"array": 8, "indexes": indexes, "first": 2, "count": 3, "tries": [1, 0]},
@@ -224,6 +275,7 @@ fn file_seeds() -> Vec<Vec<u8>> {
         {"ForJob": 7}, {"ForTask": task}, {"DataForTask": [task, hash]}, {"Permitted": permit},
         {"Carry": {"job": 7, "manifest": hash}}, {"InTask": {"task": task, "secret": 5}},
         {"Contents": {"entries": [[0, 2]], "skip": 1, "known": [4]}}, {"Changed": 1}, "Done",
+        {"DataForJob": [7, hash]},
     ]);
     let to_fetcher = json!([{"Sending": 6}, {"Known": 4}, {"Permit": permit}]);
     let to_folder = json!([
@@ -244,8 +296,25 @@ fn file_seeds() -> Vec<Vec<u8>> {
     .concat()
 }
 
+/// Each frame twice: with a length that always fits, and with one that mutations change.
+fn plain_seeds() -> Vec<Vec<u8>> {
+    let presence = key(2).sign::<Presence>(example(&json!({"instance": 7, "age_ms": 1_000})));
+    let address = "/ip6/2001:db8::1/udp/47600/quic-v1";
+    let frames = [
+        (Reader::Link, ByteBuf::from(*include_bytes!("../wire/golden/ping.cbor"))),
+        (Reader::Observed, address.parse::<Multiaddr>().unwrap().to_vec().into()),
+        (Reader::Presence, encoded(&(presence, address))),
+    ];
+    let seed = |(reader, body): (Reader, ByteBuf)| {
+        let frame = Part::Frame(body);
+        let raw = Part::Raw(frame.bytes().into());
+        cbor::encode(&(reader, [frame, raw]))
+    };
+    frames.map(seed).into()
+}
+
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let mut seeds = [task_seeds(), file_seeds()].concat();
+    let mut seeds = [task_seeds(), file_seeds(), plain_seeds()].concat();
     let frame = |kind, json: &Value| Part::Attach(kind, json.to_string().into_bytes().into());
     let gap = frame(18, &json!({"output": "stdout", "from": 0, "to": 9}));
     let jobs: Vec<Value> = serde_json::from_str(include_str!("../cli/golden/jobs.json")).unwrap();

@@ -20,7 +20,9 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
-use crate::runtime::{Chunk, Copies, Ending, Given, Record, TaskFiles, TaskFolder};
+use crate::runtime::{
+    Chunk, Copies, Ending, Given, Record, TaskFiles, TaskFolder, decode_task_folder,
+};
 use crate::wire::codec;
 
 const ROWS: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("tasks");
@@ -99,6 +101,7 @@ async fn task_folder(root: &Path, files: &Files, from: u64, latest: Latest) -> O
     folder::write(&path, files);
     let read = |name| fs::read(path.join(name)).ok();
 
+    decode_task_folder(&path).then_some(())?;
     codec::decode::<LeaseRecord>(&cbor::decode::<About>(&read("begun")?).ok()?.about).ok()?;
     cbor::decode::<TaskHome>(&read("home")?).ok()?;
     let ending: Ending = cbor::decode(&read("outcome")?).ok()?;
@@ -161,6 +164,13 @@ fn folder_seeds(released: &Path) -> Vec<Stored> {
     files.extend(more.map(|(name, content)| (name.into(), content)));
     let mut with_copies = files.clone();
     with_copies.insert("copies".into(), plain(cbor::encode(&copies)));
+    // Only a supervisor without a process namespace has an heir.
+    let begun = fs::read(released.join("tasks/64tp0ywqt0kh.1/begun")).unwrap();
+    let about = cbor::decode::<ciborium::Value>(&begun).unwrap();
+    let process = json!({"pid": 70, "started": 900});
+    let trail = json!({"supervisor": process, "heir": process});
+    with_copies
+        .insert("begun".into(), plain([cbor::encode(&about), cbor::encode(&trail)].concat()));
     let seed = |files| Stored::Folder { files, from: 0, lines: 4, since: WallTime(15_000) };
     vec![seed(files), seed(with_copies)]
 }

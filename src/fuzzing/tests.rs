@@ -50,6 +50,7 @@ macro_rules! short_runs {
 }
 
 short_runs! {
+    acts: 60,
     database: 60,
     files: 400,
     handshake: 100,

@@ -1,12 +1,14 @@
 //! The grammars in which peers and files send values as text: filters, arrays, ids, times, sizes,
-//! patterns of paths, and the settings.
+//! patterns of paths, the settings, the machine's tables of user ids, and JSON.
 
 use std::fmt::Display;
 use std::str::FromStr;
 
+use crate::api::{Drain, Revision};
 use crate::auth::Roles;
 use crate::config::Config;
 use crate::content::Selection;
+use crate::daemon::{has_all_ids, subordinate_ranges};
 use crate::model::array::Array;
 use crate::model::files::FileHash;
 use crate::model::filter::{Capability, Filter};
@@ -46,6 +48,10 @@ pub(super) fn run(input: &[u8]) -> bool {
         memory_size::parse(text).is_ok(),
         split_element(text).is_some(),
         toml::from_str::<Config>(text).is_ok(),
+        has_all_ids(text),
+        !subordinate_ranges(text).is_empty(),
+        serde_json::from_str::<Drain>(text).is_ok(),
+        serde_json::from_str::<Revision>(text).is_ok(),
     ];
     accepted.contains(&true)
 }
@@ -66,6 +72,11 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         "1.5GiB",
         "runs/**/{last,best}-[0-9]*.pt_1",
         "name = \"alpha\"\nkeep_for = \"7d\"\n[labels]\nrack = \"a\"\n",
+        "always_on = true\nallow_users = [\"ada\"]\n",
+        "0 1000 1\n1 100000 4294967295\n",
+        "ada:100000:65536\n1001:2013265920:10\n",
+        r#"{"node": "alpha", "drained": true, "reason": "new disk"}"#,
+        r#"{"commit": "5792daa2", "diff": "+a\n", "is_cut": true, "untracked": ["b"]}"#,
         &node.to_string(),
         &MeshId(node.0).to_string(),
         &FileHash(node.0).to_string(),

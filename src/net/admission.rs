@@ -366,6 +366,24 @@ impl Admitter {
     }
 }
 
+/// For fuzzing: one side of a handshake on a stream, without a swarm and without other peers.
+#[cfg(any(test, fuzzing))]
+pub(crate) async fn is_admitted_on(
+    mut stream: SubstreamBox,
+    admission: Arc<dyn Admission>,
+    peer: NodeId,
+    dials: bool,
+) -> bool {
+    let (events, commands) = (mpsc::channel(1).0, mpsc::channel(1).0.downgrade());
+    let (admitted_peers, budgets) = (AdmittedPeers::default(), Budgets::new(events.downgrade()));
+    let admitter = Admitter { admission, admitted_peers, budgets, commands, events };
+    let at = Multiaddr::empty();
+    match dials {
+        true => admitter.dial(peer, &at, &mut stream).await.is_ok(),
+        false => admitter.listen(peer, &at, &mut stream).await.is_ok(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,7 @@ use std::io;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Reads one frame. If it is longer than `max` bytes, fails before allocating memory.
-pub(super) async fn read_frame(
+pub(crate) async fn read_frame(
     stream: &mut (impl AsyncRead + Unpin),
     max: usize,
 ) -> io::Result<Vec<u8>> {

@@ -52,7 +52,7 @@ impl Administration {
 }
 
 /// The action, its subject, and the details.
-fn describe(deed: &Deed) -> (&'static str, String, String) {
+pub(crate) fn describe(deed: &Deed) -> (&'static str, String, String) {
     match deed {
         Deed::Ban { ban, name } => match &ban.subject {
             Subject::Node(node) => ("expel", name.clone(), format!("node {node}")),
