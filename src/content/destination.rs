@@ -142,7 +142,7 @@ impl Destination {
         });
         Receipt {
             files: arrived.len(),
-            bytes: arrived.values().sum(),
+            bytes: arrived.values().copied().fold(0, u64::saturating_add),
             deleted,
             beside: beside.take(BESIDE_MAX).collect(),
             refused: refused.map(|(path, why)| (path.into(), why.to_owned())).collect(),

@@ -89,11 +89,11 @@ impl Folders {
             let manifest = cbor::decode::<Manifest>(&fs::read(&path)?).unwrap_or_default();
             let named = contents_of(&manifest);
             let more: BTreeSet<_> = named.filter(|(content, _)| !kept.contains(content)).collect();
-            let more_bytes: u64 = more.iter().map(|(_, size)| size).sum();
+            let more_bytes = more.iter().map(|(_, size)| *size).fold(0, u64::saturating_add);
             // A little less than the limit, so that the next job does not start this again.
-            let fits = kept_bytes + more_bytes <= max / 10 * 9;
+            let fits = more_bytes.saturating_add(kept_bytes) <= max / 10 * 9;
             if fits || needed.contains(&hash) || at >= recent {
-                kept_bytes += more_bytes;
+                kept_bytes = more_bytes.saturating_add(kept_bytes);
                 kept.extend(more.into_iter().map(|(content, _)| content));
             } else {
                 // Before its contents: a manifest is here only if they all are.

@@ -85,7 +85,7 @@ pub(super) async fn receive(
 impl Progress {
     fn add(&mut self, Received { receipt, notes, is_all, .. }: Received) {
         self.files += receipt.files;
-        self.bytes += receipt.bytes;
+        self.bytes = self.bytes.saturating_add(receipt.bytes);
         self.is_partial |= !is_all;
         // What is missing comes first.
         let at = if is_all { self.notes.len() } else { 0 };
