@@ -23,6 +23,7 @@ use libp2p::{Multiaddr, PeerId, Transport, TransportError, tls};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{ClientConfig, Endpoint, EndpointConfig, Incoming, ServerConfig, TransportConfig};
+use quinn_proto::HashedConnectionIdGenerator;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 
 use self::connection::{HANDSHAKE_TIMEOUT, establish};
@@ -47,7 +48,8 @@ type Connecting = BoxFuture<'static, io::Result<(PeerId, Unadmitted)>>;
 
 /// The transport.
 pub(super) struct Quic {
-    settings: EndpointConfig,
+    /// What the keys of stateless resets are derived from.
+    reset_seed: [u8; 32],
     client: ClientConfig,
     server: ServerConfig,
     /// For connections through a punched hole. Both sides use the shorter of their two timeouts.
@@ -68,8 +70,8 @@ struct Listener {
     events: BoxStream<'static, TransportEvent<Incoming, io::Error>>,
 }
 
-/// Signs stateless resets. It depends only on the node's key, so a restarted daemon can tell its
-/// peers at once that their connections are gone.
+/// Signs stateless resets. It depends only on the node's key and address, so a restarted daemon can
+/// tell its peers at once that their connections are gone.
 struct ResetKey([u8; 32]);
 
 impl HmacKey for ResetKey {
@@ -103,9 +105,6 @@ fn limits(probe: Duration, silence: Duration) -> anyhow::Result<Arc<TransportCon
 
 impl Quic {
     pub(super) fn new(keypair: &Keypair, seed: &[u8; 32]) -> anyhow::Result<Self> {
-        let reset_key = ResetKey(blake3::derive_key("gpuvine QUIC stateless reset", seed));
-        let mut settings = EndpointConfig::new(Arc::new(reset_key));
-        settings.supported_versions(vec![1]);
         let client = QuicClientConfig::try_from(tls::make_client_config(keypair, None)?)?;
         let mut client = ClientConfig::new(Arc::new(client));
         client.transport_config(limits(LINK_PROBE, LINK_SILENCE)?);
@@ -119,7 +118,7 @@ impl Quic {
         let mut punched = server.clone();
         punched.transport_config(limits(PUNCHED_PROBE, PUNCHED_SILENCE)?);
         Ok(Self {
-            settings,
+            reset_seed: blake3::derive_key("gpuvine QUIC stateless reset", seed),
             client,
             server,
             punched: Arc::new(punched),
@@ -130,7 +129,16 @@ impl Quic {
     }
 
     fn endpoint(&self, socket: UdpSocket, server: Option<ServerConfig>) -> io::Result<Endpoint> {
-        Endpoint::new(self.settings.clone(), server, socket, Arc::new(quinn::TokioRuntime))
+        // With one key for all sockets, each would give away the resets of the others
+        // (RFC 9000, 21.11).
+        let key = blake3::keyed_hash(&self.reset_seed, socket.local_addr()?.to_string().as_bytes());
+        let [a, b, c, d, e, f, g, h, ..] = *blake3::hash(key.as_bytes()).as_bytes();
+        let id_key = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
+        let mut settings = EndpointConfig::new(Arc::new(ResetKey(key.into())));
+        // quinn resets only connections whose ids it recognizes.
+        settings.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
+        settings.supported_versions(vec![1]);
+        Endpoint::new(settings, server, socket, Arc::new(quinn::TokioRuntime))
     }
 
     fn listen(&mut self, id: ListenerId, address: SocketAddr) -> io::Result<()> {
@@ -316,5 +324,42 @@ impl Transport for Quic {
             Poll::Pending => None,
         });
         event.map_or(Poll::Pending, |it| Poll::Ready(it.map_upgrade(|new| self.accept(new))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quic(number: u8) -> Quic {
+        let keypair = Keypair::ed25519_from_bytes([number; 32]).unwrap();
+        Quic::new(&keypair, &[number; 32]).unwrap()
+    }
+
+    fn listen(socket: &UdpSocket) -> Endpoint {
+        let quic = quic(1);
+        quic.endpoint(socket.try_clone().unwrap(), Some(quic.server.clone())).unwrap()
+    }
+
+    #[test]
+    fn a_restarted_daemon_resets_the_connections_of_the_one_before() {
+        let [killed, runtime] = [(); 2].map(|()| tokio::runtime::Runtime::new().unwrap());
+        let socket = bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        let first = killed.block_on(async { listen(&socket) });
+        let accepted = killed.spawn(async move { first.accept().await.unwrap().await.unwrap() });
+        let (connection, _accepted) = runtime.block_on(async {
+            let mut quic = quic(2);
+            let endpoint = quic.endpoint_for(address).unwrap();
+            let connecting = endpoint.connect_with(quic.client.clone(), address, "l").unwrap();
+            (connecting.await.unwrap(), accepted.await.unwrap())
+        });
+        // Without its runtime, the endpoint sends nothing more.
+        drop(killed);
+        runtime.block_on(async {
+            let _second = listen(&socket);
+            connection.open_bi().await.unwrap().0.write_all(&[0; 500]).await.unwrap();
+            assert_eq!(connection.closed().await, quinn::ConnectionError::Reset);
+        });
     }
 }
