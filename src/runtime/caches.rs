@@ -46,6 +46,10 @@ const GRACE: Duration = Duration::from_hours(1);
 /// The same for a cache that was replaced: a task that is about to start may have it.
 const REPLACED_GRACE: Duration = Duration::from_mins(1);
 
+/// Homes and caches below this many bytes stay on a full disk. Removing them would free almost
+/// nothing, and users would lose their settings because another task has filled the disk.
+const SMALL: u64 = 4 * 1024 * 1024;
+
 impl TaskFiles {
     /// The cache of a user, for tasks that run as this account. Creates it if it does not exist.
     pub(crate) async fn cache(
@@ -179,11 +183,15 @@ pub(super) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u6
     unused.sort_unstable_by(|(a, b, ..), (c, d, ..)| (c, d).cmp(&(a, b)));
     let mut has_removed_data = false;
     for (is_replaced, unused, path, _lock) in unused {
-        if !is_replaced && unused < keep_for && !is_full() {
+        let is_due = is_replaced || unused >= keep_for;
+        if !is_due && !is_full() {
             return has_removed_data;
         }
         let is_data =
             path.file_name().is_some_and(|name| name.as_bytes().starts_with(DATA.as_bytes()));
+        if !is_due && !is_data && bytes(&path) < SMALL {
+            continue;
+        }
         has_removed_data |= is_data;
         match remove(&path) {
             Ok(()) => tracing::info!(path = %path.display(), "removed what a user had installed"),
@@ -204,7 +212,8 @@ fn own((name, number): (&str, u64)) -> (String, u64) {
 /// Lets the next tasks of a user begin with an empty cache.
 fn replace_largest(root: &Path, caches: Vec<(String, u64, PathBuf)>) {
     let sizes = caches.into_iter().map(|(name, number, path)| (bytes(&path), name, number));
-    let Some((bytes, name, number)) = sizes.max().filter(|(bytes, ..)| *bytes > 0) else { return };
+    let largest = sizes.max().filter(|(bytes, ..)| *bytes >= SMALL);
+    let Some((bytes, name, number)) = largest else { return };
     let next = root.join(numbered(&name, number + 1));
     match make_dir(&next) {
         Ok(()) => tracing::warn!(
@@ -240,6 +249,8 @@ mod tests {
         assert_eq!(sweep(Duration::ZERO, u64::MAX), (true, true));
         assert_eq!(sweep(week, 0), (false, true));
         drop(lock);
+        assert_eq!(sweep(Duration::from_hours(2), u64::MAX), (false, true));
+        fs::write(bob.join("x"), vec![1; SMALL as usize]).unwrap();
         assert_eq!(sweep(Duration::from_hours(2), u64::MAX), (false, false));
     }
 
@@ -258,6 +269,9 @@ mod tests {
             let now = crate::clock::wall().0 + REPLACED_GRACE.as_millis() as u64;
             sweep(&files.root, WallTime(now), Duration::from_hours(7 * 24), free_min);
         };
+        sweep(u64::MAX);
+        assert_eq!(files.cache("bob", None).await.unwrap(), large);
+        fs::write(large.join("x"), vec![1; SMALL as usize]).unwrap();
         sweep(0);
         assert_eq!(files.cache("bob", None).await.unwrap(), large);
         sweep(u64::MAX);
