@@ -16,7 +16,7 @@ pub(crate) use self::exchange::{Arrivals, Page, Pull};
 use super::act::{Act, ActError, Author, Deed};
 use super::bans::{Ban, Bans, Hit, Subject, resolve};
 use super::digest::Digest;
-use super::lineage::{Lineage, TicketId};
+use super::lineage::{Lineage, Link, TicketId};
 use super::tickets::Tickets;
 use crate::model::id::NodeId;
 use crate::model::time::WallTime;
@@ -34,6 +34,10 @@ pub(crate) const RECEIVED_MAX: usize = 150_000;
 
 /// Most void acts that are kept. Those that arrived last are dropped first.
 const VOID_MAX: usize = 10_000;
+
+/// The most weight of the bans that expelled admins have signed, and the least that each counts.
+const CONTESTED_MAX: usize = 10_000;
+const CONTESTED_COST: usize = 40;
 
 /// What the acts say, for those who enforce it.
 #[derive(Debug, Default)]
@@ -105,7 +109,13 @@ impl Acts {
     ///
     /// # Errors
     /// If more than `room` acts would count, and more than before. Nothing is added then.
-    pub(crate) fn add(&mut self, new: Arrivals, room: usize) -> Result<Vec<Arc<Act>>, ActError> {
+    pub(crate) fn add(
+        &mut self,
+        mut new: Arrivals,
+        room: usize,
+    ) -> Result<Vec<Arc<Act>>, ActError> {
+        new.acts.retain(|act| !self.contains(act.id));
+        self.limit_contested(&mut new);
         let mut added = Vec::new();
         for act in new.acts.into_iter().map(Arc::new) {
             if !self.contains(act.id) {
@@ -217,33 +227,81 @@ impl Acts {
         after.fold(now, WallTime::max)
     }
 
+    /// The membership with which a machine has acted as an admin.
+    pub(super) fn link_of(&self, node: NodeId) -> Option<&Link> {
+        self.authors.values().map(|author| &author.lineage.member).find(|link| link.node == node)
+    }
+
+    /// Whether a ban that counts voids this act, or would if the two were not in a tie.
+    fn is_contested(&self, act: &Act, author: Option<&Arc<Author>>) -> bool {
+        let hits = author.map(|author| self.decisions.bans.hits(&author.lineage));
+        hits.iter().flatten().any(|hit| hit.voids(act.id))
+    }
+
+    /// Leaves out the bans of expelled admins beyond [`CONTESTED_MAX`]. Such bans count if they
+    /// are in a tie, and `resolve` needs quadratic time for them. If their author gets back in, the
+    /// next exchange brings them.
+    fn limit_contested(&self, new: &mut Arrivals) {
+        let cost = |act: &Act, author| match act.deed {
+            Deed::Ban { .. } if self.is_contested(act, author) => {
+                act.envelope.weight().max(CONTESTED_COST)
+            }
+            _ => 0,
+        };
+        let mut used: usize = self.iter().map(|(act, _)| cost(act, self.author(act))).sum();
+        let Arrivals { acts, authors, .. } = new;
+        acts.retain(|act| {
+            let cost = cost(act, act.token.and_then(|token| authors.get(&token)));
+            used += cost;
+            cost == 0 || used <= CONTESTED_MAX
+        });
+    }
+
     /// A ban that keeps what its subject has done before `until`, as far as this node knows. The
-    /// memberships in `own` are always kept: the ban would be void without them.
+    /// memberships in `own` are always kept: the ban would be void without them. `admin` is the
+    /// membership of an expelled machine, if that is an admin.
     pub(super) fn ban(
         &self,
-        subject: Subject,
+        (subject, admin): (Subject, Option<&Link>),
         until: WallTime,
         tickets: &Tickets,
         own: &Lineage,
     ) -> Ban {
         let users_of = |ticket: TicketId| -> BTreeSet<NodeId> {
-            let admins = self.authors.values().map(|author| &author.lineage.member);
-            let admins = admins.filter(|link| link.ticket == ticket).map(|link| link.node);
             let known = tickets.uses(ticket);
-            // An admin that has acted was admitted, also if this node has never seen it.
-            let unseen = admins.filter(|node| known.iter().all(|it| it.node != *node));
-            known.iter().filter(|it| it.at < until).map(|it| it.node).chain(unseen).collect()
+            let mut all: BTreeSet<NodeId> = known.iter().map(|it| it.node).collect();
+            all.extend(admin.filter(|link| link.ticket == ticket).map(|link| link.node));
+            // An admin that has acted was admitted, also if this node has never seen it. Beyond the
+            // limit of its ticket, it has a copy.
+            for link in self.authors.values().map(|author| &author.lineage.member) {
+                if link.ticket == ticket && all.len() < link.limit as usize {
+                    all.insert(link.node);
+                }
+            }
+            all.retain(|node| !known.iter().any(|it| it.node == *node && it.at >= until));
+            all
         };
         let mut ban = Ban::of(subject);
         if let Subject::Ticket(ticket) = ban.subject {
             ban.spared = users_of(ticket);
         }
+        if let Some(admin) = admin {
+            ban.revoked = Some(admin.ticket);
+            ban.spared = users_of(admin.ticket);
+            let own = own.links().map(|(link, _)| link).filter(|it| it.ticket == admin.ticket);
+            ban.spared.extend(own.map(|link| link.node));
+            ban.spared.remove(&admin.node);
+        }
         let alone = Bans::from_iter([(Digest::default(), Arc::new(ban.clone()))]);
         let is_hit = |lineage| alone.hits(lineage).iter().any(|hit| hit.is_direct);
         let hit = self.authors.values().filter(|author| is_hit(&author.lineage));
         let hit: BTreeSet<Digest> = hit.map(|author| author.id).collect();
-        let is_kept =
-            |act: &&Act| act.arrived < until && act.token.is_some_and(|it| hit.contains(&it));
+        // A ban in a tie is not kept, so a third admin can end the tie.
+        let is_kept = |act: &&Act| {
+            act.arrived < until
+                && act.token.is_some_and(|it| hit.contains(&it))
+                && !self.is_contested(act, self.author(act))
+        };
         for act in self.counting().filter(is_kept) {
             ban.kept.insert(act.id);
             let Deed::Invite { ticket, roles, uses, expires, .. } = act.deed else { continue };

@@ -31,6 +31,10 @@ pub(crate) enum Subject {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ban {
     pub(crate) subject: Subject,
+    /// The ticket of an expelled admin, which is revoked with it. A thief who finds it on the
+    /// machine could otherwise admit another admin with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) revoked: Option<TicketId>,
     /// Machines that stay members: those that have used a ticket before it was revoked.
     pub(crate) spared: BTreeSet<NodeId>,
     /// What stays of the admins that it hits: ids of acts, [`Ban::invitee`] and [`Ban::ticket`].
@@ -40,7 +44,7 @@ pub(crate) struct Ban {
 impl Ban {
     /// A ban that keeps nothing.
     pub(crate) fn of(subject: Subject) -> Self {
-        Self { subject, spared: BTreeSet::new(), kept: BTreeSet::new() }
+        Self { subject, revoked: None, spared: BTreeSet::new(), kept: BTreeSet::new() }
     }
 
     /// Stands for one machine that has joined with a ticket.
@@ -84,7 +88,10 @@ impl FromIterator<(Digest, Arc<Ban>)> for Bans {
     fn from_iter<T: IntoIterator<Item = (Digest, Arc<Ban>)>>(bans: T) -> Self {
         let mut all = Self::default();
         for (id, ban) in bans {
-            all.0.entry(ban.subject.clone()).or_default().push((id, ban));
+            for subject in ban.revoked.map(Subject::Ticket).into_iter().chain([ban.subject.clone()])
+            {
+                all.0.entry(subject).or_default().push((id, Arc::clone(&ban)));
+            }
         }
         all
     }

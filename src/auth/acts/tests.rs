@@ -296,8 +296,46 @@ fn admins_that_expel_each_other_are_both_out_until_the_mesh_key_decides() {
     let mut pages = vec![honest.ban(Subject::Node(id(3))), stolen.ban(Subject::Node(id(2)))];
     pages.push(stolen.ban(Subject::Node(id(9))));
     assert_eq!(in_every_order(&pages).expelled(), [id(2), id(3)].into());
+    pages.iter().for_each(|page| _ = founder.take(page, ACTS_MAX).unwrap());
     pages.push(founder.ban(Subject::Node(id(3))));
     assert_eq!(in_every_order(&pages).expelled(), [id(3)].into());
+}
+
+#[test]
+fn a_stolen_admin_cannot_get_back_in_with_its_own_ticket() {
+    let mut founder = Machine::founder();
+    let mut honest = founder.invite(2, Roles::ALL, None);
+    let ticket = founder.ticket(Roles::ALL, None);
+    let [mut stolen, mut twin] = [3, 4].map(|number| Machine::with(number, &ticket));
+    founder.admit(&mut stolen).unwrap();
+    honest.hear(&stolen).unwrap();
+    stolen.membership = {
+        let credential = stolen.membership.credential.clone();
+        let key = Key::from_seed(&[3; 32]);
+        Membership::new(mesh_key().mesh(), key, credential, Tickets::default())
+    };
+    stolen.admit(&mut twin).unwrap();
+    honest.take(&twin.act(NOW, &limit("ada", 1)), ACTS_MAX).unwrap();
+    let pages = [honest.ban(Subject::Node(id(3))), twin.ban(Subject::Node(id(2)))];
+    let mut result = in_every_order(&pages);
+    assert!(result.hear(&stolen).is_err() && result.hear(&twin).is_err());
+}
+
+#[test]
+fn an_expelled_admin_cannot_fill_the_store_with_a_tie() {
+    let mut founder = Machine::founder();
+    let [mut honest, stolen] = [2, 3].map(|number| founder.invite(number, Roles::ALL, None));
+    founder.take(&honest.ban(Subject::Node(id(3))), ACTS_MAX).unwrap();
+    let before = founder.acts.entries.len();
+    let deed = stolen.ban_until(Subject::Node(id(2)), NOW);
+    let act = |at| stolen.signer().act(actor(), WallTime(at), &deed).unwrap();
+    for first in [0, 300] {
+        let acts = (first..first + 300).flat_map(|at| act(at).acts).collect();
+        founder.take(&Page { acts, ..act(0) }, ACTS_MAX).unwrap();
+    }
+    let added = founder.acts.entries.len() - before;
+    assert!((1..=CONTESTED_MAX / CONTESTED_COST).contains(&added), "{added}");
+    assert_eq!(founder.expelled(), [id(2), id(3)].into());
 }
 
 #[test]

@@ -133,6 +133,11 @@ impl Membership {
         all.filter(|(node, _)| !self.roster.banned.contains(node) && !self.has_expelled(*node))
     }
 
+    /// The user that the membership of a machine names, also if that has ended.
+    pub(crate) fn user_of(&self, node: NodeId) -> Option<&str> {
+        self.roster.known.get(&node)?.user()
+    }
+
     /// Whether a peer's version knows the acts of admins.
     pub(crate) fn has_acts(&self, node: NodeId) -> bool {
         self.roster.known.get(&node).is_none_or(|known| known.has_acts)
@@ -169,7 +174,14 @@ impl Membership {
     /// node's own membership.
     pub(crate) fn ban(&self, acts: &Acts, subject: Subject, until: WallTime) -> Option<Ban> {
         let own = self.lineage(&self.credential.token).ok()?;
-        let ban = acts.ban(subject, until, &self.tickets, &own);
+        let admin = match subject {
+            Subject::Node(node) => {
+                let known = self.roster.known.get(&node).filter(|known| known.is_admin);
+                known.map(|known| &known.lineage.member).or_else(|| acts.link_of(node))
+            }
+            Subject::Ticket(_) | Subject::User(_) => None,
+        };
+        let ban = acts.ban((subject, admin), until, &self.tickets, &own);
         let alone = Bans::from_iter([(Digest::default(), Arc::new(ban.clone()))]);
         alone.hits(&own).is_empty().then_some(ban)
     }

@@ -195,6 +195,7 @@ impl Admin {
             all.policy.with(|membership| membership.members().map(|(node, _)| node).collect())
         };
         let is_ticket = matches!(subject, Subject::Ticket(_));
+        let is_user = matches!(subject, Subject::User(_));
         let mut machines = members();
         if let Subject::Node(node) = subject
             && !machines.contains(&node)
@@ -217,7 +218,10 @@ impl Admin {
         let left = members();
         machines.retain(|node| !left.contains(node));
         let mut reaches_earlier = self.has_mesh_key() && !is_ticket;
-        for expulsion in machines.iter().filter_map(|node| self.signer.expulsion(*node)) {
+        // Expulsions for earlier versions are final, but a removed user may be invited again.
+        let is_needed = !is_user || all.policy.with(|it| it.members().any(|(_, it)| !it.has_acts));
+        let expelled = machines.iter().filter(|_| is_needed);
+        for expulsion in expelled.filter_map(|node| self.signer.expulsion(*node)) {
             let request = |reply| Request::Expel { expulsion, reply };
             reaches_earlier &= all.inbox.ask(request).await == Some(Ok(()));
         }

@@ -28,7 +28,8 @@ use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
 
-/// Pulls at the same time. With two, one slow node does not hold up the others.
+/// Pulls of several pages at the same time, which keep all pages in memory. A single page needs no
+/// place, so slow nodes cannot delay a new expulsion.
 const PULLS_MAX: usize = 2;
 
 /// Bytes of a page: enough for a ban that keeps 150,000 acts.
@@ -144,13 +145,7 @@ impl Link {
         if theirs == *own.borrow() {
             return Ok(());
         }
-        let place = self.pulls.acquire().await?;
-        // Another node may have brought the same acts meanwhile.
-        if theirs == *own.borrow() {
-            return Ok(());
-        }
         let added = timeout(PULL_WITHIN, self.pull()).await;
-        drop(place);
         if !matches!(added, Ok(Ok(1..))) {
             tokio::time::sleep(PAUSE).await;
         }
@@ -162,6 +157,7 @@ impl Link {
         let all = &self.administration;
         let mut pull = all.compute(|this| this.acts.lock().pull()).await?;
         let mut arrivals = Arrivals::new(all.own.mesh);
+        let mut place = None;
         for _ in 0..PAGES_MAX {
             let bytes = self.ask("/v1/acts/pull", &pull).await?;
             let receive = move |this: &Administration| -> Result<_> {
@@ -179,6 +175,9 @@ impl Link {
                 // If the disk fails, it is tried again.
                 let _ = all.write().await;
                 return Ok(added);
+            }
+            if place.is_none() {
+                place = Some(self.pulls.acquire().await?);
             }
         }
         bail!("it sends more than {PAGES_MAX} pages")
