@@ -176,15 +176,16 @@ pub enum AuthError {
 impl AuthError {
     /// Whether a refusal follows from acts of admins. An honest node may not know them yet, or may
     /// be the only one that does.
-    pub(crate) fn is_news(refusal: &str) -> bool {
-        let errors = [
-            Self::Expelled,
-            Self::EndorserExpelled,
-            Self::IssuerExpelled,
-            Self::NotOnRecord,
-            Self::Revoked,
-        ];
-        errors.iter().any(|error| refusal.ends_with(&error.to_string()))
+    pub(crate) fn follows_from_acts(&self) -> bool {
+        matches!(
+            self,
+            Self::Expelled
+                | Self::EndorserExpelled
+                | Self::IssuerExpelled
+                | Self::NotOnRecord
+                | Self::Removed(_)
+                | Self::Revoked
+        )
     }
 }
 

@@ -106,6 +106,11 @@ impl JobSpec {
         self.origin.map(|node| Submitter { node, in_mesh: self.in_mesh })
     }
 
+    /// See [`Submitter::account_on`]. A job without an origin was submitted on its `home`.
+    pub(crate) fn account_on(&self, home: NodeId) -> Option<NodeId> {
+        Submitter { node: self.origin.unwrap_or(home), in_mesh: self.in_mesh }.account_on()
+    }
+
     /// Whether it starts again after its node, or one of them, was lost.
     pub(crate) fn leaves_lost_nodes(&self) -> bool {
         match &self.gang {

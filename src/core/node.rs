@@ -10,6 +10,7 @@ mod holders;
 mod home;
 mod mesh_snapshot;
 mod offers;
+mod records;
 mod route;
 mod scheduling;
 pub mod snapshot;

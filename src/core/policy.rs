@@ -3,8 +3,8 @@
 //! Every request has a [`Principal`], whether it comes from this machine or from another node. An
 //! [`Action`] without a rule in [`Principal::check`] does not compile.
 //!
-//! Grants are not checked here: a controller needs no permission. The ledger and the jobs of a home
-//! compare terms, so that they ignore a controller that was replaced.
+//! A controller needs the right to run tasks. `core/node/offers.rs` checks that a grant is from the
+//! controller that this node follows.
 
 mod peers;
 

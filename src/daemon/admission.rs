@@ -88,7 +88,7 @@ impl AdmissionPolicy {
         &self,
         peer: NodeId,
         proof: &[u8],
-    ) -> Result<(Rights, Option<String>), String> {
+    ) -> Result<(Rights, Option<String>), AuthError> {
         let member = self.check(|membership| membership.verify(peer, proof, clock::wall()))?;
         let Admitted { rights, user, .. } = self.admitted(member);
         Ok((rights, user))
@@ -108,8 +108,8 @@ impl AdmissionPolicy {
         let is_expelled = self.check(|membership| {
             membership.expel(vec![expulsion], true);
             Ok(membership.has_expelled(node))
-        })?;
-        match is_expelled {
+        });
+        match is_expelled.map_err(error_chain)? {
             true => Ok(()),
             false => Err(format!(
                 "only the key of this mesh can expel machines, and at most {EXPELLED_MAX}"
@@ -133,7 +133,7 @@ impl AdmissionPolicy {
     fn check<T>(
         &self,
         ask: impl FnOnce(&mut Membership) -> Result<T, AuthError>,
-    ) -> Result<T, String> {
+    ) -> Result<T, AuthError> {
         let mut membership = self.membership.lock();
         let verdict = ask(&mut membership);
         let expelled = membership.take_expelled();
@@ -146,7 +146,7 @@ impl AdmissionPolicy {
         for (ticket, used) in membership.take_changes() {
             self.store.write(StoreWrite::Ticket(ticket, used), None::<fn()>);
         }
-        verdict.map_err(error_chain)
+        verdict
     }
 }
 
@@ -164,12 +164,12 @@ impl Admission for AdmissionPolicy {
             membership.set_presence(presence);
             membership.welcome(peer, word, clock::wall())
         });
-        welcome.map(|(member, word)| (self.admitted(member), word))
+        welcome.map(|(member, word)| (self.admitted(member), word)).map_err(error_chain)
     }
 
     fn accept(&self, peer: NodeId, word: &[u8]) -> Result<Admitted, String> {
-        let (member, better) =
-            self.check(|membership| membership.accept(peer, word, clock::wall()))?;
+        let accepted = self.check(|membership| membership.accept(peer, word, clock::wall()));
+        let (member, better) = accepted.map_err(error_chain)?;
         if let Some(better) = better {
             self.store.write(StoreWrite::Credential(Box::new(better)), None::<fn()>);
         }

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 
 use super::admission::AdmissionPolicy;
-use crate::auth::AuthError;
 use crate::core::jobs;
 use crate::core::mesh::election::{self, Claim};
 use crate::core::mesh::message::{Gossip, Message};
@@ -75,10 +74,12 @@ impl MemberFilter {
         self.policy.proof()
     }
 
-    /// The users that the memberships of other nodes name.
+    /// The users that the memberships of other nodes name. Those of expelled machines are included,
+    /// so that their other machines look for the jobs that these have left.
     pub(super) fn users(&self) -> BTreeMap<NodeId, String> {
         let named = self.proven.iter().filter_map(|(node, it)| Some((*node, it.user.clone()?)));
-        named.collect()
+        let user = |node| self.policy.with(|it| Some((node, it.user_of(node)?.to_owned())));
+        self.policy.all_expelled().into_iter().filter_map(user).chain(named).collect()
     }
 
     /// What users see of the mesh. The core knows only that an expelled machine has no rights.
@@ -183,9 +184,9 @@ impl MemberFilter {
                 true
             }
             Err(why) => {
-                tracing::debug!(node = %about.short(), why, "a report is dropped");
+                tracing::debug!(node = %about.short(), %why, "a report is dropped");
                 extra.findings.bad_proofs += 1;
-                extra.findings.expelled += u32::from(AuthError::is_news(&why));
+                extra.findings.expelled += u32::from(why.follows_from_acts());
                 self.proven.remove(&about);
                 if is_known(node, about) {
                     // It has lost its membership: it may neither submit jobs nor run tasks.

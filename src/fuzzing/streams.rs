@@ -146,7 +146,7 @@ async fn read_as_executor(parts: &[Part]) -> bool {
         if let Frame::Control(ToExecutor::Open(offer)) = &frame {
             offer.batch.iter().filter(|it| it.is_valid()).for_each(|it| _ = it.iter().count());
             if let Some(mandate) = &offer.mandate {
-                mandate.valid_for(task().job, key(1).id());
+                mandate.valid_for(task().job, &Default::default(), key(1).id());
             }
             if let Some(limit) = offer.start_limit() {
                 limit.killed_after();
@@ -219,7 +219,13 @@ fn offer() -> Value {
         "carried": {"wanted": wanted, "latest": hash}, "image": {"name": "busybox"},
     });
     let indexes = json!([{"first": 0, "last": 40, "step": 2}]);
-    let mandate = key(2).sign(Mandate::new(task().job, "ada".into(), 5, b"proof".into()));
+    let mandate = key(2).sign(Mandate::new(
+        task().job,
+        "ada".into(),
+        &Default::default(),
+        5,
+        b"proof".into(),
+    ));
     json!({
         "mandate": Presented::new(mandate, 5, node), "is_from_elsewhere": true,
         "grant": grant, "owner": "ada", "name": "train", "home_name": "alpha", "follow": true,

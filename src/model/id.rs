@@ -72,13 +72,16 @@ impl fmt::Debug for NodeId {
     }
 }
 
+/// Decodes an id. The time for that grows with the square of the length, so long texts are refused.
+fn from_base58(text: &str) -> Option<Vec<u8>> {
+    bs58::decode(Some(text).filter(|text| text.len() <= 128)?).into_vec().ok()
+}
+
 impl FromStr for NodeId {
     type Err = ParseIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        bs58::decode(text)
-            .into_vec()
-            .ok()
+        from_base58(text)
             .and_then(|bytes| Self::from_peer_id_bytes(&bytes))
             .ok_or_else(|| ParseIdError(text.to_owned()))
     }
@@ -100,9 +103,7 @@ impl FromStr for MeshId {
     type Err = ParseIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        bs58::decode(text)
-            .into_vec()
-            .ok()
+        from_base58(text)
             .and_then(|bytes| bytes.try_into().ok())
             .map(Self)
             .ok_or_else(|| ParseIdError(text.to_owned()))

@@ -20,9 +20,11 @@ pub const DEPTH_MAX: usize = 64;
 
 /// Bytes of a message that count as one unit of work: about one report, and so one signature. A
 /// smaller message counts as one unit too.
+#[doc(hidden)]
 pub const WORK_BYTES: usize = 2 * 1024;
 
 /// Units of work that a refused proof of membership costs its sender.
+#[doc(hidden)]
 pub const BAD_PROOF_WORK: u32 = 16;
 
 /// Units of work from one peer's links that are handled per second. Above that, reading pauses, and
@@ -35,32 +37,40 @@ pub const LINK_BURST: u32 = 8_000;
 
 /// Messages from one peer's links that wait for the event loop; together they have at most
 /// [`LINK_FRAME_MAX`] bytes. So the messages of other peers never wait long.
+#[doc(hidden)]
 pub const UNHANDLED_MAX: usize = 64;
 
 /// Units of work from one peer's gossip per second. Above that, its gossip is
 /// dropped, and other peers or repair bring the reports. Gossipsub keeps each message for 25 s.
+#[doc(hidden)]
 pub const GOSSIP_RATE: u32 = 512;
 
 /// The burst of [`GOSSIP_RATE`].
+#[doc(hidden)]
 pub const GOSSIP_BURST: u32 = 2_048;
 
 /// Invalid proofs of membership on one peer's links per second. Above that, it is
 /// disconnected. An honest peer sends a few with each repair, if it has not heard yet that a ticket
 /// was used twice.
+#[doc(hidden)]
 pub const FAULT_RATE: u32 = 16;
 
 /// The burst of [`FAULT_RATE`].
+#[doc(hidden)]
 pub const FAULT_BURST: u32 = 256;
 
 /// How long a peer that was disconnected for its faults may not connect.
+#[doc(hidden)]
 pub const BARRED_FOR: Duration = Duration::from_secs(60);
 
 /// Bytes of large frames and of requests that may be arriving on all streams that one peer has
 /// opened: ten of the largest frames. The stream of a further one is closed. Frames of input and
 /// output do not count.
+#[doc(hidden)]
 pub const UNFINISHED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Bytes that a connection can make this node buffer before it is admitted.
+#[doc(hidden)]
 pub const UNADMITTED_BYTES_MAX: usize = 2 * ADMIT_MAX;
 
 /// Messages that wait for one slow peer. Further messages are dropped and counted. SWIM, repair and
@@ -85,9 +95,11 @@ pub const LINK_PROBE: Duration = Duration::from_secs(4);
 
 /// [`LINK_SILENCE`] of a QUIC connection through a punched hole. It breaks when
 /// one of the routers gets a new address, and a relay can replace it at once.
+#[doc(hidden)]
 pub const PUNCHED_SILENCE: Duration = Duration::from_secs(4);
 
 /// [`LINK_PROBE`] of such a connection.
+#[doc(hidden)]
 pub const PUNCHED_PROBE: Duration = Duration::from_secs(1);
 
 /// How long opening a stream on an existing connection may take.

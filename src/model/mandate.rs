@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::cbor::is_default;
+use super::cbor::{encode, is_default};
 use super::id::{JobId, NodeId};
 use super::signed::{Key, Signable, Signed};
+use super::task::TaskSpec;
 
 /// The node on which a job was submitted. It says whose job it is, whichever node is the home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,6 +18,13 @@ pub struct Submitter {
     pub in_mesh: bool,
 }
 
+impl Submitter {
+    /// The node on which the job's owner is an account. `None` if a membership names the owner.
+    pub(crate) fn account_on(self) -> Option<NodeId> {
+        (!self.in_mesh).then_some(self.node)
+    }
+}
+
 /// The statement of a job's submitter that the holders of the job's record may run it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Mandate {
@@ -24,6 +32,9 @@ pub struct Mandate {
     pub job: JobId,
     /// Its owner.
     pub owner: String,
+    /// A hash of what it runs, so that a holder cannot run something else as its owner.
+    #[serde(default, with = "serde_bytes")]
+    command: [u8; 32],
     /// The public half of a key that follows from the secret of the record. Executors see a mandate
     /// but not that secret, so they cannot use the mandate themselves.
     pub key: NodeId,
@@ -53,8 +64,8 @@ pub struct Presented {
 
 impl Mandate {
     /// The mandate for a job whose record has this secret.
-    pub fn new(job: JobId, owner: String, secret: u64, proof: Vec<u8>) -> Self {
-        Self { job, owner, key: key(secret).id(), proof }
+    pub fn new(job: JobId, owner: String, command: &TaskSpec, secret: u64, proof: Vec<u8>) -> Self {
+        Self { job, owner, command: hash(command), key: key(secret).id(), proof }
     }
 
     /// Whether it is for the job whose record has this secret.
@@ -69,12 +80,30 @@ impl Presented {
         Self { mandate, bearer: key(secret).sign(Bearer(home)) }
     }
 
-    /// The mandate, if this node may use it for this job.
-    pub fn valid_for(&self, job: JobId, home: NodeId) -> Option<&Signed<Mandate>> {
+    /// The mandate, if this node may use it for this job and command.
+    pub fn valid_for(
+        &self,
+        job: JobId,
+        command: &TaskSpec,
+        home: NodeId,
+    ) -> Option<&Signed<Mandate>> {
         let mandate = self.mandate.value();
         let is_bearer = self.bearer.signer() == mandate.key && self.bearer.value().0 == home;
-        (is_bearer && mandate.job == job).then_some(&self.mandate)
+        (is_bearer && mandate.job == job && mandate.command == hash(command))
+            .then_some(&self.mandate)
     }
+}
+
+/// Covers what decides which code runs. It names each field, so that a version with more fields
+/// gets the same hash. The carried results change from attempt to attempt.
+fn hash(command: &TaskSpec) -> [u8; 32] {
+    let TaskSpec { args, env, chdir, stdin, packages, installer, .. } = command;
+    let files = command.files.as_ref().map(|files| (files.manifest, &files.folder));
+    let data: Vec<_> = command.data.iter().map(|it| (it.manifest, &it.address, &it.path)).collect();
+    let image = command.image.as_ref().map(|image| &image.name);
+    let carries = command.carried.is_some();
+    let all = (args, env, chdir, stdin, files, data, packages, installer, image, carries);
+    Sha256::digest(encode(&all)).into()
 }
 
 fn key(secret: u64) -> Key {
@@ -87,15 +116,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mandate_counts_only_for_its_job_and_for_nodes_that_know_the_secret() {
+    fn a_mandate_counts_only_for_its_job_and_command_and_for_nodes_that_know_the_secret() {
         let [laptop, home, executor] = [1, 2, 3].map(|seed| Key::from_seed(&[seed; 32]));
         let [job, other] = [7, 8].map(JobId::from_bits);
-        let mandate = laptop.sign(Mandate::new(job, "ada".into(), 42, Vec::new()));
+        let command = TaskSpec { args: vec![b"train".to_vec().into()], ..TaskSpec::default() };
+        let mandate = laptop.sign(Mandate::new(job, "ada".into(), &command, 42, Vec::new()));
         let presented = Presented::new(mandate.clone(), 42, home.id());
-        assert_eq!(presented.valid_for(job, home.id()), Some(&mandate));
-        assert_eq!(presented.valid_for(other, home.id()), None);
-        assert_eq!(presented.valid_for(job, executor.id()), None);
+        assert_eq!(presented.valid_for(job, &command, home.id()), Some(&mandate));
+        assert_eq!(presented.valid_for(other, &command, home.id()), None);
+        assert_eq!(presented.valid_for(job, &command, executor.id()), None);
+        assert_eq!(presented.valid_for(job, &TaskSpec::default(), home.id()), None);
         let guessed = Presented::new(mandate, 43, executor.id());
-        assert_eq!(guessed.valid_for(job, executor.id()), None);
+        assert_eq!(guessed.valid_for(job, &command, executor.id()), None);
     }
 }

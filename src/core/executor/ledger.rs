@@ -394,9 +394,8 @@ impl Ledger {
             if grant.term < follows.term {
                 return Err(Refusal::OldTerm { newest: follows.term });
             }
-            // If there are two controllers in one term, the one with the higher id wins. Its grants
-            // are accepted before this node follows it, as are those of later terms. Otherwise a
-            // grant could be refused now and accepted later.
+            // If there are two controllers in one term, the one with the higher id wins. An offer
+            // that is refused now and accepted later starts nothing: its home does not confirm it.
             if grant.term == follows.term && offer.grant.signer() < follows.controller {
                 return Err(Refusal::NotController);
             }

@@ -109,6 +109,8 @@ impl ArrayProgress {
         let open: u64 = self.open.iter().map(|(_, count)| u64::from(*count)).sum();
         let ended = [self.succeeded, self.failed, self.cancelled].map(u64::from);
         self.open.iter().copied().chain(failed).chain(cancelled).chain(running).all(is_within)
+            && self.batches < 1 << NUMBER_BITS
+            && self.places.iter().all(|(_, _, number, ..)| *number <= self.batches)
             && self.cancelled >= count(&self.cancelled_runs)
             && named <= self.failed.into()
             && open + ended.iter().sum::<u64>() <= elements.into()
@@ -283,7 +285,7 @@ impl ArrayProgress {
 
 /// The number of elements in these runs.
 fn count(runs: &[(u32, u32)]) -> u32 {
-    runs.iter().map(|(_, count)| count).sum()
+    runs.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
 }
 
 /// Adds a run of elements and joins it with its neighbours.
@@ -298,7 +300,7 @@ fn insert(runs: &mut Vec<(u32, u32)>, first: u32, count: u32) {
 }
 
 pub(super) fn batch_id(array: JobId, number: u64) -> JobId {
-    JobId::from_bits(family(array).bits() + number)
+    JobId::from_bits(family(array).bits().wrapping_add(number))
 }
 
 /// What the ids of all batches of an array have in common.
@@ -344,7 +346,8 @@ impl JobRecord {
 
     /// Whether the numbers of an array fit together.
     pub(super) fn is_valid(&self) -> bool {
-        if !self.has_valid_gang() {
+        // The next homes and attempts count on from these.
+        if !self.has_valid_gang() || self.epoch.max(self.attempt.attempt.0) > 1 << 62 {
             return false;
         }
         match (&self.spec.array, &self.progress) {

@@ -203,6 +203,7 @@ impl Jobs {
             Input::Hold { job, held } => self.on_hold(job, held, now, at, out),
             Input::NodeDown(node) => self.on_node_down(node),
             Input::NodeExpelled(node) => _ = self.expelled.insert(node),
+            Input::NodeReadmitted(node) => _ = self.expelled.remove(&node),
             Input::NodeUp(node) => self.on_node_up(node, now, out),
             Input::NotConfirmed(task) => self.on_not_confirmed(task, now, at, out),
             Input::NotOffered { task } => self.on_not_offered(task, now, at, out),

@@ -216,6 +216,7 @@ impl Replicas {
             Input::Holders(job, nodes) => self.change_holders(job, nodes, false, now, out),
             Input::Move(job, nodes) => self.change_holders(job, nodes, true, now, out),
             Input::NodeExpelled(node) => self.on_expelled(node, out),
+            Input::NodeReadmitted(node) => self.on_readmitted(node),
             Input::NodeUp(node) => self.on_node_up(node, now, out),
             Input::Recall(job, register) => self.on_recall(job, *register, now, out),
             Input::Received(from, job, message) => self.on_received(from, job, message, now, out),

@@ -1,6 +1,8 @@
 //! Routes what the submitter of a job and its always-on home tell each other, and adds what only
 //! the jobs of the home know: why a job waits, and how the batches of an array have ended.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -37,12 +39,31 @@ impl Node {
             }
             jobs::Input::Hold { job, held } => Some(replicas::Input::Wish(job, Wish::Hold(held))),
             jobs::Input::NodeExpelled(node) => Some(replicas::Input::NodeExpelled(node)),
+            jobs::Input::NodeReadmitted(node) => Some(replicas::Input::NodeReadmitted(node)),
             _ => None,
         };
         if let Some(also) = also {
             self.tell_replicas(also, turn);
         }
+        let ended = match input {
+            jobs::Input::Stored { job, ended: true } => Some(job),
+            _ => None,
+        };
         self.tell_jobs(input, turn);
+        if let Some(job) = ended {
+            self.tell_end_to_homes(job, turn);
+        }
+    }
+
+    /// Tells the homes of jobs that wait for a job of this node that it has ended. They would ask
+    /// only after some seconds, and its user may close the laptop at once.
+    fn tell_end_to_homes(&mut self, ended: JobId, turn: &mut Turn<'_>) {
+        let waits = |record: &JobRecord| record.spec.start.after.iter().any(|it| it.job == ended);
+        let followed = self.replicas.followed();
+        let waiting = followed.filter(|(job, _)| self.jobs.find(*job).is_some_and(waits));
+        for home in waiting.map(|(_, home)| home).collect::<BTreeSet<NodeId>>() {
+            self.answer_end(home, ended, turn);
+        }
     }
 
     pub(super) fn on_following(

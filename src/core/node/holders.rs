@@ -1,4 +1,4 @@
-//! Chooses the nodes that store the record of a job, and checks the records that others send.
+//! Chooses the nodes that store the record of a job.
 //!
 //! Holders are always-on nodes: three, or one if there are fewer. Other nodes hold records only in
 //! a mesh in which no node is always on.
@@ -11,7 +11,6 @@ use crate::core::policy::Action;
 use crate::core::scheduler::placement::could_fill;
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Mandate;
-use crate::model::replica::{Message, Replica};
 use crate::model::report::{NodeState, Report};
 
 /// What decides who may hold a job.
@@ -55,9 +54,7 @@ impl Node {
         let stays_on = self.report().stays_on();
         let report = |node: &NodeId| self.directory.get(*node).map(|entry| entry.report());
         // Nodes of earlier versions do not say it, and cannot take a job over at once.
-        let is_on = |report: &Report| {
-            report.stays_on() || stays_on && report.always_on.is_none() && !report.gpus.is_empty()
-        };
+        let is_on = |report: &Report| report.stays_on() || stays_on && report.is_earlier_server();
         if stays_on {
             kept.retain(|node| report(node).is_none_or(is_on));
             return self.fill(what, kept, is_on);
@@ -106,20 +103,19 @@ impl Node {
         let is_linked = self.neighbours.links().contains_key(&report.node);
         let could_run = what.spec.is_none_or(|spec| could_fill(&spec.need, report));
         let distance = distance(report.node, distance(self.me, 0));
-        (!is_linked, report.disk_full.is_some(), !could_run, distance)
+        // A drained node is about to be switched off.
+        let is_closed = report.disk_full.is_some() || report.drained.is_some();
+        (!is_linked, is_closed, !could_run, distance)
     }
 
     fn can_hold<'a>(&'a self, what: ToHold<'a>) -> impl Fn(&Report) -> bool + 'a {
-        // Such a node would run the job as the user that the membership of its home names.
-        let is_earlier = |report: &Report| report.always_on.is_none() && !report.gpus.is_empty();
-        let mandate_counts = what.has_mandate && !self.directory.alive().any(is_earlier);
+        // An earlier version would run the job as the user that the membership of its home names.
+        let mandate_counts =
+            what.has_mandate && !self.directory.alive().any(Report::is_earlier_server);
         move |report| {
             let is_mandated =
                 mandate_counts && report.always_on.is_some() && self.may_run_tasks(report.node);
-            let allows = |spec: &JobSpec| {
-                let origin = spec.origin.unwrap_or(self.me);
-                report.allows(Some(origin).filter(|_| !spec.in_mesh), &spec.owner)
-            };
+            let allows = |spec: &JobSpec| report.allows(spec.account_on(self.me), &spec.owner);
             report.holds_jobs
                 // An earlier version would forget a part of the record.
                 && (report.data.is_some() || !what.has_files)
@@ -165,86 +161,16 @@ impl Node {
 
     /// Signs the mandate for a job that was submitted here, unless its register has one.
     pub(super) fn add_mandate(&self, record: &mut JobRecord) {
-        let JobSpec { id, origin, owner, secret, .. } = &record.spec;
+        let JobSpec { id, origin, owner, secret, task: Some(task), .. } = &record.spec else {
+            return;
+        };
         let is_own = *origin == Some(self.me) && record.copy_of.is_none() && !record.spec.is_part();
         let has_one = self.replicas.written(*id).is_some_and(|written| written.mandate.is_some());
         if is_own && !has_one && !record.state.is_ended() {
-            let mandate = Mandate::new(*id, owner.clone(), *secret, self.report().proof.clone());
+            let mandate =
+                Mandate::new(*id, owner.clone(), task, *secret, self.report().proof.clone());
             record.mandate = Some(self.key.sign(mandate));
         }
-    }
-
-    /// Whether a node may say this about the record of a job. This node may become the job's home,
-    /// and other nodes then run it for its owner.
-    pub(super) fn may_write(&self, from: NodeId, job: JobId, message: &Message) -> bool {
-        // Nobody takes over a job whose user is watching here.
-        let is_attached = self.jobs.find(job).is_some_and(|record| record.spec.origin.is_none());
-        if from == self.me {
-            return true;
-        }
-        if is_attached || !self.peer_rights.may_keep_jobs(from) {
-            return false;
-        }
-        match message {
-            Message::Accept { replica, .. } => {
-                replica.home == from && self.believes(from, job, replica)
-            }
-            // This node may have forgotten the job.
-            Message::Promise { accepted: Some((_, replica)), .. } if message.is_about_home() => {
-                self.believes(from, job, replica)
-            }
-            Message::Promise { accepted: Some((_, replica)), .. } => replicas::record(replica)
-                .is_none_or(|record| self.is_origin_true(from, job, replica, &record)),
-            _ => true,
-        }
-    }
-
-    /// Whether this node stores a record that another one sends.
-    fn believes(&self, from: NodeId, job: JobId, replica: &Replica) -> bool {
-        let rights = &self.peer_rights;
-        let is_same_user = || rights.may_hand_over(from, self.me, || replicas::owner(replica));
-        // Nobody can run what nobody can read.
-        let Some(record) = replicas::record(replica) else { return is_same_user() };
-        let is_mandated = record.mandate.as_ref().is_some_and(|mandate| {
-            mandate.signer() == replica.origin && mandate.value().job == job
-        });
-        let is_known = self.replicas.replica(job).is_some_and(|it| it.secret == replica.secret);
-        let has_ended = record.state.is_ended() && self.may_run_tasks(from);
-        rights.may_speak_for(from, record.spec.submitter(), &record.spec.owner)
-            && self.is_origin_true(from, job, replica, &record)
-            && (is_mandated || is_known || has_ended || is_same_user())
-    }
-
-    /// Whether a record names its submitter once, and names this node only for a job that was
-    /// submitted here. Such a job would run with the caches and the user id of this node's users.
-    fn is_origin_true(
-        &self,
-        from: NodeId,
-        job: JobId,
-        replica: &Replica,
-        record: &JobRecord,
-    ) -> bool {
-        if record.spec.origin != Some(replica.origin) || record.spec.id != job {
-            return false;
-        }
-        let own = self.jobs.find(job).map(|own| (own.spec.origin, own.spec.secret));
-        let held = self.replicas.replica(job).map(|held| (Some(held.origin), held.secret));
-        let is_signed = record.mandate.as_ref().is_some_and(|mandate| {
-            mandate.signer() == self.me && mandate.value().is_for(job, replica.secret)
-        });
-        replica.origin != self.me
-            || [own, held].contains(&Some((Some(self.me), replica.secret)))
-            || is_signed
-            || record.state.is_ended()
-            || self.peer_rights.has_same_user(from, self.me)
-    }
-
-    /// Whether a node is believed that tells how a job has ended.
-    pub(super) fn may_tell_end(&self, from: NodeId, job: JobId) -> bool {
-        let stays_on = self.directory.get(from).is_some_and(|entry| entry.report().stays_on());
-        self.peer_rights.may(from, Action::HoldJobs)
-            || stays_on && self.may_run_tasks(from)
-            || self.jobs.is_awaited_from(job, from)
     }
 }
 

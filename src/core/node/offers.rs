@@ -32,7 +32,7 @@ impl Node {
     fn allows(&self, offer: &Offer) -> bool {
         let report = self.report();
         let Some(submitter) = offer.submitter else { return report.allow_users.is_none() };
-        report.allows(Some(submitter.node).filter(|_| !submitter.in_mesh), &offer.owner)
+        report.allows(submitter.account_on(), &offer.owner)
     }
 
     /// Whether a home may ask the controller for GPUs. Without the role `submit`, it may only for

@@ -51,6 +51,9 @@ impl Node {
         turn: &mut Turn<'_>,
     ) {
         if self.peer_rights.insert(node, rights, user) {
+            if rights != Rights::NONE {
+                self.on_job_input(jobs::Input::NodeReadmitted(node), turn);
+            }
             self.tell_controller(controller::Input::FleetChanged(node), turn);
             turn.out.push(Effect::MeshChanged);
         }

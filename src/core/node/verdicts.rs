@@ -7,9 +7,10 @@ use crate::core::scheduler::placement::could_fill;
 use crate::model::control::Message;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
+use crate::model::report::fits;
 use crate::model::signed::Signed;
 use crate::model::task::AttemptId;
-use crate::model::text::is_name;
+use crate::model::text::is_printable;
 
 impl Node {
     /// Whether this node knows that this is wrong. The job then asks again.
@@ -48,7 +49,8 @@ impl Node {
             let report = self.directory.get(grant.node).map(|entry| entry.report());
             need.node.is_none_or(|node| node == grant.node)
                 && (need.filter.is_none() || report.is_some_and(|it| could_fill(need, it)))
-                && (grant.node_name.is_empty() || is_name(&grant.node_name))
+                && is_printable(&grant.node_name)
+                && fits(&grant.node_name)
         };
         (!grants.iter().map(Signed::value).all(is_wanted)).then_some(attempt)
     }
@@ -66,8 +68,7 @@ impl Node {
     /// Whether there are enough nodes now that could run a job if they were free.
     fn could_run(&self, job: JobId, excluded: &[NodeId]) -> bool {
         let Some(record) = self.jobs.find(job) else { return false };
-        let account_on =
-            Some(record.spec.origin.unwrap_or(self.me)).filter(|_| !record.spec.in_mesh);
+        let account_on = record.spec.account_on(self.me);
         let could = self.directory.alive().filter(|report| {
             !excluded.contains(&report.node)
                 && self.peer_rights.may(report.node, Action::RunTasks)

@@ -16,7 +16,7 @@ impl EventLoop {
             warnings
                 .extend(self.why_here(spec, holders).map(|why| format!("keep this machine {why}")));
         }
-        let account_on = Some(me).filter(|_| !spec.in_mesh);
+        let account_on = spec.account_on(me);
         let known = self.node.directory().iter().map(|(_, entry)| entry.report());
         let known = known.filter(|report| self.node.may_run_tasks(report.node));
         let able =

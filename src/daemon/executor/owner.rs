@@ -1,6 +1,7 @@
 //! Decides whose job an offer is. The name in the offer is only a claim of the job's home.
 
 use super::Caller;
+use crate::auth::AuthError;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
@@ -25,7 +26,7 @@ impl Owner {
     pub(super) fn of(
         offer: &Offer,
         home: &Caller,
-        recognize: impl FnOnce(NodeId, &[u8]) -> Result<(Rights, Option<String>), String>,
+        recognize: impl FnOnce(NodeId, &[u8]) -> Result<(Rights, Option<String>), AuthError>,
     ) -> Self {
         if !offer.is_from_elsewhere {
             return Self::proven(home.node, (home.rights, home.user.clone()), &offer.owner);
@@ -38,13 +39,16 @@ impl Owner {
             may_submit: home.may(Action::Submit),
             refusal: None,
         };
-        let mandate = offer.mandate.as_ref().and_then(|it| it.valid_for(job, home.node));
+        let mandate =
+            offer.mandate.as_ref().and_then(|it| it.valid_for(job, &offer.command, home.node));
         let Some(mandate) = mandate else { return unproven };
         match recognize(mandate.signer(), &mandate.value().proof) {
             Ok(member) => Self::proven(mandate.signer(), member, &mandate.value().owner),
             Err(why) => {
+                // Every node refuses such a job, so it must not stay in the queue.
+                let elsewhere = !matches!(why, AuthError::Expelled | AuthError::Removed(_));
                 let why = format!("the machine that submitted it is not a member: {why}");
-                let refusal = Some(Refusal::CannotStart { why, elsewhere: true });
+                let refusal = Some(Refusal::CannotStart { why, elsewhere });
                 Self { may_submit: true, refusal, ..unproven }
             }
         }
@@ -84,7 +88,9 @@ mod tests {
     }
 
     fn mandated(laptop: &Key, bearer: NodeId) -> Offer {
-        let mandate = laptop.sign(Mandate::new(JobId::from_bits(7), "ada".into(), 5, Vec::new()));
+        let command = testing::offer().command;
+        let mandate =
+            laptop.sign(Mandate::new(JobId::from_bits(7), "ada".into(), &command, 5, Vec::new()));
         let mandate = Some(Presented::new(mandate, 5, bearer));
         Offer { is_from_elsewhere: true, mandate, ..testing::offer() }
     }
@@ -106,12 +112,22 @@ mod tests {
     }
 
     #[test]
+    fn a_holder_cannot_run_another_command_as_the_owner_of_a_job() {
+        let mut offer = mandated(&Key::from_seed(&[2; 32]), HOME);
+        offer.command.env.push((b"LD_PRELOAD".to_vec().into(), b"x".to_vec().into()));
+        let member = |_, _: &[u8]| Ok((Rights::ALL, Some("ada".into())));
+        let owner = Owner::of(&offer, &home(None), member);
+        assert!(owner.submitter.is_none() && owner.cache_user != "ada");
+    }
+
+    #[test]
     fn a_job_with_a_mandate_belongs_to_the_user_of_its_submitter() {
         let laptop = Key::from_seed(&[2; 32]);
         let offer = mandated(&laptop, HOME);
         assert_eq!(owner(&offer, Some("bob"), Some("eve")), ("eve".into(), "eve".into()));
         assert_eq!(owner(&offer, Some("ada"), None).1, format!("ada@{}", laptop.id()));
-        let expelled = Owner::of(&offer, &home(None), |_, _| Err("it was expelled".into()));
-        assert!(expelled.refusal.is_some() && expelled.submitter.is_none());
+        let expelled = Owner::of(&offer, &home(None), |_, _| Err(AuthError::Expelled));
+        assert!(matches!(expelled.refusal, Some(Refusal::CannotStart { elsewhere: false, .. })));
+        assert_eq!(expelled.submitter, None);
     }
 }

@@ -59,7 +59,8 @@ fn ballot(number: u64, writer: u8) -> Ballot {
 /// The register in which node 1 holds a record that this node has written.
 fn replica(record: &JobRecord, writer: u8) -> Replica {
     let origin = key(SUBMITTER).id();
-    let mandate = Mandate::new(job(), record.spec.owner.clone(), SECRET, Vec::new());
+    let mandate =
+        Mandate::new(job(), record.spec.owner.clone(), &Default::default(), SECRET, Vec::new());
     let record = JobRecord {
         spec: JobSpec { origin: Some(origin), secret: SECRET, ..record.spec.clone() },
         holders: Holders { nodes: vec![key(HOME).id()], before: Vec::new() },

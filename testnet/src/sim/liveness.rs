@@ -152,11 +152,14 @@ impl World {
     fn with_few_holders(&self, home: &Node) -> Option<String> {
         let present = |node: &&NodeId| self.present().any(|(_, machine)| machine.id == **node);
         home.jobs().iter().filter(|job| !job.state.is_ended()).find_map(|job| {
-            let job = job.spec.id;
+            let spec = &job.spec;
+            let job = spec.id;
             let holders = home.replicas().holders(job).filter(|it| !it.is_empty())?;
             // Without a majority, nobody may choose others.
             let can_change = holders.agree(|node| present(&node));
             let most = home.holders(job, vec![home.id()], false).len();
+            // A laptop keeps a job alone that can run only there.
+            let most = most.min(home.holders_of_new(spec).len());
             let has_few = can_change && holders.nodes.iter().filter(present).count() < most;
             let names = holders.nodes.iter().map(|node| self.machine_of(*node));
             has_few.then(|| format!("{job} is only on {:?}", names.collect::<Vec<_>>()))
@@ -166,7 +169,7 @@ impl World {
     /// Whether a job is held, waits for a stranded job, or depends on machines that were removed:
     /// it was placed there and its home keeps trying to reach it, only they have the GPUs that it
     /// needs, or most of its holders were removed before they could be replaced.
-    fn is_stranded(&self, job: &JobRecord) -> bool {
+    pub(super) fn is_stranded(&self, job: &JobRecord) -> bool {
         let nodes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
         let mut batches = nodes.flat_map(|node| node.jobs().batches(job.spec.id));
         if batches.any(|batch| self.is_stranded(batch)) {

@@ -66,15 +66,9 @@ impl Jobs {
             self.on_adopt(record, now, at, out);
             return;
         }
-        self.remove_batches(job, false, out);
-        self.forget_running(&record, out);
-        self.remove_members(job, out);
-        self.remove(job);
         // The cancellation is repeated after a restart, until the home has it.
         record.cancelled |= was_cancelled;
-        out.push(Effect::CloseStream(job));
-        out.push(Effect::Store(Box::new(record.clone())));
-        out.push(Effect::Changed(job));
+        self.supersede(&record, out);
         self.insert_unconfirmed(record);
     }
 

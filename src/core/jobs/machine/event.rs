@@ -111,6 +111,9 @@ pub enum Input {
     NodeDown(NodeId),
     /// A node was expelled from the mesh: it will never answer again.
     NodeExpelled(NodeId),
+    /// A node has proven its membership, so an expulsion of it was undone.
+    #[doc(hidden)]
+    NodeReadmitted(NodeId),
     /// A node is reachable, for the first time or again.
     NodeUp(NodeId),
     /// The offer was not sent, because its record could not be stored in time.

@@ -57,7 +57,8 @@ impl Jobs {
         let Some(entry) = self.jobs.get_mut(&job).filter(|it| !it.unconfirmed) else { return };
         let Some(node) = entry.awaited_node() else { return };
         if entry.record.spec.origin.is_some() && OUTBID_TRIES.contains(&entry.tries) {
-            entry.record.epoch += 1 << (entry.tries - OUTBID_TRIES.start);
+            let step = 1 << (entry.tries - OUTBID_TRIES.start);
+            entry.record.epoch = entry.record.epoch.saturating_add(step);
             out.push(Effect::Store(Box::new(entry.record.clone())));
         }
         out.push(Effect::Attach { task: entry.record.task(), node });

@@ -54,16 +54,8 @@ impl Jobs {
         out: &mut Outbox<Effect>,
     ) {
         let job = record.spec.id;
-        self.remove_batches(job, false, out);
-        self.forget_running(&record, out);
-        self.remove_members(job, out);
-        let before = self.remove(job);
-        if let Some(before) = &before {
-            record.epoch = record.epoch.max(before.record.epoch);
-        }
-        out.push(Effect::CloseStream(job));
-        out.push(Effect::Store(Box::new(record.clone())));
-        out.push(Effect::Changed(job));
+        record.epoch = record.epoch.max(self.find(job).map_or(0, |before| before.epoch));
+        let before = self.supersede(&record, out);
         self.resume(record, now, at, out);
         // What its user did while another node may have been the home.
         let Some(before) = before else { return };
@@ -80,6 +72,23 @@ impl Jobs {
         for index in before.record.unwanted_elements() {
             self.on_cancel_element(job, index, false, now, at, out);
         }
+    }
+
+    /// Stores a record that another home has written, and removes the job with all its parts so
+    /// that the caller can add it again. Returns what this node knew of it.
+    pub(super) fn supersede(
+        &mut self,
+        record: &JobRecord,
+        out: &mut Outbox<Effect>,
+    ) -> Option<Entry> {
+        let job = record.spec.id;
+        self.remove_batches(job, false, out);
+        self.forget_running(record, out);
+        self.remove_members(job, out);
+        out.push(Effect::CloseStream(job));
+        out.push(Effect::Store(Box::new(record.clone())));
+        out.push(Effect::Changed(job));
+        self.remove(job)
     }
 
     pub(super) fn on_moved(&mut self, job: JobId, out: &mut Outbox<Effect>) {

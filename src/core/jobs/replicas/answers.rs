@@ -159,7 +159,7 @@ impl Replicas {
             if latest.is_handed_over() && latest.home != me && latest.home != latest.origin {
                 entry.former.push(latest.home);
             }
-            record.epoch = latest.epoch + u64::from(latest.home != me);
+            record.epoch = latest.epoch.saturating_add((latest.home != me).into());
             entry.role = Role::Elect;
             (entry.record, entry.next) = (record, None);
             entry.current.clear();

@@ -25,6 +25,9 @@ pub enum Input {
     NodeDown(NodeId),
     /// A node was expelled from the mesh: it will never answer again.
     NodeExpelled(NodeId),
+    /// A node has proven its membership, so an expulsion of it was undone.
+    #[doc(hidden)]
+    NodeReadmitted(NodeId),
     /// A node is reachable, for the first time or again.
     NodeUp(NodeId),
     /// A register from before the daemon's restart. Must come before anything else.

@@ -55,6 +55,8 @@ struct Followed {
     remark: ByteBuf,
     /// Questions since the last answer.
     tries: u32,
+    /// The holders that have answered the latest question without a record.
+    without_record: BTreeSet<NodeId>,
 }
 
 impl Followed {
@@ -103,6 +105,11 @@ impl Replicas {
     /// What the other home of a job has last said about it for users, encoded.
     pub(crate) fn remark(&self, job: JobId) -> Option<&[u8]> {
         self.following.jobs.get(&job).map(|followed| followed.remark.as_slice())
+    }
+
+    /// The jobs that this node has handed over, each with its home.
+    pub(crate) fn followed(&self) -> impl Iterator<Item = (JobId, NodeId)> {
+        self.following.jobs.iter().filter_map(|(job, it)| Some((*job, it.known?.node)))
     }
 
     /// Asks a holder to become the home of a job, if this node is not one of its holders.
@@ -202,6 +209,7 @@ impl Replicas {
         if asked.is_empty() {
             return;
         }
+        followed.without_record.clear();
         let wishes = followed.wishes.iter().take(WISHES_MAX).copied().collect();
         let question = Message::Ask { known: followed.known, wishes, batches: followed.batches };
         for node in asked {
@@ -258,11 +266,13 @@ impl Replicas {
                 out.push(Effect::Job(JobEffect::Changed(job)));
             }
             Message::Unknown { known, has_ended } if known == followed.known => {
-                let is_only_holder = followed.holders.all().eq([from]);
+                followed.without_record.extend(followed.holders.all().find(|it| *it == from));
+                let is_lost =
+                    followed.holders.all().all(|it| followed.without_record.contains(&it));
                 match known {
                     None => self.write_if_idle(job, now, out),
                     Some(_) if has_ended => self.lose(job, "it ended too long ago", out),
-                    Some(_) if is_only_holder => self.lose(job, "its home has lost it", out),
+                    Some(_) if is_lost => self.lose(job, "its home has lost it", out),
                     Some(_) => {}
                 }
             }
@@ -362,6 +372,10 @@ impl Replicas {
         for job in lost.map(|(job, _)| *job).collect::<Vec<_>>() {
             self.lose(job, "its home was expelled from the mesh", out);
         }
+    }
+
+    pub(super) fn on_readmitted(&mut self, node: NodeId) {
+        self.following.expelled.remove(&node);
     }
 
     fn lose(&mut self, job: JobId, why: &str, out: &mut Outbox<Effect>) {

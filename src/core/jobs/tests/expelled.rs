@@ -19,3 +19,14 @@ fn a_job_on_an_expelled_node_is_lost() {
         assert_eq!(home.record().attempt, attempt(if limit.is_none() { 1 } else { 2 }));
     }
 }
+
+#[test]
+fn a_job_waits_for_a_node_whose_expulsion_was_undone() {
+    let mut home = restartable(3, None);
+    home.start(1);
+    home.handle(Input::NodeExpelled(node(NODE)));
+    home.handle(Input::NodeReadmitted(node(NODE)));
+    home.handle(Input::StreamLost { task: task(1) });
+    home.pass(Duration::from_mins(3));
+    assert!(matches!(home.state(), JobState::Running { .. }), "{:?}", home.state());
+}

@@ -9,10 +9,15 @@ use crate::model::report::{
     ALLOWED_USERS_MAX, GPU_TIME_MAX, GPUS_MAX, Gpu, GpuHealth, GpuProcess, LABELS_MAX, LeaseView,
     PROCESSES_MAX, PROOF_MAX, Report, SHARES_MAX, USER_LIMITS_MAX, fits,
 };
-use crate::model::text::is_name;
+use crate::model::text::{is_name, is_printable};
 
 /// Limits for one report.
 const ADDRESSES_MAX: usize = 64;
+
+/// Whether another node may have this name. The first release allowed spaces and any length.
+fn is_name_of_peer(text: &str) -> bool {
+    !text.is_empty() && fits(text) && is_printable(text)
+}
 
 /// Whether a report is within all limits and names each GPU once.
 pub(super) fn is_valid(report: &Report) -> bool {
@@ -41,7 +46,7 @@ pub(super) fn is_valid(report: &Report) -> bool {
         && report.labels.len() <= LABELS_MAX
         && report.addresses.len() <= ADDRESSES_MAX
         && report.proof.len() <= PROOF_MAX
-        && is_name(&report.name)
+        && is_name_of_peer(&report.name)
         && report.allow_users.as_ref().is_none_or(allowed)
         && fits(&report.software)
         && report.gpus_note.as_deref().is_none_or(fits)

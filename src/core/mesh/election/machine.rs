@@ -319,7 +319,7 @@ impl Election {
 
     fn on_claim(&mut self, from: Option<NodeId>, claim: Signed<Claim>, out: &mut Outbox<Effect>) {
         let leadership = leadership_of(&claim);
-        if !self.witness.believes(self.term, leadership.term, from) {
+        if !self.witness.believes(self.term, leadership, from) {
             return;
         }
         if let Some(ours) = &self.followed {

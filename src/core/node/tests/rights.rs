@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::core::mesh::election::{Claim, Why};
+use crate::model::mandate::Submitter;
 
 fn key(number: u8) -> Key {
     Key::from_seed(&[number + 1; 32])
@@ -32,12 +33,21 @@ fn grant(mesh: &Mesh, term: Term, home: usize, node: usize) -> Grant {
 
 /// What the first node answers to a grant that the second presents.
 fn refusal(mesh: &mut Mesh, grant: Signed<Grant>) -> Option<Refusal> {
+    refusal_of(mesh, grant, "o", None)
+}
+
+fn refusal_of(
+    mesh: &mut Mesh,
+    grant: Signed<Grant>,
+    owner: &str,
+    submitter: Option<Submitter>,
+) -> Option<Refusal> {
     let offer = Offer {
         offer: 1,
         home: mesh.ids[1].into(),
         may_submit: true,
-        owner: "o".into(),
-        submitter: None,
+        owner: owner.into(),
+        submitter,
         forbidden: None,
         name: "n".into(),
         follows: mesh.nodes[&mesh.ids[0]].election().leadership(),
@@ -80,8 +90,13 @@ fn no_controller_overrides_the_users_that_a_node_allows() {
     let signer = key(u8::from(leadership.controller != mesh.ids[0]));
     let incarnation = mesh.nodes[&mesh.ids[0]].report().incarnation;
     let grant = signer.sign(Grant { incarnation, ..grant(&mesh, leadership.term, 1, 0) });
-    let refusal = refusal(&mut mesh, grant);
-    assert!(matches!(refusal, Some(Refusal::CannotStart { elsewhere: true, .. })), "{refusal:?}");
+    let node = mesh.ids[1];
+    let [account, member] = [false, true].map(|in_mesh| Some(Submitter { node, in_mesh }));
+    for (owner, submitter) in [("ada", None), ("ada", account), ("bob", member)] {
+        let refusal = refusal_of(&mut mesh, grant.clone(), owner, submitter);
+        assert!(matches!(refusal, Some(Refusal::CannotStart { elsewhere: true, .. })), "{owner}");
+    }
+    assert_eq!(refusal_of(&mut mesh, grant, "ada", member), None);
 }
 
 #[test]
@@ -114,6 +129,11 @@ fn a_report_with_an_invalid_name_is_dropped() {
         Key::from_seed(&[9; 32]).sign(Report { name: "a\x1b[2J".into(), ..report(9, vec![]) });
     mesh.input(mesh.ids[0], Input::Gossiped(Gossip::Report(report)));
     assert_eq!(mesh.nodes[&mesh.ids[0]].directory().iter().count(), 1);
+    // The first release accepted such a name.
+    let name = "gpu 1".into();
+    let spaced = Key::from_seed(&[9; 32]).sign(Report { name, ..super::report(9, vec![]) });
+    mesh.input(mesh.ids[0], Input::Gossiped(Gossip::Report(spaced)));
+    assert_eq!(mesh.nodes[&mesh.ids[0]].directory().iter().count(), 2);
 }
 
 #[test]
@@ -131,6 +151,16 @@ fn a_restarted_node_believes_a_large_step_of_the_term_only_from_two_members() {
         node.election().term()
     };
     assert_eq!([hear(1), hear(1), hear(2)], [Term(7), Term(7), Term(1 << 61)]);
+}
+
+/// A liar can raise the term of one node in small steps. The others must still hear that node.
+#[test]
+fn a_large_term_is_believed_from_a_member_that_follows_another() {
+    let mut node = Node::new(Config { term: Term(7), ..config(0, Some(1)) }, Instant::ZERO);
+    let claim = key(1).sign(Claim { term: Term(1 << 22), why: Why::NoController });
+    let told = Input::Received(key(2).id(), Message::Election(election::Message::Claim(claim)));
+    node.handle(told, Instant::ZERO, AT, &mut Outbox::new());
+    assert_eq!(node.election().term(), Term(1 << 22));
 }
 
 /// Whether ada's node stores the record of a job of "ada" that a member without a user sends.

@@ -23,6 +23,7 @@ pub(super) const ALL: &[Scenario] = &[
     ("a controller can restart unnoticed", &[1, 1, 1, 1], unnoticed_restart),
     ("a node with an old disk joins again", &[1, 1, 1], old_disk),
     ("a job that its home has forgotten still runs", &[1, 1, 0, 0], forgotten_job),
+    ("a laptop learns that all holders have lost its job", &[1, 1, 1, 0], lost_by_all),
     ("an attempt lost from disk is not repeated", &[1, 1, 0], lost_attempt),
     ("a lost withdrawal is noticed later", &[1, 0, 0], lost_withdrawal),
     ("an impossible job is rejected during a link loss", &[1, 1, 2], impossible_lost),
@@ -117,6 +118,24 @@ fn forgotten_job(story: &mut Story) {
     story.until("all nodes see its home again", all_see_all);
     story.expect("its home does not know it", |world| state(world, 2, job).is_none());
     story.until("it has run", |world| (0..4).any(|at| has_ended(world, at, job)));
+}
+
+fn lost_by_all(story: &mut Story) {
+    // With this fault, a machine without GPUs starts as a laptop.
+    story.world.options.faults.0.insert(Fault::Sleep);
+    story.world.power_off(3);
+    story.world.start(3);
+    story.until("the laptop is back", is_well);
+    let images = [0, 1, 2].map(|server| story.world.machines[server].disk.image.clone());
+    let job =
+        story.submit(3, need(1), Temper { detached: true, runs: secs(600), ..Temper::default() });
+    story.until("it runs", |world| runs(world, 3, job));
+    for (server, image) in images.into_iter().enumerate() {
+        story.world.power_off(server);
+        story.world.restore(server, image);
+    }
+    (0..3).for_each(|server| story.world.start(server));
+    story.until("the laptop gives it up", |world| has_ended(world, 3, job));
 }
 
 fn lost_attempt(story: &mut Story) {

@@ -1,6 +1,6 @@
 //! Users, who submit, cancel and hold jobs.
 
-use gpuvine::core::jobs::{self, After, ExpectedEnd, JobSpec, StartOptions};
+use gpuvine::core::jobs::{self, After, ExpectedEnd, JobRecord, JobSpec, StartOptions};
 use gpuvine::core::node::{Input, Node};
 use gpuvine::model::array::{Array, Indexes};
 use gpuvine::model::contact::ContactLimit;
@@ -200,11 +200,15 @@ impl World {
         self.input(machine, Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
     }
 
+    /// The job for which a new one of this machine waits, if it waits for any.
+    fn latest_job(&self, machine: usize) -> Option<&JobRecord> {
+        self.machines[machine].node.as_ref()?.jobs().iter().last()
+    }
+
     fn spec(&self, machine: usize, job: JobId, need: Need, temper: Temper) -> JobSpec {
         let user = self.user(machine);
         let detached = temper.detached;
-        let latest =
-            self.machines[machine].node.as_ref().and_then(|node| node.jobs().iter().last());
+        let latest = self.latest_job(machine);
         let after = temper.after.zip(latest).map(|(end, it)| After { job: it.spec.id, end });
         let (after, held) = (after.into_iter().collect(), temper.held);
         let time_limit = temper.limit_secs.map(|secs| TimeLimit { secs, warning: None });
@@ -246,7 +250,9 @@ impl World {
     pub(super) fn submit_for_the_night(&mut self, machine: usize) -> JobId {
         let job = JobId::from_bits(self.rng.random());
         let need = Need { node: None, ..self.draw_need() };
-        let after = self.rng.random_bool(0.2).then_some(ExpectedEnd::Any);
+        // A job may still be held, because an old disk has lost its release.
+        let can_end = self.latest_job(machine).is_none_or(|awaited| !self.is_stranded(awaited));
+        let after = (self.rng.random_bool(0.2) && can_end).then_some(ExpectedEnd::Any);
         let temper = Temper { detached: true, after, ..self.draw_temper() };
         // Several tasks without GPUs may need more nodes than there are servers.
         let temper = if need.gpus == 0 { temper } else { ranked(job, temper) };
