@@ -1,6 +1,7 @@
 //! `gpuvine cancel`
 
 use super::exit::{Exit, Failure};
+use super::notice::Notice;
 use super::output::Printer;
 use crate::api::client::{Client, ClientError};
 use crate::api::{JobReason, JobStatus, JobView, NO_SUCH_JOB};
@@ -20,10 +21,15 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let cancel = async |job: &str| {
         let cancelled = client.at_home(job, async |home, job| home.cancel(job, args.now).await);
-        match cancelled.await {
-            // It may be somebody else's, and run on this machine.
+        let what = || format!("waiting for the nodes that store job {job}");
+        match Notice::new(printer, false).during(what, cancelled).await {
+            // It may be somebody else's, or its home may be gone.
             Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {
-                client.end_tasks(job, args.now).await.map_err(|_| error.into())
+                client.end_tasks_anywhere(job, args.now).await.ok_or_else(|| error.into())
+            }
+            // Its task may still be running.
+            Ok(lost) if lost.state == JobStatus::Lost => {
+                Ok(client.end_tasks_anywhere(&lost.id, args.now).await.unwrap_or(lost))
             }
             result => result,
         }

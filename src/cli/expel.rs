@@ -7,7 +7,7 @@ use super::output::Printer;
 use super::when;
 use crate::api::admin::{Ban, Banned};
 use crate::api::client::Client;
-use crate::api::{NodeView, messages};
+use crate::api::{NodeStatus, NodeView, messages};
 use crate::daemon::setup;
 use crate::model::id::NodeId;
 use crate::model::text::printable;
@@ -34,8 +34,14 @@ pub(crate) async fn run(
 ) -> Result<Exit, Failure> {
     let nodes = client.nodes().await?;
     let id = find(&node, &nodes).map_err(Failure::usage)?;
+    let undoes = since.is_some();
     let since = since.map(|since| format!("{since:.3}"));
     let expelled = match client.ban(&Ban::Expel { node: id.to_string(), since }).await {
+        Err(error) if needs_own_key(&error, globals) && undoes => {
+            let why = "the daemon of this machine cannot use --since: leave it out, which makes \
+                       all acts of that machine void, or run this on another admin's machine";
+            return Err(Failure::usage(why));
+        }
         Err(error) if needs_own_key(&error, globals) => {
             client.expel(setup::expel(&globals.paths()?, id)?).await?;
             Banned { expelled: Some(id.to_string()), ..Banned::default() }
@@ -62,6 +68,9 @@ fn find(text: &str, nodes: &[NodeView]) -> Result<NodeId, String> {
         nodes.iter().filter(fits).map(|node| node.id.clone()).collect()
     };
     let mut found = ids(&|node| node.id == text || node.id.ends_with(text) && text.len() >= 8);
+    if found.is_empty() {
+        found = ids(&|node| node.name == text && node.state != NodeStatus::Expelled);
+    }
     if found.is_empty() {
         found = ids(&|node| node.name == text);
     }

@@ -1,5 +1,6 @@
 //! `gpuvine leave`
 
+use super::drain::tell_of_held_jobs;
 use super::exit::{Exit, Failure};
 use super::notice::Notice;
 use super::output::Printer;
@@ -10,12 +11,17 @@ use crate::model::time::Duration;
 /// How long the daemon may take to stop: it writes its state to disk first.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
+/// How long the daemon may take to list its jobs.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine leave    # and later: gpuvine up")]
 pub(crate) struct Args {}
 
 pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let process = client.process().await?;
+    // A daemon that hangs must not keep the message below from its user.
+    let _ = tokio::time::timeout(ANSWERS_WITHIN, tell_of_held_jobs(client, None, printer)).await;
     let stops = async {
         match client.leave().await {
             // The daemon may stop before its response arrives.

@@ -1,5 +1,7 @@
 //! `gpuvine limits`
 
+use std::collections::BTreeSet;
+
 use super::exit::{Exit, Failure};
 use super::invite::user;
 use super::output::Printer;
@@ -54,6 +56,12 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let limits = match args.action {
         None | Some(Action::List) => client.limits().await?,
         Some(Action::Set { user, gpus, priority }) => {
+            let nodes = client.nodes().await?;
+            let users: BTreeSet<&String> = nodes.iter().filter_map(|it| it.user.as_ref()).collect();
+            if user != "*" && !users.is_empty() && !users.contains(&user) {
+                let users = messages::list(users);
+                printer.message(&format!("no known machine has the user {user}, only: {users}"));
+            }
             client.change_limit(&LimitChange { user, gpus, priority, unset: false }).await?
         }
         Some(Action::Unset { user }) => {

@@ -1,8 +1,11 @@
 //! `gpuvine revoke`
 
+use std::fs::File;
+use std::io::{IsTerminal as _, stdin};
+
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::ticket::Join;
+use super::ticket::{Join, parse};
 use crate::api::admin::Ban;
 use crate::api::client::Client;
 use crate::api::messages;
@@ -19,7 +22,12 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let ticket = match args.ticket {
         Join::Text(text) => text,
-        other => other.read(std::io::stdin())?.to_string(),
+        // Unlike `--join`, this accepts a file that others can read: that is a reason to revoke.
+        Join::File(path) => {
+            let fail = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
+            parse(&path.display().to_string(), File::open(&path).map_err(fail)?, false)?.to_string()
+        }
+        Join::Stdin => parse("standard input", stdin(), stdin().is_terminal())?.to_string(),
     };
     let banned = client.ban(&Ban::Revoke { ticket }).await?;
     messages::old_nodes(&banned.old_nodes, "still accepted by")

@@ -132,7 +132,7 @@ fn open(path: &Path) -> Result<File, Failure> {
 /// Reads lines until they contain a ticket. Does not wait for the end of the input, because a user
 /// who pastes a ticket only presses Enter. In a terminal, an empty line ends a ticket that is cut
 /// off, and two end any other text.
-fn parse(whence: &str, from: impl Read, is_terminal: bool) -> Result<Ticket, Failure> {
+pub(super) fn parse(whence: &str, from: impl Read, is_terminal: bool) -> Result<Ticket, Failure> {
     let fail = |why: &dyn fmt::Display| Failure::usage(format!("{whence}: {why}"));
     let mut from = BufReader::new(from.take(TEXT_MAX as u64));
     let mut bytes = Vec::new();

@@ -213,7 +213,7 @@ impl Files {
         starting: &Starting,
     ) -> Result<Arc<Manifest>, Refusal> {
         // This node may have become the home just now.
-        if home == self.me && timeout(GONE_AFTER, self.jobs.arrived(hash)).await.is_err() {
+        if home == self.me && timeout(GONE_AFTER, self.arrived(hash)).await.is_err() {
             return Err(refuse("its files have not arrived at its new home yet", true));
         }
         let failed = |error: io::Error| refuse(error.to_string(), true);
@@ -332,7 +332,7 @@ impl Files {
             Some(hash) => {
                 if task.is_some() {
                     // This node may have become the home just now. The other one asks again.
-                    let arrived = timeout(GONE_AFTER, self.jobs.arrived(hash)).await;
+                    let arrived = timeout(GONE_AFTER, self.arrived(hash)).await;
                     arrived.map_err(|_| StreamError::Closed)?;
                 }
                 self.store.manifest(hash).await?.map(|bytes| (hash, bytes))

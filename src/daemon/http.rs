@@ -276,6 +276,7 @@ fn router(api: Api) -> Router {
         .route("/v1/addresses", get(mesh::addresses))
         .route("/v1/admin/{node}/jobs", any(remote::forward))
         .route("/v1/admin/{node}/jobs/{*rest}", any(remote::forward))
+        .route("/v1/admin/{node}/tasks/{job}/end", post(remote::forward))
         .route("/v1/audit", get(admin::audit))
         .route("/v1/bans", post(admin::ban))
         .route("/v1/changes", get(mesh::changes))

@@ -176,14 +176,20 @@ impl Jobs {
         Some(Sending(shared))
     }
 
-    /// Waits while files are on their way to this node because it stores the record of their job.
-    pub(super) async fn arrived(&self, manifest: FileHash) {
-        let is_here = |held: &BTreeMap<(JobId, FileHash), bool>| {
-            !held.iter().any(|((_, wanted), is_here)| *wanted == manifest && !is_here)
-        };
-        // The sender is in `self`.
-        let _ = self.held.subscribe().wait_for(is_here).await;
+    /// Whether files are on their way to this node because it stores the record of their job.
+    pub(super) fn is_arriving(&self, manifest: FileHash) -> bool {
+        is_arriving(&self.held.borrow(), manifest)
     }
+
+    /// Waits until that has ended.
+    pub(super) async fn arrived(&self, manifest: FileHash) {
+        // The sender is in `self`.
+        let _ = self.held.subscribe().wait_for(|held| !is_arriving(held, manifest)).await;
+    }
+}
+
+fn is_arriving(held: &BTreeMap<(JobId, FileHash), bool>, manifest: FileHash) -> bool {
+    held.iter().any(|((_, wanted), is_here)| *wanted == manifest && !is_here)
 }
 
 #[cfg(test)]

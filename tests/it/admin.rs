@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::support::{code, gpuvine, mesh, program, text};
+use crate::support::{LAPTOP, code, gpuvine, mesh, program, text};
 
 const ADMIN: [&str; 2] = ["--role", "node,submit,admin"];
 
@@ -269,5 +269,65 @@ async fn an_expelled_admin_changes_nothing_and_its_earlier_invitees_stay() {
     mesh.nodes[1].start(None).await.unwrap();
     notes(&mesh.nodes[1], "it was expelled from the mesh").await;
     fails(&mesh.nodes[1], &["invite"], "this machine is no admin").await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
+    let mut mesh = mesh(&[("admin", "none")]).await;
+    add(&mut mesh, 0, "server", "sim:1xA100-80G", &[]).await;
+    let ticket = mesh.nodes[0].output(&["invite", "--user", "bob"]).await.unwrap();
+    let mut bobs = Node::new(&program(), mesh.root(), "bobs", &LAPTOP);
+    bobs.start(Some(ticket.trim())).await.unwrap();
+    mesh.nodes.push(bobs);
+    mesh.settle().await.unwrap();
+    let [admin, server, bobs] = &mesh.nodes[..] else { panic!() };
+    let runs = |view: &View| view.jobs.iter().find(|job| job.state == JobStatus::Running).cloned();
+    // The home of this job is the laptop.
+    let mut run = bobs.gpuvine(&["run", "-q", "--", "sleep", "600"]);
+    let _run = run.stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let running = bobs.until("its job runs", runs).await.unwrap().id;
+    let waiting = bobs.output(&["submit", "true"]).await.unwrap().trim().to_owned();
+    let is_leased = |view: &View| view.nodes.iter().any(|it| it.jobs_running > 0).then_some(());
+    admin.until("the GPU is leased", is_leased).await.unwrap();
+
+    let told = text(&gpuvine(admin, &["remove", "bob"], b"").await.stderr);
+    assert!(told.contains(&format!("gpuvine cancel {running}")), "{told}");
+    has_act(server, "admin remove bob mesh").await;
+    admin.output(&["cancel", &running]).await.unwrap();
+    let output = gpuvine(server, &["wait", &waiting], b"").await;
+    let ended = server.client().job(&waiting).await.unwrap();
+    assert!(code(&output) != 0 && ended.reason.unwrap().contains("bob was removed"));
+    notes(bobs, "expelled").await;
+    fails(bobs, &["submit", "true"], "this machine was expelled").await;
+
+    admin.output(&["expel", "server"]).await.unwrap();
+    let ticket = admin.output(&["invite"]).await.unwrap();
+    let mut again =
+        Node::new(&program(), &mesh.root().join("again"), "server", &["--gpus", "none"]);
+    again.start(Some(ticket.trim())).await.unwrap();
+    let has_two = |view: &View| view.nodes.iter().filter(|it| it.name == "server").nth(1).cloned();
+    admin.until("the name is there twice", has_two).await.unwrap();
+    admin.output(&["run", "-G0", "--node", "server", "--", "true"]).await.unwrap();
+    mesh.nodes.push(again);
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_drained_server_names_the_jobs_that_only_it_holds_and_gets_no_more() {
+    let gpu = "sim:1xA100-80G";
+    let mesh = mesh(&[("admin", "none"), ("one", gpu), ("two", gpu)]).await;
+    let admin = &mesh.nodes[0];
+    let submit = async || {
+        let output = admin.output(&["submit", "--json", "--hold", "true"]).await.unwrap();
+        serde_json::from_str::<Value>(&output).unwrap()
+    };
+    let first = submit().await;
+    let output = gpuvine(admin, &["drain", first["home"].as_str().unwrap()], b"").await;
+    assert!(text(&output.stderr).contains(first["id"].as_str().unwrap()), "{output:?}");
+    let is_drained =
+        |view: &View| view.nodes.iter().find(|it| it.state == NodeStatus::Draining).cloned();
+    admin.until("the node is drained", is_drained).await.unwrap();
+    assert_ne!(submit().await["home"], first["home"]);
     mesh.stop().await.unwrap();
 }

@@ -12,6 +12,7 @@ use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limi
 use crate::api::{
     AMBIGUOUS_JOB, ApiError, Drain, JobView, NO_ANSWER, NO_SUCH_ELEMENT, NodeView, messages,
 };
+use crate::model::id::JobId;
 use crate::model::time::{Duration, WallTime};
 
 /// Nodes that are asked at once.
@@ -113,6 +114,20 @@ impl Client {
             return Err(ApiError::new(AMBIGUOUS_JOB, message).into());
         }
         Ok(found.pop())
+    }
+
+    /// Ends the tasks of a job without its home: on this node and, for an admin who gives the whole
+    /// id, on all others. `None` if no task of it runs there.
+    pub(crate) async fn end_tasks_anywhere(&self, job: &str, now: bool) -> Option<JobView> {
+        let here = self.end_tasks(job, now).await.ok();
+        let Ok(id) = job.parse::<JobId>() else { return here };
+        let end = async |node: &Self| {
+            let node = node.home.as_deref().unwrap_or_default();
+            let path = format!("/v1/admin/{node}/tasks/{id}/end?now={now}");
+            self.exchange(Method::POST, &path, Default::default()).await
+        };
+        let others = self.ask_as_admin(end).await.unwrap_or_default();
+        here.or_else(|| others.into_iter().find_map(|(_, ended)| ended.ok()))
     }
 
     /// Asks all other nodes that are up, if this node is an admin's.

@@ -26,7 +26,8 @@ pub fn denied(denied: Denied<'_>) -> String {
         ),
         Denied::NotPeer => "only nodes can do this".into(),
         Denied::NotSameUser => {
-            "a node can be used from another one only if the memberships of both name the same user"
+            "a node can be used from another one only by an admin, or if the memberships of both \
+             name the same user"
                 .into()
         }
         Denied::NotUser => "only users of this machine can do this".into(),

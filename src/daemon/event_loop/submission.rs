@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt as _;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::EventLoop;
 use crate::api::{ApiError, NOT_READY, messages};
@@ -13,7 +13,9 @@ use crate::clock;
 use crate::core::jobs::replicas::HOLDERS;
 use crate::core::jobs::{self, JobSpec, replicas};
 use crate::core::node::Input;
+use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::{CancelOnDrop, Draft, Submitted};
+use crate::daemon::sharing::Sharing;
 use crate::model::filter::{Comparison, Filter, FilterError, Text};
 use crate::model::id::{JobId, NodeId};
 use crate::model::report::{NodeState, Report};
@@ -29,26 +31,33 @@ pub(in crate::daemon) fn job_secrets(seed: &[u8; 32]) -> [u8; 32] {
     Sha256::new().chain_update("gpuvine job secrets").chain_update(seed).finalize().into()
 }
 
+/// What decides whether a new job still needs this machine. See [`Submitted`].
+#[derive(Default)]
+struct Safety {
+    sharing: Option<Sharing>,
+    stored_alone: bool,
+    warnings: Vec<String>,
+}
+
 impl EventLoop {
     pub(super) fn submit(&mut self, draft: Draft) -> Result<Submitted, ApiError> {
         let known = draft.key.map(|key| self.secret_for(&draft.owner, key));
         if let Some(id) = known.map(JobId::from_secret)
             && let Some(found) = self.watch(id)
         {
-            // The answer to the first submission was lost.
-            let user = CancelOnDrop::new(id, self.inbox.clone());
-            return Ok(Submitted {
-                changes: found.changes,
-                user,
-                sharing: None,
-                stored_alone: false,
-                warnings: Vec::new(),
-            });
+            // The answer to the first submission was lost, perhaps before the job was handed over.
+            let record = self.node.jobs().find(id).filter(|record| record.copy_of.is_none());
+            let safety = record.map(|it| self.safety(&it.spec, &it.holders.nodes));
+            return Ok(self.submitted(id, found.changes, safety.unwrap_or_default()));
         }
         let is_copied = draft.attachment.is_none() && replicas::fits(&draft.command);
         self.check_room(&draft, is_copied)?;
         if let Some(why) = self.diagnostics.not_admitted() {
             return Err(self.too_early(why));
+        }
+        if self.diagnostics.is_expelled() {
+            let told = "this machine was expelled from the mesh, so no node runs its jobs";
+            return Err(not_taken_on(told).hint("ask an admin for a new ticket"));
         }
         let need = self.need(draft.need, draft.node)?;
         let (id, secret) =
@@ -74,22 +83,50 @@ impl EventLoop {
             gang: draft.gang,
         };
         let holders = self.holders(&spec, is_copied, known.is_some())?;
-        let is_handed_over = is_detached && !holders.contains(&self.node.id());
-        let has_files = spec.task.as_ref().is_some_and(|task| task.files.is_some());
-        let sharing = (is_handed_over || holders.len() > 1 && has_files).then(|| {
-            let hand_over = is_handed_over.then(|| self.keep_unless_handed_over(id));
-            self.streams.executor.launcher.job_files.jobs.share(id, hand_over)
-        });
-        let has_others = self.node.directory().alive().nth(1).is_some();
-        let stored_alone = holders == [self.node.id()] && has_others && self.node.report().sleeps();
-        let warnings = if is_detached { self.warnings(&spec, &holders) } else { Vec::new() };
+        self.check_disks(&holders)?;
+        let safety = self.safety(&spec, &holders);
         if let Some(attachment) = draft.attachment {
             self.start_home(id, attachment);
         }
         self.input(Input::Job(jobs::Input::Submit(Box::new(spec), holders)));
         let found = self.watch(id).ok_or_else(|| not_taken_on("the job was not accepted"))?;
-        let user = CancelOnDrop::new(id, self.inbox.clone());
-        Ok(Submitted { changes: found.changes, user, sharing, stored_alone, warnings })
+        Ok(self.submitted(id, found.changes, safety))
+    }
+
+    fn submitted(
+        &self,
+        job: JobId,
+        changes: watch::Receiver<JobSnapshot>,
+        Safety { sharing, stored_alone, warnings }: Safety,
+    ) -> Submitted {
+        let user = CancelOnDrop::new(job, self.inbox.clone());
+        Submitted { changes, user, sharing, stored_alone, warnings }
+    }
+
+    /// Begins to follow a detached job and its files on their way to these holders.
+    fn safety(&self, spec: &JobSpec, holders: &[NodeId]) -> Safety {
+        let Some(task) = spec.task.as_ref().filter(|_| spec.detached) else {
+            return Safety::default();
+        };
+        let is_handed_over = !holders.contains(&self.node.id());
+        let sharing = (is_handed_over || holders.len() > 1 && task.files.is_some()).then(|| {
+            let hand_over = is_handed_over.then(|| self.keep_unless_handed_over(spec.id));
+            self.streams.executor.launcher.job_files.jobs.share(spec.id, hand_over)
+        });
+        let has_others = self.node.directory().alive().nth(1).is_some();
+        let stored_alone = holders.len() == 1 && has_others && replicas::fits(task);
+        Safety { sharing, stored_alone, warnings: self.warnings(spec, holders) }
+    }
+
+    /// Refuses a job whose only holder is another node that could not store it.
+    fn check_disks(&self, holders: &[NodeId]) -> Result<(), ApiError> {
+        let [holder] = holders else { return Ok(()) };
+        let other = self.node.directory().get(*holder).filter(|_| *holder != self.node.id());
+        let Some(Report { name, disk_full: Some(why), .. }) = other.map(|it| it.report()) else {
+            return Ok(());
+        };
+        Err(not_taken_on(format!("{name} has to store the job, but cannot: {why}"))
+            .hint(format!("free some space on {name}, and submit the job again")))
     }
 
     /// Starts a job from this node when the sender is dropped, if it has no other home by then.
@@ -241,6 +278,13 @@ impl EventLoop {
         let mut found = find(&|it| it.node.to_string() == name || it.node.short() == name);
         if found.is_empty() {
             found = find(&|it| it.name == name);
+        }
+        if found.len() > 1 {
+            // A reinstalled machine often has the name of the node that was expelled for it.
+            let expelled = self.member_filter.policy.all_expelled();
+            if !found.iter().all(|node| expelled.contains(node)) {
+                found.retain(|node| !expelled.contains(node));
+            }
         }
         match found.as_slice() {
             [one] => Ok(*one),

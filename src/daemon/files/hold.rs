@@ -48,6 +48,16 @@ impl Files {
         }
     }
 
+    /// Waits while these files are on their way here. They may be here already for one job, while
+    /// another job with the same files waits for a laptop that is closed.
+    pub(super) async fn arrived(&self, manifest: FileHash) {
+        if self.jobs.is_arriving(manifest)
+            && !matches!(self.store.manifest(manifest).await, Ok(Some(_)))
+        {
+            self.jobs.arrived(manifest).await;
+        }
+    }
+
     fn begin(&self, job: JobId, manifest: FileHash, first: ToSource, nodes: &[NodeId]) {
         if self.jobs.begin(job, manifest) {
             let (this, nodes) = (self.clone(), nodes.to_vec());

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::clients::LocalClient;
 use super::hangup::Hangup;
-use super::{Api, Peer, User, admin, drain, jobs, no_such_path, with_layers};
+use super::{Api, Peer, User, admin, drain, jobs, no_such_path, tasks, with_layers};
 use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER};
 use crate::auth::Deed;
 use crate::content;
@@ -118,11 +118,13 @@ impl Connected<IncomingStream<'_, RemoteClients>> for Peer {
     }
 }
 
-/// What other nodes can ask for: existing jobs, to drain this node, and the acts of admins.
+/// What other nodes can ask for: existing jobs, to drain this node or end its tasks, and the acts
+/// of admins.
 pub(super) fn router(api: Api) -> Router {
     let router = Router::new()
         .route("/v1/drain", post(drain::drain))
-        .route("/v1/jobs", get(jobs::list_accessible));
+        .route("/v1/jobs", get(jobs::list_accessible))
+        .route("/v1/tasks/{job}/end", post(tasks::end));
     with_layers(router, api.clone()).merge(admin::exchange_router(api))
 }
 
@@ -136,7 +138,7 @@ pub(super) fn is_as_admin(request: &Request) -> bool {
 fn is_for_admins(request: &Request) -> bool {
     let path = request.uri().path();
     request.method() == Method::GET
-        || ["/attach", "/cancel", "/drain"].iter().any(|end| path.ends_with(end))
+        || ["/attach", "/cancel", "/drain", "/end"].iter().any(|end| path.ends_with(end))
 }
 
 /// Passes a request for `/v1/nodes/{node}/jobs...` on to that node, as `/v1/jobs...`. One for
@@ -167,7 +169,7 @@ pub(super) async fn forward(
     let uri: Uri = format!("/v1/{rest}").parse().map_err(|_| no_such_path())?;
     *request.uri_mut() = uri;
     let has_files = request.uri().path().ends_with("/folder");
-    let is_cancel = request.uri().path().ends_with("/cancel");
+    let is_cancel = ["/cancel", "/end"].iter().any(|end| request.uri().path().ends_with(end));
     let client = request.extensions_mut().remove::<OnUpgrade>();
     let (mut response, place) = send(&api, &peer, node, request, as_admin).await?;
     if as_admin && is_cancel && response.status().is_success() {
