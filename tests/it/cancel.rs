@@ -79,7 +79,7 @@ impl Test {
 
 #[tokio::test]
 async fn a_job_is_cancelled_in_every_state() {
-    let mut test = Test::new(mesh(&[("alpha", "none"), ("worker", "sim:1xA100-80G")]).await).await;
+    let mut test = Test::new(mesh(&[("alpha", "cpu"), ("worker", "sim:1xA100-80G")]).await).await;
     let running = test.submit(&[]).await;
     test.started.taken().await;
 
@@ -121,7 +121,7 @@ async fn a_job_is_cancelled_in_every_state() {
 /// The machine belongs to bob, who needs it.
 #[tokio::test]
 async fn who_owns_a_machine_can_end_the_tasks_of_others_there() {
-    let nodes = [("laptop", "ada", "none"), ("worker", "bob", "sim:1xA100-80G")];
+    let nodes = [("laptop", "ada", "cpu"), ("worker", "bob", "sim:1xA100-80G")];
     let mut test = Test::new(mesh_of_users(&nodes).await).await;
     let job = test.submit(&[]).await;
     test.started.taken().await;

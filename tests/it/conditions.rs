@@ -92,7 +92,7 @@ async fn explain_names_the_node_that_a_job_then_gets() {
         ("large", "sim:4xA100-80G"),
         ("roomy", "sim:2xA100-80G"),
         ("tight", "sim:2xA100-40G"),
-        ("laptop", "none"),
+        ("laptop", "cpu"),
     ];
     let mesh = crate::support::mesh(&nodes).await;
     let (laptop, line) = (&mesh.nodes[3], ["--gres=gpu:a100:2", "--", "printenv", "GPUVINE_NODE"]);

@@ -125,7 +125,7 @@ async fn a_job_goes_where_its_data_is() {
 #[tokio::test]
 async fn without_its_first_home_a_job_runs_only_where_its_data_is() {
     let nodes =
-        [("laptop", "ada", "none"), ("alpha", "ada", "none"), ("beta", "ada", "sim:1xA100-80G")];
+        [("laptop", "ada", "cpu"), ("alpha", "ada", "cpu"), ("beta", "ada", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes).await;
     let go_on = Fifo::new(mesh.root().join("go-on"));
     let root = project(&mesh, "project", &[("known/x", "12345"), ("new/x", "1")]);

@@ -9,7 +9,9 @@ use rustix::process::Signal;
 use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::lan::{Lan, PORT, Uplink};
-use crate::support::{Fifo, LAPTOP, code, gpuvine, mesh_of_users, program, rounds, skipped, text};
+use crate::support::{
+    Fifo, LAPTOP, code, gpuvine, mesh_of_users, noise, program, rounds, skipped, text,
+};
 
 const GPU: &str = "sim:1xA100-80G";
 const JOBS: usize = 20;
@@ -168,7 +170,7 @@ async fn job(node: &Node, name: &str) -> JobView {
 
 #[tokio::test]
 async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controller() {
-    let mut mesh = mesh_of_users(&[("laptop", "ada", "laptop"), ("server", "bob", GPU)]).await;
+    let mut mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "bob", GPU)]).await;
     let [laptop, server] = &mesh.nodes[..] else { panic!() };
     let leads = |view: &View| (view.controller() == Some("server")).then_some(());
     laptop.until("the server is the controller", leads).await.unwrap();
@@ -194,7 +196,7 @@ async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controlle
 
 #[tokio::test]
 async fn a_job_without_a_server_says_so_and_moves_when_one_is_back() {
-    let mut mesh = mesh_of_users(&[("laptop", "ada", "laptop"), ("server", "ada", GPU)]).await;
+    let mut mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "ada", GPU)]).await;
     mesh.node("server").unwrap().kill().await.unwrap();
     let laptop = mesh.node("laptop").unwrap();
     let is_alone = |view: &View| view.nodes.iter().any(|it| !it.state.is_alive()).then_some(());
@@ -210,5 +212,80 @@ async fn a_job_without_a_server_says_so_and_moves_when_one_is_back() {
     laptop.until("the server is the home", has_moved).await.unwrap();
     laptop.output(&["cancel", "train"]).await.unwrap();
     assert_eq!(job(mesh.node("server").unwrap(), "train").await.state, JobStatus::Cancelled);
+    mesh.stop().await.unwrap();
+}
+
+/// A mesh of ada's laptop and a server, and a project with data.
+async fn laptop_with_project() -> (Mesh, PathBuf) {
+    let mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "bob", GPU)]).await;
+    let project = project(mesh.root(), 0);
+    (mesh, project)
+}
+
+#[tokio::test]
+async fn a_job_after_a_foreground_job_starts_if_the_laptop_is_closed_right_after_that() {
+    let (mesh, _) = laptop_with_project().await;
+    let [laptop, server] = &mesh.nodes[..] else { panic!() };
+    let go = Fifo::new(mesh.root().join("go"));
+    let first =
+        ["run", "--name", "first", "--", "sh", "-c", "read go < $0", go.path.to_str().unwrap()];
+    let (_, next) = tokio::join!(gpuvine(laptop, &first, b""), async {
+        let runs =
+            |view: &View| view.jobs.iter().find(|it| it.state == JobStatus::Running).cloned();
+        laptop.until("the first job runs", runs).await.unwrap();
+        let next = laptop.output(&["submit", "--after", "first", "true"]).await.unwrap();
+        std::fs::write(&go.path, "go\n").unwrap();
+        next
+    });
+    // It passes through the server, behind the end of the first job.
+    laptop.output(&["run", "-G0", "true"]).await.unwrap();
+    laptop.signal(Signal::STOP).unwrap();
+    assert_eq!(code(&gpuvine(server, &["wait", next.trim()], b"").await), 0);
+    laptop.signal(Signal::CONT).unwrap();
+    mesh.stop().await.unwrap();
+}
+
+/// The server has the record of the second job, but never gets its data.
+#[tokio::test]
+async fn a_job_that_was_not_handed_over_is_told_so_and_blocks_no_other_with_its_files() {
+    let (mut mesh, project) = laptop_with_project().await;
+    let submit = |node: &Node, name: &str| {
+        let mut submit = node.gpuvine(&["submit", "--hold", "--name", name, "--data", "data"]);
+        submit.args(["--", "true"]).current_dir(&project).output()
+    };
+    assert!(submit(&mesh.nodes[0], "first").await.unwrap().status.success());
+    let first = job(&mesh.nodes[0], "first").await.id;
+    std::fs::write(project.join("data/samples"), noise(40_000_000)).unwrap();
+    let second = tokio::spawn(submit(&mesh.nodes[0], "second"));
+    let is_there = |view: &View| view.jobs.iter().find(|job| job.name == "second").cloned();
+    mesh.nodes[0].until("the job is being handed over", is_there).await.unwrap();
+    mesh.nodes[0].kill().await.unwrap();
+
+    mesh.nodes[1].kill().await.unwrap();
+    mesh.nodes[1].start(None).await.unwrap();
+    let is_home = |view: &View| view.jobs.iter().find(|job| job.id == first).cloned();
+    mesh.nodes[1].until("the server is back", is_home).await.unwrap();
+    mesh.nodes[1].output(&["release", &first]).await.unwrap();
+    mesh.nodes[1].output(&["wait", &first]).await.unwrap();
+
+    mesh.nodes[0].start(None).await.unwrap();
+    let output = second.await.unwrap().unwrap();
+    let is_handed_over = job(&mesh.nodes[0], "second").await.home == "server";
+    let told = text(&output.stderr);
+    assert!(is_handed_over || !output.status.success() || told.contains("keep this"), "{told}");
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_jobs_of_an_expelled_laptop_are_found_from_another_one_of_its_user() {
+    let nodes = [("server", "bob", GPU), ("stolen", "ada", "none"), ("other", "ada", "none")];
+    let mesh = mesh_of_users(&nodes).await;
+    let [server, stolen, other] = &mesh.nodes[..] else { panic!() };
+    stolen.output(&["submit", "--name", "train", "echo", "loss"]).await.unwrap();
+    stolen.output(&["wait", "train"]).await.unwrap();
+    server.output(&["expel", "stolen"]).await.unwrap();
+    let is_out = |view: &View| view.nodes.iter().find(|it| it.state.has_left()).cloned();
+    other.until("the laptop is expelled", is_out).await.unwrap();
+    assert_eq!(other.output(&["logs", "train"]).await.unwrap(), "loss\n");
     mesh.stop().await.unwrap();
 }

@@ -279,7 +279,7 @@ async fn the_files_of_each_element_of_an_array_can_be_copied() {
 /// A training run continues on another node from its last checkpoint.
 #[tokio::test]
 async fn checkpoints_follow_a_job_whose_node_is_lost() {
-    let nodes = [("alpha", "none"), ("beta", "sim:1xA100-80G"), ("gamma", "sim:1xA100-80G")];
+    let nodes = [("alpha", "cpu"), ("beta", "sim:1xA100-80G"), ("gamma", "sim:1xA100-80G")];
     let mut mesh = mesh(&nodes).await;
     let root = project(&mesh, &[("runs/step", "0"), ("steps/a", "")]);
     // In one step, because the results may be fetched at any time.
@@ -318,7 +318,7 @@ fn manifests(node: &Node) -> usize {
 #[tokio::test]
 async fn checkpoints_outlive_the_machine_that_submitted_the_job() {
     let gpu = "sim:1xA100-80G";
-    let mut mesh = mesh(&[("laptop", "none"), ("a", "none"), ("b", gpu), ("c", gpu)]).await;
+    let mut mesh = mesh(&[("laptop", "cpu"), ("a", "cpu"), ("b", gpu), ("c", gpu)]).await;
     let root = project(&mesh, &[("runs/step", "0")]);
     let result = Fifo::new(mesh.root().join("result"));
     let script = "read step < runs/step; [ $step = 7 ] && echo > $0 && exit
@@ -376,7 +376,7 @@ async fn a_job_starts_with_older_results_if_the_latest_are_damaged() {
 #[tokio::test]
 async fn a_training_on_several_nodes_starts_again_on_others_with_its_checkpoints() {
     let gpu = "sim:1xA100-80G";
-    let mut mesh = mesh(&[("laptop", "none"), ("a", gpu), ("b", gpu), ("c", gpu)]).await;
+    let mut mesh = mesh(&[("laptop", "cpu"), ("a", gpu), ("b", gpu), ("c", gpu)]).await;
     let root = project(&mesh, &[("runs/step", "0")]);
     let lock = mesh.root().join("lock");
     let script = "if [ $GPUVINE_ATTEMPT = 1 ]; then

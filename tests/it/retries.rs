@@ -95,7 +95,7 @@ async fn an_element_leaves_a_lost_node_when_its_task_has_ended() {
 /// The daemon of its node is killed and does not come back. The supervisor ends the task, and only
 /// then the job starts on another node.
 async fn leaves_a_lost_node(options: &[&str], job: &str) {
-    let nodes = [("alpha", "none"), ("beta", "sim:1xA100-80G"), ("gamma", "sim:1xA100-80G")];
+    let nodes = [("alpha", "cpu"), ("beta", "sim:1xA100-80G"), ("gamma", "sim:1xA100-80G")];
     let mut mesh = mesh(&nodes).await;
     let started = Fifo::new(mesh.root().join("started"));
     let lock = mesh.root().join("lock");

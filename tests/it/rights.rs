@@ -31,7 +31,7 @@ async fn a_node_runs_only_jobs_of_the_users_that_its_owner_allows() {
 /// The home is a server of another user, which may not submit jobs itself.
 #[tokio::test]
 async fn a_limit_applies_to_the_jobs_that_a_laptop_has_handed_over() {
-    let mut mesh = mesh_of_users(&[("laptop", "ada", "laptop")]).await;
+    let mut mesh = mesh_of_users(&[("laptop", "ada", "none")]).await;
     let mut server = Node::new(&program(), mesh.root(), "server", &["--gpus", "sim:2xA100-80G"]);
     let ticket =
         mesh.nodes[0].output(&["invite", "--user", "bob", "--role", "node"]).await.unwrap();

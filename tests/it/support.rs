@@ -21,21 +21,34 @@ pub(crate) fn program() -> Program {
     Program { path: env!("CARGO_BIN_EXE_gpuvine").into(), prefix: Vec::new() }
 }
 
-/// Starts a mesh of these nodes: name and GPUs.
+/// Starts a mesh of these nodes: name and GPUs, see [`kind`].
 pub(crate) async fn mesh(nodes: &[(&str, &str)]) -> Mesh {
-    Mesh::start(&program(), nodes).await.expect("the mesh comes up")
+    let mut mesh = Mesh::empty().unwrap();
+    for (name, gpus) in nodes {
+        mesh.add(&program(), name, &kind(gpus)).await.expect("the node comes up");
+    }
+    mesh.settle().await.expect("the mesh comes up");
+    mesh
+}
+
+/// The arguments of a node with these GPUs. With `none` it is not always on, as by default. `cpu`
+/// is an always-on node without GPUs.
+fn kind(gpus: &str) -> Vec<&str> {
+    match gpus {
+        "none" => LAPTOP.to_vec(),
+        "cpu" => vec!["--gpus", "none"],
+        _ => vec!["--gpus", gpus],
+    }
 }
 
 /// The arguments of a node without GPUs that is not always on.
 pub(crate) const LAPTOP: [&str; 4] = ["--gpus", "none", "--always-on", "false"];
 
-/// Starts a mesh of these nodes: name, user and GPUs. With the GPUs `laptop`, a node has none and
-/// is not always on.
+/// Starts a mesh of these nodes: name, user and GPUs.
 pub(crate) async fn mesh_of_users(nodes: &[(&str, &str, &str)]) -> Mesh {
     let mut mesh = Mesh::empty().unwrap();
     for (name, user, gpus) in nodes {
-        let arguments: &[&str] = if *gpus == "laptop" { &LAPTOP } else { &["--gpus", gpus] };
-        let mut node = Node::new(&program(), mesh.root(), name, arguments);
+        let mut node = Node::new(&program(), mesh.root(), name, &kind(gpus));
         let ticket = match mesh.nodes.first() {
             Some(founder) => Some(founder.output(&["invite", "--user", user]).await.unwrap()),
             None => {

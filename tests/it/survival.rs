@@ -47,7 +47,7 @@ fn newer_program(root: &Path) -> Program {
 /// code.
 #[tokio::test]
 async fn a_job_outlives_its_homes_and_runs_once() {
-    let adas = ["laptop", "alpha", "beta", "gamma", "delta"].map(|name| (name, "ada", "none"));
+    let adas = ["laptop", "alpha", "beta", "gamma", "delta"].map(|name| (name, "ada", "cpu"));
     // The node of another user does not become the home.
     let nodes = [&adas[..], &[("worker", "bob", "sim:1xA100-80G")]].concat();
     let mut mesh = mesh_of_users(&nodes).await;
@@ -156,7 +156,7 @@ async fn a_job_is_listed_right_after_its_home_was_lost() {
 /// home.
 #[tokio::test]
 async fn those_who_follow_a_job_find_its_next_home() {
-    let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
+    let nodes = [("laptop", "cpu"), ("alpha", "cpu"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
     let go_on = Fifo::new(mesh.root().join("go-on"));
     let script = "echo begun; read go < $0; echo done; exit 3";
@@ -255,7 +255,7 @@ async fn a_home_that_is_back_knows_the_latest_attempt_of_an_element() {
 /// Its user closes the laptop when the job has ended, and looks at the result from elsewhere.
 #[tokio::test]
 async fn a_job_that_has_ended_is_found_without_its_home() {
-    let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
+    let nodes = [("laptop", "cpu"), ("alpha", "cpu"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
     let laptop = mesh.node("laptop").unwrap();
     let run = ["run", "-d", "--name", "llama", "--", "sh", "-c", "echo done; exit 4"];

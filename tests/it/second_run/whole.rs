@@ -43,7 +43,7 @@ async fn a_reader_of_a_growing_file_gets_the_rest_and_half_a_checkpoint_stays_aw
 #[tokio::test]
 async fn the_next_attempt_gets_the_last_whole_checkpoint() {
     let gpu = "sim:1xA100-80G";
-    let mut mesh = mesh(&[("laptop", "none"), ("a", gpu), ("b", gpu)]).await;
+    let mut mesh = mesh(&[("laptop", "cpu"), ("a", gpu), ("b", gpu)]).await;
     let root = project(&mesh, &[IGNORED]);
     let go_on = Fifo::new(mesh.root().join("go-on"));
     let script = "[ $GPUVINE_ATTEMPT = 2 ] && exec cat runs/model runs/marker
