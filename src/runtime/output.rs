@@ -212,6 +212,9 @@ impl OutputReader {
 
     /// Reads from `offset` into the buffer. `total` is the latest known length of the output.
     pub(super) fn read(&mut self, offset: u64, total: u64, buffer: &mut [u8]) -> io::Result<Chunk> {
+        // Segments that are listed but cannot be opened: they were just deleted, or their names are
+        // damaged. To try one again could go on for ever.
+        let mut missing = Vec::new();
         loop {
             let chunk = match self.read_open(File::read_at, offset, total, buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -225,18 +228,18 @@ impl OutputReader {
                 Self::Memory(_) => return Ok(Chunk::Damaged(total)),
                 Self::Removed => return Ok(Chunk::Gap(total)),
             };
-            let starts = match segments(first) {
+            let mut starts = match segments(first) {
                 // The files of the task were removed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
                 starts => starts?,
             };
+            starts.retain(|start| !missing.contains(start));
             let (before, after) = starts.split_at(starts.partition_point(|start| *start <= offset));
             let last = open.as_ref().map(|open| &open.start);
             match before.last().filter(|found| Some(*found) != last) {
                 Some(found) => match SegmentReader::open(&segment(first, *found), *found) {
                     Ok(reader) => *open = Some(reader),
-                    // It was just deleted.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => missing.push(*found),
                     Err(error) => return Err(error),
                 },
                 // All bytes before `total` were written or lost, so no file will get these.
