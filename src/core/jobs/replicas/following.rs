@@ -55,7 +55,8 @@ struct Followed {
     remark: ByteBuf,
     /// Questions since the last answer.
     tries: u32,
-    /// The holders that have answered the latest question without a record.
+    /// The holders that have answered the latest question without a record. The home stays in it:
+    /// with an old disk, it never gets the register of an ended job again.
     without_record: BTreeSet<NodeId>,
 }
 
@@ -209,7 +210,7 @@ impl Replicas {
         if asked.is_empty() {
             return;
         }
-        followed.without_record.clear();
+        followed.without_record.retain(|node| Some(*node) == home);
         let wishes = followed.wishes.iter().take(WISHES_MAX).copied().collect();
         let question = Message::Ask { known: followed.known, wishes, batches: followed.batches };
         for node in asked {
@@ -328,7 +329,9 @@ impl Replicas {
             }
             return;
         };
-        let is_final = from == replica.home || !self.up.contains(&replica.home);
+        let is_final = from == replica.home
+            || !self.up.contains(&replica.home)
+            || followed.without_record.contains(&replica.home);
         // Before an answer, the home has sent the batches that this node lacks.
         let is_complete = is_answer || record.spec.array.is_none();
         if ballot > known {

@@ -11,7 +11,7 @@ use super::Scenario;
 use super::story::{
     Story, all_see_all, has_ended, is_well, need, node, runs, secs, sees, state, waits,
 };
-use crate::sim::disk::Write;
+use crate::sim::disk::{Image, Write};
 use crate::sim::machine::{Opening, Temper};
 use crate::sim::options::Fault;
 use crate::sim::world::World;
@@ -24,6 +24,7 @@ pub(super) const ALL: &[Scenario] = &[
     ("a node with an old disk joins again", &[1, 1, 1], old_disk),
     ("a job that its home has forgotten still runs", &[1, 1, 0, 0], forgotten_job),
     ("a laptop learns that all holders have lost its job", &[1, 1, 1, 0], lost_by_all),
+    ("a laptop learns an end that the home has lost", &[1, 1, 1, 0], end_lost_by_home),
     ("an attempt lost from disk is not repeated", &[1, 1, 0], lost_attempt),
     ("a lost withdrawal is noticed later", &[1, 0, 0], lost_withdrawal),
     ("an impossible job is rejected during a link loss", &[1, 1, 2], impossible_lost),
@@ -120,7 +121,8 @@ fn forgotten_job(story: &mut Story) {
     story.until("it has run", |world| (0..4).any(|at| has_ended(world, at, job)));
 }
 
-fn lost_by_all(story: &mut Story) {
+/// Makes the fourth machine a laptop that submits a job. Returns the servers' disks from before.
+fn submit_on_laptop(story: &mut Story, runs_for: Duration) -> (JobId, [Image; 3]) {
     // With this fault, a machine without GPUs starts as a laptop.
     story.world.options.faults.0.insert(Fault::Sleep);
     story.world.power_off(3);
@@ -128,8 +130,27 @@ fn lost_by_all(story: &mut Story) {
     story.until("the laptop is back", is_well);
     let images = [0, 1, 2].map(|server| story.world.machines[server].disk.image.clone());
     let job =
-        story.submit(3, need(1), Temper { detached: true, runs: secs(600), ..Temper::default() });
+        story.submit(3, need(1), Temper { detached: true, runs: runs_for, ..Temper::default() });
     story.until("it runs", |world| runs(world, 3, job));
+    (job, images)
+}
+
+fn end_lost_by_home(story: &mut Story) {
+    let (job, images) = submit_on_laptop(story, secs(20));
+    story.world.power_off(3);
+    story.until("it has ended", |world| (0..3).any(|server| has_ended(world, server, job)));
+    story.world.run(secs(5));
+    let Some(home) = (0..3).find(|server| has_ended(&story.world, *server, job)) else { return };
+    story.world.power_off(home);
+    story.world.restore(home, images[home].clone());
+    story.world.start(home);
+    story.world.run(secs(30));
+    story.world.start(3);
+    story.until("the laptop knows the end", |world| has_ended(world, 3, job));
+}
+
+fn lost_by_all(story: &mut Story) {
+    let (job, images) = submit_on_laptop(story, secs(600));
     for (server, image) in images.into_iter().enumerate() {
         story.world.power_off(server);
         story.world.restore(server, image);
