@@ -48,9 +48,14 @@ fn newer_program(root: &Path) -> Program {
 #[tokio::test]
 async fn a_job_outlives_its_homes_and_runs_once() {
     let adas = ["laptop", "alpha", "beta", "gamma", "delta"].map(|name| (name, "ada", "cpu"));
-    // The node of another user does not become the home.
-    let nodes = [&adas[..], &[("worker", "bob", "sim:1xA100-80G")]].concat();
-    let mut mesh = mesh_of_users(&nodes).await;
+    let mut mesh = mesh_of_users(&adas).await;
+    // An always-on worker could become the home, and this test kills each home for good.
+    let arguments = ["--gpus", "sim:1xA100-80G", "--always-on", "false"];
+    let mut worker = Node::new(&program(), mesh.root(), "worker", &arguments);
+    let ticket = mesh.nodes[0].output(&["invite", "--user", "bob"]).await.unwrap();
+    worker.start(Some(ticket.trim())).await.unwrap();
+    mesh.nodes.push(worker);
+    mesh.settle().await.unwrap();
     let newer = newer_program(mesh.root());
     let started = Fifo::new(mesh.root().join("started"));
     let go_on = Fifo::new(mesh.root().join("go-on"));
