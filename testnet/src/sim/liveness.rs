@@ -152,14 +152,15 @@ impl World {
     fn with_few_holders(&self, home: &Node) -> Option<String> {
         let present = |node: &&NodeId| self.present().any(|(_, machine)| machine.id == **node);
         home.jobs().iter().filter(|job| !job.state.is_ended()).find_map(|job| {
-            let spec = &job.spec;
-            let job = spec.id;
+            // A laptop keeps a job alone that can run only there.
+            if job.spec.need.node == Some(home.id()) && home.report().always_on != Some(true) {
+                return None;
+            }
+            let job = job.spec.id;
             let holders = home.replicas().holders(job).filter(|it| !it.is_empty())?;
             // Without a majority, nobody may choose others.
             let can_change = holders.agree(|node| present(&node));
             let most = home.holders(job, vec![home.id()], false).len();
-            // A laptop keeps a job alone that can run only there.
-            let most = most.min(home.holders_of_new(spec).len());
             let has_few = can_change && holders.nodes.iter().filter(present).count() < most;
             let names = holders.nodes.iter().map(|node| self.machine_of(*node));
             has_few.then(|| format!("{job} is only on {:?}", names.collect::<Vec<_>>()))
