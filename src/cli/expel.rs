@@ -37,12 +37,13 @@ pub(crate) async fn run(
     let undoes = since.is_some();
     let since = since.map(|since| format!("{since:.3}"));
     let expelled = match client.ban(&Ban::Expel { node: id.to_string(), since }).await {
-        Err(error) if needs_own_key(&error, globals) && undoes => {
-            let why = "the daemon of this machine cannot use --since: leave it out, which makes \
-                       all acts of that machine void, or run this on another admin's machine";
-            return Err(Failure::usage(why));
-        }
         Err(error) if needs_own_key(&error, globals) => {
+            if undoes {
+                return Err(Failure::usage(
+                    "the daemon of this machine cannot use --since: leave it out, which makes all \
+                     acts of that machine void, or run this on another admin's machine",
+                ));
+            }
             client.expel(setup::expel(&globals.paths()?, id)?).await?;
             Banned { expelled: Some(id.to_string()), ..Banned::default() }
         }

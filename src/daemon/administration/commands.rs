@@ -219,7 +219,7 @@ impl Admin {
         machines.retain(|node| !left.contains(node));
         let mut reaches_earlier = self.has_mesh_key() && !is_ticket;
         // Expulsions for earlier versions are final, but a removed user may be invited again.
-        let is_needed = !is_user || all.policy.with(|it| it.members().any(|(_, it)| !it.has_acts));
+        let is_needed = !is_user || !all.policy.members(|known| !known.has_acts).is_empty();
         let expelled = machines.iter().filter(|_| is_needed);
         for expulsion in expelled.filter_map(|node| self.signer.expulsion(*node)) {
             let request = |reply| Request::Expel { expulsion, reply };
