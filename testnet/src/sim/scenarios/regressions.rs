@@ -32,6 +32,7 @@ pub(super) const ALL: &[Scenario] = &[
     ("a queue place survives a split", &[1, 0, 0, 1, 0, 0], split_queue),
     ("a machine can replace its copy", &[1, 1, 1], in_its_place),
     ("a newer offer replaces a late stream", &[1, 0], late_stream),
+    ("streams end with a daemon that never noticed their reset", &[1, 0], unnoticed_reset),
     ("a job with a deleted outcome is not repeated", &[4, 0, 0], given_up),
     ("a request survives changes of its reason", &[1, 0], busy_news),
     ("after a power cut, jobs wait for booting nodes", &[1, 4, 0], power_cut),
@@ -362,6 +363,16 @@ fn late_stream(story: &mut Story) {
     story.world.on_opened(1, number);
     story.world.on_opened(1, again.number);
     story.until("it has run", |world| has_ended(world, 1, job));
+}
+
+fn unnoticed_reset(story: &mut Story) {
+    let job = story.run(1, 1, secs(5));
+    story.until("it runs", |world| runs(world, 1, job));
+    for link in story.world.network.of(0) {
+        story.world.reset(link, None);
+    }
+    story.world.kill(0);
+    story.expect("none is open", |world| world.streams.values().all(|it| !it.node_open));
 }
 
 fn given_up(story: &mut Story) {

@@ -115,6 +115,10 @@ impl World {
             let after = (!is_told).then(|| self.time_out());
             self.reset(link, after);
         }
+        // A link that was just reset is not among them, and this daemon will never notice its end.
+        for id in self.streams_where(|stream| stream.node == machine && stream.link.is_some()) {
+            self.close_node(id);
+        }
         self.network.dialling.retain(|(from, _)| *from != machine);
     }
 
