@@ -145,7 +145,10 @@ impl Replicas {
             entry.role == Role::Candidate || it.home != me || it.epoch > entry.record.epoch
         });
         if let Some(latest) = latest {
-            let may_be_home = latest.home == me
+            // A holder may have stored that this node is the home, and nobody else writes again.
+            let must_write_end = latest.ended && entry.role == Role::Elect;
+            let may_be_home = must_write_end
+                || latest.home == me
                 || latest.origin == me
                 || self.gone.contains_key(&latest.home)
                 || (entry.relieves == Some(latest.home) && !latest.ended);

@@ -252,6 +252,25 @@ fn new_holders_wait_until_the_home_has_read_again() {
     assert_eq!(handle(Input::Holders(job, [ME, 1, 3].map(node).to_vec())), []);
 }
 
+/// Otherwise a holder keeps the first write of this node, and with it a job that nobody ends.
+#[test]
+fn a_node_that_has_begun_to_take_over_an_ended_job_writes_its_end() {
+    let mut replicas = Replicas::new(node(1), Incarnation(1));
+    let (mut waiting, job) = (record(), spec().id);
+    waiting.spec.origin = Some(node(ME));
+    let state = JobState::Rejected { why: Rejection::Cancelled, at: WallTime(0) };
+    let ended = JobRecord { state, ..waiting.clone() };
+    let mut out = Outbox::new();
+    replicas.read_register(Box::new(waiting.clone()), Instant::ZERO, &mut out);
+    replicas.entries.get_mut(&job).unwrap().relieves = Some(node(ME));
+    for latest in [waiting, ended] {
+        out.drain().for_each(drop);
+        replicas.on_read(job, Some(replica(&latest, node(ME), true)), Instant::ZERO, &mut out);
+    }
+    let has_end = |it: &Effect| matches!(it, Effect::Send(_, _, Message::Accept { replica, .. }) if replica.ended);
+    assert_eq!(out.drain().filter(has_end).count(), HOLDERS);
+}
+
 /// Before the fix, users were told that there is no such job while its home was up.
 #[test]
 fn a_home_with_an_old_disk_gets_its_ended_jobs_again() {
