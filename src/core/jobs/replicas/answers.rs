@@ -1,7 +1,8 @@
 //! Answers questions of other homes, and follows the answers of holders.
 
 use super::record::read;
-use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, Register, Replicas, Role, record};
+use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, REPEAT};
+use super::{Register, Replicas, Role, record};
 use crate::core::jobs::JobRecord;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
@@ -58,10 +59,14 @@ impl Replicas {
             return;
         }
         let Some(entry) = self.entries.get_mut(&job) else { return };
+        let yields = matches!(message, Message::Conflict { promised, .. } if promised.node > me);
         match entry.writer.receive(from, message) {
             Some(Progress::Conflict) => {
                 entry.writer.read_again();
-                self.send(job, now, out);
+                match yields.then(|| entry.lose_round()).flatten() {
+                    Some(pauses) => self.timers.set(job, Some(now + REPEAT.wait(pauses))),
+                    None => self.send(job, now, out),
+                }
             }
             Some(Progress::Read(latest)) => self.on_read(job, latest, now, out),
             Some(Progress::Written) => self.on_written(job, now, out),
@@ -174,6 +179,7 @@ impl Replicas {
 
     pub(super) fn on_written(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
         let Some(entry) = self.entries.get_mut(&job) else { return };
+        entry.lost_rounds = 0;
         let waiting = std::mem::take(&mut entry.current);
         let mut adopt = None;
         if entry.role == Role::Elect {

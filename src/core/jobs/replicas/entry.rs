@@ -5,6 +5,10 @@ use crate::core::jobs::{Effect as JobEffect, JobRecord};
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 
+/// After how many lost rounds a writer pauses. Two writers that both try again at once can outbid
+/// each other for ever, so the one with the lower id lets the other finish.
+const ROUNDS_IN_A_ROW: u32 = 3;
+
 /// A job that this node writes to its register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Entry {
@@ -22,6 +26,8 @@ pub(super) struct Entry {
     /// know it because of an old disk.
     pub(super) relieves: Option<NodeId>,
     pub(super) tries: u32,
+    /// How often a writer with a higher id has outbid this one since its last write.
+    pub(super) lost_rounds: u32,
     /// The number of the submitter's latest wish that the jobs know.
     pub(super) wished: u64,
     /// The same for the record that was written last.
@@ -49,6 +55,7 @@ impl Entry {
             former: Vec::new(),
             relieves: None,
             tries: 0,
+            lost_rounds: 0,
             wished: 0,
             wished_in_record: 0,
         }
@@ -57,6 +64,13 @@ impl Entry {
     /// Whether the latest record may not be on a majority yet.
     pub(super) fn is_busy(&self) -> bool {
         self.writer.is_busy() || self.next.is_some()
+    }
+
+    /// Counts a lost round. If the writer has to pause, returns how often it has paused before.
+    pub(super) fn lose_round(&mut self) -> Option<u32> {
+        self.lost_rounds = self.lost_rounds.saturating_add(1);
+        let pauses = self.lost_rounds.is_multiple_of(ROUNDS_IN_A_ROW);
+        pauses.then(|| self.lost_rounds / ROUNDS_IN_A_ROW - 1)
     }
 
     /// Whether this node is the home but no holder, and so waits for a holder to replace it.

@@ -252,6 +252,24 @@ fn new_holders_wait_until_the_home_has_read_again() {
     assert_eq!(handle(Input::Holders(job, [ME, 1, 3].map(node).to_vec())), []);
 }
 
+/// Two writers that both try again at once outbid each other for ever.
+#[test]
+fn of_two_writers_the_one_with_the_lower_id_pauses() {
+    for (rival, expected) in [(ME - 1, [true; 4]), (ME + 1, [true, true, false, true])] {
+        let mut handle = started(1);
+        let job = spec().id;
+        handle(Input::Job(job, JobEffect::Store(Box::new(record()))));
+        let mut ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
+        let asks_at_once = expected.map(|_| {
+            let promised = Ballot { number: ballot.number + 1, node: node(rival), ..ballot };
+            let lost = Message::Conflict { ballot, promised };
+            ballot = ballot.above(promised);
+            !handle(Input::Received(node(1), job, lost)).is_empty()
+        });
+        assert_eq!(asks_at_once, expected);
+    }
+}
+
 /// Otherwise a holder keeps the first write of this node, and with it a job that nobody ends.
 #[test]
 fn a_node_that_has_begun_to_take_over_an_ended_job_writes_its_end() {
@@ -267,7 +285,10 @@ fn a_node_that_has_begun_to_take_over_an_ended_job_writes_its_end() {
         out.drain().for_each(drop);
         replicas.on_read(job, Some(replica(&latest, node(ME), true)), Instant::ZERO, &mut out);
     }
-    let has_end = |it: &Effect| matches!(it, Effect::Send(_, _, Message::Accept { replica, .. }) if replica.ended);
+    let has_end = |it: &Effect| match it {
+        Effect::Send(_, _, Message::Accept { replica, .. }) => replica.ended,
+        _ => false,
+    };
     assert_eq!(out.drain().filter(has_end).count(), HOLDERS);
 }
 
