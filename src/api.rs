@@ -1,12 +1,13 @@
 //! The local API: its types, used by the daemon and the command line, and its client.
 //!
-//! JSON over HTTP/1.1 on a Unix socket. Times are UTC in ISO 8601. See `docs/api.md`.
+//! JSON over HTTP/1.1 on a Unix socket. Times are UTC in ISO 8601. See `docs/reference/api.md`.
 
 pub(crate) mod admin;
 pub mod attach;
 pub mod client;
 mod codes;
 mod gpus;
+pub(crate) mod maintenance;
 pub mod messages;
 mod parts;
 pub mod process;

@@ -7,12 +7,14 @@ mod audit;
 mod cancel;
 mod completions;
 mod copy;
+mod doctor;
 mod drain;
 mod exec;
 mod exit;
 mod expel;
 mod forward;
 mod gpus;
+mod help;
 mod hold;
 mod hostnames;
 mod init;
@@ -34,6 +36,7 @@ mod secret;
 mod service;
 mod show;
 mod ssh;
+mod start;
 mod status;
 mod stderr;
 mod task_files;
@@ -42,6 +45,7 @@ mod terminal;
 mod tests;
 mod ticket;
 mod up;
+mod upgrade;
 mod wait;
 mod when;
 mod why;
@@ -93,6 +97,8 @@ enum Command {
     /// The daemon starts this to bring the results of a detached job
     #[command(name = DELIVER, hide = true)]
     Deliver(run::deliver::Args),
+    /// Check this machine, and print the command that fixes each problem
+    Doctor(doctor::Args),
     /// Start no new tasks on a node; running tasks continue
     Drain(drain::Args),
     /// Run a command in a running job, with its GPUs, environment and directory
@@ -112,7 +118,7 @@ enum Command {
     Hold(hold::Args),
     /// Print the names of the nodes of a job, one in each line, by rank
     Hostnames(hostnames::Args),
-    /// Create a mesh with this machine as its first node
+    /// Create a mesh without starting its daemon
     Init(init::Args),
     /// Create a ticket for a new machine; for admins
     Invite(invite::Args),
@@ -126,6 +132,9 @@ enum Command {
     Logs(logs::Args),
     /// List the files of a job
     Ls(ls::Args),
+    /// Write the manual pages into a folder, for packages
+    #[command(hide = true)]
+    Manual(help::ManualArgs),
     /// List the nodes in the mesh
     Nodes(nodes::Args),
     /// Let held jobs start
@@ -140,7 +149,7 @@ enum Command {
     Run(run::Args),
     /// Keep tokens and passwords on this machine, and give them to your jobs
     Secret(secret::Args),
-    /// Manage the systemd service that runs the daemon
+    /// Install or remove the service that runs the daemon
     Service(service::Args),
     /// Open a shell on GPUs in the mesh, or in a running job
     #[command(after_help = "Examples:\n  gpuvine shell --gpus 2\n  gpuvine shell 3f9k")]
@@ -155,6 +164,8 @@ enum Command {
     /// Connect standard input and output to an SSH server in a job; `ssh` runs this
     #[command(hide = true)]
     SshProxy(ssh::ProxyArgs),
+    /// Create or join a mesh, and run the daemon in the background and at boot
+    Start(start::Args),
     /// Show the state of this node and its mesh, and which node is the controller
     Status(status::Args),
     /// Submit a job and return: the same as `gpuvine run --detach`
@@ -162,8 +173,10 @@ enum Command {
     Submit(run::Args),
     /// Start new tasks on a node again after `gpuvine drain`
     Undrain(drain::UndoArgs),
-    /// Run the daemon: connect to the mesh and offer this machine's GPUs
+    /// Run the daemon in this terminal
     Up(up::Args),
+    /// Replace the program on the nodes, one after the other; for admins
+    Upgrade(upgrade::Args),
     /// Wait until jobs have ended
     Wait(wait::Args),
     /// Explain why a job waits, or how it ended
@@ -199,15 +212,16 @@ fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
 /// Parses the command line and runs the subcommand. `arguments` start with the program's name.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    let mut matches =
-        parse_run(&arguments).map_or_else(|| Cli::command().try_get_matches_from(&arguments), Ok);
+    let parse =
+        |arguments: &[OsString]| help::grouped(Cli::command()).try_get_matches_from(arguments);
+    let mut matches = parse_run(&arguments).map_or_else(|| parse(&arguments), Ok);
     // As with `sbatch`, the script may come from standard input.
     if matches.as_ref().is_err_and(|error| error.kind() == ErrorKind::MissingRequiredArgument)
         && arguments.iter().any(|word| word == "submit")
         && !std::io::stdin().is_terminal()
     {
         arguments.push(run::STDIN.into());
-        matches = Cli::command().try_get_matches_from(&arguments);
+        matches = parse(&arguments);
     }
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
@@ -258,6 +272,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
                 Err(failure) => run::deliver::tell(&failure, printer),
             }
         }
+        Command::Doctor(args) => wait(doctor::run(args, globals, printer)),
         Command::Drain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Exec(args) => wait(exec::exec(args, &globals.client()?)),
         Command::Expel(args) => wait(expel::run(args, globals, &globals.client()?, printer)),
@@ -272,6 +287,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Limits(args) => wait(limits::run(args, &globals.client()?, printer)),
         Command::Logs(args) => wait(logs::run(args, &globals.client()?, printer)),
         Command::Ls(args) => wait(ls::run(args, &globals.client()?, printer)),
+        Command::Manual(args) => help::write_manual(&args, Cli::command()),
         Command::Nodes(args) => wait(nodes::run(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
@@ -286,10 +302,15 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Show(args) => wait(show::run(args, &globals.client()?, printer)),
         Command::SshConfig(args) => ssh::config(&args, globals, printer),
         Command::SshProxy(args) => wait(ssh::proxy(args, &globals.client()?)),
+        Command::Start(mut args) => {
+            let ticket = args.ticket(printer)?;
+            wait(start::run(args, ticket, globals, printer))
+        }
         Command::Status(args) => wait(status::run(args, &globals.client()?, printer)),
         Command::Submit(args) => submit(args, true),
         Command::Undrain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Up(args) => up::run(args, globals, printer),
+        Command::Upgrade(args) => wait(upgrade::run(args, &globals.client()?, printer)),
         Command::Wait(args) => wait(wait::run(args, &globals.client()?, printer)),
         Command::Why(args) => wait(why::run(args, &globals.client()?, printer)),
     }

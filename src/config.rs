@@ -25,6 +25,9 @@ const KEEP_JOBS: RangeInclusive<usize> = 100..=ENDED_MAX;
 /// The local API of the system's daemon, for all users in its group.
 pub const SYSTEM_SOCKET: &str = "/run/gpuvine/gpuvine.sock";
 
+/// The variable that tells a daemon that `gpuvine start` has put it into the background itself.
+pub(crate) const BACKGROUND: &str = "GPUVINE_BACKGROUND";
+
 /// The paths that a daemon uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Paths {
@@ -47,7 +50,7 @@ pub struct Options {
     /// Do not search for nodes on the local network
     #[arg(long)]
     pub no_mdns: bool,
-    /// GPUs to offer: auto (NVIDIA), amd, none, or simulated ones: sim:4xA100-80G,2xRTX4090-24G
+    /// GPUs to offer: auto (NVIDIA), amd, all, none, or simulated ones: sim:4xA100-80G,2xT4-16G
     #[arg(long, value_name = "WHICH", env = "GPUVINE_GPUS_OFFERED")]
     pub gpus: Option<String>,
     /// Name of the node [default: the host name]
@@ -86,6 +89,9 @@ pub struct Options {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(env = "GPUVINE_END_IDLE_AFTER")]
     pub end_idle_after: Option<Duration>,
+    /// Let admins on other machines replace the program with `gpuvine upgrade`
+    #[arg(long, env = "GPUVINE_ALLOW_UPGRADE")]
+    pub allow_upgrade: bool,
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -103,6 +109,10 @@ pub struct Config {
     /// The paths that the daemon uses.
     #[serde(skip)]
     pub paths: Paths,
+    /// Whether `gpuvine upgrade` only tries this program. The node takes no tasks then.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub is_trial: bool,
     /// The node's name. `None` means the machine's host name.
     pub name: Option<String>,
     /// Labels that describe the node.
@@ -113,11 +123,20 @@ pub struct Config {
     pub peers: Vec<String>,
     /// Whether to look for peers on the local network. On by default.
     pub mdns: bool,
-    /// `auto` for those of NVIDIA, `amd`, `none`, or `sim:` followed by the GPUs to simulate.
+    /// `auto` for those of NVIDIA, `amd`, `all` for both, `none`, or `sim:` and the GPUs to
+    /// simulate.
     pub gpus: String,
     /// NVIDIA's library NVML, if it is not where the system looks for libraries. There is no option
     /// or variable for it: the daemon runs its code, so only the owner of the state folder sets it.
     pub nvml_library: Option<PathBuf>,
+    /// Whether GPUs of NVIDIA are offered only while a new process can use CUDA on them.
+    pub check_cuda: bool,
+    /// Whether a task can open only its own GPUs. Some drivers then cannot encode or decode video.
+    pub hide_gpus: bool,
+    /// Variables of all tasks outside of containers. Those of a job come before them.
+    pub task_env: BTreeMap<String, String>,
+    /// Whether admins on other machines may replace the program with `gpuvine upgrade`.
+    pub allow_upgrade: bool,
     /// Priority in the election of the controller. Higher values are preferred.
     pub priority: i32,
     /// Whether the machine stays on. With `None`, its battery, its GPUs and its start decide.
@@ -167,6 +186,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             paths: Paths::default(),
+            is_trial: false,
             name: None,
             labels: BTreeMap::new(),
             listen: Vec::new(),
@@ -174,10 +194,15 @@ impl Default for Config {
             mdns: true,
             gpus: "auto".into(),
             nvml_library: None,
+            check_cuda: true,
+            hide_gpus: true,
+            task_env: BTreeMap::new(),
+            allow_upgrade: false,
             priority: 0,
             always_on: None,
             allow_users: None,
-            tasks_max: 256,
+            // Tasks on a Mac would be neither isolated nor programs for Linux.
+            tasks_max: if cfg!(target_os = "linux") { 256 } else { 0 },
             output_max_bytes: 1 << 30,
             kill_grace: Duration::from_secs(10),
             keep_for: Duration::from_hours(7 * 24),
@@ -297,6 +322,7 @@ impl Config {
         config.task_user = options.task_user.or(config.task_user);
         config.keep_for = options.keep_for.unwrap_or(config.keep_for);
         config.keep_user_bytes = options.keep_user_bytes.or(config.keep_user_bytes);
+        config.allow_upgrade |= options.allow_upgrade;
         config.end_over_share |= options.end_over_share;
         config.end_idle_after = options.end_idle_after.or(config.end_idle_after);
         config.keep_free_bytes = options.keep_free_bytes.unwrap_or(config.keep_free_bytes);

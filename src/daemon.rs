@@ -26,15 +26,20 @@ mod local_tasks;
 mod member_filter;
 mod members;
 mod memory;
+pub(crate) mod reach;
 pub mod setup;
 mod sharing;
 pub mod start;
 mod starting;
 mod team;
 mod unix_users;
+pub(crate) mod upgrade;
 mod user_limits;
 mod views;
 mod watchers;
+
+pub(crate) use self::gpus::{inventory, probe};
+pub(crate) use self::isolation::{NOT_ISOLATED, explain as explain_isolation};
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::accounts::{has_all_ids, subordinate_ranges};

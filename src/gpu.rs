@@ -4,8 +4,11 @@
 //! GPU does not affect the others.
 
 mod amd;
+mod checker;
+mod cuda;
 mod mask;
 mod nvml;
+mod probe;
 mod simulated;
 
 use std::path::PathBuf;
@@ -15,12 +18,29 @@ use crate::model::report::GpuHealth;
 use crate::model::stream::GpuDetails;
 
 pub(crate) use self::amd::Amd;
+pub(crate) use self::cuda::{CudaError, NOT_READY as FABRIC_NOT_READY};
 pub(crate) use self::mask::Mask;
-pub(crate) use self::nvml::Nvml;
+pub(crate) use self::nvml::{Host, Nvml, UPDATED};
+pub(crate) use self::probe::{Findings, Order, PROBE, Probe, UserIds, probe_main};
 pub(crate) use self::simulated::Simulated;
 
 /// Why a GPU is broken that the daemon may not open.
 pub(crate) const DENIED: &str = "no permission to use it";
+
+/// The pipe of NVIDIA's Multi-Process Service, if it runs.
+const MPS: &str = "/tmp/nvidia-mps/control";
+
+/// What is wanted of one read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Query {
+    /// Whether a user asks, and wants the details of the GPUs.
+    pub(crate) details: bool,
+    /// Whether to try CUDA now, for example because a task has failed.
+    pub(crate) checks_cuda: bool,
+    /// Whether the node is drained and no task has a GPU. The driver is left alone then, so that it
+    /// can be reset or reloaded.
+    pub(crate) is_idle: bool,
+}
 
 /// The result of one read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,10 +49,23 @@ pub(crate) struct Reading {
     pub(crate) gpus: Vec<Device>,
     /// Why there are no GPUs, or some are missing.
     pub(crate) note: Option<String>,
+    /// Whether a GPU of the machine is broken. CUDA may skip it, and number the others differently.
+    pub(crate) has_gap: bool,
+    /// Whether a check of CUDA is running, so that the next read should follow soon.
+    pub(crate) is_checking: bool,
+}
+
+impl Reading {
+    /// The GPUs of NVIDIA in this reading, followed by those of AMD in another.
+    pub(crate) fn and(mut self, mut amd: Self) -> Self {
+        self.gpus.append(&mut amd.gpus);
+        let notes = self.note.iter().chain(&amd.note).cloned().collect::<Vec<_>>().join("; ");
+        Self { note: self.gpus.is_empty().then_some(notes), ..self }
+    }
 }
 
 /// One GPU, as reported by its driver.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Device {
     pub(crate) uuid: GpuUuid,
     /// The GPU that it is a slice of.
@@ -54,6 +87,10 @@ pub(crate) struct Device {
     pub(crate) health: GpuHealth,
     /// Whether the GPU itself has failed. Programs that use it fail, too, or hang.
     pub(crate) has_fault: bool,
+    /// Whether it is broken because new programs cannot use CUDA on it. Running ones continue.
+    pub(crate) lacks_cuda: bool,
+    /// See [`Gpu::one_process`](crate::model::report::Gpu::one_process).
+    pub(crate) one_process: bool,
     /// The files in `/dev` through which programs use it; none if it is simulated, and `None` if
     /// they are unknown.
     pub(crate) files: Option<Vec<PathBuf>>,
@@ -81,6 +118,5 @@ pub(crate) struct Process {
     pub(crate) graphics: bool,
 }
 
-/// Reads the current state, and the details if told so. May take seconds, or never return if a
-/// driver hangs.
-pub(crate) type Inventory = Box<dyn FnMut(bool) -> Reading + Send>;
+/// Reads the current state. May take seconds, or never return if a driver hangs.
+pub(crate) type Inventory = Box<dyn FnMut(Query) -> Reading + Send>;

@@ -20,6 +20,8 @@ mod content;
 pub mod core;
 #[cfg(feature = "daemon")]
 pub mod daemon;
+#[cfg(feature = "daemon")]
+mod doctor;
 #[cfg(all(feature = "daemon", any(test, fuzzing)))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -37,3 +39,20 @@ mod signals;
 #[cfg(feature = "daemon")]
 pub mod store;
 pub mod wire;
+
+/// Runs a process that the daemon starts from its own program, if the first argument names one.
+/// `arguments` start with the program's name.
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+pub fn helper_main(arguments: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
+    let [_, first, rest @ ..] = arguments else { return None };
+    Some(match first.to_str()? {
+        daemon::upgrade::KEEPER => daemon::upgrade::keeper_main(rest),
+        gpu::PROBE => gpu::probe_main(rest),
+        runtime::INSIDE => inside::main(rest),
+        runtime::PREPARE => runtime::prepare_main(rest),
+        runtime::SUPERVISOR => runtime::supervisor_main(rest),
+        runtime::TERMINAL => inside::terminal_main(rest),
+        _ => return None,
+    })
+}

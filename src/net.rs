@@ -44,7 +44,7 @@ pub use self::budget::{Limit, Receipt};
 use self::connection_stream::ConnectionStream;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::frames::read_frame;
-pub(crate) use self::port::tcp as tcp_address;
+pub(crate) use self::port::{is_taken, tcp as tcp_address};
 pub(crate) use self::requests::Requests;
 use crate::core::mesh::message::{Gossip, Message};
 use crate::core::policy::Rights;

@@ -57,11 +57,13 @@ pub(crate) use self::lane::Lane;
 pub(crate) use self::output::Chunk;
 pub(crate) use self::owner::task_above;
 pub(crate) use self::places::Places;
-pub(crate) use self::prepare::{INSTALLER, find_installer};
+pub(crate) use self::prepare::{INSTALLER, UV_MIN, cdi, find_installer};
 pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::process_backend::ProcessBackend;
 pub(crate) use self::processes::{ForeignProcess, user_of};
-pub(crate) use self::programs::is_for_this_machine;
+pub(crate) use self::programs::{
+    find_program, is_for_this_machine, running_program, shown_program,
+};
 pub(crate) use self::protocol::Start;
 pub(crate) use self::recovery::Recovered;
 pub(crate) use self::space::Space;

@@ -249,8 +249,8 @@ fn the_core_is_pure() {
 #[test]
 fn only_the_command_line_starts_and_founds_daemons() {
     enforce("cli uses the API, except in commands that run without a daemon", |source| {
-        let may =
-            ["up", "init", "invite", "expel", "service"].map(|file| format!("src/cli/{file}.rs"));
+        let may = ["up", "init", "invite", "expel", "service", "start"];
+        let may = may.map(|file| format!("src/cli/{file}.rs"));
         if !source.path.starts_with("src/cli") || may.contains(&source.path) {
             return Vec::new();
         }
@@ -306,9 +306,11 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 7] = [
+const UNSAFE: [&str; 10] = [
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
+    // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.
+    "src/gpu/cuda.rs",
     // `nvml-wrapper` has no safe function for these calls.
     "src/gpu/nvml/raw.rs",
     // Neither `nix` nor `rustix` has the calls of Landlock.
@@ -318,7 +320,9 @@ const UNSAFE: [&str; 7] = [
     // `fork` is always unsafe; this process has no other threads.
     "src/runtime/supervisor/server.rs",
     // A library with a C interface.
+    "testnet/fake-nvml/src/cuda.rs",
     "testnet/fake-nvml/src/functions.rs",
+    "testnet/fake-nvml/src/state.rs",
     // This file contains the search terms.
     "tests/tidy.rs",
 ];

@@ -1,4 +1,4 @@
-//! The types of the requests of admins. See `docs/admin.md`.
+//! The types of the requests of admins. See `docs/admin/admins.md`.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod explain;
 mod homes;
+mod maintenance;
 mod output;
 mod revision;
 

@@ -372,6 +372,9 @@ fn infeasible(best: &Best, wanted: &Need, has_several: bool) -> String {
     if wanted.gpus > 1 && best.models.iter().any(|model| model.contains(" MIG ")) {
         start.push_str(" (a job can use only one MIG slice)");
     }
+    if wanted.model.is_none() && gpus::has_both_makers(&best.models) {
+        start.push_str(" (for GPUs of AMD, add --gpu-model amd)");
+    }
     match &best.node {
         _ if wanted.machine.is_some() => {
             format!("{start}; `gpuvine nodes` shows what each of them has")

@@ -35,6 +35,8 @@ pub(crate) enum Deed {
     Invite { ticket: TicketId, roles: Roles, user: Option<String>, uses: u32, expires: WallTime },
     /// Replaced the rule of a user.
     Limit { user: String, rule: UserRule },
+    /// Told a node to start the program with this hash.
+    Upgrade { node: String, hash: String },
     /// Something that only a later version knows. It is stored and passed on.
     Unknown,
 }

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use clap::Arg;
@@ -112,12 +112,19 @@ impl Globals {
     /// A client of the user's own daemon. Falls back to the machine's daemon if the user's own does
     /// not run and none was chosen by option or variable.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let own = self.paths()?.socket;
+        let Paths { dir, socket: own } = self.paths()?;
         let is_named = self.dir.is_some() || self.socket.is_some();
-        let machine = Path::new(SYSTEM_SOCKET);
-        // Connects to the user's own daemon only if there are two to choose from.
-        let is_other = !is_named && machine.exists() && UnixStream::connect(&own).is_err();
-        let socket = if is_other { machine.to_owned() } else { own };
+        // Without systemd, `gpuvine start` puts the socket into the state folder.
+        let mut others = vec![dir.join("gpuvine.sock"), SYSTEM_SOCKET.into()];
+        others.retain(|other| !is_named && *other != own && other.exists());
+        // Connects only if there is more than one to choose from.
+        let answers = |socket: &PathBuf| UnixStream::connect(socket).is_ok();
+        let socket = match others.last() {
+            Some(last) if !answers(&own) => {
+                others.iter().find(|it| answers(it)).unwrap_or(last).clone()
+            }
+            _ => own,
+        };
         Ok(Client::new(socket).retry_for(PATIENCE).tell(stderr::message))
     }
 }

@@ -97,8 +97,8 @@ impl From<ClientError> for Failure {
                 let error = ApiError::new("daemon_unreachable", told);
                 Self { exit: Exit::Unreachable, error }.hint(match group_of(socket) {
                     _ if is_private(socket) => {
-                        "only its owner can use it: start your own daemon with `gpuvine up`, or \
-                         one for all users with `sudo gpuvine service install`"
+                        "only its owner can use it: start your own daemon with `gpuvine start`, or \
+                         one for all users with `sudo gpuvine start`"
                             .into()
                     }
                     Some(group) => format!(
@@ -108,10 +108,13 @@ impl From<ClientError> for Failure {
                     None => "ask its owner to give your group access".into(),
                 })
             }
-            ClientError::Unreachable { .. } => {
-                Self { exit: Exit::Unreachable, ..Self::because("daemon_unreachable", error) }
-                    .hint("start it with `gpuvine up`, or choose another node with --dir")
+            ClientError::Unreachable { .. } => Self {
+                exit: Exit::Unreachable,
+                ..Self::because("daemon_unreachable", error)
             }
+            .hint(
+                "start it with `gpuvine start` or `gpuvine up`, or choose another node with --dir",
+            ),
         }
     }
 }

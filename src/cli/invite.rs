@@ -60,15 +60,16 @@ pub(crate) async fn run(
     if printer.json || !std::io::stdout().is_terminal() {
         // For scripts: only the ticket on standard output.
         if !printer.json {
-            printer.message(&format!("{about}; on the new machine run `gpuvine up --join FILE`"));
+            printer
+                .message(&format!("{about}; on the new machine run `gpuvine start --join FILE`"));
         }
         return printer.value(&invitation, |invitation| invitation.ticket.clone());
     }
     printer.message(&format!("{about}; on the new machine run:"));
-    printer.line(&format!("\n  gpuvine up --join {}\n", invitation.ticket))?;
+    printer.line(&format!("\n  gpuvine start --join {}\n", invitation.ticket))?;
     printer.message(
         "keep the ticket secret until it is used; to keep it out of the shell history, run \
-         `gpuvine up --join -` and paste it",
+         `gpuvine start --join -` and paste it",
     );
     Ok(Exit::Done)
 }

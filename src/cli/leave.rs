@@ -15,13 +15,19 @@ const STOPS_WITHIN: Duration = Duration::from_secs(30);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  gpuvine leave    # and later: gpuvine up")]
+#[command(after_help = "Example:\n  gpuvine leave    # and later: gpuvine start")]
 pub(crate) struct Args {}
 
 pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let process = client.process().await?;
-    // A daemon that hangs must not keep the message below from its user.
+    // A daemon that hangs must not keep the message of `stop` from its user.
     let _ = tokio::time::timeout(ANSWERS_WITHIN, tell_of_held_jobs(client, None, printer)).await;
+    stop(client, printer).await?;
+    printer.value(&serde_json::json!({ "left": true }), |_| "left the mesh".into())
+}
+
+/// Returns when the process of the daemon has ended.
+pub(super) async fn stop(client: &Client, printer: &Printer) -> Result<(), Failure> {
+    let process = client.process().await?;
     let stops = async {
         match client.leave().await {
             // The daemon may stop before its response arrives.
@@ -34,11 +40,7 @@ pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<E
     let what = || "waiting for the daemon to stop".to_owned();
     let mut notice = Notice::new(printer, false);
     let stops = notice.during(what, stops);
-    match tokio::time::timeout(STOPS_WITHIN, stops).await {
-        Ok(stopped) => stopped?,
-        Err(_elapsed) => return Err(hangs(process.pid)),
-    }
-    printer.value(&serde_json::json!({ "left": true }), |_| "left the mesh".into())
+    tokio::time::timeout(STOPS_WITHIN, stops).await.map_err(|_| hangs(process.pid))?
 }
 
 fn hangs(pid: Option<i32>) -> Failure {

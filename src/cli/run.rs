@@ -120,7 +120,7 @@ pub(crate) struct Args {
     /// Minimum CUDA compute capability of each GPU, e.g. 8.0
     #[arg(long, value_name = "VERSION")]
     gpu_cap: Option<Capability>,
-    /// Condition on the GPUs and their node, e.g. 'memory >= 80G & rack = a'; see docs/gpus.md
+    /// Condition on the GPUs and their node, e.g. 'memory >= 80G & rack = a'; see docs/jobs/gpus.md
     #[arg(long = "where", alias = "constraint", short_alias = 'C', value_name = "CONDITION")]
     filter: Option<Filter>,
     /// Run only on this node: a name or id

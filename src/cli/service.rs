@@ -1,5 +1,9 @@
 //! `gpuvine service`
 
+pub(super) mod background;
+pub(super) mod detached;
+pub(super) mod environment;
+mod launchd;
 mod unit;
 
 use std::ffi::OsStr;
@@ -20,6 +24,9 @@ use crate::config::{Paths, SYSTEM_SOCKET};
 use crate::daemon::setup;
 
 const NAME: &str = "gpuvine.service";
+
+/// The group that may use the machine's daemon, unless another is chosen.
+const GROUP: &str = "gpuvine";
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -48,7 +55,7 @@ struct Install {
     #[arg(long)]
     user: bool,
     /// Group whose members can submit jobs on this machine; created if missing
-    #[arg(long, default_value = "gpuvine", conflicts_with = "user", value_parser = group)]
+    #[arg(long, default_value = GROUP, conflicts_with = "user", value_parser = group)]
     group: String,
     /// Join a mesh: a ticket from `gpuvine invite`, a file that contains it, or - for standard
     /// input
@@ -73,6 +80,7 @@ struct Installed {
 
 pub(crate) fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
     match args.action {
+        Action::Install(args) if cfg!(target_os = "macos") => install_agent(args, globals, printer),
         Action::Install(args) => install(args, globals, printer),
         Action::Uninstall { user } => uninstall(user, globals, printer),
     }
@@ -108,6 +116,21 @@ fn install(args: Install, globals: &Globals, printer: &Printer) -> Result<Exit, 
     let next = next(&paths, group.as_deref());
     let Paths { dir, socket } = paths;
     printer.value(&Installed { unit: file, group, dir, socket, next }, words)
+}
+
+/// A Mac has only the agent of a user.
+fn install_agent(args: Install, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
+    let (paths, program) = (globals.paths()?, std::env::current_exe()?);
+    if args.print {
+        return printer.line(&launchd::plist(&program, &paths));
+    }
+    if let Some(join) = args.join {
+        setup::join(&paths, &join.read(std::io::stdin())?)?;
+    }
+    let unit = launchd::install(&program, &paths)?;
+    let Paths { dir, socket } = paths;
+    let next = vec!["gpuvine start".to_owned()];
+    printer.value(&Installed { unit, group: None, dir, socket, next }, words)
 }
 
 /// The service's state folder and socket. The system service has a fixed socket, where all users
@@ -153,15 +176,26 @@ fn words(installed: &Installed) -> String {
 }
 
 fn uninstall(user: bool, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
-    let file = unit_file(user)?;
+    let own = globals.paths()?;
+    if detached::set_boot(None, &own).unwrap_or(false) {
+        let removed = serde_json::json!({ "removed": "crontab", "dir": own.dir });
+        let told = "removed the start at boot from your crontab; `gpuvine leave` stops the daemon";
+        return printer.value(&removed, |_| told.into());
+    }
+    let file = if cfg!(target_os = "macos") { launchd::file()? } else { unit_file(user)? };
     if !file.exists() {
         let told = format!("the service is not installed: {} does not exist", file.display());
         let hint = if user { "without --user" } else { "with --user" };
         return Err(Failure::usage(told).hint(format!("try again {hint}")));
     }
-    systemctl(user, &["disable", "--now", NAME])?;
-    fs::remove_file(&file)?;
-    systemctl(user, &["daemon-reload"])?;
+    if cfg!(target_os = "macos") {
+        launchd::stop();
+        fs::remove_file(&file)?;
+    } else {
+        systemctl(user, &["disable", "--now", NAME])?;
+        fs::remove_file(&file)?;
+        systemctl(user, &["daemon-reload"])?;
+    }
     let dir = paths(user, globals)?.dir;
     printer.value(&serde_json::json!({ "removed": file, "dir": dir }), |_| {
         let (file, dir) = (file.display(), dir.display());
@@ -186,7 +220,7 @@ fn unit_file(user: bool) -> Result<PathBuf, Failure> {
 }
 
 /// Checks that all users can run the program: they need it to submit jobs.
-fn others_can_run(program: &Path) -> Result<(), Failure> {
+pub(super) fn others_can_run(program: &Path) -> Result<(), Failure> {
     for place in program.ancestors() {
         if fs::metadata(place)?.permissions().mode() & 0o001 == 0 {
             let (program, place) = (program.display(), place.display());
@@ -207,13 +241,16 @@ fn systemctl(user: bool, arguments: &[&str]) -> Result<(), Failure> {
 }
 
 /// Runs a system command. Its output is shown only if it fails.
-fn call(
+pub(super) fn call(
     program: &str,
     arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
 ) -> Result<(), Failure> {
     let failed = |why: String| {
-        Failure::from(anyhow::anyhow!("{program} failed: {why}"))
-            .hint("without systemd, start `gpuvine up` in another way; --print shows the unit")
+        let failure = Failure::from(anyhow::anyhow!("{program} failed: {why}"));
+        match program.starts_with("system") && !Path::new("/run/systemd/system").is_dir() {
+            true => failure.hint("this machine does not run systemd: use `gpuvine start`"),
+            false => failure,
+        }
     };
     let output = Command::new(program).args(arguments).output();
     let output = output.map_err(|error| failed(error.to_string()))?;

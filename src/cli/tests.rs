@@ -59,6 +59,18 @@ fn the_help_of_a_subcommand_says_the_same_as_the_list() {
 }
 
 #[test]
+fn every_command_is_in_one_group_of_the_help() {
+    let mut grouped: Vec<&str> =
+        help::GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+    grouped.sort_unstable();
+    let cli = Cli::command();
+    let all = cli.get_subcommands().filter(|command| !command.is_hide_set());
+    assert_eq!(grouped, all.map(clap::Command::get_name).collect::<Vec<_>>());
+    let text = help::grouped(cli).render_help().to_string();
+    assert!(text.contains("Run jobs:\n  run          Run a command"), "{text}");
+}
+
+#[test]
 fn every_argument_is_explained() {
     let cli = cli();
     for command in std::iter::once(&cli).chain(cli.get_subcommands()) {

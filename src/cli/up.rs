@@ -12,7 +12,8 @@ use super::args::{self, Color, Globals};
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::ticket::Join;
-use crate::config::{Config, Options};
+use crate::api::maintenance::Checked;
+use crate::config::{BACKGROUND, Config, Options, Paths};
 use crate::daemon::{setup, start};
 use crate::model::time::Duration;
 
@@ -28,11 +29,23 @@ pub(crate) struct Args {
     join: Option<Join>,
     #[command(flatten)]
     options: Options,
+    /// For `gpuvine upgrade`
+    #[arg(long, hide = true, value_enum)]
+    trial: Option<Trial>,
+}
+
+/// How an earlier version tries this one. Later versions must understand both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Trial {
+    /// Check the settings, print the version, and end
+    Check,
+    /// Take no tasks, and end with standard input
+    Run,
 }
 
 /// What users have to know if they start the daemon in a terminal.
-const UNTIL_CLOSED: &str = "; it leaves the mesh when you close this terminal: `gpuvine service \
-                            install` starts it at boot instead";
+const UNTIL_CLOSED: &str = "; it leaves the mesh when you close this terminal: `gpuvine start` runs \
+                            it in the background instead";
 
 /// How long the daemon may take to print its last error: standard error may be blocked.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +69,7 @@ pub(crate) fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Ex
 /// Runs the daemon. Must not block on standard output or standard error: see `log`.
 fn serve(args: Args, globals: &Globals, printer: Printer) -> Result<Exit, Failure> {
     let paths = globals.paths()?;
-    let Args { join, mut options } = args;
+    let Args { join, mut options, trial } = args;
     if let Some(join) = &join {
         join.hide();
         if matches!(join, Join::Stdin) && std::io::stdin().is_terminal() {
@@ -68,14 +81,24 @@ fn serve(args: Args, globals: &Globals, printer: Printer) -> Result<Exit, Failur
         options.peers.extend(ticket.addresses.iter().cloned());
     }
     // Check the settings before joining a mesh or opening any file.
-    let config = Config::resolve(paths, options)
-        .and_then(|config| start::check(&config).map(|()| config))
-        .map_err(|wrong| Failure::usage(format!("{wrong:#}")))?;
+    let config = Config { is_trial: trial.is_some(), ..checked(paths, options)? };
+    match trial {
+        Some(Trial::Check) => {
+            let checked = Checked { version: env!("CARGO_PKG_VERSION").into() };
+            return Printer { json: true, ..printer }.value(&checked, |_| String::new());
+        }
+        Some(Trial::Run) => end_with_input(),
+        // The daemon must not get the signals of the terminal in which it was started.
+        None if std::env::var_os(BACKGROUND).is_some() => _ = rustix::process::setsid(),
+        None => {}
+    }
     if let Some(ticket) = &ticket {
         setup::join(&config.paths, ticket)?;
     }
     let ended = start::run(config, move |ready| {
-        tell_systemd();
+        if trial.is_none() {
+            tell_systemd();
+        }
         // On a separate thread: standard output may be blocked.
         std::thread::spawn(move || {
             printer.value(&ready, |ready| {
@@ -91,6 +114,22 @@ fn serve(args: Args, globals: &Globals, printer: Printer) -> Result<Exit, Failur
         Err(error) if start::is_duplicate(&error) => Err(Failure::usage(error.to_string())),
         other => Ok(other.map(|()| Exit::Done)?),
     }
+}
+
+/// The configuration of a daemon with these options, if it is valid.
+pub(super) fn checked(paths: Paths, options: Options) -> Result<Config, Failure> {
+    Config::resolve(paths, options)
+        .and_then(|config| start::check(&config).map(|()| config))
+        .map_err(|wrong| Failure::usage(format!("{wrong:#}")))
+}
+
+/// Kills this process when the one that tries it has ended. Otherwise it would keep the state
+/// folder from the next daemon.
+fn end_with_input() {
+    std::thread::spawn(|| {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        signal_hook::low_level::raise(signal_hook::consts::SIGKILL)
+    });
 }
 
 /// Tells systemd that the daemon is ready, if it runs as a service. See sd_notify(3).

@@ -67,6 +67,11 @@ fn is_container() -> bool {
     file_system(Path::new("/")) == Some(OVERLAY)
 }
 
+/// Whether this is Linux under Windows with access to its GPUs. One file stands for all of them.
+pub(crate) fn is_wsl() -> bool {
+    Path::new("/dev/dxg").exists()
+}
+
 /// Whether a folder is on NFS.
 pub(crate) fn is_on_nfs(folder: &Path) -> bool {
     file_system(folder) == Some(NFS)

@@ -4,10 +4,12 @@
 //! Files appear when they are complete. No link is followed that did not exist before, so that
 //! nothing is written outside of the folder.
 
+mod aliases;
 mod append;
 mod guard;
 mod links;
 mod own;
+mod sweep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,12 +20,13 @@ use std::sync::{Arc, Weak};
 use bytesize::ByteSize;
 use parking_lot::Mutex;
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, openat, readlinkat,
+    AtFlags, FileType, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, openat, readlinkat,
     renameat, statat, unlinkat, utimensat,
 };
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
+use self::aliases::Aliases;
 pub(crate) use self::guard::{Guard, Kept};
 use self::own::Own;
 use super::collect::WhileWanted;
@@ -31,9 +34,8 @@ use super::fetch::{FetchError, manifest, receive_all, while_wanted};
 use super::hash_file;
 use super::incoming::{Incoming, Target};
 use super::selection::Selection;
-use super::stamp::{UNFINISHED, changed, new_name, timestamps};
+use super::stamp::{changed, new_name, timestamps};
 use super::whole::Interrupted;
-use crate::clock;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
@@ -42,10 +44,6 @@ use crate::wire::stream::Ends;
 
 /// How many of the files that were written beside others are named.
 const BESIDE_MAX: usize = 10;
-
-/// An incomplete file of another job that has not grown for so long belongs to a process that was
-/// killed.
-const ABANDONED_SECS: i64 = 24 * 60 * 60;
 
 /// A folder that files are written into. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -83,6 +81,7 @@ struct State {
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
     swept: BTreeSet<Vec<u8>>,
+    aliases: Aliases,
 }
 
 /// What has arrived.
@@ -131,7 +130,8 @@ impl Destination {
     pub(crate) fn take_receipt(&self) -> Receipt {
         let mut state = self.state.lock();
         let arrived = std::mem::take(&mut state.arrived);
-        let refused = std::mem::take(&mut state.refused).into_iter().take(BESIDE_MAX);
+        let refused = std::mem::take(&mut state.refused).into_iter();
+        let refused = refused.chain(state.aliases.take_refused()).take(BESIDE_MAX);
         let deleted = std::mem::take(&mut state.deleted);
         let is_beside = |(here, own): &(&Vec<u8>, &Own)| {
             own.path != **here && arrived.contains_key(own.path.as_slice())
@@ -329,30 +329,6 @@ impl Destination {
         new_name(self.guard.as_ref().map_or("copy", |guard| &guard.suffix))
     }
 
-    /// Removes what an earlier delivery of the same job has not completed, before the first file of
-    /// this one is written here.
-    fn sweep(&self, folder: &OwnedFd, path: &[u8]) {
-        let Some(Guard { suffix, .. }) = &self.guard else { return };
-        // Held until the end, so that nothing new is removed.
-        let mut state = self.state.lock();
-        if !state.swept.insert(path.to_vec()) {
-            return;
-        }
-        let old = [UNFINISHED, suffix.as_bytes(), b"-"].concat();
-        for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_bytes();
-            let is_abandoned = || {
-                let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW);
-                found.is_ok_and(|it| {
-                    clock::wall().secs().cast_signed() - it.st_ctime > ABANDONED_SECS
-                })
-            };
-            if name.starts_with(&old) || name.starts_with(b".gpuvine-job-") && is_abandoned() {
-                let _ = unlinkat(folder, entry.file_name(), AtFlags::empty());
-            }
-        }
-    }
-
     /// Gives a new file or link its name and its time. `path` is that of its entry here.
     fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], entry: &Entry) -> io::Result<()> {
         let Some(name) = self.free_name(folder, path, entry) else {
@@ -362,8 +338,12 @@ impl Destination {
             self.state.lock().arrived.insert(path.to_vec(), size);
             return Ok(());
         };
+        if self.is_alias(folder, path) {
+            return Ok(unlinkat(folder, new, AtFlags::empty())?);
+        }
         set_time(folder, new, entry);
         renameat(folder, new, folder, name.as_slice())?;
+        self.note_inode(folder, path);
         self.note(folder, &name, path, &entry.kind)
     }
 
@@ -402,6 +382,7 @@ impl Target for Destination {
                 }
                 let free = self.free_name(&folder, &path, entry);
                 if free.as_ref().is_none_or(|name| self.has(&folder, name, kind)) {
+                    self.note_inode(&folder, &path);
                     self.confirm(&folder, &path, free.as_deref(), entry)?;
                     continue;
                 }

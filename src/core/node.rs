@@ -94,8 +94,11 @@ impl Node {
         }
         let gpu_time = own.map(|report| report.value().gpu_time.clone()).unwrap_or_default();
         let gpu_time = GpuTimes::new(gpu_time, now);
-        let reporting =
+        let mut reporting =
             Reporting::new(key.clone(), start, first, seniority, state, facts, gpu_time);
+        for report in &config.reports {
+            reporting.see_gpus(&report.value().gpus);
+        }
         let machine = reporting.signed().value().machine();
         let mut ledger = Ledger::new(me, start, config.tasks_max).with_machine(machine);
         ledger.handle(ledger::Input::State(state), &mut Outbox::new());

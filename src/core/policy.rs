@@ -60,7 +60,8 @@ pub struct RemoteUser<'a> {
     /// local accounts. Those prove nothing to other nodes, because anybody can choose them.
     pub home_user: Option<&'a str>,
     /// Whether it asks as an admin: the other node has that role, and says that its user may use
-    /// it. That counts only for requests that look at jobs, cancel them, or drain this node.
+    /// it. That counts only for requests that look at jobs, cancel them, or drain or upgrade this
+    /// node.
     pub is_admin: bool,
 }
 
@@ -165,6 +166,12 @@ pub enum Action<'a> {
     RunTasks,
     /// Submit jobs.
     Submit,
+    /// Replace the program of this node.
+    Upgrade {
+        /// Whether its operator lets admins on other machines do that. They can then run anything
+        /// as the daemon's user.
+        is_allowed: bool,
+    },
     /// Use the API at all.
     UseApi,
 }
@@ -180,6 +187,8 @@ pub enum Denied<'a> {
     NoNodeRole,
     /// The node's membership does not have the role `submit`.
     NoSubmitRole,
+    /// The node's operator has not set `allow_upgrade`.
+    NoUpgrades,
     /// Only root and the daemon's own user may do this.
     NotAdmin,
     /// Only the node that founded the mesh may do this.
@@ -259,6 +268,11 @@ impl Principal<'_> {
             (Action::Submit, User { rights, .. } | Peer(_, rights)) => {
                 (rights.submit, Denied::NoSubmitRole)
             }
+            (Action::Upgrade { .. }, User { user, .. }) => (user.is_admin, Denied::NotAdmin),
+            (Action::Upgrade { is_allowed }, Remote(user)) => match user.is_admin {
+                true => (is_allowed, Denied::NoUpgrades),
+                false => (false, Denied::NoAdminRole),
+            },
             (Action::UseApi, User { user, .. }) => (!user.is_contained, Denied::Contained),
             (Action::UseApi, Remote(user)) => {
                 (user.is_admin || user.name.is_some(), Denied::NotSameUser)
@@ -277,6 +291,7 @@ impl Principal<'_> {
                 | Action::Drain
                 | Action::EndTasks
                 | Action::Leave
+                | Action::Upgrade { .. }
                 | Action::UseApi,
                 Peer(..),
             )
@@ -296,6 +311,15 @@ impl Principal<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_machine_upgrades_a_node_only_as_an_admin_and_if_the_node_allows_it() {
+        let may = |is_admin, is_allowed| {
+            let user = RemoteUser { name: Some("ada"), home_user: Some("ada"), is_admin };
+            Principal::Remote(user).may(Action::Upgrade { is_allowed })
+        };
+        assert!(may(true, true) && !may(true, false) && !may(false, true));
+    }
 
     fn access(owner: &str, realm: Realm) -> Action<'_> {
         Action::AccessJob { job: JobId::from_bits(1), owner, realm }

@@ -4,7 +4,6 @@
 mod ids;
 
 use std::collections::HashMap;
-use std::ffi::CString;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use nix::unistd::{Gid, Group, Uid, User};
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use tokio::time::timeout;
@@ -224,8 +223,7 @@ impl Accounts {
 
 impl TaskUser {
     fn new(user: User) -> Self {
-        let name = CString::new(user.name.as_str()).unwrap_or_default();
-        let mut groups = getgrouplist(&name, user.gid).unwrap_or_else(|_| vec![user.gid]);
+        let mut groups = groups_of(&user).unwrap_or_else(|| vec![user.gid]);
         let gpus = GPU_GROUPS.iter().filter_map(|name| Group::from_name(name).ok().flatten());
         groups.extend(gpus.map(|group| group.gid));
         let mut groups: Vec<u32> = groups.into_iter().map(Gid::as_raw).collect();
@@ -258,6 +256,17 @@ impl TaskUser {
         let own = Some(OwnId { name, shared_uid: shared.uid });
         Self { account: Some(Account { uid: id, gid: id, groups, own }), variables, _in_use: None }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn groups_of(user: &User) -> Option<Vec<Gid>> {
+    nix::unistd::getgrouplist(&std::ffi::CString::new(user.name.as_str()).ok()?, user.gid).ok()
+}
+
+/// Only Linux runs tasks as other users.
+#[cfg(not(target_os = "linux"))]
+fn groups_of(_: &User) -> Option<Vec<Gid>> {
+    None
 }
 
 fn variable(name: &str, value: Vec<u8>) -> Variable {

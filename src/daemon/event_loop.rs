@@ -310,7 +310,9 @@ impl EventLoop {
             Request::Leave => {}
             Request::Looking(reply) => {
                 self.input(Input::Ledger(ledger::Input::Looking));
-                let _ = reply.send(());
+                let report = self.node.report();
+                let is_unused = report.gpus.iter().all(|gpu| gpu.lease.is_none());
+                let _ = reply.send(report.drained.is_some() && is_unused);
             }
             Request::Offer { mut offer, reply } => {
                 offer.follows = self.node.election().leadership();

@@ -191,8 +191,8 @@ impl Executor {
                 let takes_time = offer.command.files.is_some() || offer.start_limit().is_some();
                 starting.ask_early(&offer);
                 let user = owner.cache_user;
-                let gpu_files = self.launcher.gpus.files(&gpus);
-                let offer = LocalOffer { offer, gpus, gpu_files, user };
+                let gpu_facts = self.launcher.gpus.facts(&gpus);
+                let offer = LocalOffer { offer, gpus, gpu_facts, user };
                 let launch = Arc::clone(&self.launcher).launch(lease, offer, Arc::clone(&starting));
                 match takes_time {
                     // It must go on if this stream is lost.

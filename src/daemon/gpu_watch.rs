@@ -81,6 +81,10 @@ impl Launcher {
 
     /// How a task has ended. If a GPU of it has failed, that is why its command has.
     pub(super) async fn explain(&self, local: &LocalTask, outcome: Outcome) -> Outcome {
+        if matches!(outcome, Outcome::Batch { .. }) && outcome.exit_code() != 0 {
+            // Its elements keep their exit codes, but the next ones must not get a broken GPU.
+            self.gpus.failed(&local.gpus).await;
+        }
         if outcome.is_failure_of_command()
             && local.ended_because.get().is_none()
             && let Some(gpu) = self.gpus.failed(&local.gpus).await

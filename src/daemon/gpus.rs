@@ -5,6 +5,7 @@
 //! thread. While it hangs, the GPUs are shown as broken and running tasks continue. The GPUs are
 //! offered again when the driver answers.
 
+mod inventory;
 mod programs;
 #[cfg(test)]
 mod tests;
@@ -15,11 +16,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context as _, Result, bail};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+pub(crate) use self::inventory::{inventory, probe, simulated};
 use self::programs::Ignored;
 use super::inbox::{Inbox, Request};
 use super::memory::memory;
@@ -29,11 +30,13 @@ use crate::config::Config;
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::executor::ledger;
 use crate::core::node::Input;
-use crate::gpu::{DENIED, Device, Inventory, Reading, Simulated};
-use crate::model::id::{GpuUuid, LeaseSeq};
+use crate::gpu::{DENIED, Device, Inventory, Query, Reading};
+use crate::model::card::is_amd;
+use crate::model::id::GpuUuid;
 use crate::model::report::{GPUS_MAX, Gpu, GpuHealth};
 use crate::model::stream::GpuFigures;
 use crate::model::time::{Duration, Instant};
+use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::user_of;
 
 /// Time between two reads if nobody asks.
@@ -50,6 +53,9 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// How long a caller waits for a reading that starts now. The driver is slow when a GPU has failed.
 const PATIENCE_FOR_NEWS: Duration = Duration::from_secs(3);
+
+/// How long a caller waits for a check of CUDA.
+const PATIENCE_FOR_CUDA: Duration = Duration::from_secs(8);
 
 /// The GPU driver is considered hung after this time.
 const HANGS: Duration = Duration::from_secs(10);
@@ -70,6 +76,8 @@ struct Wanted {
     reading: Notify,
     /// Whether it has to contain details.
     details: AtomicBool,
+    /// Whether it has to check CUDA.
+    checks_cuda: AtomicBool,
     /// When a task last ended that had GPUs.
     outdated: Mutex<Option<Instant>>,
 }
@@ -81,9 +89,24 @@ pub(super) struct Latest {
     began: Option<Instant>,
     /// Whether it contains details.
     details: bool,
+    /// Whether CUDA was checked for it.
+    checks_cuda: bool,
     figures: Vec<GpuFigures>,
-    files: Files,
+    facts: Facts,
     conditions: Conditions,
+}
+
+/// What a task is told about its GPUs, and about the others.
+#[derive(Clone, Debug, Default)]
+struct Facts {
+    /// The device files of each GPU for which they are known.
+    files: BTreeMap<GpuUuid, Vec<PathBuf>>,
+    capabilities: BTreeMap<GpuUuid, u16>,
+    amd: BTreeSet<GpuUuid>,
+    /// The GPUs on which CUDA does not start, and why.
+    without_cuda: BTreeMap<GpuUuid, String>,
+    /// See [`Reading::has_gap`].
+    has_gap: bool,
 }
 
 /// What is known of each GPU.
@@ -97,12 +120,9 @@ impl Latest {
 
     /// The device files of all GPUs.
     pub(super) fn files(&self) -> BTreeSet<PathBuf> {
-        self.files.values().flatten().cloned().collect()
+        self.facts.files.values().flatten().cloned().collect()
     }
 }
-
-/// The device files of each GPU for which they are known.
-type Files = BTreeMap<GpuUuid, Vec<PathBuf>>;
 
 impl Gpus {
     /// The current load of the GPUs, with details if asked for; `None` if the GPU driver does not
@@ -127,13 +147,31 @@ impl Gpus {
     /// The same from a reading that starts after this call: another program may just have begun to
     /// use a GPU.
     pub(crate) async fn look_again(&self) -> Option<Vec<GpuFigures>> {
-        Some(self.read_again().await?.figures)
+        let now = clock::now();
+        let is_later = |latest: &Latest| latest.began >= Some(now) && latest.details;
+        Some(self.read(true, is_later, PATIENCE_FOR_NEWS).await?.figures)
     }
 
-    async fn read_again(&self) -> Option<Latest> {
+    /// Reads the GPUs and tries CUDA on them, also on a node that is drained. The core has received
+    /// the result before this returns, unless the driver takes too long.
+    pub(super) async fn check(&self) -> Latest {
         let now = clock::now();
-        let is_later = |latest: &Latest| latest.began.is_some_and(|began| began >= now);
-        self.read(false, is_later, PATIENCE_FOR_NEWS).await
+        let mut latest = self.latest.clone();
+        let checked = async {
+            loop {
+                // A reading that has just begun may take the request, and is too early.
+                self.wanted.checks_cuda.store(true, Ordering::Relaxed);
+                self.wanted.reading.notify_one();
+                latest.mark_unchanged();
+                latest.changed().await.ok()?;
+                let latest = latest.borrow();
+                if latest.began >= Some(now) && latest.checks_cuda {
+                    return Some(latest.clone());
+                }
+            }
+        };
+        let checked = timeout(PATIENCE_FOR_CUDA, checked).await.ok().flatten();
+        checked.unwrap_or_else(|| self.latest.borrow().clone())
     }
 
     /// Waits for a reading that is as wanted.
@@ -163,25 +201,33 @@ impl Gpus {
         if gpus.is_empty() {
             return None;
         }
-        let latest = self.read_again().await;
-        let conditions = latest.unwrap_or_else(|| self.latest.borrow().clone()).conditions;
-        let mut found = gpus.iter().filter_map(|gpu| conditions.get(gpu));
-        found.find(|gpu| gpu.fault.is_some() || gpu.is_denied).cloned()
+        let Latest { conditions, facts, .. } = self.check().await;
+        gpus.iter().find_map(|uuid| {
+            let mut gpu = conditions.get(uuid)?.clone();
+            let without_cuda = facts.without_cuda.get(uuid).map(|why| format!("lost: {why}"));
+            gpu.fault = gpu.fault.or(without_cuda);
+            Some(gpu).filter(|gpu| gpu.fault.is_some() || gpu.is_denied)
+        })
     }
 
-    /// The device files of these GPUs; `None` if some are unknown.
-    pub(crate) fn files(&self, gpus: &[(GpuUuid, u32)]) -> Option<Vec<PathBuf>> {
-        let latest = self.latest.borrow();
-        let files = gpus.iter().map(|(uuid, _)| latest.files.get(uuid).cloned());
-        Some(files.collect::<Option<Vec<_>>>()?.concat())
+    /// What a task with these GPUs has to be told.
+    pub(crate) fn facts(&self, gpus: &[(GpuUuid, u32)]) -> GpuFacts {
+        let Facts { files, capabilities, amd, has_gap, .. } = &self.latest.borrow().facts;
+        let files = gpus.iter().map(|(uuid, _)| files.get(uuid).cloned());
+        let has_both = !amd.is_empty() && amd.len() < capabilities.len();
+        GpuFacts {
+            files: files.collect::<Option<Vec<_>>>().map(|files| files.concat()),
+            capability: gpus.iter().filter_map(|(uuid, _)| capabilities.get(uuid)).min().copied(),
+            amd_beside_nvidia: has_both.then(|| amd.clone()),
+            has_gap: *has_gap,
+        }
     }
 }
 
 /// Reads the GPUs and reports changes to the core.
 #[derive(Debug)]
 pub(super) struct Looker {
-    /// Each request says whether it wants details.
-    driver: mpsc::Sender<(bool, oneshot::Sender<Seen>)>,
+    driver: mpsc::Sender<(Query, oneshot::Sender<Seen>)>,
     latest: watch::Sender<Latest>,
     wanted: Arc<Wanted>,
 }
@@ -191,9 +237,10 @@ pub(super) struct Looker {
 struct Seen {
     gpus: Vec<Gpu>,
     figures: Vec<GpuFigures>,
-    files: Files,
+    facts: Facts,
     conditions: Conditions,
     note: Option<String>,
+    is_checking: bool,
     /// User id of each process, by pid.
     users: BTreeMap<u32, u32>,
     /// The most memory that each task uses of a GPU.
@@ -204,12 +251,12 @@ struct Seen {
 pub(super) fn start(mut inventory: Inventory, config: &Config) -> io::Result<(Gpus, Looker)> {
     let ignored =
         Ignored { below: config.gpu_ignored_bytes, programs: config.gpu_ignored_programs.clone() };
-    let (driver, mut asked) = mpsc::channel::<(bool, oneshot::Sender<Seen>)>(1);
+    let (driver, mut asked) = mpsc::channel::<(Query, oneshot::Sender<Seen>)>(1);
     // Not a thread of the runtime, because the runtime would wait for it at shutdown.
     std::thread::Builder::new().name("gpus".into()).spawn(move || {
-        while let Some((details, reply)) = asked.blocking_recv() {
+        while let Some((query, reply)) = asked.blocking_recv() {
             // Fails only while the daemon is stopping.
-            let _ = reply.send(see(inventory(details), &ignored));
+            let _ = reply.send(see(inventory(query), &ignored));
         }
     })?;
     let (latest, watched) = watch::channel(Latest::default());
@@ -228,13 +275,13 @@ impl Looker {
         loop {
             let began = clock::now();
             // The core must know first that a reading starts: see `ledger::Input::Looking`.
-            if inbox.ask(Request::Looking).await.is_none() {
-                break;
-            }
+            let Some(is_idle) = inbox.ask(Request::Looking).await else { break };
             inbox.input(Input::MemoryFree(memory().1)).await;
             let details = self.wanted.details.swap(false, Ordering::Relaxed);
+            let checks_cuda = self.wanted.checks_cuda.swap(false, Ordering::Relaxed);
+            let query = Query { details, checks_cuda, is_idle: is_idle && !checks_cuda };
             let (reply, mut answer) = oneshot::channel();
-            if self.driver.send((details, reply)).await.is_err() {
+            if self.driver.send((query, reply)).await.is_err() {
                 break;
             }
             let seen = match timeout(HANGS, &mut answer).await {
@@ -251,14 +298,19 @@ impl Looker {
             name_users(&mut seen, &mut names).await;
             seen.add_vanished(&mut before);
             inbox.input(Input::Inventory(seen.gpus.clone(), seen.note)).await;
-            let Seen { figures, files, conditions, by_tasks, .. } = seen;
+            let Seen { figures, facts, conditions, by_tasks, .. } = seen;
             let began = Some(began);
-            self.latest.send_replace(Latest { began, details, figures, files, conditions });
+            let latest = Latest { began, details, checks_cuda, figures, facts, conditions };
+            self.latest.send_replace(latest);
             // Nobody waits for this.
             inbox.ledger(ledger::Input::MemoryUsed(by_tasks)).await;
             gpus = seen.gpus;
             let is_used = gpus.iter().any(|gpu| !gpu.processes.is_empty());
-            let wait = if is_used { EVERY_WHILE_USED } else { EVERY };
+            let wait = match (seen.is_checking, is_used) {
+                (true, _) => FRESH,
+                (false, true) => EVERY_WHILE_USED,
+                (false, false) => EVERY,
+            };
             // Read again after a timeout or a request.
             let _ = timeout(wait, self.wanted.reading.notified()).await;
         }
@@ -298,21 +350,6 @@ async fn name_users(seen: &mut Seen, names: &mut BTreeMap<u32, String>) {
     }
 }
 
-/// The GPUs to simulate, if any.
-pub(super) fn simulated(which: &str) -> Result<Option<Simulated>> {
-    let told = || format!("--gpus {which}");
-    match which.strip_prefix("sim:") {
-        Some(spec) => Ok(Some(spec.parse().with_context(told)?)),
-        None if matches!(which, "amd" | "auto" | "none") => Ok(None),
-        None if which.parse::<Simulated>().is_ok() => {
-            bail!("--gpus {which}: to simulate these GPUs, use sim:{which}")
-        }
-        None => {
-            bail!("--gpus {which}: use auto, amd, none, or simulated GPUs such as sim:4xA100-80G")
-        }
-    }
-}
-
 /// Marks all GPUs of the last reading as broken, because the driver does not answer.
 fn broken(gpus: &[Gpu]) -> Input {
     let why = "the GPU driver does not answer".to_owned();
@@ -327,11 +364,17 @@ fn broken(gpus: &[Gpu]) -> Input {
 
 /// Separates the load, which changes all the time, from the facts that go into the node's report.
 fn see(reading: Reading, ignored: &Ignored) -> Seen {
-    let mut seen = Seen { note: reading.note, ..Seen::default() };
+    let mut seen = Seen { note: reading.note, is_checking: reading.is_checking, ..Seen::default() };
+    seen.facts.has_gap = reading.has_gap;
     for device in reading.gpus {
         let Device { uuid, index, model, capability, memory_bytes, .. } = device;
         let processes = programs::examine(&device.processes, ignored);
-        seen.files.extend(device.files.map(|files| (uuid.clone(), files)));
+        seen.facts.files.extend(device.files.map(|files| (uuid.clone(), files)));
+        seen.facts.capabilities.insert(uuid.clone(), capability);
+        seen.facts.amd.extend(is_amd(&model).then(|| uuid.clone()));
+        if let (GpuHealth::Broken(why), true) = (&device.health, device.lacks_cuda) {
+            seen.facts.without_cuda.insert(uuid.clone(), why.clone());
+        }
         let (by_tasks, foreign_bytes) = programs::memory(&device.processes);
         for (task, bytes) in by_tasks {
             let most = seen.by_tasks.entry(task).or_default();
@@ -361,14 +404,11 @@ fn see(reading: Reading, ignored: &Ignored) -> Seen {
             groups: device.groups,
             memory_bytes,
             unified_memory: device.unified_memory,
-            memory_free_bytes: 0,
-            utilization: None,
+            one_process: device.one_process,
             health: device.health,
-            seq: LeaseSeq(0),
-            lease: None,
-            other_leases: Vec::new(),
             foreign_bytes,
             processes,
+            ..Gpu::default()
         });
     }
     seen

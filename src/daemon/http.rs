@@ -16,6 +16,7 @@ mod gpus;
 mod hangup;
 mod jobs;
 mod logs;
+mod maintenance;
 mod mesh;
 mod remote;
 mod revision;
@@ -40,6 +41,7 @@ use tokio::time::timeout;
 
 use self::clients::{LocalClient, LocalClients};
 use self::hangup::Hangup;
+pub(super) use self::maintenance::Maintenance;
 pub(super) use self::remote::RemoteClient;
 use self::remote::RemoteClients;
 use self::revision::Revisions;
@@ -82,6 +84,7 @@ pub(super) struct Api {
     administration: Arc<Administration>,
     /// Limits the number of pages of acts that wait for each node.
     pages: Places,
+    maintenance: Maintenance,
 }
 
 impl Api {
@@ -91,6 +94,7 @@ impl Api {
         changes: watch::Receiver<u64>,
         deliveries: Deliveries,
         administration: Arc<Administration>,
+        maintenance: Maintenance,
     ) -> Self {
         Self {
             inbox,
@@ -104,6 +108,7 @@ impl Api {
             last_load: gpus::LastLoad::default(),
             administration,
             pages: Places::default(),
+            maintenance,
         }
     }
 
@@ -277,6 +282,9 @@ fn router(api: Api) -> Router {
         .route("/v1/admin/{node}/jobs", any(remote::forward))
         .route("/v1/admin/{node}/jobs/{*rest}", any(remote::forward))
         .route("/v1/admin/{node}/tasks/{job}/end", post(remote::forward))
+        .route("/v1/admin/{node}/upgrade", any(remote::forward))
+        .route("/v1/admin/{node}/upgrade/check", post(remote::forward))
+        .route("/v1/admin/{node}/upgrade/start", post(maintenance::start_elsewhere))
         .route("/v1/audit", get(admin::audit))
         .route("/v1/bans", post(admin::ban))
         .route("/v1/changes", get(mesh::changes))
@@ -294,6 +302,8 @@ fn router(api: Api) -> Router {
         .route("/v1/nodes/{node}/jobs", any(remote::forward))
         .route("/v1/nodes/{node}/jobs/{*rest}", any(remote::forward))
         .route("/v1/processes/{pid}/adopt", post(adopt::adopt))
+        .route("/v1/reachability", get(maintenance::reachability))
+        .route("/v1/setup", get(maintenance::setup))
         .route("/v1/status", get(mesh::status))
         .route("/v1/tickets", post(admin::invite));
     with_layers(router, api)
@@ -313,6 +323,7 @@ fn with_layers(router: Router<Api>, api: Api) -> Router {
         .route("/v1/jobs/{job}/release", post(jobs::release))
         .route("/v1/jobs/{job}/revision", get(revision::get))
         .route("/v1/jobs/{job}/why", get(why::why))
+        .merge(maintenance::upgrade_router())
         .fallback(async || no_such_path())
         .layer(axum::extract::DefaultBodyLimit::max(BODY_MAX))
         .layer(axum::middleware::from_fn_with_state(api.clone(), check_client))

@@ -81,7 +81,8 @@ pub(crate) enum Request {
     /// Leave the mesh and stop.
     Leave,
     /// The GPUs are about to be read. Answered when the core knows, see `ledger::Input::Looking`.
-    Looking(oneshot::Sender<()>),
+    /// The answer says whether the node is drained and no task has a GPU.
+    Looking(oneshot::Sender<bool>),
     /// The jobs of this home with a name, latest last.
     Named { name: String, reply: oneshot::Sender<Vec<Named>> },
     /// A home presents a grant to this node. The event loop sets which controller it follows.

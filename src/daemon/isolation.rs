@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::accounts::Accounts;
 use crate::config::Config;
+use crate::config::machine::is_wsl;
 use crate::model::enforced::Enforced;
 use crate::model::id::MeshId;
 use crate::runtime::{Account, ControlGroups, SupervisorPool, abstract_sockets};
@@ -17,7 +18,7 @@ use crate::runtime::{Account, ControlGroups, SupervisorPool, abstract_sockets};
 const SSH_CONFIG: &str = "/etc/ssh/ssh_config.d";
 
 /// How the note of a node without namespaces begins.
-const NOT_ISOLATED: &str = "not isolated";
+pub(crate) const NOT_ISOLATED: &str = "not isolated";
 
 /// Prevents other processes of this user from reading this process's memory and environment.
 pub(super) fn close_memory() -> std::io::Result<()> {
@@ -34,6 +35,9 @@ pub(super) async fn isolate(
     supervisors: &SupervisorPool,
     accounts: &mut Accounts,
 ) -> Option<String> {
+    if !cfg!(target_os = "linux") && config.tasks_max == 0 {
+        return None;
+    }
     let has_own_ids = accounts.default().is_some() && config.task_user.is_none();
     let lifetime = has_own_ids.then(|| supervisors.lifetime());
     // Without namespaces, an id could not have a name.
@@ -56,7 +60,7 @@ pub(super) async fn isolate(
         shared.extend((!accounts.separates_sockets).then(|| why.to_owned()));
     }
     let note = (!shared.is_empty()).then(|| format!("users share {}", shared.join(" and ")));
-    note.inspect(|note| tracing::warn!("{note}; see Isolation in docs/operations.md"))
+    note.inspect(|note| tracing::warn!("{note}; run `gpuvine doctor` there"))
 }
 
 /// Gives tasks namespaces. If that is not possible, returns a note that says what this means.
@@ -75,7 +79,7 @@ async fn enter_namespaces(
         // to use such a configuration.
         hidden.extend(Some(PathBuf::from(SSH_CONFIG)).filter(|folder| folder.is_dir()));
     }
-    let why = supervisors.isolate(hidden).await.err()?;
+    let why = explain(&supervisors.isolate(hidden).await.err()?);
     if account.is_some() {
         // Tasks must be able to enter these folders to reach their own. All files in them are
         // readable by root only.
@@ -90,15 +94,24 @@ async fn enter_namespaces(
         Some(_) => "tasks share one user id and their ports, and see each other's processes",
         None => "tasks can read this node's keys",
     };
-    let note = format!("{NOT_ISOLATED}: {what} ({why}); see Isolation in docs/operations.md");
+    let note = format!("{NOT_ISOLATED}: {what} ({why}); run `gpuvine doctor` there");
     tracing::warn!("{note}");
     Some(note)
 }
 
+/// Why namespaces cannot be used. AppArmor on Ubuntu 24.04 lets users create one, and then denies
+/// the next step with an error that does not name it.
+pub(crate) fn explain(error: &std::io::Error) -> String {
+    let setting = std::fs::read_to_string("/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
+    match !rustix::process::geteuid().is_root() && setting.is_ok_and(|it| it.trim() == "1") {
+        true => format!("AppArmor forbids namespaces without root: {error}"),
+        false => error.to_string(),
+    }
+}
+
 /// Which limits this node enforces on its tasks. `isolation` is the note of [`isolate`].
 pub(super) fn enforced(config: &Config, isolation: Option<&str>) -> Enforced {
-    // Under WSL, one file gives access to all GPUs.
-    let has_files = config.gpus != "amd" && !Path::new("/dev/dxg").exists();
+    let has_files = config.hide_gpus && !["all", "amd"].contains(&&*config.gpus) && !is_wsl();
     let has_namespaces = !isolation.is_some_and(|note| note.starts_with(NOT_ISOLATED));
     Enforced { gpus: has_namespaces && has_files, ..ControlGroups::find().enforced() }
 }

@@ -3,6 +3,7 @@
 mod adoption;
 mod spec;
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -31,6 +32,7 @@ use crate::model::id::{GpuUuid, NodeId};
 use crate::model::stream::{Offer, Progress};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant};
+use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
 use crate::runtime::{
     Backend as _, Ending, Event, Lane, ProcessBackend, Recovered, Start, StartError, Task,
@@ -67,6 +69,9 @@ pub(crate) struct Launcher {
     pub(crate) gpus: Gpus,
     /// Whether tasks are ended that use more than their share of a GPU.
     pub(crate) ends_over_share: bool,
+    /// The settings `hide_gpus` and `task_env`.
+    pub(crate) hides_gpus: bool,
+    pub(crate) variables: BTreeMap<String, String>,
 }
 
 /// An offer that this node has accepted.
@@ -75,8 +80,7 @@ pub(crate) struct LocalOffer {
     pub(crate) offer: Offer,
     /// The GPUs, with their indices.
     pub(crate) gpus: Vec<(GpuUuid, u32)>,
-    /// Their device files, if they are known.
-    pub(crate) gpu_files: Option<Vec<PathBuf>>,
+    pub(crate) gpu_facts: GpuFacts,
     /// Whose cache the task uses, if it needs one.
     pub(crate) user: String,
 }
@@ -156,7 +160,7 @@ impl Launcher {
         accepted: LocalOffer,
         starting: &Starting,
     ) -> Result<Task, StartError> {
-        let LocalOffer { mut offer, gpus, gpu_files, user: cache_user } = accepted;
+        let LocalOffer { mut offer, gpus, mut gpu_facts, user: cache_user } = accepted;
         let user = self.accounts.of(&offer.owner, &cache_user, &self.files).await;
         let user = user.map_err(StartError::Refused)?;
         let wanted = Wanted {
@@ -217,11 +221,13 @@ impl Launcher {
             }
         };
         // If this node is lost, its job starts elsewhere, so its home has to agree first.
-        let (confirmed, team) =
-            self.ask_home(record, &mut offer, starting).await.map_err(StartError::Refused)?;
+        let nccl_chooses =
+            offer.team.is_some() && self.nccl_chooses(&offer, &user, home.as_ref()).await;
+        let agreed = self.ask_home(record, &mut offer, nccl_chooses, starting).await;
+        let (confirmed, team) = agreed.map_err(StartError::Refused)?;
         let (task, about) = (record.task, codec::encode(record));
-        let gpus = (&gpus[..], gpu_files.filter(|_| self.backend.supervisors.isolates()));
-        let spec = self.spec(record, gpus, offer, &user, team.as_ref());
+        gpu_facts.files.take_if(|_| !self.hides_gpus || !self.backend.supervisors.isolates());
+        let spec = self.spec(record, (&gpus, gpu_facts), offer, &user, team.as_ref());
         let start = Start { cache, home, data, home_confirmed: confirmed, ..spec };
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await
@@ -233,6 +239,7 @@ impl Launcher {
         &self,
         record: &LeaseRecord,
         offer: &mut Offer,
+        nccl_chooses: bool,
         starting: &Starting,
     ) -> Result<(Option<Instant>, Option<TeamContext>), Refusal> {
         let team = offer.team.take();
@@ -254,9 +261,8 @@ impl Launcher {
         if let (Some(first), Some(agreed)) = (addresses.first_mut(), agreed.addresses.first()) {
             *first = *agreed;
         }
-        let context = team.zip(agreed.port);
-        let context = context.map(|(team, port)| TeamContext { team, addresses, interface, port });
-        Ok((Some(at), context))
+        let context = |(team, port)| TeamContext { team, addresses, interface, nccl_chooses, port };
+        Ok((Some(at), team.zip(agreed.port).map(context)))
     }
 
     /// Whether a directory is certainly missing. If its file system does not answer, or others may

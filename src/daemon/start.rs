@@ -7,7 +7,6 @@ mod network;
 pub(super) mod socket;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -33,7 +32,7 @@ use super::isolation::close_memory;
 use super::links::{Links, Streams};
 use super::member_filter::MemberFilter;
 use super::members::Members;
-use super::memory::memory;
+use super::upgrade::Upgrades;
 use super::watchers::Watchers;
 use super::{disk, gpu_watch, http, setup, user_limits};
 use crate::clock;
@@ -42,7 +41,7 @@ use crate::core::executor::ledger;
 use crate::core::jobs;
 use crate::core::node::Input;
 use crate::core::policy::{Action, Principal};
-use crate::gpu::{self, Amd, Inventory, Mask, Nvml};
+use crate::gpu::{Inventory, Reading};
 use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::{self, LABELS_MAX};
@@ -77,6 +76,7 @@ pub fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     close_memory()?;
     open_files::close_in_children();
     open_files::raise();
+    open_files::raise_locked_memory();
     // Slow work runs on threads of its own. Waking a thread that is already awake is fastest, so
     // there are few; more help only on machines with many cores, for streaming.
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -96,6 +96,8 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let mut member = member_after_another(&config).await?;
     let me = member.key.id();
     let name = config.name.clone().unwrap_or_else(hostname);
+    // Before this daemon has children of its own.
+    let upgrades = Upgrades::new(&config, me).context("cannot find the path of this program")?;
     let (gpus, looker) = gpus::start(inventory(&config, &member)?, &config)?;
     let policy = admission_policy(&member)?;
     let (inbox, requests) = Inbox::new();
@@ -145,15 +147,17 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     // must be known before a home asks for them.
     let leases = launcher.recover().await.into_iter();
     let leases = leases.map(|lease| Input::Ledger(ledger::Input::Adopt(lease)));
-    let drained = member.loaded.drained.take().map(|why| Input::Drain(Some(why)));
+    let trial = config.is_trial.then(|| "it tries a new version".to_owned());
+    let drained = member.loaded.drained.take().or(trial).map(|why| Input::Drain(Some(why)));
     let known = founder.into_iter().chain(drained).chain(leases);
     let known = known.chain(stored_jobs(&mut member.loaded)).collect();
     let driver = tokio::spawn(driver.run(events, requests, known));
     tokio::spawn(looker.run(inbox.clone()));
     administration.start(&streams, member.loaded.peers);
-    let api = http::Api::new(inbox.clone(), streams, changes, deliveries, administration);
-    let api = http::serve(listener, remote_clients, api);
-    let server = tokio::spawn(api);
+    let maintenance = http::Maintenance::new(&config, upgrades);
+    let api =
+        http::Api::new(inbox.clone(), streams, changes, deliveries, administration, maintenance);
+    let server = tokio::spawn(http::serve(listener, remote_clients, api));
     let socket = config.paths.socket.display().to_string();
     let signals = Signals::new()?;
     ready(Ready { node: me.to_string(), name, mesh, socket, admitted });
@@ -235,6 +239,13 @@ pub fn check(config: &Config) -> Result<()> {
     if let Some(label) = texts().find(|text| !report::fits(text)) {
         bail!("--label {}...: it is too long", label.chars().take(20).collect::<String>());
     }
+    let is_wrong = |(name, value): &(&String, &String)| {
+        name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')
+    };
+    if let Some((name, _)) = config.task_env.iter().find(is_wrong) {
+        let name = text::printable(name);
+        bail!("task_env: `{name}` is not a variable; example: task_env = {{ PATH = \"/bin\" }}");
+    }
     user_limits::check(&config.gpus_per_user)?;
     config.listen.iter().try_for_each(|address| multiaddress("--listen", address).map(drop))?;
     config.peers.iter().try_for_each(|address| multiaddress("--peer", address).map(drop))?;
@@ -243,30 +254,11 @@ pub fn check(config: &Config) -> Result<()> {
 
 /// The GPUs that the configuration offers.
 fn inventory(config: &Config, member: &Identity) -> Result<Inventory> {
-    let which = config.gpus.as_str();
-    if !Principal::Peer(member.key.id(), member.own.rights()).may(Action::RunTasks) {
-        let why = (which != "none").then(|| member.own.why_no_gpus());
-        return Ok(Box::new(move |_| gpu::Reading { gpus: Vec::new(), note: why.clone() }));
+    if Principal::Peer(member.key.id(), member.own.rights()).may(Action::RunTasks) {
+        return gpus::inventory(config, member.key.id());
     }
-    let mask = Mask::new(std::env::var("CUDA_VISIBLE_DEVICES").ok().as_deref());
-    Ok(match which {
-        "amd" => {
-            let amd = Amd::new(Path::new("/"), mask);
-            Box::new(move |_| amd.read())
-        }
-        "auto" => {
-            let mut nvml = Nvml::new(config.nvml_library.clone(), mask, memory);
-            Box::new(move |details| nvml.read(details))
-        }
-        other => match gpus::simulated(other)? {
-            Some(simulated) => {
-                let (node, dir) = (member.key.id(), &config.paths.dir);
-                let processes = dir.join("simulated-processes");
-                Box::new(move |_| simulated.read(node, &processes))
-            }
-            None => Box::new(|_| gpu::Reading::default()),
-        },
-    })
+    let note = (config.gpus != "none").then(|| member.own.why_no_gpus());
+    Ok(Box::new(move |_| Reading { note: note.clone(), ..Reading::default() }))
 }
 
 fn hostname() -> String {

@@ -9,17 +9,15 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::future::{ready, try_join_all};
 use futures::stream::FuturesUnordered;
-use libp2p::Multiaddr;
-use libp2p::multiaddr::Protocol;
 use parking_lot::Mutex;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
+use super::reach::socket_address;
 use crate::model::gang::{Team, TeamNode};
 use crate::model::grant::Refusal;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::net::tcp_address;
 
 /// Below the ports that Linux gives to outgoing connections by default.
 const PORTS: RangeInclusive<u16> = 20_000..=32_000;
@@ -174,15 +172,6 @@ async fn reach(addresses: Vec<SocketAddr>) -> Option<(Vec<IpAddr>, IpAddr)> {
 fn interface_of(address: IpAddr) -> Option<String> {
     let all = if_addrs::get_if_addrs().ok()?;
     all.into_iter().find(|interface| interface.ip() == address).map(|interface| interface.name)
-}
-
-/// The address of a node, unless it is the one of a relay.
-fn socket_address(address: &str) -> Option<SocketAddr> {
-    let address: Multiaddr = address.parse().ok()?;
-    if address.iter().any(|part| part == Protocol::P2pCircuit) {
-        return None;
-    }
-    tcp_address(&address)
 }
 
 #[cfg(test)]

@@ -36,9 +36,12 @@ impl Amd {
             let properties = properties(&folder.join("properties"));
             // Nodes without SIMD units are CPUs.
             let is_gpu = properties.get("simd_count").is_some_and(|count| *count > 0);
-            is_gpu.then(|| (text(&folder.join("gpu_id")).unwrap_or_default(), properties))
+            is_gpu.then_some((folder, properties))
         });
-        let gpus = (0..).zip(gpus).map(|(index, (id, properties))| {
+        let gpus: Vec<_> = gpus.collect();
+        let cards: Vec<String> = gpus.iter().map(|(_, properties)| uuid(properties)).collect();
+        let gpus = (0..).zip(&gpus).map(|(index, (folder, properties))| {
+            let id = text(&folder.join("gpu_id")).unwrap_or_default();
             let process = |pid: &u32| {
                 let used =
                     number(&kfd.join("proc").join(pid.to_string()).join(format!("vram_{id}")))?;
@@ -46,7 +49,12 @@ impl Amd {
                 Some(Process { pid: Some(*pid), memory_bytes: Some(memory_bytes), graphics: false })
             };
             let processes = processes.iter().filter_map(process).collect();
-            Device { processes, ..self.device(index, &properties) }
+            let device = Device { processes, ..self.device(index, properties) };
+            let same = |cards: &[String]| cards.iter().filter(|it| **it == device.uuid.0).count();
+            match (same(&cards), same(&cards[..index as usize])) {
+                (1, _) if device.memory_bytes > 0 => device,
+                (_, number) => partition(device, number, folder),
+            }
         });
         let gpus: Vec<Device> = gpus.collect();
         let is_empty = gpus.is_empty();
@@ -57,7 +65,7 @@ impl Amd {
             (_, true) => Some(HIDES_ALL),
             _ => None,
         };
-        Reading { gpus, note: note.map(str::to_owned) }
+        Reading { gpus, note: note.map(str::to_owned), ..Reading::default() }
     }
 
     /// One GPU, without its processes.
@@ -65,15 +73,6 @@ impl Amd {
         let property = |name: &str| properties.get(name).copied().unwrap_or(0);
         let render = format!("sys/class/drm/renderD{}/device", property("drm_render_minor"));
         let card = self.root.join(render);
-        let location = property("location_id");
-        let (bus, slot, function) = (location >> 8 & 0xff, location >> 3 & 0x1f, location & 7);
-        let domain = property("domain");
-        let pci_address = format!("{domain:08X}:{bus:02X}:{slot:02X}.{function}");
-        let uuid = match property("unique_id") {
-            // Not all have one.
-            0 => format!("AMD-{pci_address}"),
-            id => format!("GPU-{id:016x}"),
-        };
         let version = property("gfx_target_version");
         let (major, minor, step) = (version / 10_000, version / 100 % 100, version % 100);
         let architecture = format!("gfx{major}{minor:x}{step:x}");
@@ -86,30 +85,27 @@ impl Amd {
         let sensors = fs::read_dir(card.join("hwmon")).ok().and_then(|mut all| all.next()?.ok());
         let sensor = |name| number::<u32>(&sensors.as_ref()?.path().join(name));
         let microwatts = sensor("power1_average").or_else(|| sensor("power1_input"));
+        let model = self.model(&card).unwrap_or_else(|| format!("GPU {architecture}"));
         Device {
-            uuid: GpuUuid(uuid),
-            parent: None,
+            uuid: GpuUuid(uuid(properties)),
             index,
-            model: self.model(&card).unwrap_or_else(|| format!("AMD GPU {architecture}")),
-            capability: 0,
-            groups: [0; 3],
+            // Jobs ask for these GPUs by this word.
+            model: if model.contains("AMD") { model } else { format!("AMD {model}") },
             memory_bytes: total.unwrap_or(0),
-            unified_memory: false,
             memory_free_bytes: total.zip(used).map(|(total, used)| total.saturating_sub(used)),
             utilization: number(&card.join("gpu_busy_percent")),
             health,
-            has_fault: false,
             // Whether ROCm ignores GPUs that it cannot open was not tried yet.
             files: None,
-            processes: Vec::new(),
             details: GpuDetails {
-                pci_address: Some(pci_address),
+                pci_address: Some(pci_address(properties)),
                 numa_node: number(&card.join("numa_node")),
                 compute_capability: Some(architecture),
                 temperature: sensor("temp1_input").map(|millidegrees| millidegrees / 1_000),
                 power_watts: microwatts.map(|microwatts| microwatts / 1_000_000),
                 ..GpuDetails::default()
             },
+            ..Device::default()
         }
     }
 
@@ -131,6 +127,35 @@ impl Amd {
             parts.next().filter(|_| found == wanted).map(str::to_owned)
         })
     }
+}
+
+fn pci_address(properties: &BTreeMap<String, u64>) -> String {
+    let property = |name: &str| properties.get(name).copied().unwrap_or(0);
+    let location = property("location_id");
+    let (bus, slot, function) = (location >> 8 & 0xff, location >> 3 & 0x1f, location & 7);
+    format!("{:08X}:{bus:02X}:{slot:02X}.{function}", property("domain"))
+}
+
+/// The name of a card. Its partitions may have the same one.
+fn uuid(properties: &BTreeMap<String, u64>) -> String {
+    match properties.get("unique_id") {
+        // Not all have one.
+        None | Some(0) => format!("AMD-{}", pci_address(properties)),
+        Some(id) => format!("GPU-{id:016x}"),
+    }
+}
+
+/// The partition with this number of a card such as the MI300. Only the first is a PCI device, with
+/// the figures of the whole card, so the memory is read from the driver's `node`.
+fn partition(device: Device, number: usize, node: &Path) -> Device {
+    let banks = node.join("mem_banks");
+    let size = |bank: &u32| {
+        properties(&banks.join(bank.to_string()).join("properties")).remove("size_in_bytes")
+    };
+    let memory_bytes = names(&banks).iter().filter_map(size).fold(0, u64::saturating_add);
+    let uuid = if number > 0 { GpuUuid(format!("{}-{number}", device.uuid)) } else { device.uuid };
+    let health = if memory_bytes > 0 { GpuHealth::Usable } else { device.health };
+    Device { uuid, memory_bytes, memory_free_bytes: None, health, ..device }
 }
 
 /// The names in a folder that are numbers, in their order.
@@ -220,6 +245,27 @@ mod tests {
         );
         let masked = Amd::new(root.path(), Mask::new(Some("1"))).read().gpus;
         assert_eq!(masked, gpus[1..]);
+    }
+
+    #[test]
+    fn the_partitions_of_a_card_are_gpus_with_their_own_memory() {
+        let node = |minor| format!("simd_count 152\ndrm_render_minor {minor}\nunique_id 171");
+        let bank = "heap_type 1\nsize_in_bytes 25769803776";
+        let root = machine(&[
+            ("sys/class/kfd/kfd/topology/nodes/1/properties", &node(128)),
+            ("sys/class/kfd/kfd/topology/nodes/1/mem_banks/0/properties", bank),
+            ("sys/class/kfd/kfd/topology/nodes/2/properties", &node(129)),
+            ("sys/class/kfd/kfd/topology/nodes/2/mem_banks/0/properties", bank),
+            ("sys/class/drm/renderD128/device/mem_info_vram_total", "206158430208"),
+            ("sys/class/drm/renderD128/device/product_name", "Instinct MI300X"),
+        ]);
+        let gpus = Amd::new(root.path(), Mask::default()).read().gpus;
+        let uuids: Vec<&str> = gpus.iter().map(|gpu| gpu.uuid.0.as_str()).collect();
+        assert_eq!(uuids, ["GPU-00000000000000ab", "GPU-00000000000000ab-1"]);
+        assert!(
+            gpus.iter().all(|it| it.health == GpuHealth::Usable && it.memory_bytes == 24 << 30)
+        );
+        assert_eq!(gpus[0].model, "AMD Instinct MI300X");
     }
 
     #[test]

@@ -20,6 +20,21 @@ impl Mask {
         Self(variable.map(list))
     }
 
+    /// Replaces each index by the UUID of the GPU that has it now. Drivers skip a GPU that fails,
+    /// and the index would then mean the next one.
+    pub(super) fn pin(&mut self, devices: &[Device]) {
+        for entry in self.0.iter_mut().flatten() {
+            if let Some(device) = devices.iter().find(|it| entry.parse() == Ok(it.index)) {
+                entry.clone_from(&device.card().0);
+            }
+        }
+    }
+
+    /// Whether it names a GPU by its index.
+    pub(crate) fn has_indices(&self) -> bool {
+        self.0.iter().flatten().any(|entry| entry.parse::<u32>().is_ok())
+    }
+
     /// Whether it contains a GPU, or the one that a slice belongs to.
     pub(super) fn offers(&self, device: &Device) -> bool {
         let uuids = [Some(&device.uuid), device.parent.as_ref()];

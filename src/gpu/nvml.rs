@@ -15,20 +15,38 @@ mod tests;
 mod topology;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use nvml_wrapper::enum_wrappers::device::ComputeMode;
 use nvml_wrapper::error::NvmlError;
 
 use self::driver::{Answers, Driver, GpuAnswers};
+use super::checker::Checker;
 use super::mask::HIDES_ALL;
-use super::{Device, Mask, Process, Reading};
+use super::{Device, MPS, Mask, Probe, Process, Query, Reading};
 use crate::model::id::GpuUuid;
 use crate::model::report::GpuHealth;
-use crate::model::stream::GpuDetails;
 
 /// XID errors after which a GPU does not work until it is reset, or its machine restarted. See
 /// NVIDIA's catalog of XID errors. Others are faults of a program, or are repaired.
-const NEEDS_RESET: [u64; 9] = [46, 48, 62, 64, 79, 95, 110, 119, 120];
+const NEEDS_RESET: [u64; 15] =
+    [46, 48, 62, 64, 79, 95, 110, 119, 120, 136, 140, 143, 155, 156, 158];
+
+/// Why no new program can use the GPUs after an update.
+pub(crate) const UPDATED: &str = "the NVIDIA driver was updated: reload it or restart the machine";
+
+/// What a read has to know of the machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Host {
+    /// Total and available bytes of system memory, for GPUs without their own memory.
+    pub(crate) memory: fn() -> (u64, u64),
+    /// Whether programs outside of a container may use the GPUs. The driver does not list them.
+    pub(crate) hides_processes: bool,
+    /// Whether this is WSL, where Windows uses memory of the GPUs and lists no process.
+    pub(crate) is_wsl: bool,
+    /// The setting `gpu_ignored_bytes`.
+    pub(crate) ignored_bytes: u64,
+}
 
 /// NVIDIA GPUs. Without a driver, every read looks for it again.
 #[derive(Debug)]
@@ -37,37 +55,101 @@ pub(crate) struct Nvml {
     library: Option<PathBuf>,
     driver: Option<Driver>,
     mask: Mask,
-    /// Total and available bytes of system memory, for GPUs without their own memory.
-    memory: fn() -> (u64, u64),
+    host: Host,
+    /// `None` if the operator has turned the check of CUDA off.
+    checker: Option<Checker>,
     /// The GPUs as last seen, because a lost GPU no longer reports its UUID.
     known: Vec<Device>,
     /// GPUs that need a reset, the XID error that says so, and whether they have been gone since.
     sick: BTreeMap<GpuUuid, (u64, bool)>,
+    last: Reading,
+    /// Whether the library is closed because the node is drained and idle.
+    is_closed: bool,
 }
 
 impl Nvml {
-    /// `memory` returns total and available bytes.
-    pub(crate) fn new(library: Option<PathBuf>, mask: Mask, memory: fn() -> (u64, u64)) -> Self {
-        let (driver, known, sick) = (None, Vec::new(), BTreeMap::new());
-        Self { library, driver, mask, memory, known, sick }
+    /// With a `probe`, only those GPUs are offered on which CUDA works.
+    pub(crate) fn new(
+        library: Option<PathBuf>,
+        mask: Mask,
+        host: Host,
+        probe: Option<Probe>,
+    ) -> Self {
+        Self {
+            library,
+            driver: None,
+            mask,
+            host,
+            checker: probe.map(Checker::new),
+            known: Vec::new(),
+            sick: BTreeMap::new(),
+            last: Reading::default(),
+            is_closed: false,
+        }
+    }
+
+    /// See [`Inventory`](super::Inventory).
+    pub(crate) fn read(&mut self, query: Query) -> Reading {
+        match (self.is_closed, query.is_idle) {
+            (true, true) if !query.details && !self.last.is_checking => return self.last.clone(),
+            (true, false) => self.forget(),
+            _ => {}
+        }
+        let mut answers = self.ask(query.details);
+        if let (Ok(first), Some(checker)) = (&mut answers, &mut self.checker)
+            && let Some(findings) = checker.update(query, self.last.has_gap)
+            && findings.driver.iter().flatten().any(|uuid| !first.has(uuid))
+        {
+            // NVML never tries a GPU again that it could not open at its start.
+            let mut xids = std::mem::take(&mut first.xids);
+            self.driver = None;
+            answers = self.ask(query.details);
+            answers.iter_mut().for_each(|second| second.xids.append(&mut xids));
+        }
+        self.last = self.interpret(answers);
+        self.is_closed = query.is_idle;
+        if query.is_idle {
+            self.driver = None;
+        }
+        self.last.clone()
+    }
+
+    /// GPUs may have been reset, or the driver replaced.
+    fn forget(&mut self) {
+        self.sick.clear();
+        self.checker.iter_mut().for_each(Checker::forget);
+    }
+
+    fn ask(&mut self, details: bool) -> Result<Answers, NvmlError> {
+        let load = || Driver::load(self.library.as_deref());
+        let mut driver = self.driver.take().map_or_else(load, Ok)?;
+        let answers = driver.ask(details)?;
+        // If that fails, load the library again: the driver may have been updated or unloaded.
+        self.driver = Some(driver);
+        Ok(answers)
     }
 
     fn interpret(&mut self, answers: Result<Answers, NvmlError>) -> Reading {
         let Answers { gpus, xids } = match answers {
             Ok(answers) => answers,
             Err(error) => {
-                self.sick.clear();
-                return none(&error, self.library.is_some());
+                self.forget();
+                let note = Some(no_driver(&error, self.library.is_some()));
+                return Reading { note, ..Reading::default() };
             }
         };
         let count = gpus.len();
         let seen = (0..).zip(gpus).flat_map(|(index, answers)| match answers {
-            Ok(answers) => devices(index, answers, self.memory),
+            Ok(answers) => devices(index, answers, self.host),
             Err(error) => vec![broken(index, nameless(index), &error)],
         });
         let mut seen = restore_uuids(seen.collect(), &self.known);
         self.judge(&xids, &mut seen);
-        self.known = seen.iter().filter(|device| !is_nameless(device)).cloned().collect();
+        self.known = seen.iter().filter(|device| !device.uuid.is_nameless()).cloned().collect();
+        self.mask.pin(&self.known);
+        self.checker.iter().for_each(|checker| checker.judge(&mut seen));
+        let has_gap = seen.iter().any(|device| device.health != GpuHealth::Usable);
+        let is_checking = self.checker.as_ref().is_some_and(Checker::is_running);
         let gpus: Vec<Device> =
             seen.into_iter().filter(|device| self.mask.offers(device)).collect();
         let note = match (gpus.is_empty(), count) {
@@ -75,7 +157,7 @@ impl Nvml {
             (true, 0) => Some("the NVIDIA driver reports no GPUs".to_owned()),
             (true, _) => Some(HIDES_ALL.to_owned()),
         };
-        Reading { gpus, note }
+        Reading { gpus, note, has_gap, is_checking }
     }
 
     /// Marks GPUs as broken after errors that need a reset. A reset makes a GPU disappear for a
@@ -105,23 +187,17 @@ impl Nvml {
             (device.health, device.has_fault) = (GpuHealth::Broken(why), true);
         }
     }
-
-    /// See [`Inventory`](super::Inventory).
-    pub(crate) fn read(&mut self, details: bool) -> Reading {
-        let load = || Driver::load(self.library.as_deref());
-        let answers = self.driver.take().map_or_else(load, Ok).and_then(|mut driver| {
-            let answers = driver.ask(details)?;
-            // If that fails, load the library again: the driver may have been updated or unloaded.
-            self.driver = Some(driver);
-            Ok(answers)
-        });
-        self.interpret(answers)
-    }
 }
 
-/// The result without a usable driver: no GPUs, and the reason.
-fn none(error: &NvmlError, is_own_library: bool) -> Reading {
-    let why = match error {
+/// The UUIDs of the GPUs that a newly loaded library can open, or why it cannot be loaded.
+pub(super) fn working_gpus(library: Option<&Path>) -> Result<Vec<String>, String> {
+    let uuids = Driver::load(library).and_then(|driver| driver.uuids());
+    uuids.map_err(|error| no_driver(&error, library.is_some()))
+}
+
+/// Why the driver cannot be used.
+fn no_driver(error: &NvmlError, is_own_library: bool) -> String {
+    match error {
         NvmlError::LibloadingError(error) if is_own_library => {
             format!("cannot load nvml_library of config.toml: {error}")
         }
@@ -130,12 +206,9 @@ fn none(error: &NvmlError, is_own_library: bool) -> Reading {
         }
         NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".to_owned(),
         NvmlError::NoPermission => "no permission to use the NVIDIA driver".to_owned(),
-        NvmlError::LibRmVersionMismatch => {
-            "the NVIDIA driver was updated: reload it or restart the machine".to_owned()
-        }
+        NvmlError::LibRmVersionMismatch => UPDATED.to_owned(),
         other => format!("the NVIDIA driver failed: {other}"),
-    };
-    Reading { gpus: Vec::new(), note: Some(why) }
+    }
 }
 
 /// Whether the GPU has failed, and not only the answer.
@@ -149,31 +222,28 @@ fn reason(error: &NvmlError) -> String {
         NvmlError::GpuLost => "lost: it no longer responds to its driver".to_owned(),
         NvmlError::ResetRequired => "needs a reset".to_owned(),
         NvmlError::NoPermission => super::DENIED.to_owned(),
+        NvmlError::Unknown => "its driver answers with an unknown error (999)".to_owned(),
         other => other.to_string(),
     }
 }
 
 /// The devices of one GPU: itself, or its slices.
-fn devices(
-    index: u32,
-    mut answers: GpuAnswers,
-    memory_of_machine: fn() -> (u64, u64),
-) -> Vec<Device> {
+fn devices(index: u32, mut answers: GpuAnswers, host: Host) -> Vec<Device> {
     let Some(slices) = answers.slices.take() else {
-        return vec![device(index, nameless(index), answers, memory_of_machine)];
+        return vec![device(index, nameless(index), answers, host)];
     };
-    let gpu = device(index, nameless(index), answers, memory_of_machine);
+    let gpu = device(index, nameless(index), answers, host);
     if slices.is_empty() {
         let why = "MIG is enabled, but there are no slices: create some, or disable MIG";
         return vec![Device { health: GpuHealth::Broken(why.into()), ..gpu }];
     }
     let slice = |(number, answers)| {
-        let name = GpuUuid(format!("MIG-{NAMELESS}{index}-{number}"));
+        let name = GpuUuid(format!("MIG-{}{index}-{number}", GpuUuid::NAMELESS));
         let slice = match answers {
             Ok(GpuAnswers { memory: Err(error @ NvmlError::NoPermission), .. }) | Err(error) => {
                 broken(index, name, &error)
             }
-            Ok(answers) => device(index, name, answers, memory_of_machine),
+            Ok(answers) => device(index, name, answers, host),
         };
         let (parent, details) = (Some(gpu.uuid.clone()), gpu.details.clone());
         Device { parent, capability: gpu.capability, details, ..slice }
@@ -182,19 +252,14 @@ fn devices(
 }
 
 /// Interprets the answers about one GPU or slice. It has this name if it does not report its own.
-fn device(
-    index: u32,
-    name: GpuUuid,
-    answers: GpuAnswers,
-    memory_of_machine: fn() -> (u64, u64),
-) -> Device {
-    let uuid = match answers.uuid {
-        Ok(uuid) => GpuUuid(uuid),
-        Err(error) => return broken(index, name, &error),
+fn device(index: u32, name: GpuUuid, answers: GpuAnswers, host: Host) -> Device {
+    let uuid = match &answers.uuid {
+        Ok(uuid) => GpuUuid(uuid.clone()),
+        Err(error) => return broken(index, name, error),
     };
-    let fault = answers.memory.as_ref().err().filter(|error| is_fault(error));
-    let health = fault.map_or(GpuHealth::Usable, |error| GpuHealth::Broken(reason(error)));
-    let has_fault = fault.is_some();
+    let (health, has_fault) = health(index, &answers);
+    let lists_all = host.is_wsl || !host.hides_processes && answers.compute.is_ok();
+    let is_exclusive = answers.compute_mode == Some(ComputeMode::ExclusiveProcess);
     let mut processes = answers.graphics.unwrap_or_default();
     for process in answers.compute.unwrap_or_default() {
         // A process that uses both is in both lists.
@@ -205,14 +270,16 @@ fn device(
     let unified_memory = matches!(answers.memory, Err(NvmlError::NotSupported));
     let (memory_bytes, memory_free_bytes) = match answers.memory {
         Ok(memory) => {
-            if processes.is_empty() && memory.used > unlisted_max(memory.total) {
+            // In containers, memory in use is the only sign of programs outside.
+            let most = (memory.total / 10).max(host.ignored_bytes);
+            if !lists_all && processes.is_empty() && memory.used > most {
                 let memory_bytes = Some(memory.used);
                 processes.push(Process { pid: None, memory_bytes, graphics: false });
             }
             (memory.total, Some(memory.free))
         }
         Err(NvmlError::NotSupported) => {
-            let (total, free) = memory_of_machine();
+            let (total, free) = (host.memory)();
             (total, Some(free))
         }
         Err(_) => (0, None),
@@ -230,52 +297,48 @@ fn device(
         utilization: answers.utilization.ok().and_then(|percent| percent.try_into().ok()),
         health,
         has_fault,
+        lacks_cuda: false,
+        // The server of MPS is the one process for all its clients.
+        one_process: is_exclusive && !Path::new(MPS).exists(),
         files: answers.files,
         processes,
         details: answers.details,
     }
 }
 
-/// Bytes of memory that may be in use while the driver lists no process. In containers, and in
-/// some old versions, the driver lists none at all: more memory in use then means that the GPU is
-/// busy.
-fn unlisted_max(total: u64) -> u64 {
-    (total / 10).max(1 << 30)
+/// Whether a GPU is offered, and whether it has failed for running programs, too.
+fn health(index: u32, answers: &GpuAnswers) -> (GpuHealth, bool) {
+    let why = match (&answers.memory, answers.recovery_action, answers.compute_mode) {
+        (Err(error), ..) if is_fault(error) => return (GpuHealth::Broken(reason(error)), true),
+        (Err(error @ NvmlError::Unknown), ..) => reason(error),
+        // `nvmlDeviceGpuRecoveryAction_t`. With some of them, running programs still work.
+        (_, 2, _) => "needs a restart of its machine, says its driver".to_owned(),
+        (_, 1 | 3 | 4, _) => "needs a reset, says its driver".to_owned(),
+        (.., Some(ComputeMode::Prohibited)) => format!(
+            "its compute mode allows no programs: run `sudo nvidia-smi -i {index} -c DEFAULT` there"
+        ),
+        _ => return (GpuHealth::Usable, false),
+    };
+    (GpuHealth::Broken(why), false)
 }
 
 /// A GPU or slice that does not report its UUID. Others are not affected.
 fn broken(index: u32, name: GpuUuid, error: &NvmlError) -> Device {
     Device {
         uuid: name,
-        parent: None,
         index,
         model: MODEL.into(),
-        capability: 0,
-        groups: [0; 3],
-        memory_bytes: 0,
-        unified_memory: false,
-        memory_free_bytes: None,
-        utilization: None,
         health: GpuHealth::Broken(reason(error)),
         has_fault: is_fault(error),
-        files: None,
-        processes: Vec::new(),
-        details: GpuDetails::default(),
+        ..Device::default()
     }
 }
 
 /// The model of a GPU that does not report it.
 const MODEL: &str = "NVIDIA GPU";
 
-/// In the made-up UUIDs of GPUs that do not report theirs.
-const NAMELESS: &str = "unknown-";
-
 fn nameless(index: u32) -> GpuUuid {
-    GpuUuid(format!("GPU-{NAMELESS}{index}"))
-}
-
-fn is_nameless(device: &Device) -> bool {
-    device.uuid.0.get(4..).is_some_and(|rest| rest.starts_with(NAMELESS))
+    GpuUuid(format!("GPU-{}{index}", GpuUuid::NAMELESS))
 }
 
 /// Gives a GPU without a UUID the one last seen at its index, unless another GPU has it now.
@@ -291,8 +354,8 @@ fn restore_uuids(seen: Vec<Device>, known: &[Device]) -> Vec<Device> {
             before.index == device.index
                 && !named.contains(&before.uuid)
                 && match before.parent {
-                    Some(_) => is_whole && is_lost || !is_whole && is_nameless(&device),
-                    None => is_whole && is_nameless(&device),
+                    Some(_) => is_whole && is_lost || !is_whole && device.uuid.is_nameless(),
+                    None => is_whole && device.uuid.is_nameless(),
                 }
         };
         let most = if is_whole { usize::MAX } else { 1 };

@@ -7,8 +7,6 @@ use anyhow::{Result, anyhow, ensure};
 
 use super::{Device, Process, Reading};
 use crate::model::id::{GpuUuid, NodeId};
-use crate::model::report::GpuHealth;
-use crate::model::stream::GpuDetails;
 
 /// Most GPUs that one machine can have.
 const GPUS_MAX: u32 = 64;
@@ -74,23 +72,17 @@ impl Simulated {
             let memory = processes.iter().filter_map(|process| process.memory_bytes).sum();
             Device {
                 uuid: GpuUuid(format!("GPU-sim-{owner}-{index}")),
-                parent: None,
                 index,
                 model: kind.model.clone(),
-                capability: 0,
-                groups: [0; 3],
                 memory_bytes: kind.gib << 30,
-                unified_memory: false,
                 memory_free_bytes: Some((kind.gib << 30).saturating_sub(memory)),
                 utilization: Some(if processes.is_empty() { 0 } else { 99 }),
-                health: GpuHealth::Usable,
-                has_fault: false,
                 files: Some(Vec::new()),
                 processes,
-                details: GpuDetails::default(),
+                ..Device::default()
             }
         });
-        Reading { gpus: gpus.collect(), note: None }
+        Reading { gpus: gpus.collect(), ..Reading::default() }
     }
 }
 

@@ -13,8 +13,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::fs::{MemfdFlags, memfd_create};
-
 use super::place::Place;
 use super::ssh_key;
 
@@ -105,11 +103,21 @@ fn session(variables: &[(OsString, OsString)]) -> Vec<u8> {
 
 /// A file in memory that the server can open while this process lives.
 fn file(name: &str, contents: &[u8]) -> io::Result<File> {
-    let mut file = File::from(memfd_create(name, MemfdFlags::CLOEXEC)?);
+    let mut file = in_memory(name)?;
     // The server refuses keys that others can read.
     file.set_permissions(Permissions::from_mode(0o600))?;
     file.write_all(contents)?;
     Ok(file)
+}
+
+#[cfg(target_os = "linux")]
+fn in_memory(name: &str) -> io::Result<File> {
+    Ok(rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn in_memory(_: &str) -> io::Result<File> {
+    Err(io::Error::other("only nodes with Linux serve SSH"))
 }
 
 fn path(file: &File) -> PathBuf {

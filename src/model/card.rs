@@ -20,6 +20,12 @@ pub fn card_memory(reported: u64) -> u64 {
     sold.filter(|size| reported >= size / 100 * 92).unwrap_or_else(|| reported.div_ceil(GIB) * GIB)
 }
 
+/// Whether this is the name of a model of AMD. Nodes of earlier versions report it without the
+/// maker.
+pub(crate) fn is_amd(model: &str) -> bool {
+    ["AMD", "Radeon", "Instinct"].iter().any(|word| model.contains(word))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

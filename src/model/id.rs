@@ -276,6 +276,14 @@ impl GpuUuid {
     pub fn is_slice(&self) -> bool {
         self.0.starts_with("MIG-")
     }
+
+    /// What follows `GPU-` or `MIG-` in the made-up UUID of a GPU that does not report its own.
+    pub(crate) const NAMELESS: &str = "unknown-";
+
+    /// Whether it is such a made-up UUID.
+    pub(crate) fn is_nameless(&self) -> bool {
+        self.0.get(4..).is_some_and(|rest| rest.starts_with(Self::NAMELESS))
+    }
 }
 
 impl fmt::Display for GpuUuid {

@@ -284,6 +284,13 @@ pub struct Gpu {
     /// Whether that is the memory of the machine, which its programs use, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unified_memory: bool,
+    /// Whether only jobs get it that name its model or its node: it is AMD's in a mesh that has
+    /// other GPUs, too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_request: bool,
+    /// Whether its compute mode allows only one process, so that tasks cannot share it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub one_process: bool,
     /// Always 0. Older versions expect the field. Current values are read on demand.
     pub memory_free_bytes: u64,
     /// Always `None`, see `memory_free_bytes`.
@@ -377,6 +384,7 @@ impl Gpu {
         // The memory of a process that is not visible on the node may be unknown.
         let is_known = self.processes.iter().all(|process| process.program.is_some());
         let is_open = self.health == GpuHealth::Usable && is_known;
+        let is_open = is_open && (!self.one_process || self.is_free());
         let Some(shares) = shares.filter(|_| is_open) else { return 0 };
         let used = shares.into_iter().fold(self.foreign_bytes, u64::saturating_add);
         card_memory(self.memory_bytes).saturating_sub(used)

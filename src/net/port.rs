@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, bind, listen, socket, sockopt};
 
 /// Whether another program listens on a TCP address. `false` if that cannot be determined.
-pub(super) fn is_taken(address: &Multiaddr) -> bool {
+pub(crate) fn is_taken(address: &Multiaddr) -> bool {
     tcp(address).is_some_and(|address| probe(address) == Err(Errno::ADDRINUSE))
 }
 

@@ -111,12 +111,12 @@ impl ControlGroups {
 
 /// Where groups can be made in a hierarchy, if they can.
 fn parent(Hierarchy { mount, own, controller }: &Hierarchy) -> Option<Parent> {
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     if let Some(controller) = controller {
         let folder = mount.join(own).join(FOLDER);
         made(&folder)?;
         if *controller == Controller::Cpu {
             // All tasks that ask for CPUs are in it. Each other process has a share of 1,024.
-            let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
             let _ = fs::write(folder.join("cpu.shares"), (1_024 * cpus.min(256)).to_string());
         }
         return Some(Parent { folder, is_v1: true, controllers: vec![*controller] });
@@ -142,6 +142,10 @@ fn parent(Hierarchy { mount, own, controller }: &Hierarchy) -> Option<Parent> {
     let can_limit = |(_, name): &(_, &str)| enabled(top, name) && enabled(&folder, name);
     let controllers = CONTROLLERS.into_iter().filter(can_limit);
     let controllers: Vec<Controller> = controllers.map(|(controller, _)| controller).collect();
+    if controllers.contains(&Controller::Cpu) {
+        // All tasks are in it. With the usual weight of 100, one busy login would get half.
+        let _ = fs::write(folder.join("cpu.weight"), (100 * cpus.min(100)).to_string());
+    }
     (!controllers.is_empty()).then_some(Parent { folder, is_v1: false, controllers })
 }
 
@@ -283,6 +287,20 @@ fn processes_max() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn with_version_2_the_tasks_weigh_as_much_as_all_cpus() {
+        let root = tempfile::tempdir().unwrap();
+        let mount = root.path().to_owned();
+        fs::create_dir(mount.join(FOLDER)).unwrap();
+        for file in ["cgroup.procs", "cgroup.subtree_control", "gpuvine/cgroup.subtree_control"] {
+            fs::write(mount.join(file), "cpu memory pids").unwrap();
+        }
+        let found = parent(&Hierarchy { mount, own: PathBuf::new(), controller: None }).unwrap();
+        let cpus = std::thread::available_parallelism().unwrap().get().min(100);
+        let weight = fs::read_to_string(found.folder.join("cpu.weight")).unwrap();
+        assert_eq!(weight, (100 * cpus).to_string());
+    }
 
     #[test]
     fn hierarchies_of_both_versions_are_found() {

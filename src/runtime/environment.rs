@@ -4,10 +4,11 @@
 //! themselves GPUs by setting a variable. The names are those that scripts already read: CUDA's and
 //! the container runtime's, Slurm's, and `GPUVINE_*` for the same values.
 
+pub(crate) mod gpus;
 pub(crate) mod network;
 pub(crate) mod team;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::LazyLock;
 
@@ -19,6 +20,7 @@ use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::machine_need::MachineNeed;
 use crate::model::task::TaskId;
 
+use self::gpus::GpuFacts;
 use self::team::{NO_MPIRUN, TeamContext};
 use super::folders::{SHORT_PATH, SHORT_PATHS};
 use super::processes::MARK;
@@ -29,6 +31,12 @@ pub(crate) type Variable = (ByteBuf, ByteBuf);
 
 /// Default search path for programs.
 pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The same with the folder in which WSL has `nvidia-smi`, if there is one.
+static USUAL_PATH: LazyLock<String> = LazyLock::new(|| {
+    let wsl = "/usr/lib/wsl/lib";
+    if std::path::Path::new(wsl).is_dir() { format!("{PATH}:{wsl}") } else { PATH.to_owned() }
+});
 
 /// CPUs of this node that tasks may use. Cached, because the query is slow.
 static CPUS: LazyLock<usize> =
@@ -53,8 +61,9 @@ pub(crate) struct TaskContext<'a> {
     pub(crate) home_name: &'a str,
     /// The GPUs, with their indices in PCI bus order.
     pub(crate) gpus: &'a [(GpuUuid, u32)],
-    /// Whether the task can open no other GPU. CUDA then numbers its own from 0.
-    pub(crate) hides_other_gpus: bool,
+    pub(crate) gpu_facts: &'a GpuFacts,
+    /// The setting `task_env` of the node.
+    pub(crate) node_variables: &'a BTreeMap<String, String>,
     /// The CPUs and the memory that are kept for the task.
     pub(crate) machine: MachineNeed,
     /// Memory that it may use of each, in bytes, if others share them.
@@ -91,10 +100,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
         // Otherwise libraries start a thread for each CPU of the node.
         variables.push(pair("OMP_NUM_THREADS", &context.machine.cpus));
     }
-    if let Some(interface) = context.team.and_then(|team| team.interface.as_ref()) {
-        // Otherwise Gloo uses the address of the host name, which often is 127.0.1.1.
-        variables.push(pair("GLOO_SOCKET_IFNAME", interface));
-    }
+    variables.extend(context.team.into_iter().flat_map(TeamContext::interfaces));
     if context.share_bytes.is_some() {
         // Otherwise JAX and TensorFlow take most of the GPU's memory when they start.
         variables.push(pair("XLA_PYTHON_CLIENT_PREALLOCATE", "false"));
@@ -107,7 +113,10 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     let is_claim = |name: &[u8]| name == PROJECT_DIR.as_bytes();
     let user = user.iter().filter(|(name, _)| !chooses(name) && !is_claim(name));
     let name = user.clone().filter(|(name, _)| name == JOB_NAME.as_bytes()).cloned();
-    variables.extend(context.account.iter().chain(user).cloned().chain(ours(context)).chain(name));
+    variables.extend_from_slice(context.account);
+    let of_node = context.node_variables.iter().filter(|(name, _)| *name != "PATH");
+    variables.extend(of_node.map(|(name, value)| pair(name, value)));
+    variables.extend(user.cloned().chain(ours(context)).chain(name));
     // The last value of a variable counts. Users may set hundreds of thousands.
     let mut seen = HashSet::new();
     let is_last: Vec<bool> = variables.iter().rev().map(|(name, _)| seen.insert(name)).collect();
@@ -130,40 +139,9 @@ pub(crate) fn short_path(context: &TaskContext<'_>) -> ByteBuf {
 fn path(context: &TaskContext<'_>) -> Variable {
     let tasks = context.work.ancestors().nth(2).unwrap_or(context.work);
     let own = shown_program(tasks);
-    let path = [PATH.as_bytes(), b":", own.as_os_str().as_bytes()].concat();
+    let first = context.node_variables.get("PATH").unwrap_or(&USUAL_PATH);
+    let path = [first.as_bytes(), b":", own.as_os_str().as_bytes()].concat();
     (ByteBuf::from("PATH"), ByteBuf::from(path))
-}
-
-/// Variables that say which GPUs the task has.
-fn gpus(context: &TaskContext<'_>) -> Vec<Variable> {
-    let mut indices: Vec<u32> = context.gpus.iter().map(|(_, index)| *index).collect();
-    indices.sort_unstable();
-    let list: Vec<String> = indices.iter().map(u32::to_string).collect();
-    let uuids: Vec<&str> = context.gpus.iter().map(|(uuid, _)| uuid.0.as_str()).collect();
-    let from_0: Vec<String> = (0..list.len()).map(|index| index.to_string()).collect();
-    let (list, from_0, uuids) = (list.join(","), from_0.join(","), uuids.join(","));
-    let visible = match context.gpus {
-        // Programs interpret an empty CUDA_VISIBLE_DEVICES differently. No device has the index -1.
-        [] => "-1",
-        gpus if gpus.iter().any(|(uuid, _)| uuid.is_slice()) => &uuids,
-        // Some programs do not understand UUIDs.
-        _ if context.hides_other_gpus => &from_0,
-        _ => &list,
-    };
-    let count = context.gpus.len();
-    let mut variables = vec![
-        // HIP reads it, too, for AMD GPUs. If HIP_VISIBLE_DEVICES were set, programs that divide
-        // the GPUs among their workers with this variable would not work there.
-        pair("CUDA_VISIBLE_DEVICES", visible),
-        pair("CUDA_DEVICE_ORDER", "PCI_BUS_ID"),
-        pair("NVIDIA_VISIBLE_DEVICES", if uuids.is_empty() { "void" } else { &uuids }),
-        pair("GPUVINE_GPUS", &uuids),
-        pair("GPUVINE_GPU_COUNT", &count),
-        pair("SLURM_GPUS_ON_NODE", &count),
-        pair("SLURM_JOB_GPUS", &list),
-    ];
-    variables.extend(context.share_bytes.into_iter().flat_map(|bytes| share(count, bytes)));
-    variables
 }
 
 /// Variables that the user cannot override.
@@ -206,7 +184,7 @@ fn ours(context: &TaskContext<'_>) -> Vec<Variable> {
         pair("SLURM_JOB_CPUS_PER_NODE", &cpus_here),
         pair("SLURM_SUBMIT_HOST", context.home_name),
     ];
-    variables.extend(gpus(context));
+    variables.extend(gpus::variables(context.gpus, context.gpu_facts, context.share_bytes));
     if let Some(Batch { indexes, .. }) = context.batch {
         variables.extend([
             pair("GPUVINE_ARRAY_ID", &job),
@@ -234,17 +212,6 @@ fn ours(context: &TaskContext<'_>) -> Vec<Variable> {
     }
     variables.extend(context.team.into_iter().flat_map(|it| it.variables(count, context.work)));
     variables
-}
-
-/// Variables of a task that may use so many bytes of each of its GPUs.
-fn share(gpus: usize, bytes: u64) -> [Variable; 2] {
-    // CUDA obeys it if NVIDIA's MPS runs. It counts the visible devices from 0.
-    let limit = |device| format!("{device}={}M", bytes >> 20);
-    let limits: Vec<String> = (0..gpus).map(limit).collect();
-    [
-        pair("CUDA_MPS_PINNED_DEVICE_MEM_LIMIT", &limits.join(",")),
-        pair("GPUVINE_GPU_MEMORY_BYTES", &bytes),
-    ]
 }
 
 /// Variables of one element of an array, which its supervisor adds to those of the task.
@@ -297,7 +264,8 @@ mod tests {
             node: NodeId([1; 32]),
             home_name: "beta",
             gpus,
-            hides_other_gpus: false,
+            gpu_facts: &GpuFacts::default(),
+            node_variables: &[("CUDA_HOME".into(), "/opt/cuda".into())].into(),
             machine: MachineNeed { cpus: 8, memory_bytes: 32 << 30 },
             share_bytes: Some(12 << 30),
             work,
@@ -385,6 +353,9 @@ mod tests {
         assert_eq!(value(&variables, "PATH"), b"/opt/bin");
         assert_eq!(value(&variables, "RAW"), b"\xff\xfe");
         assert_eq!(value(&variables, "HOME"), b"/home/ada");
+        assert_eq!(value(&variables, "CUDA_HOME"), b"/opt/cuda");
+        let variables = environment_with(&[], &[pair("CUDA_HOME", "/mine")]);
+        assert_eq!(value(&variables, "CUDA_HOME"), b"/mine");
     }
 
     /// Before the fix, the output appeared only at the end.

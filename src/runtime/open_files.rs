@@ -31,6 +31,19 @@ pub(crate) fn raise() {
     }
 }
 
+/// Undoes [`raise`] before this process becomes another daemon, which gives its limit to tasks.
+pub(crate) fn restore() {
+    lower(ORIGINAL.current);
+}
+
+/// Lets tasks lock as much memory as this process could. InfiniBand needs more than the usual 8
+/// MiB.
+pub(crate) fn raise_locked_memory() {
+    let maximum = getrlimit(Resource::Memlock).maximum;
+    // `gpuvine doctor` says if the limit is too low.
+    let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
+}
+
 /// Closes inherited files in all processes that this one starts. They may be readable only by the
 /// daemon's user, or hold locks.
 pub(crate) fn close_in_children() {

@@ -5,6 +5,7 @@
 //! namespaces, within its time limit, and until somebody cancels the job.
 
 mod beginning;
+pub(crate) mod cdi;
 mod cuda;
 mod image;
 mod packages;
@@ -21,7 +22,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 
 pub(super) use self::beginning::Beginning;
 use self::image::Container;
-pub(crate) use self::packages::{INSTALLER, find_installer};
+pub(crate) use self::packages::{INSTALLER, UV_MIN, find_installer};
 use super::environment::Variable;
 use super::folders::WORK;
 use super::programs::{not_started, own_program};
@@ -71,7 +72,7 @@ const NODE_PROBLEMS: [(&str, &str); 23] = [
     ("status client error (429", "the package index lets it download no more now"),
     ("status server error (5", "the package index has a problem"),
     ("toomanyrequests", "the registry lets it download no more images now"),
-    ("unresolvable cdi devices", "its GPUs are not described for containers"),
+    ("unresolvable cdi devices", "podman does not find its GPUs: run `gpuvine doctor` there"),
 ];
 
 const OFFLINE: &str = "it does not reach the network, or not this address";

@@ -16,7 +16,7 @@ use super::space::Space;
 /// Looks for a program as `execvp` does. Without this, the standard library copies the supervisor
 /// for the search (`fork`), which takes as long as the rest of the start. `None` leaves the search
 /// to it: if nothing is found, and for rare cases such as a script that names no interpreter.
-pub(super) fn find_program(name: &OsStr, path: &OsStr) -> Option<PathBuf> {
+pub(crate) fn find_program(name: &OsStr, path: &OsStr) -> Option<PathBuf> {
     if name.as_bytes().contains(&b'/') {
         return None;
     }
@@ -58,19 +58,24 @@ pub(super) fn find_first<'a>(name: &'a OsStr, path: &OsStr) -> (&'a OsStr, Optio
     }
 }
 
+/// A path by which this process can start its own program. Where it is installed may be hidden from
+/// a task, and another version may be there.
+pub(crate) fn running_program() -> io::Result<PathBuf> {
+    match cfg!(target_os = "linux") {
+        true => Ok("/proc/self/exe".into()),
+        false => std::env::current_exe(),
+    }
+}
+
 /// This program, as a process of a task with this purpose: its first argument.
 pub(super) fn own_program(purpose: &str) -> io::Result<Command> {
-    // Its path may be hidden from the task, and another version may be there.
-    let mut program = match cfg!(target_os = "linux") {
-        true => Command::new("/proc/self/exe"),
-        false => Command::new(std::env::current_exe()?),
-    };
+    let mut program = Command::new(running_program()?);
     program.arg0("gpuvine").arg(purpose);
     Ok(program)
 }
 
 /// The folder with this program as tasks see it, next to the folder with all tasks.
-pub(super) fn shown_program(tasks: &Path) -> PathBuf {
+pub(crate) fn shown_program(tasks: &Path) -> PathBuf {
     tasks.with_file_name("bin")
 }
 

@@ -73,6 +73,9 @@ pub(crate) struct Start {
     pub(crate) command: TaskSpec,
     /// The environment. The supervisor adds the paths that depend on its mounts.
     pub(crate) env: Vec<Variable>,
+    /// The names of those variables that the node's operator has set. Containers do not get them.
+    #[serde(default)]
+    pub(crate) node_variables: Vec<String>,
     /// Bytes kept of each output.
     pub(crate) output_max: u64,
     /// Milliseconds between SIGTERM and SIGKILL for processes that outlive the command.

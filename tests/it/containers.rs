@@ -6,13 +6,15 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 use testnet::live::leftovers::parent;
-use testnet::live::mesh::{Mesh, Node};
+use testnet::live::mesh::{Mesh, Node, Program, View};
 use testnet::live::task::process;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::isolation::each_kind;
 use crate::ssh::{Client, is_missing};
-use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, on_all_nodes, skipped, text};
+use crate::support::host::with_devices;
+use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, on_all_nodes, program};
+use crate::support::{skipped, text};
 
 /// Creates an image with busybox in the current folder.
 const IMAGE: &str = r#"
@@ -105,6 +107,10 @@ async fn a_job_runs_in_a_container_as_it_would_without_one() {
     let size = ["--shm-size", "100M", "--", "df", "-m", "/dev/shm"];
     let (code, output, errors) = run(alpha, &root, &size, b"").await;
     assert!(code == 0 && output.contains(" 100 "), "{output}{errors}");
+    // vLLM and Ray compare the free size with their need.
+    let (code, output, errors) = run(alpha, &root, &["--", "df", "-m", "/dev/shm"], b"").await;
+    let free = output.split_whitespace().nth_back(2).and_then(|mib| mib.parse::<u64>().ok());
+    assert!(code == 0 && free > Some(500), "{output}{errors}");
     let data = mesh.root().join("set");
     fs::create_dir(&data).unwrap();
     fs::write(data.join("x"), "data").unwrap();
@@ -124,6 +130,47 @@ async fn a_job_runs_in_a_container_as_it_would_without_one() {
     let why = alpha.output(&["why", "absent"]).await.unwrap();
     assert!(why.contains("absent.tar: no such file or directory"), "{why}");
     alpha.until("the GPU is free again", all_free).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_container_gets_its_gpu_and_infiniband_and_a_stale_description_fails_no_job() {
+    let mut mesh = Mesh::empty().unwrap();
+    if !rustix::process::geteuid().is_root() {
+        return skipped("a test of GPUs in containers: only root can make device files");
+    }
+    let Some(root) = project(&mesh) else { return };
+    let script = format!(
+        "set -e; cd \"$0\"; {}; mkdir -p cdi /etc/cdi; mount --bind cdi /etc/cdi; exec \"$@\"",
+        with_devices("nvidiactl infiniband/uverbs0")
+    );
+    let words = ["--mount", "sh", "-c", &script].map(Into::into).into_iter();
+    let prefix = words.chain([mesh.root().into(), program().path.into()]).collect();
+    let machine = Program { path: "unshare".into(), prefix };
+    mesh.add(&machine, "alpha", &["--gpus", "sim:1xA100-80G"]).await.unwrap();
+    let alpha = &mesh.nodes[0];
+    let uuid = |view: &View| Some(view.gpus.first()?.uuid.clone());
+    let uuid = alpha.until("it has its GPU", uuid).await.unwrap();
+    let library = mesh.root().join("libcuda.so.550");
+    let description = serde_json::json!({
+        "cdiVersion": "0.5.0",
+        "kind": "nvidia.com/gpu",
+        "devices": [{ "name": uuid, "containerEdits": { "mounts": [
+            { "hostPath": library, "containerPath": "/libcuda.so", "options": ["bind", "ro"] },
+        ] } }],
+    });
+    fs::write(mesh.root().join("cdi/nvidia.json"), description.to_string()).unwrap();
+    let script = "cat /libcuda.so; ls /dev/infiniband";
+    // With this PATH, the job cannot use Apptainer instead.
+    let submit = ["submit", "--name=it", "-e", "PATH=/usr/sbin:/usr/bin:/bin"];
+    let line = [&submit[..], &OPTION, &["--", "sh", "-c", script]].concat();
+    assert_eq!(code(&call(alpha.gpuvine(&line).current_dir(&root), b"").await.unwrap()), 0);
+    let says_why =
+        |view: &View| format!("{:?}", view.jobs).contains("is from another driver").then_some(());
+    alpha.until("the job says why it does not run", says_why).await.unwrap();
+    fs::write(&library, "driver\n").unwrap();
+    alpha.output(&["wait", "it"]).await.unwrap();
+    assert_eq!(alpha.output(&["logs", "it"]).await.unwrap(), "driver\nuverbs0\n");
     mesh.stop().await.unwrap();
 }
 

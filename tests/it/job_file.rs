@@ -11,7 +11,10 @@ use crate::support::{Fifo, call, code, mesh, text};
 
 /// The example in this language in the docs. What it runs prints its arguments here.
 fn example(language: &str) -> String {
-    let docs = include_str!("../../docs/running.md");
+    let docs = match language {
+        "bash" => include_str!("../../docs/slurm.md"),
+        _ => include_str!("../../docs/jobs/running.md"),
+    };
     let (_, example) = docs.split_once(&format!("```{language}\n")).unwrap();
     example.split_once("```").unwrap().0.replace("python", "echo")
 }

@@ -10,7 +10,7 @@ use testnet::live::mesh::{Mesh, Node, PATIENCE, Program};
 use crate::support::{code as exit_code, gpuvine, program, text};
 
 /// A mesh of one node with this driver.
-async fn mesh(scenario: &Scenario, program: &Program) -> (Mesh, FakeNvml) {
+pub(crate) async fn mesh(scenario: &Scenario, program: &Program) -> (Mesh, FakeNvml) {
     let mut mesh = Mesh::empty().unwrap();
     let driver = mesh.add_with_driver(program, "alpha", scenario).await.unwrap();
     mesh.settle().await.unwrap();
@@ -18,7 +18,11 @@ async fn mesh(scenario: &Scenario, program: &Program) -> (Mesh, FakeNvml) {
 }
 
 /// Asks for the GPUs until they are as wanted. Each time, the daemon asks the driver.
-async fn until(node: &Node, what: &str, wanted: impl Fn(&[GpuView]) -> bool) -> Vec<GpuView> {
+pub(crate) async fn until(
+    node: &Node,
+    what: &str,
+    wanted: impl Fn(&[GpuView]) -> bool,
+) -> Vec<GpuView> {
     let client = node.client();
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     let asking = async {
@@ -33,7 +37,7 @@ async fn until(node: &Node, what: &str, wanted: impl Fn(&[GpuView]) -> bool) -> 
     tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
-fn states(gpus: &[GpuView]) -> Vec<GpuStatus> {
+pub(crate) fn states(gpus: &[GpuView]) -> Vec<GpuStatus> {
     gpus.iter().map(|gpu| gpu.state).collect()
 }
 

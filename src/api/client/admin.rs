@@ -151,7 +151,7 @@ impl Client {
 }
 
 /// Says what it means that the daemon does not know a request.
-fn explain_earlier(error: ClientError) -> ClientError {
+pub(super) fn explain_earlier(error: ClientError) -> ClientError {
     match error {
         ClientError::Api(error) if error.code == "no_such_path" => {
             let message = "the daemon has an earlier version of gpuvine, which cannot do this";

@@ -11,6 +11,10 @@ pub fn denied(denied: Denied<'_>) -> String {
         }
         Denied::NoNodeRole => "the node's membership does not allow it to run tasks".into(),
         Denied::NoSubmitRole => "the submitting node does not have the role `submit`".into(),
+        Denied::NoUpgrades => {
+            "its operator has not allowed upgrades: run `gpuvine start --allow-upgrade` there"
+                .into()
+        }
         Denied::NotAdmin => {
             "only root and the daemon's own user can drain nodes, leave the mesh or administer it"
                 .into()

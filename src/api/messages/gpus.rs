@@ -3,7 +3,7 @@
 use super::{count, gib, list};
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::node::snapshot::{GpuStatus, NodeSnapshot};
-use crate::model::card::card_memory;
+use crate::model::card::{card_memory, is_amd};
 use crate::model::report::{Gpu, GpuHealth, GpuProcess, Report};
 
 /// The part of a GPU that a job gets.
@@ -21,6 +21,11 @@ pub fn lost_gpu(node: &str, gpu: &Condition) -> String {
     let why = gpu.fault.as_deref().unwrap_or("may not be opened any more");
     let why = why.strip_prefix("lost: ").map_or_else(|| format!("it {why}"), str::to_owned);
     format!("GPU {} of {node} was lost: {why}", gpu.index)
+}
+
+/// Whether there are models of AMD and others, so that a job has to name those of AMD.
+pub(super) fn has_both_makers(models: &[String]) -> bool {
+    models.iter().any(|it| is_amd(it)) && !models.iter().all(|it| is_amd(it))
 }
 
 /// For example `24 GiB of 80 GiB shared by 2 tasks`. `None` if one task has the GPU for itself.

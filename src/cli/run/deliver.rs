@@ -5,12 +5,11 @@
 
 mod elements;
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::PathBuf;
 
-use nix::unistd::{Gid, Uid, User, initgroups, setgid, setuid};
+use nix::unistd::{Gid, Uid, User, setgid, setuid};
 use rustix::fs::Mode;
 
 use super::results::{Arriving, Received};
@@ -64,9 +63,12 @@ fn become_user(uid: u32) -> std::io::Result<()> {
         return Ok(());
     }
     let user = User::from_uid(uid)?.ok_or_else(|| std::io::Error::other("there is none"))?;
-    let name = CString::new(user.name)?;
+    // Elsewhere it would keep the groups of root.
+    if !cfg!(target_os = "linux") {
+        return Err(std::io::Error::other("only Linux can write as another user"));
+    }
     #[cfg(target_os = "linux")]
-    initgroups(&name, user.gid)?;
+    nix::unistd::initgroups(&std::ffi::CString::new(user.name)?, user.gid)?;
     setgid(user.gid)?;
     setuid(uid)?;
     match (Uid::current(), Uid::effective(), Gid::effective()) {

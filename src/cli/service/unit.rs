@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::environment;
 use crate::cli::exit::Failure;
 use crate::config::Paths;
 use crate::config::machine::machine_id;
@@ -9,12 +10,12 @@ use crate::config::machine::machine_id;
 /// The text of the unit: a system service if there is a group, otherwise a user's service.
 pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result<String, Failure> {
     let (program, dir, socket) = (quote(program)?, quote(&paths.dir)?, quote(&paths.socket)?);
+    // systemd reads no quotes there.
+    let variables = environment::file(paths).to_string_lossy().replace('%', "%%");
     let machine = |group: &str| {
         format!(
             "# Runs as root, to start tasks as other users. The group can use the socket.\n\
-             Group={group}\n\
-             # GPUs and network cards need pinned memory.\n\
-             LimitMEMLOCK=infinity\n"
+             Group={group}\n"
         )
     };
     let (when, machine, target) = match group {
@@ -33,7 +34,10 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
          [Service]\n\
          Type=notify\n\
          ExecStart={program} up --dir {dir} --socket {socket}\n\
+         EnvironmentFile=-{variables}\n\
          {machine}\
+         # GPUs and network cards need pinned memory. A user gets what the system allows.\n\
+         LimitMEMLOCK=infinity\n\
          Restart=on-failure\n\
          RestartSec=5\n\
          # Wrong usage or configuration: a restart does not help.\n\
@@ -51,6 +55,12 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
          [Install]\n\
          WantedBy={target}\n"
     ))
+}
+
+/// Whether a unit is for this node on this machine.
+pub(super) fn is_for(unit: &str, paths: &Paths) -> bool {
+    let is_here = !unit.contains("\nConditionHost=") || unit.contains(&only_here());
+    is_here && quote(&paths.dir).is_ok_and(|dir| unit.contains(&format!(" --dir {dir} ")))
 }
 
 /// Keeps a user's service from starting on other machines that share the user's home.

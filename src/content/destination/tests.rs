@@ -65,6 +65,24 @@ fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap()
 }
 
+/// The link stands for a disk that ignores case.
+#[tokio::test]
+async fn a_file_of_a_copy_does_not_replace_another_with_the_same_name_here() {
+    let place = place(&[("Runs/log", "first"), ("runs/log", "second"), ("runs/other", "third")]);
+    fs::create_dir(place.to.join("Runs")).unwrap();
+    symlink("Runs", place.to.join("runs")).unwrap();
+    for _ in 0..2 {
+        let to = destination(&place.to, &["Runs", "runs"]);
+        send(&all_of(&place.from), &to).await.unwrap();
+        assert_eq!(
+            ["log", "other"].map(|it| read(place.to.join("Runs").join(it))),
+            ["first", "third"]
+        );
+        let refused = to.take_receipt().refused;
+        assert!(matches!(&refused[..], [(path, _)] if path == b"runs/log"), "{refused:?}");
+    }
+}
+
 #[tokio::test]
 async fn what_was_changed_here_is_never_replaced() {
     let files = [("a", "new"), ("b", "new"), ("in/c", "new"), ("same", "same")];

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::gpu_time::GpuTimes;
+use crate::model::card::is_amd;
 use crate::model::data::{DATA_REPORTED_MAX, DataId};
 use crate::model::enforced::Enforced;
 use crate::model::id::{Incarnation, Version};
@@ -111,6 +112,9 @@ pub struct Reporting {
     news: bool,
     /// Whether GPUs make the node count as always on.
     is_on_with_gpus: bool,
+    /// Whether the mesh has had other GPUs than AMD's since this start. It stays set, so that jobs
+    /// for CUDA wait while their nodes are away.
+    has_seen_nvidia: bool,
 }
 
 impl Reporting {
@@ -174,6 +178,7 @@ impl Reporting {
             gossiped: None,
             news: true,
             is_on_with_gpus: facts.always_on.is_none(),
+            has_seen_nvidia: false,
         }
     }
 
@@ -187,6 +192,20 @@ impl Reporting {
     /// This node's latest report.
     pub fn signed(&self) -> &Signed<Report> {
         &self.signed
+    }
+
+    /// Notes the GPUs of a node. Returns whether this node needs a new report because of them,
+    /// which the next input makes.
+    pub(crate) fn see_gpus(&mut self, gpus: &[Gpu]) -> bool {
+        // A lease from before the start stands in for its GPU until the driver has answered.
+        let is_nvidia = |gpu: &Gpu| gpu.index != u32::MAX && !is_amd(&gpu.model);
+        let is_new = !self.has_seen_nvidia && gpus.iter().any(is_nvidia);
+        self.has_seen_nvidia |= is_new;
+        is_new && self.report.gpus.iter().any(|gpu| is_amd(&gpu.model))
+    }
+
+    fn mark_on_request(&self, gpus: &mut [Gpu]) {
+        gpus.iter_mut().for_each(|gpu| gpu.on_request = self.has_seen_nvidia && is_amd(&gpu.model));
     }
 
     /// Handles one input.
@@ -206,7 +225,9 @@ impl Reporting {
                 next.data = Some(data);
             }
             Input::Deadline => {}
-            Input::Leases(gpus, gpuless) => {
+            Input::Leases(mut gpus, gpuless) => {
+                self.see_gpus(&gpus);
+                self.mark_on_request(&mut gpus);
                 let can_wait = !due && self.only_progress(&gpus, &gpuless);
                 self.pending = Some((gpus, gpuless));
                 if can_wait {
@@ -239,6 +260,7 @@ impl Reporting {
             next.gpus = gpus;
             next.gpuless_tasks = gpuless;
         }
+        self.mark_on_request(&mut next.gpus);
         if self.is_on_with_gpus && !next.gpus.is_empty() {
             next.always_on = Some(true);
         }

@@ -168,6 +168,11 @@ impl Node {
             }
             return;
         }
+        if self.may_run_tasks(node) && self.reporting.see_gpus(&report.value().gpus) {
+            let before = self.report().age();
+            self.tell_reporting(reporting::Input::Deadline, turn);
+            self.show_controller(before, turn);
+        }
         let before = self.directory.get(node).map(|entry| entry.signed().clone());
         let has_come_on = report.value().stays_on()
             && before.as_ref().is_none_or(|before| !before.value().stays_on());

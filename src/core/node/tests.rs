@@ -1,5 +1,6 @@
 //! Whole nodes in virtual time: joining, submitting, losing the controller.
 
+mod makers;
 mod reasons;
 mod rights;
 

@@ -12,6 +12,9 @@
 //! A need for a range of GPUs fits where its least number is free, and gets what is free there up
 //! to its highest. It never waits or has GPUs reserved for more than the least.
 //!
+//! In a mesh with GPUs of NVIDIA, those of AMD match only needs that name their model, or a node
+//! that has no others. A need for a whole node gets all GPUs that it could use.
+//!
 //! A need that has to wait gets a reservation on one node, see [`reserve`].
 //!
 //! In: a need, the reports, and the GPUs of open grants and earlier reservations. Out: a placement,
@@ -33,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::closeness::{Closeness, closeness};
 use self::closeness::{choose, misses_nvlink};
 pub use self::explain::{Choice, explain};
-use self::filter::is_true;
+use self::filter::{is_true, names};
 pub use self::gang::{count_able_nodes, count_nodes, feasible_on, place_on_each};
 pub use self::names::matches_model;
 use crate::model::card::card_memory;
@@ -160,6 +163,7 @@ pub fn count_gpus(
 /// How much memory of a GPU would be left, if a need can get it now.
 fn left(need: &Need, gpu: &Gpu, taken: u64) -> Option<u64> {
     match need.share_of(&gpu.uuid) {
+        Some(_) if gpu.one_process && taken > 0 => None,
         Some(share) => gpu.room().checked_sub(taken)?.checked_sub(share),
         None if taken > 0 || !gpu.is_free() => None,
         None => Some(card_memory(gpu.memory_bytes).saturating_sub(need.memory_bytes.unwrap_or(0))),
@@ -341,14 +345,21 @@ fn usable<'a>(need: &Need, report: &'a Report) -> (Vec<&'a Gpu>, usize) {
     if !need.exclusive || matching.len() < wanted {
         return (matching, wanted);
     }
-    let all: Vec<&Gpu> = report.gpus.iter().filter(works).collect();
+    let is_same_kind = |gpu: &&Gpu| match matching.first() {
+        Some(first) => gpu.on_request == first.on_request,
+        None => !gpu.on_request,
+    };
+    let all: Vec<&Gpu> = report.gpus.iter().filter(works).filter(is_same_kind).collect();
     let wanted = all.len();
     (all, wanted)
 }
 
 /// The GPUs of a node that match a need, working or not.
 pub fn matching<'a>(need: &Need, report: &'a Report) -> impl Iterator<Item = &'a Gpu> {
-    let fits = |gpu| need.filter.as_ref().is_none_or(|it| is_true(it, report, Some(gpu)));
+    let fits = |gpu: &Gpu| {
+        need.filter.as_ref().is_none_or(|it| is_true(it, report, Some(gpu)))
+            && (!gpu.on_request || is_requested(need, report, gpu))
+    };
     // Most GPUs of a node are alike, and comparing names takes long.
     let mut last: Option<(&Gpu, bool)> = None;
     report.gpus.iter().filter(move |gpu| {
@@ -357,6 +368,14 @@ pub fn matching<'a>(need: &Need, report: &'a Report) -> impl Iterator<Item = &'a
         last = Some((gpu, is_match));
         is_match
     })
+}
+
+/// Whether a need names the model of a GPU that matches it, or a node that has only such GPUs.
+fn is_requested(need: &Need, report: &Report, gpu: &Gpu) -> bool {
+    let has_no_others = report.gpus.iter().all(|gpu| gpu.on_request);
+    need.model.is_some()
+        || need.node.is_some() && has_no_others
+        || need.filter.as_ref().is_some_and(|filter| names(filter, report, gpu, has_no_others))
 }
 
 /// Whether every need matches both of these GPUs or none.

@@ -69,7 +69,7 @@ fn exists(pid: u32) -> bool {
 }
 
 /// Whether this process runs in the machine's first PID namespace, where no process is hidden.
-fn sees_all_processes() -> bool {
+pub(super) fn sees_all_processes() -> bool {
     // The inode of the first PID namespace is fixed: PROC_PID_INIT_INO in Linux's proc_ns.h.
     fs::read_link("/proc/self/ns/pid").is_ok_and(|link| link == Path::new("pid:[4026531836]"))
 }

@@ -5,6 +5,7 @@ use std::sync::mpsc::sync_channel;
 
 use super::*;
 use crate::config::{Options, Paths};
+use crate::gpu::Simulated;
 use crate::model::id::NodeId;
 
 fn reading() -> Reading {
@@ -16,7 +17,7 @@ fn reading() -> Reading {
 async fn told(requests: &mut mpsc::Receiver<Request>) -> Vec<GpuHealth> {
     loop {
         match requests.recv().await.unwrap() {
-            Request::Looking(reply) => drop(reply.send(())),
+            Request::Looking(reply) => drop(reply.send(false)),
             Request::Input(Input::Inventory(gpus, _)) => {
                 return gpus.into_iter().map(|gpu| gpu.health).collect();
             }

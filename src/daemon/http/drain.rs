@@ -55,8 +55,15 @@ pub(super) async fn drain(
 }
 
 async fn drain_here(api: &Api, why: Option<String>) -> Result<Response, ApiError> {
+    let gpus = &api.streams.executor.launcher.gpus;
+    if why.is_none() {
+        // The driver may be another one by now, and jobs are waiting.
+        gpus.check().await;
+    }
     api.inbox.tell(inbox::Request::Drain(why)).await;
     api.stored().await?;
+    // This reading closes the driver of an idle node, so that a reset can follow at once.
+    gpus.look_again().await;
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
     let views: Vec<NodeView> = views::nodes(&snapshot, &Default::default(), &api.admins());
     let view = views.into_iter().find(|view| view.me).ok_or_else(stopping)?;

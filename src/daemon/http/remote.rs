@@ -3,7 +3,7 @@
 //! A node passes a request on unchanged, over a stream to the job's home. The home serves it with
 //! the handlers of its own API, but only those for existing jobs and to drain the node, and only
 //! for the user that the membership of the other node names. An admin may also look at the jobs of
-//! all users, cancel them and drain the node.
+//! all users, cancel them, and drain or upgrade the node.
 
 use std::collections::HashMap;
 use std::future::pending;
@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::clients::LocalClient;
 use super::hangup::Hangup;
-use super::{Api, Peer, User, admin, drain, jobs, no_such_path, tasks, with_layers};
+use super::{Api, Peer, User, admin, drain, jobs, maintenance, no_such_path, tasks, with_layers};
 use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER};
 use crate::auth::Deed;
 use crate::content;
@@ -118,14 +118,16 @@ impl Connected<IncomingStream<'_, RemoteClients>> for Peer {
     }
 }
 
-/// What other nodes can ask for: existing jobs, to drain this node or end its tasks, and the acts
-/// of admins.
+/// What other nodes can ask for: existing jobs, to drain or upgrade this node or end its tasks, the
+/// acts of admins, and to be dialled.
 pub(super) fn router(api: Api) -> Router {
     let router = Router::new()
         .route("/v1/drain", post(drain::drain))
         .route("/v1/jobs", get(jobs::list_accessible))
         .route("/v1/tasks/{job}/end", post(tasks::end));
-    with_layers(router, api.clone()).merge(admin::exchange_router(api))
+    let of_members =
+        admin::exchange_router(api.clone()).merge(maintenance::member_router(api.clone()));
+    with_layers(router, api).merge(of_members)
 }
 
 /// Whether a request of another node is made as an admin.
@@ -137,7 +139,10 @@ pub(super) fn is_as_admin(request: &Request) -> bool {
 /// its cancellation.
 fn is_for_admins(request: &Request) -> bool {
     let path = request.uri().path();
+    // A job may have that name, so only the first part after the node counts.
+    let first = path.split('/').nth(if path.starts_with("/v1/admin/") { 4 } else { 2 });
     request.method() == Method::GET
+        || first == Some("upgrade")
         || ["/attach", "/cancel", "/drain", "/end"].iter().any(|end| path.ends_with(end))
 }
 

@@ -1,22 +1,48 @@
 //! Describes a task for its supervisor.
 
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
-use super::{Launcher, bytes};
+use serde_bytes::ByteBuf;
+use tokio::time::timeout;
+
+use super::{DIRECTORY_FOUND_WITHIN, Launcher, bytes};
 use crate::core::executor::ledger::LeaseRecord;
 use crate::daemon::accounts::TaskUser;
 use crate::model::id::GpuUuid;
 use crate::model::stream::Offer;
 use crate::runtime::Start;
-use crate::runtime::environment::team::TeamContext;
+use crate::runtime::environment::gpus::GpuFacts;
+use crate::runtime::environment::team::{TeamContext, nccl_knows_better};
 use crate::runtime::environment::{TaskContext, environment, short_path};
 
 impl Launcher {
+    /// Whether NCCL in a task is left to choose its network interface. `home` is the one that the
+    /// task gets in the place of that of its account.
+    pub(super) async fn nccl_chooses(
+        &self,
+        offer: &Offer,
+        runs_as: &TaskUser,
+        home: Option<&ByteBuf>,
+    ) -> bool {
+        let variables = || offer.command.env.iter().chain(&runs_as.variables);
+        let value = |name: &[u8]| variables().find(|it| it.0 == name).map(|it| &it.1);
+        if value(b"NCCL_CONF_FILE").is_some() {
+            return true;
+        }
+        let home = home.or_else(|| value(b"HOME"));
+        let own = home.map(|home| Path::new(OsStr::from_bytes(home)).join(".nccl.conf"));
+        let settings: Vec<_> = own.into_iter().chain(["/etc/nccl.conf".into()]).collect();
+        let look = move || Ok(nccl_knows_better("/sys/class/net".as_ref(), &settings));
+        matches!(timeout(DIRECTORY_FOUND_WITHIN, self.directories.run(look)).await, Ok(Ok(true)))
+    }
+
     /// What the supervisor of a task is told.
     pub(super) fn spec(
         &self,
         record: &LeaseRecord,
-        (gpus, gpu_files): (&[(GpuUuid, u32)], Option<Vec<PathBuf>>),
+        (gpus, gpu_facts): (&[(GpuUuid, u32)], GpuFacts),
         offer: Offer,
         runs_as: &TaskUser,
         team: Option<&TeamContext>,
@@ -35,7 +61,8 @@ impl Launcher {
             node: self.me,
             home_name: &offer.home_name,
             gpus,
-            hides_other_gpus: gpu_files.as_ref().is_some_and(|files| !files.is_empty()),
+            gpu_facts: &gpu_facts,
+            node_variables: &self.variables,
             machine: offer.machine,
             share_bytes: record.share_bytes,
             work: &work,
@@ -52,7 +79,8 @@ impl Launcher {
             grace_ms: self.grace_ms(),
             batch: offer.batch,
             machine: offer.machine,
-            gpu_files: gpu_files.map(|files| files.into_iter().map(bytes).collect()),
+            node_variables: self.variables.keys().cloned().collect(),
+            gpu_files: gpu_facts.files.map(|files| files.into_iter().map(bytes).collect()),
             host_file: team.map(TeamContext::host_file),
             hosts: team.map(TeamContext::hosts).unwrap_or_default(),
             short_path: Some(short_path),

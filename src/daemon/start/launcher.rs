@@ -50,6 +50,8 @@ pub(super) async fn launcher(
         grace: config.kill_grace,
         gpus,
         ends_over_share: config.end_over_share,
+        hides_gpus: config.hide_gpus,
+        variables: config.task_env.clone(),
     };
     tokio::spawn(archive(config, &launcher));
     tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));

@@ -3,10 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use nvml_wrapper::enum_wrappers::device::{EccCounter, MemoryError, TemperatureSensor};
-use nvml_wrapper::enums::device::UsedGpuMemory;
+use nvml_wrapper::enum_wrappers::device::{
+    ComputeMode, EccCounter, MemoryError, TemperatureSensor,
+};
+use nvml_wrapper::enums::device::{SampleValue, UsedGpuMemory};
 use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::struct_wrappers::device::{MemoryInfo, ProcessInfo};
+use nvml_wrapper::structs::device::FieldId;
+use nvml_wrapper::sys_exports::field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION;
 use nvml_wrapper::{
     Device as Handle, Nvml as Library, cuda_driver_version_major, cuda_driver_version_minor,
 };
@@ -51,6 +55,13 @@ pub(super) struct Answers {
     pub(super) xids: Vec<(String, u64)>,
 }
 
+impl Answers {
+    /// Whether the library could open the GPU with this UUID.
+    pub(super) fn has(&self, uuid: &str) -> bool {
+        self.gpus.iter().flatten().any(|gpu| gpu.uuid.as_ref().is_ok_and(|it| it == uuid))
+    }
+}
+
 /// The driver's answers about one GPU, or about a MIG slice of one.
 #[derive(Debug)]
 pub(super) struct GpuAnswers {
@@ -62,6 +73,9 @@ pub(super) struct GpuAnswers {
     pub(super) groups: [u8; 3],
     pub(super) memory: Result<MemoryInfo, NvmlError>,
     pub(super) utilization: Result<u32, NvmlError>,
+    pub(super) compute_mode: Option<ComputeMode>,
+    /// What the driver says has to be done to it; 0 if nothing, or if the driver is too old to say.
+    pub(super) recovery_action: u64,
     pub(super) compute: Result<Vec<Process>, NvmlError>,
     pub(super) graphics: Result<Vec<Process>, NvmlError>,
     /// See [`Device::files`](crate::gpu::Device::files).
@@ -92,6 +106,12 @@ impl Driver {
             }
         };
         Ok(Self { xids: Xids::new(&library), topology: Topology::default(), library })
+    }
+
+    /// The UUIDs of the GPUs that it can open.
+    pub(super) fn uuids(&self) -> Result<Vec<String>, NvmlError> {
+        let uuid = |index| self.library.device_by_index(index)?.uuid();
+        Ok((0..self.library.device_count()?).flat_map(uuid).collect())
     }
 
     pub(super) fn ask(&mut self, details: bool) -> Result<Answers, NvmlError> {
@@ -136,7 +156,10 @@ fn ask(library: &Library, handle: &Handle<'_>) -> GpuAnswers {
         other => Err(other),
     });
     let compute = handle.running_compute_processes();
-    let compute = compute.or_else(|_| handle.running_compute_processes_v2());
+    let mut compute = compute.or_else(|_| handle.running_compute_processes_v2());
+    if let (Ok(all), Ok(clients)) = (&mut compute, handle.mps_running_compute_processes()) {
+        all.extend(clients);
+    }
     let graphics = handle.running_graphics_processes();
     let graphics = graphics.or_else(|_| handle.running_graphics_processes_v2());
     GpuAnswers {
@@ -146,11 +169,23 @@ fn ask(library: &Library, handle: &Handle<'_>) -> GpuAnswers {
         groups: [0; 3],
         memory,
         utilization: handle.utilization_rates().map(|rates| rates.gpu),
+        compute_mode: handle.compute_mode().ok(),
+        recovery_action: recovery_action(handle).unwrap_or(0),
         compute: compute.map(|list| processes(&list, false)),
         graphics: graphics.map(|list| processes(&list, true)),
         files: None,
         slices: None,
         details: GpuDetails::default(),
+    }
+}
+
+fn recovery_action(handle: &Handle<'_>) -> Option<u64> {
+    let mut fields =
+        handle.field_values_for(&[FieldId(NVML_FI_DEV_GET_GPU_RECOVERY_ACTION)]).ok()?;
+    match fields.pop()?.ok()?.value.ok()? {
+        SampleValue::U32(action) => Some(action.into()),
+        SampleValue::U64(action) => Some(action),
+        SampleValue::F64(_) | SampleValue::I64(_) => None,
     }
 }
 

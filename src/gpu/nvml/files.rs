@@ -10,7 +10,7 @@ use super::raw::slice_numbers;
 /// Those of a whole GPU; `None` if they are unknown. The numbers in their names are not the indices
 /// of the driver.
 pub(super) fn of_gpu(gpu: &Handle<'_>) -> Option<Vec<PathBuf>> {
-    let mut files = vec![PathBuf::from(format!("/dev/nvidia{}", gpu.minor_number().ok()?))];
+    let mut files = vec![PathBuf::from(format!("/dev/nvidia{}", minor_number(gpu)?))];
     // For programs that draw. The system writes the domain with four digits instead of eight.
     let address = gpu.pci_info().ok().and_then(|pci| Some(pci.bus_id.get(4..)?.to_lowercase()));
     let folder = address.map(|address| format!("/sys/bus/pci/devices/{address}/drm"));
@@ -26,7 +26,7 @@ pub(super) fn of_slice(
     slice: &Handle<'_>,
     files: &[PathBuf],
 ) -> Option<Vec<PathBuf>> {
-    let (minor, (instance, compute)) = (gpu.minor_number().ok()?, slice_numbers(library, slice)?);
+    let (minor, (instance, compute)) = (minor_number(gpu)?, slice_numbers(library, slice)?);
     let folder = format!("/proc/driver/nvidia/capabilities/gpu{minor}/mig/gi{instance}");
     let mut files = files.to_vec();
     for permission in [format!("{folder}/access"), format!("{folder}/ci{compute}/access")] {
@@ -34,6 +34,17 @@ pub(super) fn of_slice(
         files.push(format!("/dev/nvidia-caps/nvidia-cap{number}").into());
     }
     Some(files)
+}
+
+#[cfg(target_os = "linux")]
+fn minor_number(gpu: &Handle<'_>) -> Option<u32> {
+    gpu.minor_number().ok()
+}
+
+/// Only Linux has device files for GPUs.
+#[cfg(not(target_os = "linux"))]
+fn minor_number(_: &Handle<'_>) -> Option<u32> {
+    None
 }
 
 /// The number of the device file that gives a permission, from the driver's description.

@@ -5,8 +5,19 @@ use fake_nvml::{FakeNvml, Gpu, Process as Used, Scenario, code};
 use tempfile::TempDir;
 
 use super::*;
+use crate::model::stream::GpuDetails;
 
 const GIB: u64 = 1 << 30;
+
+const HOST: Host = Host {
+    memory: || (128 * GIB, 100 * GIB),
+    hides_processes: false,
+    is_wsl: false,
+    ignored_bytes: GIB,
+};
+
+const PLAIN: Query = Query { details: false, checks_cuda: false, is_idle: false };
+const DETAILS: Query = Query { details: true, ..PLAIN };
 
 /// A machine with a fake driver.
 struct Machine {
@@ -19,15 +30,14 @@ impl Machine {
     fn new(scenario: &Scenario) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let driver = FakeNvml::new(folder.path(), scenario).unwrap();
-        let nvml =
-            Nvml::new(Some(driver.library().into()), Mask::default(), || (128 * GIB, 100 * GIB));
+        let nvml = Nvml::new(Some(driver.library().into()), Mask::default(), HOST, None);
         Self { driver, nvml, _folder: folder }
     }
 
     /// What the daemon sees when the machine is like this.
     fn show(&mut self, scenario: &Scenario) -> Reading {
         self.driver.play(scenario).unwrap();
-        self.nvml.read(false)
+        self.nvml.read(PLAIN)
     }
 
     fn gpus(&mut self, gpus: &[Gpu]) -> Vec<Device> {
@@ -37,7 +47,7 @@ impl Machine {
 
 /// What the daemon sees of one GPU.
 fn show(gpu: Gpu) -> Device {
-    Machine::new(&Scenario::new([gpu])).nvml.read(false).gpus.remove(0)
+    Machine::new(&Scenario::new([gpu])).nvml.read(PLAIN).gpus.remove(0)
 }
 
 fn names(devices: &[Device]) -> Vec<&str> {
@@ -60,10 +70,10 @@ const LOST: &str = "lost: it no longer responds to its driver";
 #[test]
 fn a_machine_without_a_driver_has_no_gpus_and_says_why() {
     // With a driver on the test machine, this reads the real GPUs.
-    let reading = Nvml::new(None, Mask::default(), || (0, 0)).read(false);
+    let reading = Nvml::new(None, Mask::default(), HOST, None).read(PLAIN);
     assert!(!reading.gpus.is_empty() || reading.note.is_some());
     let missing =
-        Nvml::new(Some("/absent.so".into()), Mask::default(), || (0, 0)).read(false).note.unwrap();
+        Nvml::new(Some("/absent.so".into()), Mask::default(), HOST, None).read(PLAIN).note.unwrap();
     assert!(
         missing.starts_with("cannot load nvml_library of config.toml: /absent.so"),
         "{missing}"
@@ -75,7 +85,7 @@ fn a_machine_without_a_driver_has_no_gpus_and_says_why() {
 fn a_lost_gpu_takes_no_other_with_it_and_keeps_its_name_and_comes_back() {
     let healthy = ["GPU-a", "GPU-b", "GPU-c", "GPU-d"].map(Gpu::new);
     let mut machine = Machine::new(&Scenario::new(healthy.clone()));
-    assert_eq!(health(&machine.nvml.read(false).gpus), ["", "", "", ""]);
+    assert_eq!(health(&machine.nvml.read(PLAIN).gpus), ["", "", "", ""]);
     let [a, b, c, d] = healthy.clone();
     let b = b.failing("*", code::GPU_IS_LOST);
     let c = c.failing("nvmlDeviceGetMemoryInfo", code::RESET_REQUIRED);
@@ -98,7 +108,7 @@ fn an_error_of_a_program_does_not_take_a_gpu_away_and_one_of_the_card_does_until
     let other = Gpu::new("GPU-b");
     let mut machine = Machine::new(&Scenario::new([gpu(&[79]), other.clone()]));
     assert_eq!(
-        health(&machine.nvml.read(false).gpus),
+        health(&machine.nvml.read(PLAIN).gpus),
         ["", ""],
         "that was before the daemon's start"
     );
@@ -143,7 +153,7 @@ fn what_a_driver_does_not_tell_is_unknown_and_the_gpu_is_offered() {
     assert_eq!(device.utilization, None);
 
     let gpus = ["GPU-a", "GPU-b"].map(|uuid| Gpu { has_new_values: true, ..Gpu::new(uuid) });
-    let seen = Machine::new(&Scenario::new(gpus)).nvml.read(true).gpus;
+    let seen = Machine::new(&Scenario::new(gpus)).nvml.read(DETAILS).gpus;
     assert_eq!(health(&seen), ["", ""]);
     assert!(seen.iter().all(|it| it.groups == [0; 3] && it.details.nvlinks == Some(0)));
 }
@@ -166,7 +176,7 @@ fn old_drivers_tell_memory_and_processes_too() {
     if cfg!(target_os = "linux") {
         machine.driver.remove(&newer.each_ref().map(String::as_str)).unwrap();
     }
-    check(&machine.nvml.read(false).gpus[0]);
+    check(&machine.nvml.read(PLAIN).gpus[0]);
 }
 
 /// nvtop#95, aws-parallelcluster#5295, dstack#3211.
@@ -184,7 +194,7 @@ fn a_driver_that_is_updated_or_missing_says_so_and_is_asked_again() {
     for (function, code, why) in failures {
         let failed = machine.show(&Scenario::failing(function, code));
         // A library that was loaded is asked again only after it has failed.
-        let failed = if failed.note.is_none() { machine.nvml.read(false) } else { failed };
+        let failed = if failed.note.is_none() { machine.nvml.read(PLAIN) } else { failed };
         assert!(
             failed.gpus.is_empty() && failed.note.as_ref().unwrap().contains(why),
             "{failed:?}"
@@ -205,7 +215,7 @@ fn the_slices_of_a_gpu_are_offered_instead_of_it() {
         [Gpu::new("GPU-a"), Gpu { slices: Some(slices.into()), ..Gpu::new("GPU-b") }]
     };
     let mut machine = Machine::new(&Scenario::new(divided(&[])));
-    let seen = machine.nvml.read(false).gpus;
+    let seen = machine.nvml.read(PLAIN).gpus;
     assert_eq!(names(&seen), ["GPU-a", "GPU-b"]);
     assert!(health(&seen)[1].starts_with("MIG is enabled, but there are no slices"));
 
@@ -245,11 +255,63 @@ fn processes_are_listed_once_and_memory_tells_of_those_that_are_not() {
     let both = vec![used(1, true), used(2, true), used(2, false), used(3, false)];
     let device = show(Gpu { processes: both, ..Gpu::new("GPU-a") });
     assert_eq!(device.processes, [process(1, true), process(2, true), process(3, false)]);
-    // In a container the driver lists no processes.
-    let used = |gib: u64| show(Gpu { used_mib: gib << 10, ..Gpu::new("GPU-a") }).processes;
-    assert_eq!(used(1), []);
+    let unlisted = |host: Host, gib: u64| {
+        let gpu = Gpu { used_mib: gib << 10, ..Gpu::new("GPU-a") };
+        let mut machine = Machine::new(&Scenario::new([gpu]));
+        machine.nvml.host = host;
+        machine.nvml.read(PLAIN).gpus.remove(0).processes
+    };
+    let container = Host { hides_processes: true, ..HOST };
     let unknown = Process { pid: None, memory_bytes: Some(21 * GIB), graphics: false };
-    assert_eq!(used(21), [unknown]);
+    assert_eq!(unlisted(container, 21), [unknown]);
+    assert_eq!(unlisted(container, 1), []);
+    assert_eq!(unlisted(Host { ignored_bytes: 22 * GIB, ..container }, 21), []);
+    // A GH200 keeps pages after their process has ended, and under WSL Windows has some.
+    assert_eq!(unlisted(HOST, 21), []);
+    assert_eq!(unlisted(Host { is_wsl: true, ..container }, 21), []);
+}
+
+#[test]
+fn a_gpu_is_not_offered_while_its_driver_says_that_it_needs_attention() {
+    let plain = Gpu::new("GPU-a");
+    for xid in [136, 140, 143, 155, 156, 158] {
+        let mut machine = Machine::new(&Scenario::new([plain.clone()]));
+        machine.nvml.read(PLAIN);
+        let seen = machine.gpus(&[Gpu { xids: vec![xid], ..plain.clone() }]);
+        assert_eq!(health(&seen), [format!("needs a reset after error XID {xid}")]);
+    }
+    // The error was before the start of the daemon.
+    let seen = [
+        Gpu { recovery_action: 1, xids: vec![95], ..plain.clone() },
+        Gpu { recovery_action: 2, ..plain.clone() },
+        plain.failing("nvmlDeviceGetMemoryInfo", code::UNKNOWN),
+    ];
+    let expected = [
+        "needs a reset, says its driver",
+        "needs a restart of its machine, says its driver",
+        "its driver answers with an unknown error (999)",
+    ];
+    assert_eq!(health(&seen.map(show)), expected);
+}
+
+#[test]
+fn the_compute_mode_and_the_clients_of_mps_are_read() {
+    let mode = |compute_mode| show(Gpu { compute_mode, ..Gpu::new("GPU-a") });
+    assert!(mode(3).one_process && !mode(0).one_process);
+    assert!(health(&[mode(2)])[0].contains("nvidia-smi -i 0 -c DEFAULT"));
+    let mps_clients = vec![Used { pid: 7, mib: Some(1 << 10), graphics: false }];
+    let client = Process { pid: Some(7), memory_bytes: Some(GIB), graphics: false };
+    assert_eq!(show(Gpu { mps_clients, ..Gpu::new("GPU-a") }).processes, [client]);
+}
+
+/// Driver 550 skips a GPU that it cannot open.
+#[test]
+fn a_mask_keeps_its_gpus_when_their_indices_change() {
+    let [a, b, c] = ["GPU-a", "GPU-b", "GPU-c"].map(Gpu::new);
+    let mut machine = Machine::new(&Scenario::new([a.clone(), b, c.clone()]));
+    machine.nvml.mask = Mask::new(Some("0,1"));
+    assert_eq!(names(&machine.nvml.read(PLAIN).gpus), ["GPU-a", "GPU-b"]);
+    assert_eq!(names(&machine.gpus(&[a, c])), ["GPU-a"]);
 }
 
 /// ray#1480: a preset `CUDA_VISIBLE_DEVICES` was ignored.
@@ -261,8 +323,8 @@ fn the_daemons_own_mask_is_read_as_cuda_does() {
     let machine = Machine::new(&Scenario::new(gpus));
     let offered = |mask| {
         let mut nvml =
-            Nvml::new(Some(machine.driver.library().into()), Mask::new(Some(mask)), || (0, 0));
-        let reading = nvml.read(false);
+            Nvml::new(Some(machine.driver.library().into()), Mask::new(Some(mask)), HOST, None);
+        let reading = nvml.read(PLAIN);
         assert_eq!(reading.gpus.is_empty(), reading.note.is_some());
         names(&reading.gpus).join(" ")
     };
@@ -278,8 +340,8 @@ fn the_daemons_own_mask_is_read_as_cuda_does() {
 fn details_are_read_only_when_a_user_asks() {
     let slices = Some(vec![Some(Gpu::new("MIG-1"))]);
     let mut machine = Machine::new(&Scenario::new([Gpu { slices, ..Gpu::new("GPU-a") }]));
-    assert_eq!(machine.nvml.read(false).gpus[0].details, GpuDetails::default());
-    let details = machine.nvml.read(true).gpus.remove(0).details;
+    assert_eq!(machine.nvml.read(PLAIN).gpus[0].details, GpuDetails::default());
+    let details = machine.nvml.read(DETAILS).gpus.remove(0).details;
     assert_eq!(details.pci_address.as_deref(), Some("00000000:01:00.0"));
     let versions = [details.compute_capability, details.driver_version, details.cuda_version];
     assert_eq!(versions, ["8.0", "580.95.05", "13.0"].map(|it| Some(it.to_owned())));
@@ -287,7 +349,7 @@ fn details_are_read_only_when_a_user_asks() {
     assert_eq!(figures, (Some(41), Some(87), Some(12), Some(0)));
     let silent = Gpu::new("GPU-a").failing("nvmlDeviceGetTemperature", code::NOT_SUPPORTED);
     machine.driver.play(&Scenario::new([silent])).unwrap();
-    assert_eq!(machine.nvml.read(true).gpus[0].details.temperature, None);
+    assert_eq!(machine.nvml.read(DETAILS).gpus[0].details.temperature, None);
 }
 
 #[test]
@@ -297,7 +359,7 @@ fn gpus_that_are_close_to_each_other_are_in_one_group() {
     let mut gpus: Vec<Gpu> = pairs.into_iter().enumerate().map(gpu).collect();
     let mut machine = Machine::new(&Scenario::new(gpus.clone()));
     let groups = |devices: Vec<Device>| -> Vec<_> { devices.iter().map(|it| it.groups).collect() };
-    let seen = machine.nvml.read(false).gpus;
+    let seen = machine.nvml.read(PLAIN).gpus;
     assert_eq!(groups(seen), [[1, 1, 1], [1, 2, 1], [2, 2, 1], [2, 3, 2]]);
     // A lost GPU is in no group, and an old driver does not tell them.
     gpus[0] = gpus[0].clone().failing("*", code::GPU_IS_LOST);

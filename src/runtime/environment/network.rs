@@ -17,15 +17,20 @@ const PROXIES: [&str; 4] = ["http_proxy", "https_proxy", "all_proxy", "no_proxy"
 pub(in crate::runtime) const CERTIFICATES: [&str; 4] =
     ["SSL_CERT_FILE", "SSL_CERT_DIR", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE"];
 
-static OF_DAEMON: LazyLock<Vec<Variable>> = LazyLock::new(|| {
+/// The names of all these variables.
+pub(crate) fn names() -> impl Iterator<Item = String> {
     let proxies = PROXIES.iter().flat_map(|name| [(*name).to_owned(), name.to_uppercase()]);
+    proxies.chain(CERTIFICATES.map(str::to_owned))
+}
+
+static OF_DAEMON: LazyLock<Vec<Variable>> = LazyLock::new(|| {
     let read = |name: String| {
         // curl reads CURL_CA_BUNDLE, while uv and podman read only SSL_CERT_FILE.
         let of_curl = || std::env::var_os("CURL_CA_BUNDLE").filter(|_| name == "SSL_CERT_FILE");
         let value = std::env::var_os(&name).or_else(of_curl)?;
         Some((ByteBuf::from(name), ByteBuf::from(value.into_vec())))
     };
-    proxies.chain(CERTIFICATES.map(str::to_owned)).filter_map(read).collect()
+    names().filter_map(read).collect()
 });
 
 /// Those of the daemon's variables that the user has not set, in upper case or in lower case.

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_bytes::ByteBuf;
 
@@ -30,11 +30,37 @@ pub(crate) struct TeamContext {
     pub(crate) addresses: Vec<IpAddr>,
     /// The network interface of this node through which they reach it.
     pub(crate) interface: Option<String>,
+    /// Whether NCCL is left to choose its interface: see [`nccl_knows_better`].
+    pub(crate) nccl_chooses: bool,
     /// A port that is free on the first one.
     pub(crate) port: u16,
 }
 
+/// Whether the machine has InfiniBand, which NCCL prefers, or one of these files of NCCL names an
+/// interface. A variable would override both. Blocks.
+pub(crate) fn nccl_knows_better(interfaces: &Path, settings: &[PathBuf]) -> bool {
+    let mut interfaces = std::fs::read_dir(interfaces).into_iter().flatten().flatten();
+    let names_one = |file: &PathBuf| {
+        // A task may have put anything into its home.
+        let is_plain = file.metadata().is_ok_and(|found| found.is_file() && found.len() < 1 << 20);
+        let text = is_plain.then(|| std::fs::read_to_string(file).ok()).flatten();
+        text.is_some_and(|text| text.lines().any(|line| line.starts_with("NCCL_SOCKET_IFNAME=")))
+    };
+    interfaces.any(|it| it.file_name().as_bytes().starts_with(b"ib"))
+        || settings.iter().any(names_one)
+}
+
 impl TeamContext {
+    /// The variables that name the interface, which users can override. Otherwise Gloo uses the
+    /// address of the host name, which often is 127.0.1.1, and NCCL the first interface, which the
+    /// other nodes may not reach.
+    pub(super) fn interfaces(&self) -> Vec<Variable> {
+        let Some(name) = &self.interface else { return Vec::new() };
+        // Without the `=`, NCCL takes the name as a prefix.
+        let nccl = (!self.nccl_chooses).then(|| pair("NCCL_SOCKET_IFNAME", &format!("={name}")));
+        nccl.into_iter().chain([pair("GLOO_SOCKET_IFNAME", name)]).collect()
+    }
+
     /// The nodes and the processes that each has room for, for `mpirun --hostfile`.
     pub(crate) fn host_file(&self) -> String {
         let mut file = String::new();
@@ -126,6 +152,20 @@ mod tests {
     use crate::model::id::JobId;
 
     #[test]
+    fn infiniband_and_the_settings_of_nccl_come_before_our_interface() {
+        let root = tempfile::tempdir().unwrap();
+        let settings = [root.path().join("nccl.conf")];
+        let after = |name: &str, text: &str| {
+            std::fs::write(root.path().join(name), text).unwrap();
+            nccl_knows_better(root.path(), &settings)
+        };
+        assert!(!after("eth0", ""));
+        assert!(after("nccl.conf", "NCCL_DEBUG=WARN\nNCCL_SOCKET_IFNAME=eth1\n"));
+        assert!(!after("nccl.conf", "#NCCL_SOCKET_IFNAME=eth1\n"));
+        assert!(after("ibp3s0", ""));
+    }
+
+    #[test]
     fn the_names_of_the_nodes_mean_the_addresses_that_were_checked() {
         let names = ["alpha", "beta", "localhost", "pypi.org", "a\n10.9.9.9 b"];
         let node = |name: &str| TeamNode { name: name.into(), addresses: Vec::new(), gpus: 0 };
@@ -134,6 +174,7 @@ mod tests {
             team: Team { job: JobId::from_bits(1), rank: 0, nodes },
             addresses: (1..=5).map(|last| [10, 0, 0, last].into()).collect(),
             interface: None,
+            nccl_chooses: false,
             port: 1,
         };
         let machine = "127.0.0.1 localhost\n127.0.1.1\tAlpha alpha.lab # ours\n\

@@ -16,7 +16,7 @@ use std::process::Command;
 use serde::{Deserialize, Serialize};
 
 use super::places::Place;
-use super::{PrepareError, os, value};
+use super::{PrepareError, cdi, os, value};
 use crate::model::files::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{IMAGE_FOLDER, Image};
@@ -28,6 +28,9 @@ use crate::runtime::protocol::Start;
 
 /// Exists if the node has GPUs of NVIDIA. Simulated ones need nothing.
 const NVIDIA: &str = "/dev/nvidiactl";
+
+/// The same under WSL.
+const WSL: &str = "/dev/dxg";
 
 const PODMAN: &str = "podman";
 
@@ -42,8 +45,11 @@ pub(super) struct Container {
     image: Image,
     /// Variables of the node that it does not get.
     unset: Vec<String>,
-    /// The UUIDs of its GPUs.
+    /// The names of its GPUs for podman.
     gpus: Vec<String>,
+    /// The memory that is kept for the task; 0 if it may use all of the node.
+    #[serde(default)]
+    memory_bytes: u64,
     /// The private folder of the task.
     work: PathBuf,
     /// The folder with the image, if its user has sent it.
@@ -56,20 +62,23 @@ impl Container {
     /// The container of a task, if the node can run it. Runs as the task's user.
     pub(super) fn new(start: &Start, image: &Image) -> Result<Self, Refusal> {
         let path = value(&start.env, "PATH").unwrap_or_default();
-        let gpus = value(&start.env, "GPUVINE_GPUS").and_then(OsStr::to_str).unwrap_or_default();
-        let gpus = gpus.split(',').filter(|gpu| !gpu.is_empty() && Path::new(NVIDIA).exists());
-        let gpus: Vec<String> = gpus.map(str::to_owned).collect();
-        let engine = engine(path, !gpus.is_empty())?;
+        let has_driver = [NVIDIA, WSL].iter().any(|file| Path::new(file).exists());
+        let gpus = value(&start.env, "NVIDIA_VISIBLE_DEVICES").and_then(OsStr::to_str);
+        let gpus = gpus.filter(|gpus| has_driver && *gpus != "void");
+        let gpus: Vec<String> = gpus.iter().flat_map(|it| it.split(',')).map(Into::into).collect();
+        let (engine, gpus) = engine(path, &gpus)?;
         let is_set = |name: &&str| start.command.env.iter().any(|it| it.0 == name.as_bytes());
         let of_node = podman::ACCOUNT_VARIABLES.into_iter().chain(CERTIFICATES);
-        let unset = of_node.filter(|name| !is_set(name));
-        let of_gpus = podman::GPU_VARIABLES.into_iter().filter(|_| Path::new(NVIDIA).exists());
-        let unset = unset.chain(of_gpus).map(str::to_owned).collect();
+        let of_node = of_node.chain(start.node_variables.iter().map(String::as_str));
+        let has_only_own = has_driver && gpus != [cdi::ALL];
+        let of_gpus = podman::GPU_VARIABLES.into_iter().filter(|_| has_only_own);
+        let unset = of_node.filter(|name| !is_set(name)).chain(of_gpus).map(Into::into).collect();
+        let memory_bytes = start.machine.memory_bytes;
         let work = Path::new(os(&start.folder)).join(WORK);
         let ids = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
         let sent = start.data.iter().find(|data| data.at == IMAGE_FOLDER.as_bytes());
         let sent = sent.map(|data| Path::new(os(&start.folder)).join(data.place()));
-        Ok(Self { engine, image: image.clone(), unset, gpus, work, sent, ids })
+        Ok(Self { engine, image: image.clone(), unset, gpus, memory_bytes, work, sent, ids })
     }
 
     /// Reads an argument of this program.
@@ -121,19 +130,20 @@ fn bind_option(folder: &Path) -> String {
     format!("type=bind,\"source={folder}\",\"destination={folder}\"")
 }
 
-/// The program that runs containers here.
-fn engine(path: &OsStr, needs_gpus: bool) -> Result<PathBuf, Refusal> {
-    let podman = find_program(PODMAN.as_ref(), path);
-    let why = match podman {
-        Some(podman) if !needs_gpus || podman::knows_gpus() => return Ok(podman),
-        Some(_) => {
-            "its GPUs are not described for containers: run `sudo nvidia-ctk cdi generate \
-             --output=/etc/cdi/nvidia.yaml` there"
+/// The program that runs containers here, and its names for these GPUs.
+fn engine(path: &OsStr, gpus: &[String]) -> Result<(PathBuf, Vec<String>), Refusal> {
+    let why = match find_program(PODMAN.as_ref(), path) {
+        Some(podman) if gpus.is_empty() => return Ok((podman, Vec::new())),
+        Some(podman) => match cdi::devices(&cdi::FOLDERS, &podman, gpus) {
+            Ok(names) => return Ok((podman, names)),
+            Err(cdi::Problem { why, fix }) => format!("{why}: run `{fix}` there"),
+        },
+        None => {
+            "it has no podman, which runs containers: run `sudo apt install podman` there".into()
         }
-        None => "it has no podman, which runs containers: run `sudo apt install podman` there",
     };
-    let refusal = Refusal::CannotStart { why: why.into(), elsewhere: true };
-    find_program("apptainer".as_ref(), path).ok_or(refusal)
+    let apptainer = find_program("apptainer".as_ref(), path);
+    Ok((apptainer.ok_or(Refusal::CannotStart { why, elsewhere: true })?, Vec::new()))
 }
 
 fn is_archive(image: &str) -> bool {

@@ -18,11 +18,12 @@ use std::process::Command;
 use toml::{Table, Value};
 
 use self::installers::Installer;
-pub(crate) use self::installers::{INSTALLER, find_installer};
+pub(crate) use self::installers::{INSTALLER, UV_MIN, find_installer};
 use super::places::Place;
 use super::python::Python;
 use super::{PrepareError, cuda, os, output, telling, value};
 use crate::model::grant::Refusal;
+use crate::runtime::environment::gpus::CAPABILITY;
 use crate::runtime::processes::MARK;
 use crate::runtime::programs::find_program;
 use crate::runtime::protocol::Start;
@@ -83,7 +84,7 @@ pub(super) fn installer(start: &Start, list: &[u8]) -> Result<OsString, Refusal>
     let has_gpus = value(&start.env, "GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty());
     let has_lock = has_gpus && format == Format::UvLock;
     if let Some(folder) = start.command.chdir.as_ref().filter(|_| has_lock) {
-        cuda::check(&Path::new(os(folder)).join(list))?;
+        cuda::check(&Path::new(os(folder)).join(list), value(&start.env, CAPABILITY))?;
     }
     format.installer().candidates(start)
 }
@@ -122,8 +123,11 @@ pub(super) fn install(
         Installation { installer, cache, list, place: place.folder.clone(), is_shared };
     let mut variables = telling(described(list), || installation.complete(place.is_ready))?;
     place.share()?;
+    let prefix = installation.prefix(&variables);
+    let capability = std::env::var_os(CAPABILITY);
+    let can_choose = matches!(format, Format::Pyproject | Format::Requirements);
     if std::env::var_os("GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty())
-        && let Some(why) = cuda::check_installed(&installation.prefix(&variables))
+        && let Some(why) = cuda::check_installed(&prefix, capability.as_deref(), can_choose)
     {
         return Err(PrepareError::Node { what: "use its GPUs for this job".into(), why });
     }

@@ -7,7 +7,6 @@ use std::path::Path;
 use rustix::event::{PollFd, PollFlags};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::ioctl_fionbio;
-use rustix::pipe::{PipeFlags, pipe_with};
 
 use super::WRITE_MAX;
 use super::unsaved::Unsaved;
@@ -15,6 +14,7 @@ use crate::model::stream::Output;
 use crate::runtime::output::OutputWriter;
 
 /// Size of an output pipe in bytes. A task can write this much without waiting.
+#[cfg(target_os = "linux")]
 const PIPE_SIZE: usize = 256 * 1024;
 
 /// Reads of one output before it is the other's turn.
@@ -46,7 +46,8 @@ impl Drain {
             fcntl_setfl(write, OFlags::empty())?;
             return write.try_clone();
         }
-        let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
+        let (read, write) = io::pipe()?;
+        let (read, write) = (OwnedFd::from(read), OwnedFd::from(write));
         ioctl_fionbio(&read, true)?;
         // The default size works too, but more slowly.
         #[cfg(target_os = "linux")]

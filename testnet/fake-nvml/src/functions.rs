@@ -25,6 +25,7 @@ use nvml_wrapper_sys::bindings::{
 
 use super::installed::scenario_of;
 use super::scenario::{Errors, Gpu, Scenario, code};
+use super::state::has_failed_at_start;
 
 /// A value that no enumeration has.
 const NEW_VALUE: c_uint = 4_711;
@@ -32,10 +33,10 @@ const NEW_VALUE: c_uint = 4_711;
 /// How many XID errors of each registered GPU were delivered.
 static DELIVERED: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());
 
-type Answer = Result<(), nvmlReturn_t>;
+pub(super) type Answer = Result<(), nvmlReturn_t>;
 
 /// Where this library was loaded from.
-fn library() -> Option<PathBuf> {
+pub(super) fn library() -> Option<PathBuf> {
     let mut info = libc::Dl_info {
         dli_fname: ptr::null(),
         dli_fbase: ptr::null_mut(),
@@ -60,14 +61,14 @@ fn scenario() -> Result<Scenario, nvmlReturn_t> {
 }
 
 /// The return code of a function that fails.
-fn check(errors: &Errors, function: &str) -> Answer {
+pub(super) fn check(errors: &Errors, function: &str) -> Answer {
     let name = function.split_once("_v").map_or(function, |(name, _version)| name);
     let error = [function, name, "*"].into_iter().find_map(|name| errors.get(name));
     error.map_or(Ok(()), |code| Err(*code))
 }
 
 /// Answers a call. A panic must not reach the caller, which is not written in Rust for all we know.
-fn answer(function: &str, with: impl FnOnce(&Scenario) -> Answer) -> nvmlReturn_t {
+pub(super) fn answer(function: &str, with: impl FnOnce(&Scenario) -> Answer) -> nvmlReturn_t {
     let answer = || {
         let scenario = scenario()?;
         check(&scenario.errors, function)?;
@@ -81,7 +82,7 @@ fn answer(function: &str, with: impl FnOnce(&Scenario) -> Answer) -> nvmlReturn_
 }
 
 /// Answers a call about one GPU or slice.
-fn answer_about(
+pub(super) fn answer_about(
     function: &str,
     device: nvmlDevice_t,
     with: impl FnOnce(&Gpu) -> Answer,
@@ -116,16 +117,6 @@ fn write_text(text: &str, to: *mut c_char, length: c_uint) -> Answer {
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn nvmlInit_v2() -> nvmlReturn_t {
-    answer("nvmlInit_v2", |_| Ok(()))
-}
-
-#[unsafe(no_mangle)]
-extern "C" fn nvmlShutdown() -> nvmlReturn_t {
-    code::SUCCESS
-}
-
-#[unsafe(no_mangle)]
 extern "C" fn nvmlSystemGetDriverVersion(to: *mut c_char, length: c_uint) -> nvmlReturn_t {
     answer("nvmlSystemGetDriverVersion", |_| write_text("580.95.05", to, length))
 }
@@ -151,6 +142,9 @@ extern "C" fn nvmlDeviceGetHandleByIndex_v2(
 ) -> nvmlReturn_t {
     let found = handle(index as usize, 0);
     answer_about("nvmlDeviceGetHandleByIndex_v2", found, |_| {
+        if has_failed_at_start(index) {
+            return Err(code::UNKNOWN);
+        }
         *device = found;
         Ok(())
     })
@@ -400,7 +394,8 @@ fn list(
 ) -> nvmlReturn_t {
     let graphics = function.contains("Graphics");
     answer_about(function, device, |gpu| {
-        let listed = gpu.processes.iter().filter(|process| process.graphics == graphics);
+        let all = if function.contains("MPS") { &gpu.mps_clients } else { &gpu.processes };
+        let listed = all.iter().filter(|process| process.graphics == graphics);
         let listed: Vec<_> = listed.collect();
         let room = *count as usize;
         *count = c_uint::try_from(listed.len()).map_err(|_| code::UNKNOWN)?;
@@ -439,6 +434,7 @@ lists_of_processes! {
     nvmlDeviceGetComputeRunningProcesses_v3
     nvmlDeviceGetGraphicsRunningProcesses_v2
     nvmlDeviceGetGraphicsRunningProcesses_v3
+    nvmlDeviceGetMPSComputeRunningProcesses_v3
 }
 
 #[unsafe(no_mangle)]

@@ -7,6 +7,9 @@ use std::{env, fs};
 
 use super::Scenario;
 
+/// How the names of the files begin that stand for processes with NVML open.
+pub(super) const CLIENT: &str = "nvml.client.";
+
 /// A copy of the library, for one test.
 #[derive(Debug)]
 pub struct FakeNvml {
@@ -21,6 +24,9 @@ impl FakeNvml {
     pub fn new(folder: &Path, scenario: &Scenario) -> Result<Self> {
         let library = folder.join(format!("nvml{DLL_SUFFIX}"));
         fs::copy(built()?, &library)?;
+        for name in ["libcuda.so.1", "libnccl.so.2"] {
+            std::os::unix::fs::symlink(&library, folder.join(name))?;
+        }
         let fake = Self { library };
         fake.play(scenario)?;
         Ok(fake)
@@ -29,6 +35,11 @@ impl FakeNvml {
     /// The path of the copy.
     pub fn library(&self) -> &Path {
         &self.library
+    }
+
+    /// Whether a process has NVML open. A reset or a reload of the real driver fails then.
+    pub fn is_open_in(&self, pid: u32) -> bool {
+        self.library.with_file_name(format!("{CLIENT}{pid}")).exists()
     }
 
     /// Changes what the library answers from now on.
@@ -40,6 +51,17 @@ impl FakeNvml {
         let new = self.library.with_extension("new");
         fs::write(&new, serde_json::to_vec_pretty(scenario)?)?;
         fs::rename(new, scenario_of(&self.library))
+    }
+
+    /// Like [`Self::play`], as the package of another version of the driver does it: the library
+    /// gets a new time.
+    ///
+    /// # Errors
+    /// If the folder cannot be written to.
+    pub fn install(&self, scenario: &Scenario) -> Result<()> {
+        self.play(scenario)?;
+        let later = self.library.metadata()?.modified()? + std::time::Duration::from_secs(1);
+        fs::File::open(&self.library)?.set_modified(later)
     }
 
     /// Removes functions from the library, as if it belonged to an older driver. Call it before the
@@ -68,7 +90,7 @@ impl FakeNvml {
 
 /// The scenario that belongs to a copy of the library.
 pub(super) fn scenario_of(library: &Path) -> PathBuf {
-    library.with_extension("json")
+    library.with_file_name("nvml.json")
 }
 
 /// The library that cargo has built together with this program.

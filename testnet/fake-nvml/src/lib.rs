@@ -1,12 +1,14 @@
-//! A fake of NVML, the library of NVIDIA's driver, for tests without a GPU.
+//! A fake of the libraries of NVIDIA's driver, NVML and CUDA, for tests without a GPU.
 //!
 //! The shared library answers from a scenario: a JSON file beside it, which it reads at each call.
 //! So a test can lose a GPU while the daemon runs. [`FakeNvml`] makes a copy of the library with a
 //! scenario of its own, because the same file would be loaded only once in a process.
 
+mod cuda;
 mod functions;
 mod installed;
 mod scenario;
+mod state;
 
 pub use self::installed::FakeNvml;
 pub use self::scenario::{Errors, Gpu, Process, Scenario, code};

@@ -23,8 +23,8 @@ pub mod code {
     };
 }
 
-/// Functions that fail, and their return codes. A name without a version, such as
-/// `nvmlDeviceGetMemoryInfo`, means all versions of the function, and `*` all functions.
+/// Functions of NVML, CUDA or NCCL that fail, and their return codes. A name without a version,
+/// such as `nvmlDeviceGetMemoryInfo`, means all versions of the function, and `*` all functions.
 pub type Errors = BTreeMap<String, nvmlReturn_t>;
 
 /// A machine with NVIDIA's driver.
@@ -35,6 +35,8 @@ pub struct Scenario {
     pub errors: Errors,
     /// The GPUs, in the order of their indices.
     pub gpus: Vec<Gpu>,
+    /// Whether CUDA finds the GPUs only as root, as with device files of mode 0660.
+    pub needs_root: bool,
 }
 
 /// A GPU, or a MIG slice of one.
@@ -68,6 +70,15 @@ pub struct Gpu {
     pub slices: Option<Vec<Option<Self>>>,
     /// The XID errors that it has reported so far. Append new ones.
     pub xids: Vec<u64>,
+    /// Its `nvmlComputeMode_t`: 2 allows no process, 3 only one.
+    pub compute_mode: u32,
+    /// Its `nvmlDeviceGpuRecoveryAction_t`: 1 is a reset, 2 a restart of the machine.
+    pub recovery_action: u32,
+    /// The processes that use it through MPS.
+    pub mps_clients: Vec<Process>,
+    /// Whether it cannot be opened. NVML remembers that from its start until it is shut down, and
+    /// CUDA skips it.
+    pub fails_to_open: bool,
 }
 
 /// A process that uses a GPU.
@@ -99,11 +110,20 @@ impl Default for Gpu {
             errors: Errors::new(),
             slices: None,
             xids: Vec::new(),
+            compute_mode: 0,
+            recovery_action: 0,
+            mps_clients: Vec::new(),
+            fails_to_open: false,
         }
     }
 }
 
 impl Gpu {
+    /// An idle GPU with a UUID of the real form, which is the only one that CUDA can report.
+    pub fn numbered(number: u8) -> Self {
+        Self::new(&format!("GPU-{number:08x}-0000-4000-8000-000000000000"))
+    }
+
     /// An idle GPU with this UUID.
     pub fn new(uuid: &str) -> Self {
         Self { uuid: uuid.into(), ..Self::default() }
@@ -120,11 +140,11 @@ impl Gpu {
 impl Scenario {
     /// A machine with these GPUs.
     pub fn new(gpus: impl Into<Vec<Gpu>>) -> Self {
-        Self { errors: Errors::new(), gpus: gpus.into() }
+        Self { gpus: gpus.into(), ..Self::default() }
     }
 
     /// A machine on which this function fails.
     pub fn failing(function: &str, code: nvmlReturn_t) -> Self {
-        Self { errors: [(function.into(), code)].into(), gpus: Vec::new() }
+        Self { errors: [(function.into(), code)].into(), ..Self::default() }
     }
 }

@@ -65,11 +65,10 @@ impl Command {
 /// code.
 pub fn as_gpuvine() -> Option<ExitCode> {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    let first = arguments.get(1)?;
-    if first == gpuvine::runtime::SUPERVISOR {
-        return Some(gpuvine::runtime::supervisor_main(&arguments[2..]));
+    if let Some(code) = gpuvine::helper_main(&arguments) {
+        return Some(code);
     }
-    if first == AS_GPUVINE {
+    if arguments.get(1)? == AS_GPUVINE {
         arguments.remove(1);
         return Some(gpuvine::cli::main(arguments));
     }

@@ -64,7 +64,7 @@ impl Scale {
     }
 }
 
-/// One column for each mesh, one row for each value, in Markdown for `docs/scale.md`.
+/// One column for each mesh, one row for each value, in Markdown for `docs/internals/scale.md`.
 pub(super) fn table(all: &BTreeMap<u64, Vec<Figure>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);

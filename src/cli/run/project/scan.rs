@@ -1,5 +1,6 @@
 //! Lists the files of a project, and what is left out.
 
+mod accents;
 mod earlier;
 
 use std::collections::BTreeSet;
@@ -252,7 +253,8 @@ impl Search<'_> {
         folder.rules = Rules::in_folder(&folder.rules, &folder.at, has(OWN), has_git);
         let inside = folder.at.strip_prefix(self.root).unwrap_or(&folder.at);
         for entry in entries {
-            let path = join(inside.as_os_str().as_bytes(), entry.file_name().as_bytes());
+            let name = accents::composed(&folder.at, entry.file_name());
+            let path = join(inside.as_os_str().as_bytes(), name.as_bytes());
             self.add(&folder, path, entry)?;
         }
         Ok(())
@@ -306,6 +308,7 @@ impl Search<'_> {
         }
         if kind.is_dir() {
             let Some(found) = unless_gone(&at, at.metadata())? else { return Ok(()) };
+            let at = self.root.join(OsStr::from_bytes(&path));
             self.scan.found.push(Found::new(path, &found));
             self.folders.push(Folder { at, rules, left_out: None });
         } else if kind.is_file() {

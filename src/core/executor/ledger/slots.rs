@@ -64,14 +64,16 @@ impl Ledger {
         }
     }
 
-    /// Marks the GPUs that are gone because their card was divided into MIG slices in another way.
+    /// Marks the GPUs that are gone because their card was divided into MIG slices in another way,
+    /// or because they had a made-up UUID and report their own.
     fn mark_replaced(&mut self) {
         let is_slice = |slot: &Slot| slot.gpu.uuid.is_slice();
         let present = self.slots.values().filter(|slot| slot.present);
         let present: Vec<_> = present.map(|slot| (slot.gpu.index, is_slice(slot))).collect();
         for slot in self.slots.values_mut() {
-            let (index, was_slice) = (slot.gpu.index, is_slice(slot));
-            let replaces = |now: &(u32, bool)| now.0 == index && (now.1 || was_slice);
+            let (index, was_passing) =
+                (slot.gpu.index, is_slice(slot) || slot.gpu.uuid.is_nameless());
+            let replaces = |now: &(u32, bool)| now.0 == index && (now.1 || was_passing);
             slot.replaced = !slot.present && (slot.replaced || present.iter().any(replaces));
         }
     }

@@ -280,6 +280,7 @@ fn a_gpu_that_was_divided_into_slices_has_not_vanished() {
         handle(&mut ledger, Input::Inventory(uuids.iter().copied().map(gpu).collect()));
         ledger.gpus().into_iter().map(|gpu| gpu.uuid.0).collect::<Vec<String>>()
     };
+    assert_eq!(shown(&["GPU-unknown-0", "b"]), ["GPU-unknown-0", "a", "b"]);
     assert_eq!(shown(&["MIG-1", "MIG-2", "b"]), ["MIG-1", "MIG-2", "b"]);
     assert_eq!(shown(&["MIG-3", "b"]), ["MIG-3", "b"]);
     assert_eq!(shown(&["a"]), ["a", "b"]);

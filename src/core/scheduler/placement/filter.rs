@@ -39,6 +39,20 @@ pub(super) fn is_true(filter: &Filter, report: &Report, gpu: Option<&Gpu>) -> bo
     }
 }
 
+/// Whether a condition names the model of a GPU, or with `node_counts` its node. What it only
+/// excludes does not count.
+pub(super) fn names(filter: &Filter, report: &Report, gpu: &Gpu, node_counts: bool) -> bool {
+    match filter {
+        Filter::All(parts) | Filter::Any(parts) => {
+            parts.iter().any(|part| names(part, report, gpu, node_counts))
+        }
+        Filter::Text(Text::Model, ..) => is_true(filter, report, Some(gpu)),
+        Filter::Text(Text::Node, ..) => node_counts && is_true(filter, report, Some(gpu)),
+        Filter::Word(word) => matches_model(word, &gpu.model),
+        Filter::Not(_) | Filter::Number(..) | Filter::Text(Text::Label(_), ..) => false,
+    }
+}
+
 /// Compares only texts that are long enough: to write an id takes microseconds.
 fn is_id(text: &str, node: NodeId) -> bool {
     text.len() > 40 && text == node.to_string()

@@ -20,6 +20,19 @@ fn node_of(placed: Option<Placed>) -> Option<NodeId> {
 }
 
 #[test]
+fn a_gpu_for_one_process_is_not_shared() {
+    let share = Need { shared: true, memory_bytes: Some(GIB), ..need(1) };
+    let single = Gpu { one_process: true, ..gpu("a", "A100", 80) };
+    let fits = |gpu: &Gpu, taken: u64| {
+        let report = Report { shares_gpus: true, ..report(1, vec![gpu.clone()]) };
+        place(&share, &[&report], |_, _| taken).is_some()
+    };
+    assert!(fits(&single, 0) && !fits(&single, GIB));
+    let used = Gpu { lease: Some(LeaseView { share_bytes: Some(GIB), ..lease() }), ..single };
+    assert!(!fits(&used, 0) && fits(&Gpu { one_process: false, ..used }, 0));
+}
+
+#[test]
 fn a_small_need_goes_to_the_node_that_it_fills() {
     let big = report(1, vec![gpu("a", "A100", 80); 4]);
     let small = report(2, vec![gpu("b", "A100", 80)]);

@@ -3,14 +3,17 @@
 use std::fs;
 use std::path::Path;
 
+use crate::config::BACKGROUND;
+
 /// Where Linux lists batteries.
 const POWER_SUPPLIES: &str = "/sys/class/power_supply";
 
 /// Whether this machine stays on. `None` if that depends on whether it has GPUs.
 pub(super) fn guess() -> Option<bool> {
     // systemd sets it for the unit that `gpuvine service` writes, but not for terminals.
-    let is_service = std::env::var_os("NOTIFY_SOCKET").is_some();
-    match has_battery(Path::new(POWER_SUPPLIES)) {
+    let is_service = ["NOTIFY_SOCKET", BACKGROUND].iter().any(|it| std::env::var_os(it).is_some());
+    // Most Macs are laptops, and they list their batteries elsewhere.
+    match cfg!(target_os = "macos") || has_battery(Path::new(POWER_SUPPLIES)) {
         true => Some(false),
         false => is_service.then_some(true),
     }

@@ -34,8 +34,8 @@ pub(super) const ACCOUNT_VARIABLES: [&str; 5] = ["PATH", "HOME", "USER", "LOGNAM
 pub(super) const GPU_VARIABLES: [&str; 3] =
     ["CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "NVIDIA_VISIBLE_DEVICES"];
 
-/// Where podman finds descriptions of devices (CDI).
-const DEVICES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+/// The device files of InfiniBand and RoCE. Without them, NCCL falls back to TCP.
+const RDMA: &str = "/dev/infiniband";
 
 /// A file system in memory. Podman also has locks there.
 const MEMORY: &str = "/dev/shm";
@@ -57,14 +57,6 @@ const UNFIT_STORAGE: [[&str; 2]; 2] =
 
 const UNFIT_STORAGE_HINT: &str = "the file system of its state folder cannot hold images, as with \
                                   NFS: start its daemon with `--dir` on a local disk";
-
-/// Whether podman can give GPUs to containers.
-pub(super) fn knows_gpus() -> bool {
-    let is_described = |folder: &&str| {
-        fs::read_dir(folder).is_ok_and(|mut descriptions| descriptions.next().is_some())
-    };
-    DEVICES.iter().any(is_described)
-}
 
 /// Gets the image if it is not there, and enters a container of it. Returns the command for this
 /// command line. `place` is a folder of the task.
@@ -223,15 +215,31 @@ fn add_options(container: &Container, command: &mut Command) -> io::Result<()> {
     // It is already limited like the task, and uses its network.
     command.args(["--cgroups=disabled", "--network=host", "--security-opt=label=disable"]);
     command.arg("--user=0:0");
-    // 0 is no limit. Podman's default of 64 MB is too small for PyTorch's data loaders.
-    let shm_bytes = container.image.shm_bytes.unwrap_or(0);
+    // Podman's default of 64 MB is too small for PyTorch's data loaders. Without a limit it would
+    // have 0 bytes free, which vLLM and Ray compare with their need.
+    let kept = Some(container.memory_bytes).filter(|bytes| *bytes > 0);
+    let shm_bytes = container.image.shm_bytes.filter(|bytes| *bytes > 0).or(kept);
+    let shm_bytes = shm_bytes.unwrap_or_else(memory_of_node);
     command.arg(format!("--shm-size={shm_bytes}b"));
     command.args(container.gpus.iter().map(|gpu| format!("--device=nvidia.com/gpu={gpu}")));
     let caches = caches().into_iter().map(|(_, folder)| folder);
-    for folder in container.folders()?.into_iter().chain(caches) {
+    let rdma = Some(PathBuf::from(RDMA)).filter(|folder| folder.is_dir());
+    for folder in container.folders()?.into_iter().chain(caches).chain(rdma) {
         command.arg("--mount").arg(bind_option(&folder));
     }
     Ok(())
+}
+
+#[cfg(target_os = "linux")]
+fn memory_of_node() -> u64 {
+    let system = rustix::system::sysinfo();
+    system.totalram * u64::from(system.mem_unit)
+}
+
+/// Containers need Linux.
+#[cfg(not(target_os = "linux"))]
+fn memory_of_node() -> u64 {
+    0
 }
 
 /// The caches in the task's home that a container gets: their names, and their folders.

@@ -21,7 +21,7 @@ const OF_USER: [&str; 3] = [".local/bin", ".cargo/bin", ".pixi/bin"];
 pub(crate) const INSTALLER: &str = ".gpuvine-uv";
 
 /// The first version of uv that has `sync --script`.
-const UV_MIN: [u32; 3] = [0, 5, 31];
+pub(crate) const UV_MIN: [u32; 3] = [0, 5, 31];
 
 /// A program that installs packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,265 @@
+//! `gpuvine start`
+
+mod settings;
+mod takeover;
+
+use std::fs;
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::args::{self, Globals};
+use super::exit::{Exit, Failure};
+use super::invite::user;
+use super::notice::{Notice, TRY_AGAIN};
+use super::output::Printer;
+use super::service::background::{Manager, Started, group};
+use super::service::{detached, environment};
+use super::ticket::Join;
+use super::{leave, up};
+use crate::api::client::Client;
+use crate::api::{ApiError, NodeView};
+use crate::auth::Ticket;
+use crate::clock;
+use crate::config::{Options, Paths, SYSTEM_SOCKET};
+use crate::daemon::setup;
+use crate::model::time::Duration;
+
+/// How long the daemon may take to answer and to be admitted, and then to find its GPUs.
+const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    mut_args = args::from_environment,
+    after_help = "Examples:\n  gpuvine start --new --user ada      # on the first machine\n  gpuvine start --join gpuvine1...    # on the others, as `gpuvine invite` prints it\n  gpuvine start --label rack=b        # change a setting, and restart\n\nOptions of the daemon are kept in config.toml in its state folder."
+)]
+pub(crate) struct Args {
+    /// Create a mesh with this machine as its first node
+    #[arg(long, conflicts_with_all = ["join", "from"])]
+    new: bool,
+    /// With --new: make this user the owner of all jobs submitted on this machine
+    #[arg(long, value_name = "NAME", value_parser = user, requires = "new")]
+    user: Option<String>,
+    /// Join a mesh: a ticket from `gpuvine invite`, a file that contains it, or - for standard
+    /// input
+    #[arg(long, value_name = "TICKET", conflicts_with = "from")]
+    join: Option<Join>,
+    /// As root: make the node with this state folder the service of the machine
+    #[arg(long, value_name = "DIR")]
+    from: Option<PathBuf>,
+    /// Restart the daemon if it runs, for example after a change of config.toml
+    #[arg(long)]
+    restart: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The result of the command.
+#[derive(Debug, Serialize)]
+struct Running {
+    node: String,
+    name: String,
+    mesh: String,
+    dir: PathBuf,
+    socket: PathBuf,
+    manager: Manager,
+    /// Living members, with this one.
+    nodes: usize,
+}
+
+impl Args {
+    /// Reads the ticket. To be called before there are other threads.
+    pub(super) fn ticket(&mut self, printer: &Printer) -> Result<Option<Ticket>, Failure> {
+        let Some(join) = self.join.take() else { return Ok(None) };
+        join.hide();
+        if matches!(join, Join::Stdin) && std::io::stdin().is_terminal() {
+            printer.message("paste the ticket and press Enter; if nothing happens, press it again");
+        }
+        join.read(std::io::stdin()).map(Some)
+    }
+}
+
+pub(crate) async fn run(
+    args: Args,
+    ticket: Option<Ticket>,
+    globals: &Globals,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
+    let manager = Manager::find();
+    let paths = paths(globals, manager)?;
+    manager.check(&paths)?;
+    let config = up::checked(paths.clone(), args.options.clone())?;
+    // A daemon in a terminal may have the other socket.
+    let sockets = [paths.socket.clone(), globals.paths()?.socket];
+    let running = running(&sockets).await;
+    let is_member = setup::is_member(&paths);
+    if !is_member && running.is_none() {
+        refuse_taken_ports(&config.listen, &args)?;
+    }
+    let mut user = std::env::var("SUDO_USER").ok();
+    match &args.from {
+        Some(from) => user = takeover::take_over(from, &paths, printer).await?,
+        None if args.new && !is_member => drop(setup::init(&paths, args.user.clone())?),
+        None if args.new => {
+            printer.message("this machine already belongs to a mesh, and stays in it")
+        }
+        None if is_member || ticket.is_some() => {}
+        None => return Err(no_mesh(&paths)),
+    }
+    if let Some(ticket) = ticket.as_ref().filter(|_| running.is_none()) {
+        setup::join(&paths, ticket)?;
+    }
+    let is_changed = keep_settings(&args.options, &paths, printer)?;
+    let mut started = None;
+    let is_wanted = |pid| !args.restart && !is_changed && manager.has_started(&paths, pid);
+    match running {
+        Some((_, pid)) if is_wanted(pid) && ticket.is_none() => {}
+        other => {
+            let program = takeover::program_for(&paths, printer)?;
+            let mut joined = Ok(());
+            if let Some((client, _)) = other {
+                leave::stop(&client, printer).await?;
+                // The daemon had the database locked. It starts again also if this fails.
+                joined = ticket.map_or(Ok(()), |ticket| setup::join(&paths, &ticket));
+            }
+            started = Some(manager.start(&program, &paths)?);
+            joined?;
+        }
+    }
+    let warning = started.as_mut().and_then(|started| started.warning.take());
+    let running = wait(started, manager, paths.clone(), printer).await?;
+    warning.iter().for_each(|warning| printer.message(warning));
+    takeover::admit(user.as_deref(), group(&paths)?, printer);
+    printer.value(&running, words)
+}
+
+/// Without a manager, the socket is in the state folder: cron has no `XDG_RUNTIME_DIR`.
+fn paths(globals: &Globals, manager: Manager) -> Result<Paths, Failure> {
+    let paths = globals.paths()?;
+    let is_chosen = globals.socket.is_some() || paths.socket == Path::new(SYSTEM_SOCKET);
+    let paths = match manager == Manager::None && !is_chosen {
+        true => Globals { dir: Some(paths.dir), ..globals.clone() }.paths()?,
+        false => paths,
+    };
+    Ok(Paths { socket: std::path::absolute(&paths.socket)?, ..paths })
+}
+
+/// The daemon at the first of these sockets that has one, and its process id.
+async fn running(sockets: &[PathBuf]) -> Option<(Client, Option<i32>)> {
+    for client in sockets.iter().map(Client::new) {
+        if let Ok(process) = client.process().await {
+            return Some((client, process.pid));
+        }
+    }
+    None
+}
+
+/// A second daemon would use up its ticket, and then fail.
+fn refuse_taken_ports(listen: &[String], args: &Args) -> Result<(), Failure> {
+    let is_taken = |address: &&String| address.parse().is_ok_and(|it| crate::net::is_taken(&it));
+    let Some(address) = listen.iter().find(is_taken).filter(|_| args.from.is_none()) else {
+        return Ok(());
+    };
+    let hint =
+        "if it is a daemon of gpuvine, this machine is in a mesh already: see `gpuvine status`";
+    let told = format!("another program listens on {address}: choose another port with --listen");
+    Err(Failure::usage(told).hint(hint))
+}
+
+fn no_mesh(paths: &Paths) -> Failure {
+    Failure::usage(format!("{} does not belong to a mesh yet", paths.dir.display()))
+        .hint("create one with `gpuvine start --new`, or run the line that `gpuvine invite` prints")
+}
+
+/// Stores options and variables for the daemon. Returns whether something has changed.
+fn keep_settings(options: &Options, paths: &Paths, printer: &Printer) -> Result<bool, Failure> {
+    let variables = environment::keep(paths)?;
+    if !variables.is_empty() {
+        let file = environment::file(paths);
+        printer.message(&format!(
+            "the daemon keeps your {}, in {}",
+            variables.join(", "),
+            file.display()
+        ));
+    }
+    Ok(settings::keep(options, &paths.dir.join("config.toml"))? || !variables.is_empty())
+}
+
+/// Waits until the daemon is a member of its mesh.
+async fn wait(
+    mut started: Option<Started>,
+    manager: Manager,
+    paths: Paths,
+    printer: &Printer,
+) -> Result<Running, Failure> {
+    let client = Client::new(&paths.socket);
+    let until = clock::now() + ADMITTED_WITHIN;
+    let mut notice = Notice::new(printer, false);
+    let mut lacks = "the daemon has not started".to_owned();
+    let mut has_answered = false;
+    while clock::now() < until {
+        match tokio::try_join!(client.status(), client.nodes()) {
+            Ok((status, nodes)) if is_admitted(&nodes) && status.controller.is_some() => {
+                let (Paths { dir, socket }, nodes) = (paths, status.members_alive);
+                let (node, name, mesh) = (status.node, status.name, status.mesh);
+                return Ok(Running { node, name, mesh, dir, socket, manager, nodes });
+            }
+            Ok((status, _)) => {
+                has_answered = true;
+                let waits =
+                    status.notes.into_iter().find(|note| note.starts_with("not yet admitted"));
+                lacks = format!(
+                    "the daemon runs, but {}",
+                    waits.map_or_else(|| "knows no controller yet".into(), |it| format!("is {it}"))
+                );
+            }
+            Err(_) => {
+                let child = started.as_mut().and_then(|started| started.child.as_mut());
+                if child.map_or(has_answered, |child| !matches!(child.try_wait(), Ok(None))) {
+                    lacks = last_words(manager, &paths);
+                    break;
+                }
+            }
+        }
+        notice
+            .during(|| "waiting for the daemon to join its mesh".into(), sleep(TRY_AGAIN / 4))
+            .await;
+    }
+    let hint = format!("see `{}` and `gpuvine doctor`", manager.log(&paths));
+    Err(ApiError::new("not_started", lacks).hint(hint).into())
+}
+
+fn is_admitted(nodes: &[NodeView]) -> bool {
+    nodes.iter().any(|node| node.me && node.seniority.is_some())
+}
+
+/// Why a daemon has ended: the last line of its log.
+fn last_words(manager: Manager, paths: &Paths) -> String {
+    let log = match manager {
+        Manager::Systemd => {
+            let whose = if rustix::process::geteuid().is_root() { "--system" } else { "--user" };
+            let mut journal = std::process::Command::new("journalctl");
+            journal.args([whose, "--unit=gpuvine", "--lines=20", "--output=cat"]);
+            journal.output().map(|output| output.stdout)
+        }
+        _ => fs::read(detached::log(paths)),
+    };
+    let log = String::from_utf8_lossy(&log.unwrap_or_default()).into_owned();
+    let said = log.lines().rev().find_map(|line| line.strip_prefix("gpuvine: "));
+    said.map_or_else(
+        || "the daemon has ended".into(),
+        |said| format!("the daemon has ended: {said}"),
+    )
+}
+
+fn words(running: &Running) -> String {
+    let Running { name, nodes, .. } = running;
+    match nodes {
+        1 => format!("{name} runs in the background; to add a machine, run `gpuvine invite`"),
+        _ => format!(
+            "{name} runs in the background, in a mesh of {nodes} machines; see `gpuvine gpus`"
+        ),
+    }
+}

@@ -1,0 +1,218 @@
+//! Checks the driver, CUDA, and what containers need to get GPUs.
+
+use std::fs;
+use std::path::Path;
+
+use super::{Finding, Machine, output};
+use crate::config::Config;
+use crate::daemon::{inventory, probe};
+use crate::gpu::{
+    CudaError, DENIED, Device, FABRIC_NOT_READY, Findings, Mask, Query, Reading, UPDATED,
+};
+use crate::model::card::is_amd;
+use crate::model::id::NodeId;
+use crate::model::report::GpuHealth;
+use crate::model::time::Duration;
+use crate::runtime::environment::PATH;
+use crate::runtime::{cdi, find_program};
+
+/// How long CUDA may take to start. The whole check has a second more.
+const CUDA_WITHIN: Duration = Duration::from_secs(7);
+
+const RELOAD: &str = "sudo rmmod nvidia_uvm nvidia_drm nvidia_modeset nvidia; sudo nvidia-smi";
+
+pub(super) fn check(machine: &Machine) -> Vec<Finding> {
+    let config = Config { check_cuda: false, ..machine.config.clone() };
+    let reads_nvidia = ["all", "auto"].contains(&config.gpus.as_str());
+    let (reading, findings) = std::thread::scope(|scope| {
+        let tried =
+            reads_nvidia.then(|| scope.spawn(|| anyhow::Ok(probe(&config)?.run(CUDA_WITHIN)?)));
+        let read = inventory(&config, NodeId([0; 32]));
+        let reading = read.map(|mut read| read(Query { details: true, ..Query::default() }));
+        (reading.unwrap_or_default(), tried.and_then(|thread| thread.join().ok()))
+    });
+    let mut found = driver(&reading, machine);
+    let is_nvidia = |gpu: &&Device| !is_amd(&gpu.model) && gpu.health == GpuHealth::Usable;
+    let nvidia: Vec<&Device> = reading.gpus.iter().filter(is_nvidia).collect();
+    if let (Some(findings), false) = (findings, nvidia.is_empty()) {
+        found.push(match findings {
+            Ok(findings) => cuda(&findings, &nvidia, machine),
+            Err(error) => Finding::problem("CUDA", format!("cannot try it: {error:#}")),
+        });
+        found.extend(containers(&nvidia));
+        found.extend(mask(&nvidia, machine));
+    }
+    found
+}
+
+fn driver(reading: &Reading, machine: &Machine) -> Vec<Finding> {
+    let Some(first) = reading.gpus.first() else {
+        return vec![no_gpus(reading.note.as_deref(), machine)];
+    };
+    let details = &first.details;
+    let versions = details.driver_version.iter().zip(&details.cuda_version);
+    let versions: String =
+        versions.map(|(it, cuda)| format!("; driver {it}, CUDA up to {cuda}")).collect();
+    let about = match reading.gpus.len() {
+        1 => format!("{}{versions}", first.model),
+        count => format!("{count} GPUs, such as {}{versions}", first.model),
+    };
+    let broken = |gpu: &Device| {
+        // Only the daemon has seen the errors that the driver has reported since its start.
+        let of_daemon = machine.daemon.iter().flat_map(|daemon| &daemon.gpus);
+        let of_daemon =
+            of_daemon.filter(|it| it.uuid == gpu.uuid.0).filter_map(|it| it.why.as_ref());
+        let why = match &gpu.health {
+            GpuHealth::Broken(why) => why,
+            _ => of_daemon.into_iter().find(|why| why.contains("XID"))?,
+        };
+        let finding = Finding::problem("driver", format!("GPU {}: {why}", gpu.index));
+        Some(repair(why, gpu.index, machine).into_iter().fold(finding, Finding::fix))
+    };
+    [Finding::ok("driver", about)]
+        .into_iter()
+        .chain(reading.gpus.iter().filter_map(broken))
+        .collect()
+}
+
+/// The commands for a GPU that is broken for this reason.
+fn repair(why: &str, index: u32, machine: &Machine) -> Vec<String> {
+    match why {
+        DENIED => vec![open_devices()],
+        _ if why.starts_with("needs a reset") => {
+            while_drained(&format!("sudo nvidia-smi -i {index} --gpu-reset"), machine)
+        }
+        _ if why.contains("compute mode") => vec![format!("sudo nvidia-smi -i {index} -c DEFAULT")],
+        _ if why.starts_with("MIG") => {
+            while_drained(&format!("sudo nvidia-smi -i {index} -mig 0"), machine)
+        }
+        _ => vec!["sudo reboot".into()],
+    }
+}
+
+/// The daemon keeps the driver open, unless its node is drained and idle.
+fn while_drained(command: &str, machine: &Machine) -> Vec<String> {
+    let gpuvine = machine.gpuvine();
+    match machine.daemon {
+        Some(_) => {
+            let drain = format!("{gpuvine} drain    # repeat it until no job runs here");
+            vec![drain, command.to_owned(), format!("{gpuvine} undrain")]
+        }
+        None => vec![command.to_owned()],
+    }
+}
+
+fn open_devices() -> String {
+    "sudo chmod a+rw /dev/nvidia*    # for good: NVreg_DeviceFileMode=0666 in /etc/modprobe.d"
+        .into()
+}
+
+fn no_gpus(note: Option<&str>, machine: &Machine) -> Finding {
+    let Some(note) = note else { return Finding::ok("driver", "this node offers no GPUs") };
+    let problem = Finding::problem("driver", note);
+    match note {
+        UPDATED => {
+            let reload = while_drained(&format!("{RELOAD}    # or: sudo reboot"), machine);
+            reload.into_iter().fold(problem, Finding::fix)
+        }
+        _ if note.starts_with("no NVIDIA driver") && !has_nvidia_card() => {
+            Finding::ok("driver", "this machine has no GPU of NVIDIA; it can submit jobs")
+        }
+        _ if note.starts_with("no NVIDIA driver") => {
+            problem.fix("sudo ubuntu-drivers install    # Debian: sudo apt install nvidia-driver")
+        }
+        _ if note.ends_with("is not loaded") => {
+            let module = if note.contains("NVIDIA") { "nvidia" } else { "amdgpu" };
+            problem.fix(format!("sudo modprobe {module}    # if it fails, see `sudo dmesg | tail`"))
+        }
+        _ if note.starts_with("no permission") => problem.fix(open_devices()),
+        _ if note.contains("CUDA_VISIBLE_DEVICES") => problem.fix("unset CUDA_VISIBLE_DEVICES"),
+        _ => problem.fix("nvidia-smi; sudo dmesg | grep NVRM"),
+    }
+}
+
+/// Whether the PCI bus has a display controller of NVIDIA, with or without a driver.
+fn has_nvidia_card() -> bool {
+    fs::read_dir("/sys/bus/pci/devices").into_iter().flatten().flatten().any(|device| {
+        let read = |name| fs::read_to_string(device.path().join(name)).unwrap_or_default();
+        read("vendor").trim() == "0x10de" && read("class").starts_with("0x03")
+    })
+}
+
+fn cuda(findings: &Findings, gpus: &[&Device], machine: &Machine) -> Finding {
+    let user = match rustix::process::geteuid().is_root() {
+        true => "the user of tasks",
+        false => "your user",
+    };
+    let problem = |error: &CudaError| {
+        Finding::problem("CUDA", format!("it does not start as {user}: {error}"))
+    };
+    match (&findings.cuda, findings.driver.as_deref().unwrap_or_default()) {
+        (Ok(seen), known) => {
+            let is_divided = gpus.iter().any(|gpu| gpu.parent.is_some());
+            match gpus.iter().find(|gpu| !is_divided && Findings::lacks(&gpu.uuid.0, known, seen)) {
+                Some(gpu) => Finding::problem(
+                    "CUDA",
+                    format!("it does not show GPU {} to {user}", gpu.index),
+                )
+                .fix(open_devices()),
+                None => Finding::ok("CUDA", format!("it starts as {user}")),
+            }
+        }
+        (Err(error @ CudaError { code: Some(FABRIC_NOT_READY), .. }), _) => {
+            let version = gpus.iter().find_map(|gpu| gpu.details.driver_version.as_deref());
+            let branch = version.and_then(|it| it.split('.').next()).unwrap_or("VERSION");
+            Finding::problem("Fabric Manager", format!("GPUs behind an NVSwitch need it: {error}"))
+                .fix(format!("sudo apt install nvidia-fabricmanager-{branch}    # the same version as the driver"))
+                .fix("sudo systemctl enable --now nvidia-fabricmanager")
+        }
+        // CUDA_ERROR_NO_DEVICE and CUDA_ERROR_OPERATING_SYSTEM
+        (Err(error @ CudaError { code: Some(100 | 304), .. }), _) => {
+            problem(error).fix(open_devices())
+        }
+        (Err(error @ CudaError { code: None, .. }), _) if error.why.contains("libcuda") => {
+            problem(error).fix("sudo apt install libcuda1    # Ubuntu: libnvidia-compute-VERSION")
+        }
+        (Err(error), _) if !Path::new("/dev/nvidia-uvm").exists() => {
+            problem(error).fix("sudo nvidia-modprobe -u -c=0")
+        }
+        (Err(error), _) => {
+            while_drained(RELOAD, machine).into_iter().fold(problem(error), Finding::fix)
+        }
+    }
+}
+
+fn containers(gpus: &[&Device]) -> Option<Finding> {
+    let podman = find_program("podman".as_ref(), PATH.as_ref())?;
+    let uuids: Vec<String> = gpus.iter().map(|gpu| gpu.uuid.0.clone()).collect();
+    Some(match cdi::devices(&cdi::FOLDERS, &podman, &uuids) {
+        Ok(_) => Finding::ok("CDI", "podman can give the GPUs to containers"),
+        Err(cdi::Problem { why, fix }) => {
+            let finding =
+                Finding::warning("CDI", format!("jobs with --image get no GPUs here: {why}"));
+            match output("nvidia-ctk", &["--version"]) {
+                Some(_) => finding.fix(fix),
+                None => finding
+                    .fix("sudo apt install nvidia-container-toolkit    # from NVIDIA's repository")
+                    .fix(fix),
+            }
+        }
+    })
+}
+
+/// An index means another GPU after a start at which one has failed.
+fn mask(gpus: &[&Device], machine: &Machine) -> Option<Finding> {
+    let value = std::env::var("CUDA_VISIBLE_DEVICES").ok();
+    let uuids: Vec<&str> = gpus.iter().map(|gpu| gpu.uuid.0.as_str()).collect();
+    Mask::new(value.as_deref()).has_indices().then(|| {
+        Finding::warning(
+            "GPU mask",
+            "CUDA_VISIBLE_DEVICES has indices, which change if a GPU fails",
+        )
+        .fix(format!(
+            "CUDA_VISIBLE_DEVICES={} {} start",
+            uuids.join(","),
+            machine.gpuvine()
+        ))
+    })
+}

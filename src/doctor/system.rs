@@ -1,0 +1,229 @@
+//! Checks what tasks need of the system: namespaces, limits, a disk, and other programs.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use rustix::process::{Resource, geteuid, getrlimit};
+
+use super::{Finding, Machine, block_on, output};
+use crate::config::machine::is_on_nfs;
+use crate::daemon::{NOT_ISOLATED, explain_isolation};
+use crate::runtime::environment::PATH;
+use crate::runtime::{ControlGroups, Space, SupervisorPool, UV_MIN, find_program};
+
+/// With less, one environment with PyTorch and a few checkpoints may not fit.
+const FREE_MIN: u64 = 20 << 30;
+
+/// With a lower limit on locked memory, InfiniBand fails.
+const LOCKED_MIN: u64 = 1 << 30;
+
+/// Other programs: their name, the oldest version that works, what needs them, and how to get them.
+const PROGRAMS: [(&str, &[u32], &str, &str); 4] = [
+    (
+        "uv",
+        &UV_MIN,
+        "Python packages, unless the submitter's machine can send it",
+        "sudo pipx install --global --force uv",
+    ),
+    ("git", &[], "the commit of a project, and packages from repositories", "sudo apt install git"),
+    ("curl", &[], "--data with a URL", "sudo apt install curl"),
+    ("podman", &[4, 1], "--image", "sudo apt install podman    # Debian 12, Ubuntu 24.04 or later"),
+];
+
+pub(super) fn state_folder(machine: &Machine) -> Vec<Finding> {
+    if machine.is_of_other_user() {
+        return Vec::new();
+    }
+    let dir = &machine.config.paths.dir;
+    let existing = dir.ancestors().find(|folder| folder.exists()).unwrap_or(dir);
+    disk(dir, is_on_nfs(existing), Space::of(existing).ok(), &machine.gpuvine())
+}
+
+fn disk(dir: &Path, is_on_nfs: bool, space: Option<Space>, gpuvine: &str) -> Vec<Finding> {
+    let name = dir.display();
+    let folder = match is_on_nfs {
+        false => Finding::ok("state folder", format!("{name} is not on NFS")),
+        true => {
+            let why =
+                format!("{name} is on NFS: other machines see it, and podman cannot store images");
+            Finding::warning("state folder", why)
+                .fix(format!(
+                    "{gpuvine} leave; mv {name} /var/tmp/gpuvine-$USER    # or another local disk"
+                ))
+                .fix("export GPUVINE_DIR=/var/tmp/gpuvine-$USER; gpuvine start")
+        }
+    };
+    let free_up =
+        format!("{gpuvine} start --keep-for 1d    # or see what is large: du -sh {name}/*");
+    let disk = space.map(|space| match space {
+        _ if space.is_full(false) => {
+            Finding::problem("disk", format!("{space}: the node takes no jobs")).fix(free_up)
+        }
+        _ if space.free < FREE_MIN => {
+            Finding::warning("disk", format!("only {space}")).fix(free_up)
+        }
+        _ => Finding::ok("disk", space.to_string()),
+    });
+    [folder].into_iter().chain(disk).collect()
+}
+
+pub(super) fn namespaces(machine: &Machine) -> Vec<Finding> {
+    // A service may have other rights than this shell.
+    let note =
+        machine.daemon.as_ref().map(|daemon| daemon.node.gpus_note.clone().unwrap_or_default());
+    let part = |start: &str| {
+        let rest = &note.as_ref()?[note.as_ref()?.find(start)?..];
+        rest.split("; run `gpuvine doctor`").next().map(str::to_owned)
+    };
+    let why = if note.is_some() { part(NOT_ISOLATED) } else { try_namespaces().err() };
+    let Some(why) = why else {
+        let shared = part("users share").map(|why| match why.contains("nft is missing") {
+            true => Finding::warning("users", why)
+                .fix(format!("sudo apt install nftables && {} start --restart", machine.gpuvine())),
+            false => Finding::warning("users", why),
+        });
+        return [Finding::ok("namespaces", "tasks are isolated")]
+            .into_iter()
+            .chain(shared)
+            .collect();
+    };
+    let finding = match why.contains("AppArmor") {
+        true => {
+            let program = std::env::current_exe().unwrap_or_default();
+            let profile = format!(
+                "abi <abi/4.0>, profile gpuvine-{} \"{}\" flags=(unconfined) {{ userns, }}",
+                geteuid().as_raw(),
+                program.display()
+            );
+            let profile = shlex::try_quote(&profile).unwrap_or_default().into_owned();
+            let file = format!("/etc/apparmor.d/gpuvine-{}", geteuid().as_raw());
+            Finding::problem("AppArmor", why).fix(format!("echo {profile} | sudo tee {file} && sudo apparmor_parser -r {file}"))
+        }
+        false if geteuid().is_root() || Path::new("/.dockerenv").exists() => Finding::warning("namespaces", why)
+            .fix("docker run --cap-add SYS_ADMIN --security-opt apparmor=unconfined ...    # in a container"),
+        false => Finding::problem("namespaces", why)
+            .fix("sudo sysctl user.max_user_namespaces=65536 kernel.unprivileged_userns_clone=1"),
+    };
+    let restart = machine.daemon.as_ref().map(|_| format!("{} start --restart", machine.gpuvine()));
+    let removes_ipc = machine.config.owner_accounts.then(|| {
+        Finding::warning(
+            "shared memory",
+            "without namespaces, a logout deletes that of the user's tasks",
+        )
+        .fix("echo RemoveIPC=no | sudo tee -a /etc/systemd/logind.conf")
+    });
+    [restart.into_iter().fold(finding, Finding::fix)].into_iter().chain(removes_ipc).collect()
+}
+
+/// Lets a supervisor set up the namespaces of a task, in an empty folder.
+fn try_namespaces() -> Result<(), String> {
+    let folder =
+        std::env::temp_dir().join(format!("gpuvine-doctor-{:016x}", rand::random::<u64>()));
+    let tasks = folder.join("tasks");
+    let tried = async {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&tasks)?;
+        let supervisors = SupervisorPool::new(std::env::current_exe()?, tasks.clone());
+        supervisors.isolate(vec![folder.clone()]).await
+    };
+    let tried = block_on(tried).unwrap_or(Ok(()));
+    let _ = fs::remove_dir_all(&folder);
+    tried.map_err(|error| format!("tasks would not be isolated: {}", explain_isolation(&error)))
+}
+
+pub(super) fn limits(machine: &Machine) -> Vec<Finding> {
+    let missing: Vec<String> = match &machine.daemon {
+        Some(daemon) => daemon.node.not_enforced.clone(),
+        None => ControlGroups::find().enforced().missing().map(str::to_owned).collect(),
+    };
+    let missing: Vec<String> = missing.into_iter().filter(|name| name != "GPUs").collect();
+    let groups = match geteuid().is_root() || machine.is_of_other_user() {
+        _ if missing.is_empty() => {
+            Finding::ok("control groups", "they limit CPUs, memory and processes")
+        }
+        is_root => {
+            let finding = Finding::warning(
+                "control groups",
+                format!("tasks have no limit on: {}", missing.join(", ")),
+            );
+            match is_root {
+                true => finding.fix("sudo mount -t cgroup2 none /sys/fs/cgroup    # a container needs --privileged"),
+                false => finding
+                    .fix("sudo systemctl edit user@.service    # add [Service] and Delegate=cpu memory pids")
+                    .fix(format!("{} start    # a daemon in a shell has no control group of its own", machine.gpuvine())),
+            }
+        }
+    };
+    let locked = getrlimit(Resource::Memlock).maximum.filter(|bytes| *bytes < LOCKED_MIN);
+    let locked = locked.filter(|_| !geteuid().is_root() && Path::new("/dev/infiniband").is_dir());
+    let locked = locked.map(|bytes| {
+        Finding::warning("locked memory", format!("InfiniBand needs more than {} MiB", bytes >> 20))
+            .fix("echo '* - memlock unlimited' | sudo tee /etc/security/limits.d/memlock.conf")
+            .fix("sudo systemctl edit user@.service    # add [Service] and LimitMEMLOCK=infinity")
+    });
+    [groups].into_iter().chain(locked).collect()
+}
+
+pub(super) fn programs(machine: &Machine) -> Vec<Finding> {
+    let of_tasks = machine.config.task_env.get("PATH").map_or(PATH, String::as_str);
+    let own = std::env::var_os("PATH").unwrap_or_default();
+    let home = std::env::home_dir().filter(|_| !geteuid().is_root()).unwrap_or_default();
+    // Tasks find the uv of a user's own daemon there, too.
+    let of_user = [".local/bin", ".cargo/bin"].map(|folder| home.join(folder));
+    let find = |name: &str| {
+        let mut of_user = of_user.iter().filter(|_| name == "uv");
+        find_program(name.as_ref(), of_tasks.as_ref())
+            .or_else(|| of_user.find_map(|folder| find_program(name.as_ref(), folder.as_os_str())))
+    };
+    let wanted = if cfg!(target_os = "linux") { &PROGRAMS[..] } else { &[] };
+    let mut found: Vec<Finding> = wanted.iter().map(|it| program(it, find(it.0))).collect();
+    // The images of rented containers have their tools outside of the usual folders.
+    let only_here = ["nvcc", "python3"].into_iter().filter(|name| find(name).is_none());
+    let mut only_here = only_here.filter_map(|name| find_program(name.as_ref(), &own));
+    if let Some(file) = only_here.next().filter(|_| !wanted.is_empty()) {
+        let folder = file.parent().unwrap_or(&file).display();
+        let settings = machine.config.paths.dir.join("config.toml");
+        let finding = Finding::warning("PATH", format!("tasks do not find {}", file.display()));
+        let line = format!("task_env = {{ PATH = \"{folder}:{of_tasks}\" }}");
+        found.push(
+            finding.fix(format!("${{EDITOR:-nano}} {}    # add: {line}", settings.display())),
+        );
+    }
+    found
+}
+
+fn program(
+    &(name, oldest, purpose, get): &(&'static str, &[u32], &str, &str),
+    file: Option<PathBuf>,
+) -> Finding {
+    let Some(said) = file.and_then(|file| output(file, &["--version"])) else {
+        return Finding::warning(name, format!("tasks do not find it; it is needed for {purpose}"))
+            .fix(get);
+    };
+    let is_version = |word: &&str| word.starts_with(|c: char| c.is_ascii_digit());
+    let version = said.split_whitespace().find(is_version).unwrap_or("of unknown version");
+    let parts: Vec<u32> =
+        version.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect();
+    if parts.is_empty() || parts[..] >= *oldest {
+        return Finding::ok(name, version);
+    }
+    let oldest: Vec<String> = oldest.iter().map(u32::to_string).collect();
+    Finding::warning(
+        name,
+        format!("{version} is older than {}, which is needed for {purpose}", oldest.join(".")),
+    )
+    .fix(get)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::State;
+
+    #[test]
+    fn a_state_folder_on_nfs_is_named_with_the_commands_that_move_it() {
+        let found = disk(Path::new("/home/ada/state"), true, None, "gpuvine").remove(0);
+        assert_eq!(found.state, State::Warning);
+        assert!(found.fix[0].contains("mv /home/ada/state /var/tmp/"), "{found:?}");
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides when CUDA is probed, and takes the GPUs away on which it does not work.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::time::SystemTime;
+
+use super::probe::{Findings, Probe};
+use super::{Device, Query};
+use crate::clock;
+use crate::model::report::GpuHealth;
+use crate::model::time::{Duration, Instant};
+
+/// Time between two probes while all GPUs work, while one does not, and then if a user asks.
+const EVERY: Duration = Duration::from_mins(5);
+const EVERY_WHILE_BROKEN: Duration = Duration::from_secs(25);
+const EVERY_WHEN_ASKED: Duration = Duration::from_secs(1);
+
+/// How long a read waits for a probe that it needs. After 10 s its driver would count as hung.
+const PATIENCE: Duration = Duration::from_secs(7);
+
+/// How long a probe may take. CUDA starts slowly on machines with many GPUs.
+const ENDS_WITHIN: Duration = Duration::from_mins(2);
+
+/// Probes CUDA from time to time.
+#[derive(Debug)]
+pub(super) struct Checker {
+    probe: Probe,
+    running: Option<Receiver<Findings>>,
+    /// When the last probe was started.
+    started: Instant,
+    /// Whether a probe has to start as soon as none runs.
+    is_needed: bool,
+    stamp: Option<SystemTime>,
+    findings: Option<Findings>,
+}
+
+impl Checker {
+    pub(super) fn new(probe: Probe) -> Self {
+        let stamp = probe.stamp();
+        Self {
+            probe,
+            running: None,
+            started: Instant::ZERO,
+            is_needed: true,
+            stamp,
+            findings: None,
+        }
+    }
+
+    /// The driver may be another one from now on. No GPU is offered before the next probe.
+    pub(super) fn forget(&mut self) {
+        self.findings = None;
+        self.running = None;
+        self.is_needed = true;
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Starts a probe if one is due, and waits for it if it is needed now. Returns findings that
+    /// are new. `is_broken` says whether a GPU was broken at the last read.
+    pub(super) fn update(&mut self, query: Query, is_broken: bool) -> Option<&Findings> {
+        if query.is_idle && self.findings.is_some() {
+            return None;
+        }
+        let stamp = self.probe.stamp();
+        self.is_needed |= query.checks_cuda || std::mem::replace(&mut self.stamp, stamp) != stamp;
+        let until = clock::now() + if self.is_needed { PATIENCE } else { Duration::ZERO };
+        let mut is_new = self.receive(until);
+        let every = match (is_broken, query.details) {
+            (false, _) => EVERY,
+            (true, false) => EVERY_WHILE_BROKEN,
+            (true, true) => EVERY_WHEN_ASKED,
+        };
+        let is_due = self.findings.is_none() || clock::now().since(self.started) >= every;
+        if self.running.is_none() && (self.is_needed || is_due) {
+            self.start();
+            is_new |= self.receive(until);
+        }
+        self.findings.as_ref().filter(|_| is_new)
+    }
+
+    fn start(&mut self) {
+        let (send, received) = sync_channel(1);
+        let probe = self.probe.clone();
+        // If no thread starts, the channel closes, and a later read tries again.
+        let _ = std::thread::Builder::new().name("probe".into()).spawn(move || {
+            match probe.run(ENDS_WITHIN) {
+                Ok(findings) => drop(send.send(findings)),
+                Err(error) => tracing::warn!(%error, "cannot check whether CUDA works"),
+            }
+        });
+        self.running = Some(received);
+        self.started = clock::now();
+        self.is_needed = false;
+    }
+
+    /// Waits for the running probe. Returns whether it has findings.
+    fn receive(&mut self, until: Instant) -> bool {
+        let Some(running) = &self.running else { return false };
+        let received = running.recv_timeout(until.since(clock::now()));
+        if received != Err(RecvTimeoutError::Timeout) {
+            self.running = None;
+        }
+        received.map(|findings| self.findings = Some(findings)).is_ok()
+    }
+
+    /// Marks the GPUs as broken on which a new program could not use CUDA.
+    pub(super) fn judge(&self, devices: &mut [Device]) {
+        // With MIG, CUDA shows a process only one slice and no other GPU.
+        let can_compare = devices.iter().all(|device| device.parent.is_none());
+        for device in devices.iter_mut().filter(|device| device.health == GpuHealth::Usable) {
+            let uuid = &device.uuid.0;
+            let why = match &self.findings {
+                None => "it is not known yet whether CUDA works".to_owned(),
+                Some(Findings { driver: Err(why), .. }) => why.clone(),
+                Some(Findings { cuda: Err(error), .. }) => {
+                    format!("CUDA does not start ({error}): run `gpuvine doctor` on its node")
+                }
+                Some(Findings { driver: Ok(known), cuda: Ok(seen), .. })
+                    if can_compare && Findings::lacks(uuid, known, seen) =>
+                {
+                    "CUDA does not show it to tasks: run `gpuvine doctor` on its node".to_owned()
+                }
+                Some(_) => continue,
+            };
+            device.health = GpuHealth::Broken(why);
+            device.lacks_cuda = self.findings.is_some();
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Finds out in a new process whether programs can use CUDA.
+//!
+//! The daemon's own NVML cannot tell. The kernel compares the versions of driver and library only
+//! when a process opens it, and CUDA needs more than NVML does: `nvidia-uvm`, the Fabric Manager,
+//! and device files that the user of a task may open.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::mpsc::sync_channel;
+
+use serde::{Deserialize, Serialize};
+
+use super::cuda::{self, Cuda, CudaError};
+use super::nvml::working_gpus;
+use crate::model::time::Duration;
+
+/// First argument that makes this program a probe. The second is an [`Order`] in JSON.
+pub(crate) const PROBE: &str = "__probe";
+
+/// What a probe does.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Order {
+    /// The setting `nvml_library`.
+    pub(crate) nvml: Option<PathBuf>,
+    /// The user that tries CUDA, if the probe starts as root.
+    pub(crate) user: Option<UserIds>,
+    /// Whether it runs as a job: it uses the memory of each GPU, and keeps them until its standard
+    /// input ends.
+    pub(crate) allocates: bool,
+}
+
+/// The ids with which tasks run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UserIds {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) groups: Vec<u32>,
+}
+
+/// What a probe prints, as one line of JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Findings {
+    /// The UUIDs of the GPUs that NVML can open, or why it fails. In a job, those that it was
+    /// given.
+    pub(crate) driver: Result<Vec<String>, String>,
+    /// The UUIDs of the GPUs that CUDA sees.
+    pub(crate) cuda: Result<Vec<String>, CudaError>,
+    /// Whether NCCL connects the GPUs, if that was tried.
+    #[serde(default)]
+    pub(crate) nccl: Option<Result<(), CudaError>>,
+}
+
+impl Findings {
+    /// Whether CUDA has not `seen` a GPU that is `known` to the driver. If it reports a UUID that
+    /// the driver does not have, the two name GPUs differently here, and nothing follows from their
+    /// lists.
+    pub(crate) fn lacks(uuid: &String, known: &[String], seen: &[String]) -> bool {
+        known.contains(uuid) && !seen.contains(uuid) && seen.iter().all(|it| known.contains(it))
+    }
+
+    fn failed(why: String) -> Self {
+        Self { driver: Ok(Vec::new()), cuda: Err(CudaError::new(why)), nccl: None }
+    }
+}
+
+/// How the probes of a machine are started.
+#[derive(Clone, Debug)]
+pub(crate) struct Probe {
+    /// This program.
+    pub(crate) program: PathBuf,
+    pub(crate) order: Order,
+    /// The `LD_LIBRARY_PATH` that the node gives to tasks.
+    pub(crate) library_path: Option<String>,
+}
+
+impl Probe {
+    /// Runs a probe, and kills it if it takes longer than `patience`.
+    ///
+    /// # Errors
+    /// If no process can be started. That says nothing about the GPUs.
+    pub(crate) fn run(&self, patience: Duration) -> io::Result<Findings> {
+        let of_tasks = self.library_path.iter().flat_map(std::env::split_paths);
+        let own = std::env::var_os("LD_LIBRARY_PATH");
+        let folders = of_tasks.chain(own.iter().flat_map(std::env::split_paths));
+        let mut command = Command::new(&self.program);
+        command.arg0("gpuvine").arg(PROBE).arg(serde_json::to_string(&self.order)?).env_clear();
+        command.env("LD_LIBRARY_PATH", std::env::join_paths(folders).unwrap_or_default());
+        command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        // Ctrl-C in the daemon's terminal must not look like a failure of CUDA.
+        command.current_dir("/").process_group(0).stdin(Stdio::null()).stderr(Stdio::null());
+        let mut child = command.stdout(Stdio::piped()).spawn()?;
+        let output = child.stdout.take().map(BufReader::new);
+        let (send, received) = sync_channel(1);
+        std::thread::Builder::new().spawn(move || {
+            let mut lines = output.into_iter().flat_map(BufReader::lines).map_while(Result::ok);
+            // The receiver is gone after a timeout.
+            let _ = send.send(lines.find_map(|line| serde_json::from_str(&line).ok()));
+        })?;
+        let findings = match received.recv_timeout(patience) {
+            Ok(findings) => findings.unwrap_or_else(|| Findings::failed("it crashes".into())),
+            Err(_) => Findings::failed(format!("no answer within {} s", patience.as_secs())),
+        };
+        let _ = child.kill();
+        // A process that hangs in the driver may never end.
+        std::thread::Builder::new().spawn(move || child.wait())?;
+        Ok(findings)
+    }
+
+    /// Changes when a package of the driver is installed.
+    pub(super) fn stamp(&self) -> Option<std::time::SystemTime> {
+        let file = self.order.nvml.as_deref().unwrap_or_else(|| Path::new("/etc/ld.so.cache"));
+        file.metadata().and_then(|found| found.modified()).ok()
+    }
+}
+
+/// Runs as a probe.
+pub(crate) fn probe_main(arguments: &[OsString]) -> ExitCode {
+    let order = arguments.first().and_then(|it| serde_json::from_str(it.to_str()?).ok());
+    let Some(order): Option<Order> = order else { return ExitCode::from(2) };
+    let nvml = order.nvml.as_deref();
+    let driver = if order.allocates { Ok(given_gpus()) } else { working_gpus(nvml) };
+    // Its code must stay loaded while its threads run.
+    let library = Cuda::load(nvml).map(|library| &*Box::leak(Box::new(library)));
+    let cuda = library.and_then(|library| {
+        let changed = order.user.as_ref().map_or(Ok(()), become_user);
+        changed.map_err(|error| CudaError::new(format!("cannot run as its user: {error}")))?;
+        let gpus = library.start()?;
+        if order.allocates {
+            (0..).zip(&gpus).try_for_each(|(ordinal, _)| library.allocate(ordinal))?;
+        }
+        Ok(gpus)
+    });
+    let count = cuda.as_ref().map_or(0, Vec::len);
+    let nccl = (order.allocates && count > 1).then(|| cuda::connect(count, nvml)).flatten();
+    let line = serde_json::to_string(&Findings { driver, cuda, nccl }).unwrap_or_default();
+    if writeln!(io::stdout(), "{line}").is_ok() && order.allocates {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    }
+    ExitCode::SUCCESS
+}
+
+fn given_gpus() -> Vec<String> {
+    let list = std::env::var("GPUVINE_GPUS").unwrap_or_default();
+    list.split(',').filter(|uuid| !uuid.is_empty()).map(str::to_owned).collect()
+}
+
+fn become_user(user: &UserIds) -> nix::Result<()> {
+    use nix::unistd::{Gid, Uid, setgid, setuid};
+
+    #[cfg(target_os = "linux")]
+    nix::unistd::setgroups(&user.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+    setgid(Gid::from_raw(user.gid))?;
+    setuid(Uid::from_raw(user.uid))
+}

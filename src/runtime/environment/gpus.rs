@@ -1,0 +1,118 @@
+//! The variables that say which GPUs a task has.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use super::{Variable, pair};
+use crate::model::filter::Capability;
+use crate::model::id::GpuUuid;
+
+/// The variable with the lowest compute capability of a task's GPUs, such as `8.6`.
+pub(in crate::runtime) const CAPABILITY: &str = "GPUVINE_GPU_CAPABILITY";
+
+/// What a node knows of the GPUs of a task, and of its others.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GpuFacts {
+    /// The device files of the task's GPUs. `None` if those of other GPUs are not hidden.
+    pub(crate) files: Option<Vec<PathBuf>>,
+    /// The lowest compute capability of the task's GPUs; 0 if one does not report it.
+    pub(crate) capability: Option<u16>,
+    /// The node's GPUs of AMD, if it offers those of NVIDIA, too.
+    pub(crate) amd_beside_nvidia: Option<BTreeSet<GpuUuid>>,
+    /// Whether a GPU of the node is broken, so that CUDA may count the others differently.
+    pub(crate) has_gap: bool,
+}
+
+/// A GPU with its index in PCI bus order.
+type Gpu = (GpuUuid, u32);
+
+/// `share_bytes` is what the task may use of each GPU, if others share them.
+pub(super) fn variables(gpus: &[Gpu], facts: &GpuFacts, share_bytes: Option<u64>) -> Vec<Variable> {
+    let is_amd = |gpu: &Gpu| facts.amd_beside_nvidia.as_ref().is_some_and(|it| it.contains(&gpu.0));
+    let (amd, others): (Vec<Gpu>, Vec<Gpu>) = gpus.iter().cloned().partition(is_amd);
+    let hides_others = facts.files.as_ref().is_some_and(|files| !files.is_empty());
+    let visible = match &others[..] {
+        [] => NONE.to_owned(),
+        gpus if gpus.iter().any(|(uuid, _)| uuid.is_slice()) => uuids(gpus),
+        // Some programs do not understand UUIDs. CUDA counts only the GPUs that it can open.
+        gpus if hides_others => join(0..gpus.len()),
+        gpus if facts.has_gap => uuids(gpus),
+        gpus => indices(gpus),
+    };
+    let for_containers = if others.is_empty() { "void".to_owned() } else { uuids(&others) };
+    let mut variables = vec![
+        // HIP reads it, too, for AMD GPUs. If HIP_VISIBLE_DEVICES were set, programs that divide
+        // the GPUs among their workers with this variable would not work there.
+        pair("CUDA_VISIBLE_DEVICES", &visible),
+        pair("CUDA_DEVICE_ORDER", "PCI_BUS_ID"),
+        pair("NVIDIA_VISIBLE_DEVICES", &for_containers),
+        pair("GPUVINE_GPUS", &uuids(gpus)),
+        pair("GPUVINE_GPU_COUNT", &gpus.len()),
+        pair("SLURM_GPUS_ON_NODE", &gpus.len()),
+        pair("SLURM_JOB_GPUS", &indices(gpus)),
+    ];
+    if facts.amd_beside_nvidia.is_some() && !gpus.is_empty() && !hides_others {
+        // Each maker counts its own from 0, so one variable cannot serve both.
+        let visible = if amd.is_empty() { NONE.to_owned() } else { indices(&amd) };
+        variables.push(pair("HIP_VISIBLE_DEVICES", &visible));
+    }
+    let capability = facts.capability.filter(|number| *number > 0);
+    variables.extend(capability.map(|number| pair(CAPABILITY, &Capability(number))));
+    if let Some(bytes) = share_bytes {
+        // CUDA obeys it if NVIDIA's MPS runs. It counts the visible devices from 0.
+        let limits = join((0..gpus.len()).map(|device| format!("{device}={}M", bytes >> 20)));
+        variables.push(pair("CUDA_MPS_PINNED_DEVICE_MEM_LIMIT", &limits));
+        variables.push(pair("GPUVINE_GPU_MEMORY_BYTES", &bytes));
+    }
+    variables
+}
+
+/// Programs interpret an empty list differently. No device has this index.
+const NONE: &str = "-1";
+
+fn uuids(gpus: &[Gpu]) -> String {
+    join(gpus.iter().map(|(uuid, _)| uuid))
+}
+
+fn indices(gpus: &[Gpu]) -> String {
+    let mut indices: Vec<u32> = gpus.iter().map(|(_, index)| *index).collect();
+    indices.sort_unstable();
+    join(indices)
+}
+
+fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The values of the variables that choose GPUs for CUDA and for HIP.
+    fn visible(uuid: &str, facts: &GpuFacts) -> String {
+        let variables = variables(&[(GpuUuid(uuid.into()), 2)], facts, None);
+        let values = ["CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"].map(|name| {
+            let found = variables.iter().find(|it| it.0 == name.as_bytes());
+            found.map_or("unset", |it| str::from_utf8(&it.1).unwrap())
+        });
+        values.join(" ")
+    }
+
+    #[test]
+    fn an_index_is_given_only_while_it_means_the_same_to_cuda() {
+        let open = GpuFacts::default();
+        assert_eq!(visible("GPU-a", &open), "2 unset");
+        let broken = GpuFacts { has_gap: true, ..open };
+        assert_eq!(visible("GPU-a", &broken), "GPU-a unset");
+        let hidden = GpuFacts { files: Some(vec!["/dev/nvidia2".into()]), ..broken };
+        assert_eq!(visible("GPU-a", &hidden), "0 unset");
+    }
+
+    #[test]
+    fn on_a_node_with_both_makers_a_task_sees_no_gpu_of_the_other() {
+        let amd_beside_nvidia = Some([GpuUuid("GPU-amd".into())].into());
+        let facts = GpuFacts { amd_beside_nvidia, ..GpuFacts::default() };
+        assert_eq!(visible("GPU-amd", &facts), "-1 2");
+        assert_eq!(visible("GPU-nvidia", &facts), "2 -1");
+    }
+}

@@ -1,0 +1,147 @@
+//! Checks the files that describe NVIDIA's GPUs for podman (CDI).
+//!
+//! podman says only "unresolvable CDI devices" about a file that it cannot read, and fails like a
+//! wrong image if a file names libraries that are gone.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+/// Where podman looks for them. A device in a later folder replaces one in an earlier folder.
+pub(crate) const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+
+/// The one device of WSL, which stands for all GPUs.
+pub(super) const ALL: &str = "all";
+
+const GENERATE: &str = "sudo nvidia-ctk cdi generate";
+
+/// Why podman cannot give GPUs to a container.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    pub(crate) why: String,
+    /// The command that fixes it.
+    pub(crate) fix: String,
+}
+
+/// One file.
+struct Description {
+    file: PathBuf,
+    text: String,
+}
+
+impl Description {
+    /// The values of a key, wherever it is. `nvidia-ctk` writes YAML and JSON without nested
+    /// quotes, and no path of a driver has a space.
+    fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        let words = || {
+            let words = self.text.split(|c: char| c.is_whitespace() || "\"',:{}[]".contains(c));
+            words.filter(|word| !word.is_empty())
+        };
+        words().zip(words().skip(1)).filter(move |(word, _)| *word == key).map(|(_, value)| value)
+    }
+
+    fn problem(&self, why: &str, options: &str) -> Problem {
+        let file = self.file.display();
+        Problem {
+            why: format!("{file} {why}"),
+            fix: format!("{GENERATE} {options}--output={file}"),
+        }
+    }
+}
+
+/// The names by which podman knows these GPUs.
+///
+/// # Errors
+/// If it would not find one of them, or could not start a container with it.
+pub(crate) fn devices(
+    folders: &[impl AsRef<Path>],
+    podman: &Path,
+    gpus: &[String],
+) -> Result<Vec<String>, Problem> {
+    let files = folders.iter().rev().flat_map(fs::read_dir).flatten().flatten();
+    let files = files.map(|entry| entry.path());
+    let all: Vec<Description> = files
+        .filter(|file| file.extension().is_some_and(|end| end == "yaml" || end == "json"))
+        .filter_map(|file| Some(Description { text: fs::read_to_string(&file).ok()?, file }))
+        .filter(|it| it.values("kind").any(|kind| kind == "nvidia.com/gpu"))
+        .collect();
+    let mut names = Vec::new();
+    for gpu in gpus {
+        let name_in = |it: &Description| match it.values("name").all(|name| name == ALL) {
+            true => Some(ALL.to_owned()),
+            false => it.values("name").any(|name| name == gpu).then(|| gpu.clone()),
+        };
+        let mut naming = all.iter().filter_map(|it| Some((it, name_in(it)?))).peekable();
+        let Some((first, _)) = naming.peek() else { return Err(missing(all.first(), gpu)) };
+        let too_new = "has a version of CDI that podman reads only from version 5";
+        let too_new = first.problem(too_new, "--feature-flag no-additional-gids-for-device-nodes ");
+        let (used, name) = naming.find(|(it, _)| can_read(podman, it)).ok_or(too_new)?;
+        if let Some(gone) = used.values("hostPath").find(|path| !Path::new(path).exists()) {
+            return Err(used.problem(&format!("is from another driver: {gone} is gone"), ""));
+        }
+        names.push(name);
+    }
+    names.dedup();
+    Ok(names)
+}
+
+fn missing(first: Option<&Description>, gpu: &str) -> Problem {
+    match first {
+        Some(first) => {
+            first.problem(&format!("does not name {gpu}"), "--device-name-strategy=uuid ")
+        }
+        None => Problem {
+            why: "its GPUs are not described for containers".into(),
+            fix: format!("{GENERATE} --output=/etc/cdi/nvidia.yaml"),
+        },
+    }
+}
+
+/// podman 4 rejects a whole file with the field `additionalGids` of CDI 0.7.
+fn can_read(podman: &Path, description: &Description) -> bool {
+    let major = || {
+        let said = Command::new(podman).arg("--version").stdin(Stdio::null()).output().ok()?.stdout;
+        String::from_utf8(said).ok()?.split_whitespace().nth(2)?.split('.').next()?.parse().ok()
+    };
+    description.values("additionalGids").next().is_none() || major().is_none_or(|it: u32| it >= 5)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    const YAML: &str = "cdiVersion: 0.5.0\nkind: nvidia.com/gpu\ndevices:\n- name: \"0\"\n\
+                        - name: GPU-a\n- name: all\ncontainerEdits:\n  mounts:\n  - hostPath: /bin/sh\n";
+
+    fn look(files: &[(&str, &str)]) -> Result<Vec<String>, Problem> {
+        let root = tempfile::tempdir().unwrap();
+        let folders = ["etc", "run"].map(|name| root.path().join(name));
+        folders.iter().for_each(|folder| fs::create_dir(folder).unwrap());
+        files.iter().for_each(|(name, text)| fs::write(root.path().join(name), text).unwrap());
+        // It prints no version, so it counts as new enough.
+        symlink("/bin/sh", root.path().join("podman")).unwrap();
+        devices(&folders, &root.path().join("podman"), &["GPU-a".into()])
+    }
+
+    #[test]
+    fn a_gpu_has_its_uuid_or_under_wsl_the_only_name() {
+        assert_eq!(look(&[("etc/nvidia.yaml", YAML)]).unwrap(), ["GPU-a"]);
+        let wsl = r#"{"kind":"nvidia.com/gpu","devices":[{"name":"all"}]}"#;
+        assert_eq!(look(&[("etc/nvidia.json", wsl)]).unwrap(), ["all"]);
+    }
+
+    #[test]
+    fn what_keeps_podman_from_a_gpu_is_named_with_its_file() {
+        let why = |files: &[_]| look(files).unwrap_err().why;
+        assert!(why(&[("etc/other.yaml", "kind: amd.com/gpu")]).contains("not described"));
+        assert!(why(&[("etc/a.yaml", &YAML.replace("GPU-a", "1"))]).ends_with("name GPU-a"));
+        let stale = YAML.replace("/bin/sh", "/usr/lib/libcuda.so.535.54");
+        let problem = look(&[("etc/nvidia.yaml", &stale)]).unwrap_err();
+        assert!(problem.why.ends_with("libcuda.so.535.54 is gone"), "{problem:?}");
+        assert!(problem.fix.ends_with("etc/nvidia.yaml"), "{problem:?}");
+        // The toolkit keeps its own file up to date, and podman prefers that one.
+        assert!(look(&[("etc/nvidia.yaml", &stale), ("run/nvidia.yaml", YAML)]).is_ok());
+    }
+}
