@@ -101,9 +101,13 @@ pub(crate) async fn run(
     let mut user = std::env::var("SUDO_USER").ok();
     match &args.from {
         Some(from) => user = takeover::take_over(from, &paths, printer).await?,
-        None if args.new && !is_member => drop(setup::init(&paths, args.user.clone())?),
+        None if args.new && !is_member => {
+            setup::init(&paths, args.user.clone())?;
+            let key = paths.mesh_key();
+            printer.message(&format!("created a mesh; back up its secret key, {}", key.display()));
+        }
         None if args.new => {
-            printer.message("this machine already belongs to a mesh, and stays in it")
+            printer.message("this machine already belongs to a mesh, and stays in it");
         }
         None if is_member || ticket.is_some() => {}
         None => return Err(no_mesh(&paths)),

@@ -148,7 +148,7 @@ async fn look(node: NodeView, program: &NewProgram, client: &Client) -> Row {
     match client.program(&row.node).await {
         Ok(now) if now.hash == program.hash.to_string() => row.result = Verdict::Current,
         Ok(now) => {
-            obstacle(&now, program).into_iter().for_each(|why| row.set(Verdict::Skipped, why))
+            obstacle(&now, program).into_iter().for_each(|why| row.set(Verdict::Skipped, why));
         }
         Err(ClientError::Api(error))
             if error.code == "no_such_path" || is_earlier(&error, &row) =>

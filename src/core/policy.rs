@@ -225,9 +225,11 @@ impl Principal<'_> {
     /// # Errors
     /// If not: the reason.
     pub fn check<'a>(self, action: Action<'a>) -> Result<(), Denied<'a>> {
+        use Action::{AccessJob, AccessTask, Administer, Drain, EndTasks, FetchFiles, HoldJobs};
+        use Action::{Leave, LimitUsers, RunTasks, Submit, Upgrade, UseApi};
         use Principal::{Peer, Remote, User};
         let (is_allowed, denied) = match (action, self) {
-            (Action::AccessJob { job, owner, realm }, User { user, home_user, .. }) => {
+            (AccessJob { job, owner, realm }, User { user, home_user, .. }) => {
                 let is_here = realm == Realm::ThisMachine;
                 let is_owner = is_here && user.account.as_deref() == Some(owner)
                     || realm.has_member(owner, home_user, home_user);
@@ -237,67 +239,58 @@ impl Principal<'_> {
                 };
                 (user.is_admin || is_owner, denied)
             }
-            (Action::AccessJob { job, owner, realm }, Remote(user)) => {
+            (AccessJob { job, owner, realm }, Remote(user)) => {
                 let is_owner = realm.has_member(owner, user.name, user.home_user);
                 (user.is_admin || is_owner, Denied::NotOwner { job, owner })
             }
-            (Action::Administer { has_mesh_key }, User { user, rights, .. }) => {
+            (Administer { has_mesh_key }, User { user, rights, .. }) => {
                 match rights.admin || has_mesh_key {
                     true => (user.is_admin, Denied::NotAdmin),
                     false => (false, Denied::NoAdminRole),
                 }
             }
-            (Action::AccessTask { home, secret }, Peer(node, _)) => {
+            (AccessTask { home, secret }, Peer(node, _)) => {
                 let asks = TaskHome { node, epoch: 0, secret };
                 (home.has_successor(&asks), Denied::NotHome)
             }
-            (Action::FetchFiles { needed_by }, Peer(node, _)) => {
+            (FetchFiles { needed_by }, Peer(node, _)) => {
                 (needed_by.contains(&node), Denied::NotNeeded)
             }
-            (Action::HoldJobs, Peer(_, rights)) => {
+            (HoldJobs, Peer(_, rights)) => {
                 (rights.node && rights.submit && rights.take_over, Denied::NotSameUser)
             }
-            (Action::Drain | Action::EndTasks | Action::Leave, User { user, .. }) => {
+            (Drain | EndTasks | Leave | Upgrade { .. }, User { user, .. }) => {
                 (user.is_admin, Denied::NotAdmin)
             }
-            (Action::Drain | Action::EndTasks, Remote(user)) => {
+            (Drain | EndTasks, Remote(user)) => {
                 (user.is_admin || user.is_user_of_home(), Denied::NotSameUser)
             }
-            (Action::LimitUsers, Peer(_, rights)) => (rights.limit_users, Denied::NotFounder),
-            (Action::RunTasks, Peer(_, rights)) => (rights.node, Denied::NoNodeRole),
-            (Action::Submit, User { rights, .. } | Peer(_, rights)) => {
+            (LimitUsers, Peer(_, rights)) => (rights.limit_users, Denied::NotFounder),
+            (RunTasks, Peer(_, rights)) => (rights.node, Denied::NoNodeRole),
+            (Submit, User { rights, .. } | Peer(_, rights)) => {
                 (rights.submit, Denied::NoSubmitRole)
             }
-            (Action::Upgrade { .. }, User { user, .. }) => (user.is_admin, Denied::NotAdmin),
-            (Action::Upgrade { is_allowed }, Remote(user)) => match user.is_admin {
+            (Upgrade { is_allowed }, Remote(user)) => match user.is_admin {
                 true => (is_allowed, Denied::NoUpgrades),
                 false => (false, Denied::NoAdminRole),
             },
-            (Action::UseApi, User { user, .. }) => (!user.is_contained, Denied::Contained),
-            (Action::UseApi, Remote(user)) => {
-                (user.is_admin || user.name.is_some(), Denied::NotSameUser)
-            }
+            (UseApi, User { user, .. }) => (!user.is_contained, Denied::Contained),
+            (UseApi, Remote(user)) => (user.is_admin || user.name.is_some(), Denied::NotSameUser),
             (
-                Action::AccessTask { .. }
-                | Action::FetchFiles { .. }
-                | Action::HoldJobs
-                | Action::LimitUsers
-                | Action::RunTasks,
+                AccessTask { .. } | FetchFiles { .. } | HoldJobs | LimitUsers | RunTasks,
                 User { .. } | Remote(_),
             ) => (false, Denied::NotPeer),
             (
-                Action::AccessJob { .. }
-                | Action::Administer { .. }
-                | Action::Drain
-                | Action::EndTasks
-                | Action::Leave
-                | Action::Upgrade { .. }
-                | Action::UseApi,
+                AccessJob { .. }
+                | Administer { .. }
+                | Drain
+                | EndTasks
+                | Leave
+                | Upgrade { .. }
+                | UseApi,
                 Peer(..),
             )
-            | (Action::Administer { .. } | Action::Leave | Action::Submit, Remote(_)) => {
-                (false, Denied::NotUser)
-            }
+            | (Administer { .. } | Leave | Submit, Remote(_)) => (false, Denied::NotUser),
         };
         if is_allowed { Ok(()) } else { Err(denied) }
     }

@@ -89,7 +89,13 @@ async fn faults_of_the_driver_and_of_cuda_are_named() {
         driver.play(&scenario).unwrap();
         expect(&host, "root", "gpuvine doctor", finding).await;
     }
-    driver.play(&two_gpus()).unwrap();
+}
+
+#[tokio::test]
+async fn descriptions_that_podman_cannot_use_are_named() {
+    let Some(lan) = lan(1) else { return };
+    let host = Host::boot(&lan, 0, "alpha").await;
+    let _driver = host.add_driver(DIR, &two_gpus());
     host.install("podman", "echo podman version 4.9.3");
     let cdi = |edits: &str| {
         let [a, b] = [0, 1].map(|number| Gpu::numbered(number).uuid);
@@ -220,6 +226,11 @@ async fn each_gpu_is_tried_in_a_job_and_the_report_has_no_secrets() {
     }
     let report = fs::read_to_string(host.path("home/root/report.json")).unwrap();
     assert!(report.contains("TOKEN") && !report.contains("secret-"), "{report}");
+
+    let sees_other = "gpuvine run -q -- cat /dev/nvidia0 /dev/nvidia1";
+    assert_eq!(code(&host.try_as("root", sees_other).await), 1);
+    let show = "echo 'hide_gpus = false' >> /var/lib/gpuvine/config.toml; gpuvine start --restart";
+    host.run_as("root", &format!("{show}; {sees_other}; gpuvine doctor --gpus")).await;
 
     // CUDA starts on it, so only an allocation shows this.
     let faulty = Gpu::numbered(1).failing("cuMemAlloc", 214);
