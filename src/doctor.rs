@@ -8,6 +8,8 @@ pub(crate) mod jobs;
 mod network;
 mod system;
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -75,6 +77,8 @@ pub(crate) struct Machine {
     pub(crate) daemon: Option<Daemon>,
     /// The addresses in a ticket with which it will join.
     inviters: Vec<String>,
+    /// The file with the variables of a daemon in the background, and these, if there is one.
+    kept_variables: Option<(PathBuf, BTreeMap<String, String>)>,
 }
 
 /// What the running daemon says.
@@ -101,7 +105,21 @@ impl Machine {
             Some(Err(error)) => (default, Some(format!("{error:#}"))),
             None => (default, Some("the state folder does not answer".into())),
         };
-        Self { config, wrong_settings, client, daemon: daemon.ok().flatten(), inviters }
+        let daemon = daemon.ok().flatten();
+        Self { config, wrong_settings, client, daemon, inviters, kept_variables: None }
+    }
+
+    /// The same machine, whose daemon has the variables in this file and not those of this shell.
+    pub(crate) fn with_variables(self, file: PathBuf, kept: BTreeMap<String, String>) -> Self {
+        Self { kept_variables: Some((file, kept)), ..self }
+    }
+
+    /// A variable of the daemon.
+    fn variable(&self, name: &str) -> Option<String> {
+        match &self.kept_variables {
+            Some((_, kept)) => kept.get(name).cloned(),
+            None => std::env::var(name).ok(),
+        }
     }
 
     /// Runs all checks that need no job.
@@ -201,6 +219,11 @@ fn daemon(machine: &Machine) -> Vec<Finding> {
 }
 
 impl Machine {
+    /// Whether the settings could be read. Otherwise the state folder may hang.
+    pub(crate) fn has_folder(&self) -> bool {
+        self.wrong_settings.is_none()
+    }
+
     /// Whether the daemon is that of the machine, whose files this user cannot read.
     fn is_of_other_user(&self) -> bool {
         let is_system = self.client.socket() == std::path::Path::new(crate::config::SYSTEM_SOCKET);

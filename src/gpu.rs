@@ -21,7 +21,7 @@ pub(crate) use self::amd::Amd;
 pub(crate) use self::cuda::{CudaError, NOT_READY as FABRIC_NOT_READY};
 pub(crate) use self::mask::Mask;
 pub(crate) use self::nvml::{Host, Nvml, UPDATED};
-pub(crate) use self::probe::{Findings, Order, PROBE, Probe, UserIds, probe_main};
+pub(crate) use self::probe::{Findings, NO_ANSWER, Order, PROBE, Probe, UserIds, probe_main};
 pub(crate) use self::simulated::Simulated;
 
 /// Why a GPU is broken that the daemon may not open.

@@ -35,7 +35,7 @@ pub(crate) enum Deed {
     Invite { ticket: TicketId, roles: Roles, user: Option<String>, uses: u32, expires: WallTime },
     /// Replaced the rule of a user.
     Limit { user: String, rule: UserRule },
-    /// Told a node to start the program with this hash.
+    /// Gave a node the program with this hash, which it has run at least to check it.
     Upgrade { node: String, hash: String },
     /// Something that only a later version knows. It is stored and passed on.
     Unknown,

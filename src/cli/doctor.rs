@@ -10,6 +10,7 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::notice::Notice;
 use super::output::Printer;
+use super::service::environment;
 use super::ticket::Join;
 use crate::doctor::{Finding, Machine, State, jobs};
 
@@ -35,7 +36,12 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
     let ticket = args.ticket.map(|ticket| ticket.read(std::io::stdin())).transpose()?;
     let inviters = ticket.map(|ticket| ticket.addresses).unwrap_or_default();
-    let machine = Arc::new(Machine::new(globals.paths()?, globals.client()?, inviters).await);
+    let paths = globals.paths()?;
+    let mut machine = Machine::new(paths.clone(), globals.client()?, inviters).await;
+    if machine.has_folder() && environment::file(&paths).exists() {
+        machine = machine.with_variables(environment::file(&paths), environment::read(&paths));
+    }
+    let machine = Arc::new(machine);
     let what = || "checking this machine".to_owned();
     let mut findings = Notice::new(printer, false).during(what, machine.examine()).await;
     if args.gpus {

@@ -183,6 +183,12 @@ fn uninstall(user: bool, globals: &Globals, printer: &Printer) -> Result<Exit, F
         return printer.value(&removed, |_| told.into());
     }
     let file = if cfg!(target_os = "macos") { launchd::file()? } else { unit_file(user)? };
+    if !file.exists() && !user && Path::new(background::PACKAGED_UNIT).exists() {
+        systemctl(false, &["disable", "--now", NAME])?;
+        let told = "stopped and disabled the service; its unit belongs to the package";
+        return printer
+            .value(&serde_json::json!({ "removed": null, "dir": own.dir }), |_| told.into());
+    }
     if !file.exists() {
         let told = format!("the service is not installed: {} does not exist", file.display());
         let hint = if user { "without --user" } else { "with --user" };

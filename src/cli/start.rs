@@ -49,6 +49,9 @@ pub(crate) struct Args {
     /// As root: make the node with this state folder the service of the machine
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
+    /// With --from: also if the folder is that of another user, who can get root through it
+    #[arg(long, requires = "from")]
+    trust_owner: bool,
     /// Restart the daemon if it runs, for example after a change of config.toml
     #[arg(long)]
     restart: bool,
@@ -100,7 +103,7 @@ pub(crate) async fn run(
     }
     let mut user = std::env::var("SUDO_USER").ok();
     match &args.from {
-        Some(from) => user = takeover::take_over(from, &paths, printer).await?,
+        Some(from) => user = takeover::take_over(from, args.trust_owner, &paths, printer).await?,
         None if args.new && !is_member => {
             setup::init(&paths, args.user.clone())?;
             let key = paths.mesh_key();
@@ -121,7 +124,7 @@ pub(crate) async fn run(
     match running {
         Some((_, pid)) if is_wanted(pid) && ticket.is_none() => {}
         other => {
-            let program = takeover::program_for(&paths, printer)?;
+            let program = takeover::program(printer)?;
             let mut joined = Ok(());
             if let Some((client, _)) = other {
                 leave::stop(&client, printer).await?;
@@ -139,7 +142,8 @@ pub(crate) async fn run(
     printer.value(&running, words)
 }
 
-/// Without a manager, the socket is in the state folder: cron has no `XDG_RUNTIME_DIR`.
+/// Without a manager, the socket is in the state folder: cron has no `XDG_RUNTIME_DIR`. An
+/// installed unit keeps its socket.
 fn paths(globals: &Globals, manager: Manager) -> Result<Paths, Failure> {
     let paths = globals.paths()?;
     let is_chosen = globals.socket.is_some() || paths.socket == Path::new(SYSTEM_SOCKET);
@@ -147,7 +151,8 @@ fn paths(globals: &Globals, manager: Manager) -> Result<Paths, Failure> {
         true => Globals { dir: Some(paths.dir), ..globals.clone() }.paths()?,
         false => paths,
     };
-    Ok(Paths { socket: std::path::absolute(&paths.socket)?, ..paths })
+    let installed = manager.socket_for(&paths).filter(|_| globals.socket.is_none());
+    Ok(Paths { socket: installed.map_or_else(|| std::path::absolute(&paths.socket), Ok)?, ..paths })
 }
 
 /// The daemon at the first of these sockets that has one, and its process id.
@@ -185,6 +190,13 @@ fn keep_settings(options: &Options, paths: &Paths, printer: &Printer) -> Result<
         printer.message(&format!(
             "the daemon keeps your {}, in {}",
             variables.join(", "),
+            file.display()
+        ));
+    }
+    for name in environment::other_masks(paths) {
+        let file = environment::file(paths);
+        printer.message(&format!(
+            "your {name} is ignored: set that of the daemon in {}",
             file.display()
         ));
     }

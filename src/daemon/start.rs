@@ -255,7 +255,7 @@ pub fn check(config: &Config) -> Result<()> {
 /// The GPUs that the configuration offers.
 fn inventory(config: &Config, member: &Identity) -> Result<Inventory> {
     if Principal::Peer(member.key.id(), member.own.rights()).may(Action::RunTasks) {
-        return gpus::inventory(config, member.key.id());
+        return gpus::inventory(config, member.key.id(), &|name| std::env::var(name).ok());
     }
     let note = (config.gpus != "none").then(|| member.own.why_no_gpus());
     Ok(Box::new(move |_| Reading { note: note.clone(), ..Reading::default() }))

@@ -7,7 +7,7 @@ use super::{Finding, Machine, output};
 use crate::config::Config;
 use crate::daemon::{inventory, probe};
 use crate::gpu::{
-    CudaError, DENIED, Device, FABRIC_NOT_READY, Findings, Mask, Query, Reading, UPDATED,
+    CudaError, DENIED, Device, FABRIC_NOT_READY, Findings, Mask, NO_ANSWER, Query, Reading, UPDATED,
 };
 use crate::model::card::is_amd;
 use crate::model::id::NodeId;
@@ -27,7 +27,7 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
     let (reading, findings) = std::thread::scope(|scope| {
         let tried =
             reads_nvidia.then(|| scope.spawn(|| anyhow::Ok(probe(&config)?.run(CUDA_WITHIN)?)));
-        let read = inventory(&config, NodeId([0; 32]));
+        let read = inventory(&config, NodeId([0; 32]), &|name| machine.variable(name));
         let reading = read.map(|mut read| read(Query { details: true, ..Query::default() }));
         (reading.unwrap_or_default(), tried.and_then(|thread| thread.join().ok()))
     });
@@ -126,7 +126,7 @@ fn no_gpus(note: Option<&str>, machine: &Machine) -> Finding {
             problem.fix(format!("sudo modprobe {module}    # if it fails, see `sudo dmesg | tail`"))
         }
         _ if note.starts_with("no permission") => problem.fix(open_devices()),
-        _ if note.contains("CUDA_VISIBLE_DEVICES") => problem.fix("unset CUDA_VISIBLE_DEVICES"),
+        _ if note.contains("CUDA_VISIBLE_DEVICES") => problem.fix(set_mask(None, machine)),
         _ => problem.fix("nvidia-smi; sudo dmesg | grep NVRM"),
     }
 }
@@ -147,6 +147,10 @@ fn cuda(findings: &Findings, gpus: &[&Device], machine: &Machine) -> Finding {
     let problem = |error: &CudaError| {
         Finding::problem("CUDA", format!("it does not start as {user}: {error}"))
     };
+    let daemon_says = |what: &str| {
+        let gpus = machine.daemon.iter().flat_map(|daemon| &daemon.gpus);
+        gpus.filter_map(|gpu| gpu.why.as_ref()).any(|why| why.contains(what))
+    };
     match (&findings.cuda, findings.driver.as_deref().unwrap_or_default()) {
         (Ok(seen), known) => {
             let is_divided = gpus.iter().any(|gpu| gpu.parent.is_some());
@@ -159,6 +163,12 @@ fn cuda(findings: &Findings, gpus: &[&Device], machine: &Machine) -> Finding {
                 None => Finding::ok("CUDA", format!("it starts as {user}")),
             }
         }
+        // The daemon waits longer.
+        (Err(error), _) if error.why == NO_ANSWER && !daemon_says(NO_ANSWER) => Finding::warning(
+            "CUDA",
+            format!("it takes more than {} s to start", CUDA_WITHIN.as_secs()),
+        )
+        .fix("sudo nvidia-smi -pm 1    # keeps the driver loaded between programs"),
         (Err(error @ CudaError { code: Some(FABRIC_NOT_READY), .. }), _) => {
             let version = gpus.iter().find_map(|gpu| gpu.details.driver_version.as_deref());
             let branch = version.and_then(|it| it.split('.').next()).unwrap_or("VERSION");
@@ -202,17 +212,23 @@ fn containers(gpus: &[&Device]) -> Option<Finding> {
 
 /// An index means another GPU after a start at which one has failed.
 fn mask(gpus: &[&Device], machine: &Machine) -> Option<Finding> {
-    let value = std::env::var("CUDA_VISIBLE_DEVICES").ok();
+    let value = machine.variable("CUDA_VISIBLE_DEVICES");
     let uuids: Vec<&str> = gpus.iter().map(|gpu| gpu.uuid.0.as_str()).collect();
-    Mask::new(value.as_deref()).has_indices().then(|| {
-        Finding::warning(
-            "GPU mask",
-            "CUDA_VISIBLE_DEVICES has indices, which change if a GPU fails",
-        )
-        .fix(format!(
-            "CUDA_VISIBLE_DEVICES={} {} start",
-            uuids.join(","),
-            machine.gpuvine()
-        ))
-    })
+    let why = "CUDA_VISIBLE_DEVICES has indices, which change if a GPU fails";
+    let finding = Finding::warning("GPU mask", why).fix(set_mask(Some(&uuids.join(",")), machine));
+    Mask::new(value.as_deref()).has_indices().then_some(finding)
+}
+
+/// The command that gives the daemon this mask, or none.
+fn set_mask(value: Option<&str>, machine: &Machine) -> String {
+    let line = value.map(|value| format!("CUDA_VISIBLE_DEVICES={value}"));
+    let Some((file, _)) = &machine.kept_variables else {
+        return line
+            .map_or_else(|| "unset CUDA_VISIBLE_DEVICES".into(), |it| format!("export {it}"));
+    };
+    let edit = line.map_or_else(|| "d".to_owned(), |line| format!("c {line}"));
+    let gpuvine = machine.gpuvine();
+    let sudo = if gpuvine.starts_with("sudo") { "sudo " } else { "" };
+    let file = file.display();
+    format!("{sudo}sed -i '/^CUDA_VISIBLE_DEVICES/{edit}' {file} && {gpuvine} start --restart")
 }

@@ -84,7 +84,8 @@ impl Jobs<'_> {
 
     /// Runs a probe as a job. Returns what it has found, and the command while the job still runs.
     async fn probe(&self, gpus: usize) -> (Result<Findings, String>, Option<Child>) {
-        let order = Order { nvml: self.setup.nvml_library.clone(), user: None, allocates: true };
+        let order =
+            Order { nvml: self.setup.nvml_library.clone(), allocates: true, ..Order::default() };
         let spawned = self.run(gpus).and_then(|mut command| {
             command
                 .arg("--")

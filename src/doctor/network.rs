@@ -16,11 +16,14 @@ const SET_CLOCK: &str = "sudo timedatectl set-ntp true";
 pub(super) fn check(machine: &Machine) -> Vec<Finding> {
     let (mut found, reaches) = match &machine.daemon {
         None => (before_start(machine), Vec::new()),
-        Some(daemon) => {
-            let reaches = block_on(machine.client.reachability()).and_then(Result::ok);
-            let reaches = reaches.unwrap_or_default();
-            (with_members(&reaches, &daemon.status.addresses), reaches)
-        }
+        Some(daemon) => match block_on(machine.client.reachability()).and_then(Result::ok) {
+            Some(reaches) => (with_members(&reaches, &daemon.status.addresses), reaches),
+            None => {
+                let finding = Finding::warning("ports", "the daemon has not tried them");
+                let restart = format!("{} start --restart    # if it is older", machine.gpuvine());
+                (vec![finding.fix(restart)], Vec::new())
+            }
+        },
     };
     if !machine.inviters.is_empty() {
         found.push(match block_on(answers_at(&machine.inviters)) {

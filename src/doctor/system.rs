@@ -47,11 +47,14 @@ fn disk(dir: &Path, is_on_nfs: bool, space: Option<Space>, gpuvine: &str) -> Vec
         true => {
             let why =
                 format!("{name} is on NFS: other machines see it, and podman cannot store images");
+            // Not /var/tmp: systemd deletes old files there, also keys.
+            let local = "/var/lib/gpuvine-$USER";
             Finding::warning("state folder", why)
+                .fix(format!("{gpuvine} service uninstall --user; {gpuvine} leave"))
+                .fix(format!("sudo mv {name} {local}    # or another local disk"))
                 .fix(format!(
-                    "{gpuvine} leave; mv {name} /var/tmp/gpuvine-$USER    # or another local disk"
+                    "echo 'export GPUVINE_DIR={local}' >> ~/.profile; . ~/.profile; gpuvine start"
                 ))
-                .fix("export GPUVINE_DIR=/var/tmp/gpuvine-$USER; gpuvine start")
         }
     };
     let free_up =
@@ -224,6 +227,6 @@ mod tests {
     fn a_state_folder_on_nfs_is_named_with_the_commands_that_move_it() {
         let found = disk(Path::new("/home/ada/state"), true, None, "gpuvine").remove(0);
         assert_eq!(found.state, State::Warning);
-        assert!(found.fix[0].contains("mv /home/ada/state /var/tmp/"), "{found:?}");
+        assert!(found.fix[1].contains("mv /home/ada/state /var/lib/"), "{found:?}");
     }
 }

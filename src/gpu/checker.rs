@@ -29,6 +29,8 @@ pub(super) struct Checker {
     started: Instant,
     /// Whether a probe has to start as soon as none runs.
     is_needed: bool,
+    /// Whether the next read waits for that probe. Later ones do not, because it may hang.
+    is_awaited: bool,
     stamp: Option<SystemTime>,
     findings: Option<Findings>,
 }
@@ -41,6 +43,7 @@ impl Checker {
             running: None,
             started: Instant::ZERO,
             is_needed: true,
+            is_awaited: true,
             stamp,
             findings: None,
         }
@@ -50,7 +53,7 @@ impl Checker {
     pub(super) fn forget(&mut self) {
         self.findings = None;
         self.running = None;
-        self.is_needed = true;
+        (self.is_needed, self.is_awaited) = (true, true);
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -61,11 +64,15 @@ impl Checker {
     /// are new. `is_broken` says whether a GPU was broken at the last read.
     pub(super) fn update(&mut self, query: Query, is_broken: bool) -> Option<&Findings> {
         if query.is_idle && self.findings.is_some() {
+            // While a probe counts as running, the node would open the driver every second.
+            self.receive(clock::now());
             return None;
         }
         let stamp = self.probe.stamp();
-        self.is_needed |= query.checks_cuda || std::mem::replace(&mut self.stamp, stamp) != stamp;
-        let until = clock::now() + if self.is_needed { PATIENCE } else { Duration::ZERO };
+        let is_asked = query.checks_cuda | (std::mem::replace(&mut self.stamp, stamp) != stamp);
+        self.is_needed |= is_asked;
+        let waits = std::mem::take(&mut self.is_awaited) || is_asked;
+        let until = clock::now() + if waits { PATIENCE } else { Duration::ZERO };
         let mut is_new = self.receive(until);
         let every = match (is_broken, query.details) {
             (false, _) => EVERY,

@@ -9,16 +9,22 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 
 use serde::{Deserialize, Serialize};
 
 use super::cuda::{self, Cuda, CudaError};
 use super::nvml::working_gpus;
-use crate::model::time::Duration;
+use crate::clock;
+use crate::model::time::{Duration, Instant};
 
 /// First argument that makes this program a probe. The second is an [`Order`] in JSON.
 pub(crate) const PROBE: &str = "__probe";
+
+/// The error of a probe that has taken too long.
+pub(crate) const NO_ANSWER: &str = "no answer in time";
 
 /// What a probe does.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,6 +34,9 @@ pub(crate) struct Order {
     pub(crate) nvml: Option<PathBuf>,
     /// The user that tries CUDA, if the probe starts as root.
     pub(crate) user: Option<UserIds>,
+    /// The `LD_LIBRARY_PATH` that the node gives to tasks. Others than root may write there, so
+    /// nothing is loaded from it before the probe has become `user`.
+    pub(crate) library_path: Option<String>,
     /// Whether it runs as a job: it uses the memory of each GPU, and keeps them until its standard
     /// input ends.
     pub(crate) allocates: bool,
@@ -71,25 +80,50 @@ impl Findings {
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
     /// This program.
-    pub(crate) program: PathBuf,
-    pub(crate) order: Order,
-    /// The `LD_LIBRARY_PATH` that the node gives to tasks.
-    pub(crate) library_path: Option<String>,
+    program: PathBuf,
+    order: Order,
+    /// Whether a probe hangs in the driver although it was killed. Others would pile up behind it.
+    is_stuck: Arc<AtomicBool>,
 }
 
 impl Probe {
-    /// Runs a probe, and kills it if it takes longer than `patience`.
+    pub(crate) fn new(program: PathBuf, order: Order) -> Self {
+        Self { program, order, is_stuck: Arc::default() }
+    }
+
+    /// Tries CUDA on all GPUs, and gives up after `patience`. If it fails, tries each GPU alone, as
+    /// a task would use it: one GPU, or under WSL their number, can keep CUDA from starting.
     ///
     /// # Errors
     /// If no process can be started. That says nothing about the GPUs.
     pub(crate) fn run(&self, patience: Duration) -> io::Result<Findings> {
-        let of_tasks = self.library_path.iter().flat_map(std::env::split_paths);
-        let own = std::env::var_os("LD_LIBRARY_PATH");
-        let folders = of_tasks.chain(own.iter().flat_map(std::env::split_paths));
+        let until = clock::now() + patience;
+        let mut findings = self.run_with(None, until)?;
+        if let (Err(CudaError { code: Some(_), .. }), Ok(gpus)) = (&findings.cuda, &findings.driver)
+            && gpus.len() > 1
+        {
+            let mut seen = Vec::new();
+            for gpu in gpus {
+                seen.extend(self.run_with(Some(gpu), until)?.cuda.unwrap_or_default());
+            }
+            if !seen.is_empty() {
+                findings.cuda = Ok(seen);
+            }
+        }
+        Ok(findings)
+    }
+
+    fn run_with(&self, gpu: Option<&str>, until: Instant) -> io::Result<Findings> {
+        if self.is_stuck.load(Ordering::Relaxed) || clock::now() >= until {
+            return Ok(Findings::failed(NO_ANSWER.into()));
+        }
         let mut command = Command::new(&self.program);
         command.arg0("gpuvine").arg(PROBE).arg(serde_json::to_string(&self.order)?).env_clear();
-        command.env("LD_LIBRARY_PATH", std::env::join_paths(folders).unwrap_or_default());
-        command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        let own = |name| Some((name, std::env::var_os(name)?));
+        command.envs(["LD_LIBRARY_PATH", "PATH"].into_iter().filter_map(own));
+        command.envs(gpu.map(|uuid| ("CUDA_VISIBLE_DEVICES", uuid)));
+        // An MPS server lets the clients of another user wait until all of its own have ended.
+        command.env("CUDA_MPS_PIPE_DIRECTORY", "/nonexistent");
         // Ctrl-C in the daemon's terminal must not look like a failure of CUDA.
         command.current_dir("/").process_group(0).stdin(Stdio::null()).stderr(Stdio::null());
         let mut child = command.stdout(Stdio::piped()).spawn()?;
@@ -100,13 +134,20 @@ impl Probe {
             // The receiver is gone after a timeout.
             let _ = send.send(lines.find_map(|line| serde_json::from_str(&line).ok()));
         })?;
-        let findings = match received.recv_timeout(patience) {
-            Ok(findings) => findings.unwrap_or_else(|| Findings::failed("it crashes".into())),
-            Err(_) => Findings::failed(format!("no answer within {} s", patience.as_secs())),
-        };
+        let received = received.recv_timeout(until.since(clock::now()));
         let _ = child.kill();
+        let is_stuck = Arc::clone(&self.is_stuck);
+        is_stuck.store(received.is_err(), Ordering::Relaxed);
+        let findings = match received {
+            Ok(findings) => findings.unwrap_or_else(|| Findings::failed("it crashes".into())),
+            Err(_) => Findings::failed(NO_ANSWER.into()),
+        };
         // A process that hangs in the driver may never end.
-        std::thread::Builder::new().spawn(move || child.wait())?;
+        let reaper = std::thread::Builder::new().spawn(move || {
+            let _ = child.wait();
+            is_stuck.store(false, Ordering::Relaxed);
+        });
+        reaper.inspect_err(|_| self.is_stuck.store(false, Ordering::Relaxed))?;
         Ok(findings)
     }
 
@@ -123,11 +164,16 @@ pub(crate) fn probe_main(arguments: &[OsString]) -> ExitCode {
     let Some(order): Option<Order> = order else { return ExitCode::from(2) };
     let nvml = order.nvml.as_deref();
     let driver = if order.allocates { Ok(given_gpus()) } else { working_gpus(nvml) };
-    // Its code must stay loaded while its threads run.
-    let library = Cuda::load(nvml).map(|library| &*Box::leak(Box::new(library)));
-    let cuda = library.and_then(|library| {
-        let changed = order.user.as_ref().map_or(Ok(()), become_user);
-        changed.map_err(|error| CudaError::new(format!("cannot run as its user: {error}")))?;
+    let of_system = Cuda::load(nvml);
+    let changed = order.user.as_ref().map_or(Ok(()), become_user);
+    let changed =
+        changed.map_err(|error| CudaError::new(format!("cannot run as its user: {error}")));
+    let cuda = changed.and_then(|()| {
+        let folders = order.library_path.iter().flat_map(std::env::split_paths);
+        let of_tasks = folders.map(|folder| folder.join("libcuda.so.1")).find(|file| file.exists());
+        let library = of_tasks.map_or(of_system, |file| Cuda::load(Some(&file)))?;
+        // Its code must stay loaded while its threads run.
+        let library = &*Box::leak(Box::new(library));
         let gpus = library.start()?;
         if order.allocates {
             (0..).zip(&gpus).try_for_each(|(ordinal, _)| library.allocate(ordinal))?;

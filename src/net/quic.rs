@@ -358,7 +358,10 @@ mod tests {
         drop(killed);
         runtime.block_on(async {
             let _second = listen(&socket);
-            connection.open_bi().await.unwrap().0.write_all(&[0; 500]).await.unwrap();
+            // An acknowledgement of the handshake may have led to the reset already.
+            if let Ok((mut stream, _)) = connection.open_bi().await {
+                let _ = stream.write_all(&[0; 500]).await;
+            }
             assert_eq!(connection.closed().await, quinn::ConnectionError::Reset);
         });
     }

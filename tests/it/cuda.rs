@@ -96,6 +96,14 @@ async fn a_gpu_that_did_not_open_at_the_start_is_offered_when_it_does() {
 }
 
 #[tokio::test]
+async fn gpus_are_offered_if_cuda_starts_on_each_alone() {
+    let wsl = Scenario { needs_single_gpu: true, ..Scenario::new([0, 1].map(Gpu::numbered)) };
+    let (mesh, _driver) = mesh(&wsl, &program()).await;
+    until(&mesh.nodes[0], "both are free", |gpus| states(gpus) == [GpuStatus::Free; 2]).await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn cuda_is_tried_as_the_user_of_tasks_unless_the_check_is_off() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;

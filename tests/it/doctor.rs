@@ -92,6 +92,18 @@ async fn faults_of_the_driver_and_of_cuda_are_named() {
 }
 
 #[tokio::test]
+async fn the_printed_command_fixes_the_mask_of_a_daemon_in_the_background() {
+    let Some(lan) = lan(1) else { return };
+    let host = Host::boot(&lan, 0, "alpha").await;
+    let _driver = host.add_driver(DIR, &two_gpus());
+    let fix = "CUDA_VISIBLE_DEVICES=1 gpuvine start --new >&2
+        gpuvine doctor | grep -A1 'GPU mask' | sed -n 's/^ *\\$ //p' | sh >&2
+        cat /var/lib/gpuvine/environment; gpuvine run -q -- printenv GPUVINE_GPUS";
+    let uuid = Gpu::numbered(1).uuid;
+    assert_eq!(host.run_as("root", fix).await, format!("CUDA_VISIBLE_DEVICES={uuid}\n{uuid}\n"));
+}
+
+#[tokio::test]
 async fn descriptions_that_podman_cannot_use_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;

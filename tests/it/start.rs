@@ -1,4 +1,4 @@
-//! `gpuvine start`: the daemon runs in the background, after a reboot, and as the machine's service.
+//! `gpuvine start`: the daemon in the background, after a reboot, and as the machine's service.
 
 use std::fs;
 
@@ -26,7 +26,8 @@ async fn a_daemon_is_back_after_a_reboot_with_its_options_and_variables() {
 
     // Only a change restarts it.
     let starts = "grep -c 'following this controller' .local/state/gpuvine/daemon.log";
-    alpha.run_as("ada", start).await;
+    let again = alpha.try_as("ada", &format!("CUDA_VISIBLE_DEVICES=0 {start}")).await;
+    assert!(text(&again.stderr).contains("your CUDA_VISIBLE_DEVICES is ignored"), "{again:?}");
     assert_eq!(alpha.run_as("ada", starts).await, "1\n");
     alpha.run_as("ada", "gpuvine start --label rack=b").await;
     assert_eq!(alpha.run_as("ada", starts).await, "2\n");
@@ -59,6 +60,8 @@ async fn the_node_of_a_user_becomes_that_of_the_machine_and_stays_in_its_mesh() 
     let busy = "gpuvine run -q -d --name long -- sleep 1000
         until gpuvine jobs | grep -q running; do sleep 0.1; done";
     beta.run_as("ada", busy).await;
+    let foreign = beta.try_as("root", &take.replace("=ada", "=bob")).await;
+    assert!(text(&foreign.stderr).contains("could get root through it"), "{foreign:?}");
     let refused = beta.try_as("root", take).await;
     assert!(text(&refused.stderr).contains("jobs run on this node (1)"), "{refused:?}");
     beta.run_as("ada", "gpuvine cancel long; gpuvine wait long || true").await;

@@ -89,6 +89,8 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     let (exit, rows, told) = upgrade(admin, Path::new("/bin/false")).await;
     assert!(exit == 1 && rows[4].starts_with("e failed: it is no working gpuvine"), "{told}");
     assert_eq!(restarts(&mesh), [0; 5]);
+    // The check has run the file.
+    assert!(admin.output(&["audit"]).await.unwrap().matches("was given the program").count() >= 5);
 
     // The first node goes back, and no other is tried.
     fs::write(root.join("fails.c"), FAILS_LATER).unwrap();

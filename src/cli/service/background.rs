@@ -1,18 +1,18 @@
 //! Runs the daemon in the background and at boot, in the best way that the machine has.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 
 use nix::unistd::Group;
 
-use super::unit::{is_for, unit};
+use super::unit::{is_for, socket, unit, updated};
 use super::{GROUP, NAME, call, detached, launchd, systemctl, unit_file};
 use crate::cli::exit::Failure;
 use crate::config::{Paths, SYSTEM_SOCKET};
 
 /// The unit of the Debian package.
-const PACKAGED_UNIT: &str = "/lib/systemd/system/gpuvine.service";
+pub(super) const PACKAGED_UNIT: &str = "/lib/systemd/system/gpuvine.service";
 
 /// What runs the daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
@@ -62,6 +62,12 @@ impl Manager {
         }
     }
 
+    /// The socket in the unit of this node, if it has one.
+    pub(in crate::cli) fn socket_for(self, paths: &Paths) -> Option<PathBuf> {
+        let unit = fs::read_to_string(unit_file(!is_root()).ok()?).ok()?;
+        socket(&unit).filter(|_| self == Self::Systemd && is_for(&unit, paths))
+    }
+
     /// Refuses to replace the service of another node.
     pub(in crate::cli) fn check(self, paths: &Paths) -> Result<(), Failure> {
         if self != Self::Systemd {
@@ -91,8 +97,7 @@ impl Manager {
         match self {
             Self::Systemd => Ok(Started { child: None, warning: start_unit(program, paths)? }),
             Self::Launchd => {
-                launchd::install(program, paths)?;
-                launchd::start().map(|()| Started { child: None, warning: None })
+                launchd::start(program, paths).map(|()| Started { child: None, warning: None })
             }
             Self::None => {
                 let group = group(paths)?.map(|group| group.gid.as_raw());
@@ -129,8 +134,13 @@ fn start_unit(program: &Path, paths: &Paths) -> Result<Option<String>, Failure> 
         Some(group) => Some(group.name),
         None => is_root().then(|| "root".to_owned()),
     };
-    let text = unit(program, paths, group.as_deref())?;
     let file = unit_file(is_user)?;
+    let text = match fs::read_to_string(&file) {
+        Ok(installed) if socket(&installed).as_ref() == Some(&paths.socket) => {
+            updated(&installed, program, paths)?
+        }
+        _ => unit(program, paths, group.as_deref())?,
+    };
     // A copy would hide the changes of later packages.
     if file.exists() || fs::read_to_string(PACKAGED_UNIT).ok().as_ref() != Some(&text) {
         file.parent().map(fs::create_dir_all).transpose()?;

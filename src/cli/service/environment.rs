@@ -19,7 +19,7 @@ pub(in crate::cli) fn file(paths: &Paths) -> PathBuf {
     paths.dir.join("environment")
 }
 
-pub(super) fn read(paths: &Paths) -> BTreeMap<String, String> {
+pub(in crate::cli) fn read(paths: &Paths) -> BTreeMap<String, String> {
     let text = fs::read(file(paths)).unwrap_or_default();
     let text = String::from_utf8_lossy(&crate::cli::saved_text::plain(&text)).into_owned();
     let variable = |line: &str| {
@@ -30,17 +30,27 @@ pub(super) fn read(paths: &Paths) -> BTreeMap<String, String> {
     text.lines().filter_map(variable).collect()
 }
 
-/// Adds the masks, proxies and certificates of this process to the file. Returns the names of those
-/// that are new there.
+/// The masks of this process that the daemon does not have.
+pub(in crate::cli) fn other_masks(paths: &Paths) -> impl Iterator<Item = &'static str> {
+    let kept = read(paths);
+    MASKS
+        .into_iter()
+        .filter(move |name| std::env::var(name).is_ok_and(|it| kept.get(*name) != Some(&it)))
+}
+
+/// Adds the proxies and certificates of this process to the file, and its masks if there is no file
+/// yet: later, a mask is more likely meant for a program in that shell. Returns the names of the
+/// variables that are new there.
 pub(in crate::cli) fn keep(paths: &Paths) -> io::Result<Vec<String>> {
     let before = read(paths);
-    let names = MASKS.map(str::to_owned).into_iter().chain(network::names());
+    let is_first = !file(paths).exists();
+    let names = MASKS.map(str::to_owned).into_iter().filter(|_| is_first).chain(network::names());
     let mut new: BTreeMap<_, _> = names
         .filter_map(|name| Some((std::env::var(&name).ok()?, name)))
         .map(|(value, name)| (name, value))
         .collect();
     new.retain(|name, value| before.get(name) != Some(value) && !value.contains('\n'));
-    if new.is_empty() {
+    if new.is_empty() && !is_first {
         return Ok(Vec::new());
     }
     let old = fs::read_to_string(file(paths)).unwrap_or_default();

@@ -56,16 +56,22 @@ pub(super) fn install(program: &Path, paths: &Paths) -> Result<PathBuf, Failure>
     Ok(file)
 }
 
-/// Starts the agent, whose daemon does not run.
-pub(super) fn start() -> Result<(), Failure> {
+/// Installs and starts the agent, whose daemon does not run.
+pub(super) fn start(program: &Path, paths: &Paths) -> Result<(), Failure> {
     stop();
-    let file = file()?;
+    let file = install(program, paths)?;
     let load = |domain: &String| {
         call("launchctl", ["bootstrap".as_ref(), domain.as_ref(), file.as_os_str()])
     };
     let [desktop, any] = domains();
-    // Somebody who has come by ssh may have no desktop.
-    load(&desktop).or_else(|failure| load(&any).map_err(|_| failure))
+    load(&desktop).or_else(|failure| {
+        // Somebody who has come by ssh may have no desktop, which an agent needs by default.
+        let first = "<key>RunAtLoad</key>";
+        let session =
+            format!("<key>LimitLoadToSessionType</key><string>Background</string>{first}");
+        fs::write(&file, plist(program, paths).replace(first, &session))?;
+        load(&any).map_err(|_| failure)
+    })
 }
 
 /// Makes launchd forget the agent, if it knows it. Otherwise it keeps an earlier description.

@@ -1,6 +1,6 @@
 //! Writes the systemd unit of the daemon, for the whole machine or for one user's session.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::environment;
 use crate::cli::exit::Failure;
@@ -10,8 +10,7 @@ use crate::config::machine::machine_id;
 /// The text of the unit: a system service if there is a group, otherwise a user's service.
 pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result<String, Failure> {
     let (program, dir, socket) = (quote(program)?, quote(&paths.dir)?, quote(&paths.socket)?);
-    // systemd reads no quotes there.
-    let variables = environment::file(paths).to_string_lossy().replace('%', "%%");
+    let variables = variables(paths);
     let machine = |group: &str| {
         format!(
             "# Runs as root, to start tasks as other users. The group can use the socket.\n\
@@ -34,7 +33,7 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
          [Service]\n\
          Type=notify\n\
          ExecStart={program} up --dir {dir} --socket {socket}\n\
-         EnvironmentFile=-{variables}\n\
+         {variables}\n\
          {machine}\
          # GPUs and network cards need pinned memory. A user gets what the system allows.\n\
          LimitMEMLOCK=infinity\n\
@@ -55,6 +54,32 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
          [Install]\n\
          WantedBy={target}\n"
     ))
+}
+
+/// The line that names the file with the daemon's variables. systemd reads no quotes there.
+fn variables(paths: &Paths) -> String {
+    format!("EnvironmentFile=-{}", environment::file(paths).to_string_lossy().replace('%', "%%"))
+}
+
+/// An installed unit with this program and the file of variables. What its operator has added
+/// stays.
+pub(super) fn updated(unit: &str, program: &Path, paths: &Paths) -> Result<String, Failure> {
+    let (program, variables) = (quote(program)?, variables(paths));
+    let lacks_variables = !unit.lines().any(|line| line == variables);
+    let added = if lacks_variables { format!("{variables}\n") } else { String::new() };
+    let line =
+        |line: &str| match line.strip_prefix("ExecStart=").and_then(|it| it.split_once(" up ")) {
+            Some((_, options)) => format!("{added}ExecStart={program} up {options}\n"),
+            None => format!("{line}\n"),
+        };
+    Ok(unit.lines().map(line).collect())
+}
+
+/// The socket of a unit's daemon.
+pub(super) fn socket(unit: &str) -> Option<PathBuf> {
+    let words = shlex::split(unit.lines().find_map(|line| line.strip_prefix("ExecStart="))?)?;
+    let socket = words.into_iter().skip_while(|word| word != "--socket").nth(1)?;
+    Some(socket.replace("%%", "%").replace("$$", "$").into())
 }
 
 /// Whether a unit is for this node on this machine.
@@ -97,6 +122,18 @@ mod tests {
         assert_eq!(quote(Path::new("/a b/100%/$HOME")).unwrap(), "\"/a b/100%%/$$HOME\"");
         assert_eq!(quote(Path::new("/\"\\")).unwrap(), "\"/\\\"\\\\\"");
         assert!(quote(Path::new("/a\nUser=root")).is_err());
+    }
+
+    #[test]
+    fn an_installed_unit_keeps_its_socket_and_what_was_added() {
+        let paths = Paths { dir: "/d".into(), socket: "/d/s".into() };
+        let old = "Group=lab\nExecStart=\"/old\" up --dir \"/d\" --socket \"/1%% b\" --no-mdns\n";
+        assert_eq!(socket(old), Some("/1% b".into()));
+        let new = updated(old, Path::new("/new"), &paths).unwrap();
+        let expected =
+            old.replace("ExecStart=\"/old", "EnvironmentFile=-/d/environment\nExecStart=\"/new");
+        assert_eq!(new, expected);
+        assert_eq!(updated(&new, Path::new("/new"), &paths).unwrap(), new);
     }
 
     #[test]

@@ -14,16 +14,18 @@ use crate::cli::leave;
 use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
 use crate::cli::service::{call, others_can_run};
-use crate::config::{Paths, SYSTEM_SOCKET};
+use crate::config::Paths;
 
 /// Where the program is put if it is in a home.
 const FOR_ALL: &str = "/usr/local/bin/gpuvine";
 
-/// The program that the daemon runs. That of the machine must not be one that a user can replace.
-pub(super) fn program_for(paths: &Paths, printer: &Printer) -> Result<PathBuf, Failure> {
+/// The program that the daemon runs. Root's must not be one that a user can replace.
+pub(super) fn program(printer: &Printer) -> Result<PathBuf, Failure> {
     let program = std::env::current_exe()?;
-    let is_roots = program.metadata()?.uid() == 0 && others_can_run(&program).is_ok();
-    if is_roots || paths.socket != Path::new(SYSTEM_SOCKET) {
+    let is_roots =
+        |place: &Path| place.metadata().is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0);
+    let is_safe = program.ancestors().all(is_roots) && others_can_run(&program).is_ok();
+    if is_safe || program == Path::new(FOR_ALL) || !rustix::process::geteuid().is_root() {
         return Ok(program);
     }
     let new = Path::new(FOR_ALL).with_extension("new");
@@ -54,6 +56,7 @@ pub(super) fn admit(user: Option<&str>, group: Option<Group>, printer: &Printer)
 /// user.
 pub(super) async fn take_over(
     from: &Path,
+    trusts_owner: bool,
     paths: &Paths,
     printer: &Printer,
 ) -> Result<Option<String>, Failure> {
@@ -65,7 +68,7 @@ pub(super) async fn take_over(
     let wrong =
         |_| Failure::usage(format!("--from {name}: this is not the state folder of a node"));
     let from = from.canonicalize().map_err(wrong)?;
-    let owner = from.join("mesh").metadata().map_err(wrong)?;
+    let owner = from.join("mesh").metadata().and_then(|_| from.metadata()).map_err(wrong)?;
     if fs::read_dir(&paths.dir).is_ok_and(|mut entries| entries.next().is_some()) {
         let told = format!(
             "{} is not empty: is this machine's service a node already?",
@@ -74,6 +77,15 @@ pub(super) async fn take_over(
         return Err(Failure::usage(told).hint("move that folder away, and run the command again"));
     }
     let user = User::from_uid(Uid::from_raw(owner.uid())).ok().flatten();
+    // Settings and records name libraries, users and paths, which root's daemon then obeys.
+    let has_root = user.as_ref().is_some_and(|user| {
+        user.uid.is_root() || std::env::var("SUDO_USER").is_ok_and(|it| it == user.name)
+    });
+    if !has_root && !trusts_owner {
+        let told = format!("{name} belongs to another user, who could get root through it");
+        let hint = "join anew with a ticket, or add --trust-owner";
+        return Err(Failure::usage(told).hint(hint));
+    }
     stop(&from, (owner.uid(), owner.gid()), user.as_ref(), printer).await?;
     let new = paths.dir.with_extension("new");
     let _ = fs::remove_dir_all(&new);

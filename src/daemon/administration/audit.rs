@@ -68,7 +68,9 @@ pub(crate) fn describe(deed: &Deed) -> (&'static str, String, String) {
             ("invite", ticket.to_string(), details)
         }
         Deed::Limit { user, rule } => ("limit", user.clone(), rule_text(*rule)),
-        Deed::Upgrade { node, hash } => ("upgrade", node.clone(), format!("program {hash}")),
+        Deed::Upgrade { node, hash } => {
+            ("upgrade", node.clone(), format!("was given the program {hash}"))
+        }
         Deed::Unknown => ("unknown", String::new(), "made by a later version".into()),
     }
 }

@@ -32,16 +32,18 @@ pub(crate) fn simulated(which: &str) -> Result<Option<Simulated>> {
 pub(crate) fn probe(config: &Config) -> Result<Probe> {
     let account = Accounts::new(config, None)?.default().cloned();
     let user = account.map(|it| UserIds { uid: it.uid, gid: it.gid, groups: it.groups });
-    Ok(Probe {
-        program: running_program()?,
-        order: Order { nvml: config.nvml_library.clone(), user, allocates: false },
-        library_path: config.task_env.get("LD_LIBRARY_PATH").cloned(),
-    })
+    let library_path = config.task_env.get("LD_LIBRARY_PATH").cloned();
+    let order = Order { nvml: config.nvml_library.clone(), user, library_path, allocates: false };
+    Ok(Probe::new(running_program()?, order))
 }
 
-/// The GPUs that a node offers.
-pub(crate) fn inventory(config: &Config, node: NodeId) -> Result<Inventory> {
-    let mask = |name| Mask::new(std::env::var(name).ok().as_deref());
+/// The GPUs that a node offers, with the variables of its daemon.
+pub(crate) fn inventory(
+    config: &Config,
+    node: NodeId,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<Inventory> {
+    let mask = |name| Mask::new(variable(name).as_deref());
     let nvidia = || {
         let host = Host {
             memory,

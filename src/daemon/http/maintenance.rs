@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, Query, Request, State};
+use axum::http::StatusCode;
 use axum::http::header::HOST;
 use axum::response::Response;
 use axum::routing::{get, post};
@@ -119,7 +120,13 @@ async fn check(
     ConnectInfo(peer): ConnectInfo<Peer>,
     Query(parameters): Query<Parameters>,
 ) -> Result<Json<Checked>, ApiError> {
-    api.upgrades(&peer)?.check(parameters.hash()?).await.map(Json)
+    let (upgrades, hash) = (api.upgrades(&peer)?, parameters.hash()?);
+    // The check runs the program, so the audit must have it before.
+    let snapshot = api.ask(inbox::Request::Snapshot).await?;
+    let deed = Deed::Upgrade { node: snapshot.name(snapshot.me), hash: hash.to_string() };
+    api.record(&peer, deed, |_, _| false).await;
+    api.stored().await?;
+    upgrades.check(hash).await.map(Json)
 }
 
 async fn start(
@@ -134,14 +141,12 @@ async fn start(
         has_links: api.ask(inbox::Request::Status).await?.links > 0,
         working_gpus: gpus.filter(|gpu| !matches!(gpu.health, GpuHealth::Broken(_))).count(),
     };
-    let deed = Deed::Upgrade { node: snapshot.name(snapshot.me), hash: hash.to_string() };
-    api.record(&peer, deed, |_, _| false).await;
     api.stored().await?;
     upgrades.start(hash, before).await.map(|()| Json(json!({})))
 }
 
-/// Passes the start of an upgrade on to another node, and records it.
-pub(super) async fn start_elsewhere(
+/// Lets another node check a program, which runs it there, and records that.
+pub(super) async fn check_elsewhere(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(node): Path<String>,
@@ -151,7 +156,7 @@ pub(super) async fn start_elsewhere(
     let hash = parameters.hash()?.to_string();
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
     let response = remote::forward(State(api.clone()), ConnectInfo(peer.clone()), request).await?;
-    if let (true, Ok(node)) = (response.status().is_success(), node.parse()) {
+    if let (true, Ok(node)) = (response.status() != StatusCode::FORBIDDEN, node.parse()) {
         api.record(&peer, Deed::Upgrade { node: snapshot.name(node), hash }, |_, _| false).await;
     }
     Ok(response)

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::{FAILURE, Health};
 use crate::api::GpuStatus;
 use crate::api::client::Client;
+use crate::config::machine::is_on_nfs;
 use crate::model::time::Duration;
 use crate::runtime::running_program;
 
@@ -111,6 +112,11 @@ impl Plan {
 
     fn install(&self) -> io::Result<()> {
         let name = self.installed.display();
+        // NFS would take the file away from the daemons and supervisors of other machines.
+        if is_on_nfs(&self.installed) {
+            let kept = format!(".gpuvine-{}.old", self.installed.metadata()?.ino());
+            let _ = fs::hard_link(&self.installed, self.installed.with_file_name(kept));
+        }
         fs::rename(&self.staged, &self.installed)
             .map_err(|error| io::Error::other(format!("cannot replace {name}: {error}")))?;
         // If the rename is lost with the power, the node starts with the program from before.

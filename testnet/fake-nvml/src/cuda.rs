@@ -12,6 +12,7 @@ use super::scenario::{Gpu, Scenario};
 
 /// Return codes of CUDA.
 const INVALID_VALUE: c_uint = 1;
+const OUT_OF_MEMORY: c_uint = 2;
 const NO_DEVICE: c_uint = 100;
 const INVALID_DEVICE: c_uint = 101;
 const SYSTEM_NOT_READY: c_uint = 802;
@@ -57,7 +58,12 @@ extern "C" fn cuInit(_flags: c_uint) -> c_uint {
     answer("cuInit", |scenario| {
         // SAFETY: it has no arguments and cannot fail.
         let is_denied = scenario.needs_root && unsafe { libc::geteuid() } != 0;
-        if is_denied || visible(scenario).is_empty() { Err(NO_DEVICE) } else { Ok(()) }
+        match visible(scenario).len() {
+            _ if is_denied => Err(NO_DEVICE),
+            0 => Err(NO_DEVICE),
+            2.. if scenario.needs_single_gpu => Err(OUT_OF_MEMORY),
+            _ => Ok(()),
+        }
     })
 }
 

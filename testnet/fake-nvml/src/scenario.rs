@@ -37,6 +37,8 @@ pub struct Scenario {
     pub gpus: Vec<Gpu>,
     /// Whether CUDA finds the GPUs only as root, as with device files of mode 0660.
     pub needs_root: bool,
+    /// Whether CUDA starts only with a single GPU, as on some machines with WSL.
+    pub needs_single_gpu: bool,
 }
 
 /// A GPU, or a MIG slice of one.

@@ -255,7 +255,8 @@ fn new_holders_wait_until_the_home_has_read_again() {
 /// Two writers that both try again at once outbid each other for ever.
 #[test]
 fn of_two_writers_the_one_with_the_lower_id_pauses() {
-    for (rival, expected) in [(ME - 1, [true; 4]), (ME + 1, [true, true, false, true])] {
+    let (lower, higher): (Vec<u8>, Vec<u8>) = (20..60).partition(|it| node(*it) < node(ME));
+    for (rival, expected) in [(lower[0], [true; 4]), (higher[0], [true, true, false, true])] {
         let mut handle = started(1);
         let job = spec().id;
         handle(Input::Job(job, JobEffect::Store(Box::new(record()))));
