@@ -90,8 +90,9 @@ pub struct Options {
     #[arg(env = "GPUVINE_END_IDLE_AFTER")]
     pub end_idle_after: Option<Duration>,
     /// Let admins on other machines replace the program with `gpuvine upgrade`
-    #[arg(long, env = "GPUVINE_ALLOW_UPGRADE")]
-    pub allow_upgrade: bool,
+    #[arg(long, env = "GPUVINE_ALLOW_UPGRADE", value_name = "BOOL", num_args = 0..=1)]
+    #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    pub allow_upgrade: Option<bool>,
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -322,7 +323,7 @@ impl Config {
         config.task_user = options.task_user.or(config.task_user);
         config.keep_for = options.keep_for.unwrap_or(config.keep_for);
         config.keep_user_bytes = options.keep_user_bytes.or(config.keep_user_bytes);
-        config.allow_upgrade |= options.allow_upgrade;
+        config.allow_upgrade = options.allow_upgrade.unwrap_or(config.allow_upgrade);
         config.end_over_share |= options.end_over_share;
         config.end_idle_after = options.end_idle_after.or(config.end_idle_after);
         config.keep_free_bytes = options.keep_free_bytes.unwrap_or(config.keep_free_bytes);

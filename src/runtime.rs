@@ -62,7 +62,7 @@ pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::process_backend::ProcessBackend;
 pub(crate) use self::processes::{ForeignProcess, user_of};
 pub(crate) use self::programs::{
-    find_program, is_for_this_machine, running_program, shown_program,
+    find_program, installed_program, is_for_this_machine, running_program, shown_program,
 };
 pub(crate) use self::protocol::Start;
 pub(crate) use self::recovery::Recovered;

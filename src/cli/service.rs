@@ -262,7 +262,10 @@ pub(super) fn call(
     let output = output.map_err(|error| failed(error.to_string()))?;
     match output.status.success() {
         true => Ok(()),
-        false => Err(failed(String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; "))),
+        false => {
+            let said = String::from_utf8_lossy(&output.stderr);
+            Err(failed(said.trim().lines().take(2).collect::<Vec<_>>().join("; ")))
+        }
     }
 }
 

@@ -26,6 +26,7 @@ use crate::clock;
 use crate::config::{Options, Paths, SYSTEM_SOCKET};
 use crate::daemon::setup;
 use crate::model::time::Duration;
+use crate::store::atomic_file;
 
 /// How long the daemon may take to answer and to be admitted, and then to find its GPUs.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
@@ -94,35 +95,24 @@ pub(crate) async fn run(
     let paths = paths(globals, manager)?;
     manager.check(&paths)?;
     let config = up::checked(paths.clone(), args.options.clone())?;
+    let _alone = lock(&paths, printer).await?;
     // A daemon in a terminal may have the other socket.
-    let sockets = [paths.socket.clone(), globals.paths()?.socket];
-    let running = running(&sockets).await;
-    let is_member = setup::is_member(&paths);
-    if !is_member && running.is_none() {
+    let running = running(&[paths.socket.clone(), globals.paths()?.socket]).await;
+    if !setup::is_member(&paths) && running.is_none() {
         refuse_taken_ports(&config.listen, &args)?;
     }
-    let mut user = std::env::var("SUDO_USER").ok();
-    match &args.from {
-        Some(from) => user = takeover::take_over(from, args.trust_owner, &paths, printer).await?,
-        None if args.new && !is_member => {
-            setup::init(&paths, args.user.clone())?;
-            let key = paths.mesh_key();
-            printer.message(&format!("created a mesh; back up its secret key, {}", key.display()));
-        }
-        None if args.new => {
-            printer.message("this machine already belongs to a mesh, and stays in it");
-        }
-        None if is_member || ticket.is_some() => {}
-        None => return Err(no_mesh(&paths)),
-    }
+    let user = become_member(&args, ticket.is_some(), &paths, printer).await?;
     if let Some(ticket) = ticket.as_ref().filter(|_| running.is_none()) {
         setup::join(&paths, ticket)?;
     }
-    let is_changed = keep_settings(&args.options, &paths, printer)?;
+    let has_new_variables = keep_variables(&paths, printer)?;
+    let file = paths.dir.join("config.toml");
+    let before = settings::keep(&args.options, &file)?;
+    let is_changed = has_new_variables || before.is_some() || ticket.is_some();
+    let has_run = running.is_some();
     let mut started = None;
-    let is_wanted = |pid| !args.restart && !is_changed && manager.has_started(&paths, pid);
     match running {
-        Some((_, pid)) if is_wanted(pid) && ticket.is_none() => {}
+        Some((_, pid)) if !args.restart && !is_changed && manager.has_started(&paths, pid) => {}
         other => {
             let program = takeover::program(printer)?;
             let mut joined = Ok(());
@@ -136,10 +126,64 @@ pub(crate) async fn run(
         }
     }
     let warning = started.as_mut().and_then(|started| started.warning.take());
-    let running = wait(started, manager, paths.clone(), printer).await?;
+    let running = match (wait(started, manager, paths.clone(), printer).await, before) {
+        (Err(failure), Some(before)) if running_at(&paths).await.is_none() => {
+            atomic_file::replace_edited(&file, before.as_bytes())?;
+            if has_run {
+                let started = manager.start(&takeover::program(printer)?, &paths)?;
+                wait(Some(started), manager, paths, printer).await?;
+            }
+            return Err(failure.hint("the settings are as before this command"));
+        }
+        (running, _) => running?,
+    };
     warning.iter().for_each(|warning| printer.message(warning));
     takeover::admit(user.as_deref(), group(&paths)?, printer);
-    printer.value(&running, words)
+    printer.value(&running, |running| words(running, args.new))
+}
+
+/// Waits for other runs of this command, each of which would start a daemon.
+async fn lock(paths: &Paths, printer: &Printer) -> Result<Option<fs::File>, Failure> {
+    // A first start has no state folder yet, and must not leave one if it fails.
+    let Ok(folder) =
+        fs::File::open(&paths.dir).or_else(|_| fs::File::open(std::env::current_exe()?))
+    else {
+        return Ok(None);
+    };
+    let mut notice = Notice::new(printer, false);
+    let until = clock::now() + ADMITTED_WITHIN;
+    // Some file systems have no locks.
+    while matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) && clock::now() < until {
+        notice.during(|| "waiting for another `gpuvine start`".into(), sleep(TRY_AGAIN)).await;
+    }
+    Ok(Some(folder))
+}
+
+/// Creates or takes over the state folder, if the options say so. Returns the user for whom root
+/// does that.
+async fn become_member(
+    args: &Args,
+    has_ticket: bool,
+    paths: &Paths,
+    printer: &Printer,
+) -> Result<Option<String>, Failure> {
+    let is_member = setup::is_member(paths);
+    match &args.from {
+        Some(from) => return takeover::take_over(from, args.trust_owner, paths, printer).await,
+        None if args.new && !is_member => {
+            setup::init(paths, args.user.clone())?;
+            let key = paths.mesh_key();
+            printer.message(&format!("created a mesh; back up its secret key, {}", key.display()));
+        }
+        None if args.new => printer.message(&format!(
+            "this machine stays in its mesh, with its user; for a new mesh, run `gpuvine leave` \
+             and move {} away",
+            paths.dir.display()
+        )),
+        None if is_member || has_ticket => {}
+        None => return Err(no_mesh(paths)),
+    }
+    Ok(std::env::var("SUDO_USER").ok())
 }
 
 /// Without a manager, the socket is in the state folder: cron has no `XDG_RUNTIME_DIR`. An
@@ -165,12 +209,22 @@ async fn running(sockets: &[PathBuf]) -> Option<(Client, Option<i32>)> {
     None
 }
 
+async fn running_at(paths: &Paths) -> Option<(Client, Option<i32>)> {
+    running(std::slice::from_ref(&paths.socket)).await
+}
+
 /// A second daemon would use up its ticket, and then fail.
 fn refuse_taken_ports(listen: &[String], args: &Args) -> Result<(), Failure> {
     let is_taken = |address: &&String| address.parse().is_ok_and(|it| crate::net::is_taken(&it));
     let Some(address) = listen.iter().find(is_taken).filter(|_| args.from.is_none()) else {
         return Ok(());
     };
+    if !rustix::process::geteuid().is_root() && Path::new(SYSTEM_SOCKET).exists() {
+        let told = "this machine has a daemon for all its users";
+        return Err(
+            Failure::usage(told).hint("use it as it is, or change it with `sudo gpuvine start`")
+        );
+    }
     let hint =
         "if it is a daemon of gpuvine, this machine is in a mesh already: see `gpuvine status`";
     let told = format!("another program listens on {address}: choose another port with --listen");
@@ -182,8 +236,8 @@ fn no_mesh(paths: &Paths) -> Failure {
         .hint("create one with `gpuvine start --new`, or run the line that `gpuvine invite` prints")
 }
 
-/// Stores options and variables for the daemon. Returns whether something has changed.
-fn keep_settings(options: &Options, paths: &Paths, printer: &Printer) -> Result<bool, Failure> {
+/// Stores variables for the daemon. Returns whether some are new.
+fn keep_variables(paths: &Paths, printer: &Printer) -> Result<bool, Failure> {
     let variables = environment::keep(paths)?;
     if !variables.is_empty() {
         let file = environment::file(paths);
@@ -200,7 +254,7 @@ fn keep_settings(options: &Options, paths: &Paths, printer: &Printer) -> Result<
             file.display()
         ));
     }
-    Ok(settings::keep(options, &paths.dir.join("config.toml"))? || !variables.is_empty())
+    Ok(!variables.is_empty())
 }
 
 /// Waits until the daemon is a member of its mesh.
@@ -218,6 +272,7 @@ async fn wait(
     while clock::now() < until {
         match tokio::try_join!(client.status(), client.nodes()) {
             Ok((status, nodes)) if is_admitted(&nodes) && status.controller.is_some() => {
+                end_if_second(started.and_then(|started| started.child), &client).await;
                 let (Paths { dir, socket }, nodes) = (paths, status.members_alive);
                 let (node, name, mesh) = (status.node, status.name, status.mesh);
                 return Ok(Running { node, name, mesh, dir, socket, manager, nodes });
@@ -247,6 +302,17 @@ async fn wait(
     Err(ApiError::new("not_started", lacks).hint(hint).into())
 }
 
+/// Ends a daemon that waits for the folder of the one that answers, which was in an upgrade and so
+/// was not found. It would take over when that one leaves.
+async fn end_if_second(child: Option<std::process::Child>, client: &Client) {
+    let answering = client.process().await.ok().and_then(|process| process.pid);
+    if let (Some(mut child), Some(pid)) = (child, answering)
+        && u32::try_from(pid).is_ok_and(|pid| pid != 0 && pid != child.id())
+    {
+        let _ = child.kill();
+    }
+}
+
 fn is_admitted(nodes: &[NodeView]) -> bool {
     nodes.iter().any(|node| node.me && node.seniority.is_some())
 }
@@ -270,10 +336,14 @@ fn last_words(manager: Manager, paths: &Paths) -> String {
     )
 }
 
-fn words(running: &Running) -> String {
+fn words(running: &Running, is_new: bool) -> String {
     let Running { name, nodes, .. } = running;
     match nodes {
-        1 => format!("{name} runs in the background; to add a machine, run `gpuvine invite`"),
+        1 if is_new => {
+            format!("{name} runs in the background; to add a machine, run `gpuvine invite`")
+        }
+        // After a restart, it has not heard of the others yet.
+        1 => format!("{name} runs in the background"),
         _ => format!(
             "{name} runs in the background, in a mesh of {nodes} machines; see `gpuvine gpus`"
         ),

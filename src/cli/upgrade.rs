@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use self::file::NewProgram;
 use super::exit::{Exit, Failure};
-use super::notice::TRY_AGAIN;
+use super::notice::{Notice, TRY_AGAIN};
 use super::output::{Printer, size};
 use crate::api::client::{Client, ClientError};
 use crate::api::maintenance::ProgramView;
@@ -90,7 +90,9 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let is_refused = rows.iter().any(|row| row.result == Verdict::Failed);
     for row in rows.iter_mut().filter(|row| row.is_due() && !is_refused) {
         printer.message(&format!("upgrading {}", row.name));
-        restart(row, &program, client).await;
+        let name = row.name.clone();
+        let what = || format!("waiting until {name} runs the program, or has gone back");
+        Notice::new(printer, false).during(what, restart(row, &program, client)).await;
         if row.result == Verdict::Failed {
             break;
         }
@@ -103,7 +105,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     printer.value(&rows, |rows| table(rows, printer))?;
     let has = |wanted| rows.iter().any(|row| row.result == wanted);
     let told = match (is_refused, has(Verdict::Failed)) {
-        (true, _) => "the program was refused, and no node was stopped",
+        (true, _) => "no node was stopped, because one could not take the program",
         (false, true) => {
             "the upgrade has stopped at the node that failed; the mesh works with both versions"
         }

@@ -82,7 +82,7 @@ impl Deliveries {
         store: &Arc<Store>,
         paths: Paths,
     ) -> io::Result<Self> {
-        let program = std::env::current_exe()?;
+        let program = crate::runtime::installed_program()?;
         let open = known.iter().filter(|(_, delivery)| !delivery.state.is_final());
         let open: Vec<JobId> = open.map(|(job, _)| *job).collect();
         let known = Mutex::new(known.into_iter().collect());

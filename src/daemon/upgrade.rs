@@ -16,6 +16,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, OnceCell};
@@ -46,13 +47,14 @@ const ANSWER_LEAVES_WITHIN: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub(super) struct Upgrades {
     pub(super) is_allowed: bool,
-    is_trial: bool,
     paths: Paths,
     installed: PathBuf,
     /// Beside it, so that a rename replaces it. Nodes that share that folder have different names.
     staged: PathBuf,
     own_hash: OnceCell<FileHash>,
     stage: Mutex<Stage>,
+    /// Whether this program is on trial, or is about to give way to one.
+    is_trial: AtomicBool,
     disk: Lane,
 }
 
@@ -61,7 +63,6 @@ pub(super) struct Upgrades {
 enum Stage {
     Arriving,
     Checked(FileHash),
-    Starting,
 }
 
 /// What the node has before an upgrade, and must have again.
@@ -74,7 +75,7 @@ pub(super) struct Health {
 impl Upgrades {
     /// Also removes what an earlier upgrade has left.
     pub(super) fn new(config: &Config, node: NodeId) -> io::Result<Arc<Self>> {
-        let installed = std::env::current_exe()?;
+        let installed = crate::runtime::installed_program()?;
         let staged = installed.with_file_name(format!(".gpuvine-{}.new", node.short()));
         if !config.is_trial {
             let _ = fs::remove_file(&staged);
@@ -82,14 +83,18 @@ impl Upgrades {
         }
         Ok(Arc::new(Self {
             is_allowed: config.allow_upgrade,
-            is_trial: config.is_trial,
             paths: config.paths.clone(),
             installed,
             staged,
             own_hash: OnceCell::new(),
-            stage: Mutex::new(if config.is_trial { Stage::Starting } else { Stage::Arriving }),
+            stage: Mutex::new(Stage::Arriving),
+            is_trial: config.is_trial.into(),
             disk: Lane::new(2),
         }))
+    }
+
+    pub(super) fn is_trial(&self) -> bool {
+        self.is_trial.load(Ordering::Relaxed)
     }
 
     pub(super) async fn view(
@@ -104,7 +109,7 @@ impl Upgrades {
             platform: format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH),
             version: env!("CARGO_PKG_VERSION").into(),
             hash: self.own_hash.get_or_try_init(hash).await?.to_string(),
-            is_trial: self.stage.try_lock().is_ok_and(|it| *it == Stage::Starting) || self.is_trial,
+            is_trial: self.is_trial(),
             failure: self.disk.run(move || fs::read_to_string(failure)).await.ok(),
             waiting_runs,
         })
@@ -129,7 +134,14 @@ impl Upgrades {
             file.write_all_at(&part, offset)
         });
         written.await.map_err(|error| {
-            failed(format!("cannot write beside {}: {error}", self.installed.display()))
+            let hint = match error.kind() {
+                io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => {
+                    "is another upgrade running?"
+                }
+                io::ErrorKind::StorageFull => "make room there",
+                _ => "install the new version by hand",
+            };
+            failed(format!("cannot write beside {}: {error}; {hint}", self.installed.display()))
         })
     }
 
@@ -194,7 +206,8 @@ impl Upgrades {
         let plan = serde_json::to_string(&Plan { installed, staged, dir, socket, before });
         let plan = plan.map_err(|error| failed(error.to_string()))?;
         let program = running_program().map_err(|error| failed(error.to_string()))?;
-        *stage = Stage::Starting;
+        *stage = Stage::Arriving;
+        self.is_trial.store(true, Ordering::Relaxed);
         tracing::info!(%hash, "trying a new program");
         let this = Arc::clone(self);
         tokio::spawn(async move {
@@ -207,7 +220,7 @@ impl Upgrades {
             let failure = this.paths.dir.join(FAILURE);
             let _ =
                 this.disk.run(move || fs::write(failure, format!("cannot restart: {error}"))).await;
-            *this.stage.lock().await = Stage::Arriving;
+            this.is_trial.store(false, Ordering::Relaxed);
         });
         Ok(())
     }
@@ -215,12 +228,16 @@ impl Upgrades {
     /// Takes the right to change the staged file, which then counts as not checked.
     async fn begin_change(&self) -> Result<tokio::sync::MutexGuard<'_, Stage>, ApiError> {
         let mut stage = self.stage.lock().await;
-        if *stage == Stage::Starting {
-            return Err(failed("the node is in the middle of an upgrade: try again in a minute"));
+        if self.is_trial() {
+            return Err(in_upgrade());
         }
         *stage = Stage::Arriving;
         Ok(stage)
     }
+}
+
+pub(super) fn in_upgrade() -> ApiError {
+    failed("the node is in the middle of an upgrade: try again in a minute")
 }
 
 fn failed(why: impl Into<String>) -> ApiError {

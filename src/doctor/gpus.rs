@@ -176,6 +176,10 @@ fn cuda(findings: &Findings, gpus: &[&Device], machine: &Machine) -> Finding {
                 .fix(format!("sudo apt install nvidia-fabricmanager-{branch}    # the same version as the driver"))
                 .fix("sudo systemctl enable --now nvidia-fabricmanager")
         }
+        // CUDA_ERROR_SYSTEM_DRIVER_MISMATCH and CUDA_ERROR_COMPAT_NOT_SUPPORTED_ON_DEVICE
+        (Err(error @ CudaError { code: Some(803 | 804), .. }), _) => problem(error)
+            .fix("ldconfig -p | grep libcuda.so    # it is not that of the driver")
+            .fix("sudo apt remove 'cuda-compat-*'    # after an update of the driver: sudo reboot"),
         // CUDA_ERROR_NO_DEVICE and CUDA_ERROR_OPERATING_SYSTEM
         (Err(error @ CudaError { code: Some(100 | 304), .. }), _) => {
             problem(error).fix(open_devices())

@@ -35,7 +35,8 @@ pub(crate) async fn check(machine: &Machine, image: Option<&str>) -> Vec<Finding
     };
     let mut found: Vec<Finding> = others.iter().map(not_tried).collect();
     if free.is_empty() {
-        found.push(Finding::problem("jobs", "this node has no free GPU of NVIDIA to try"));
+        let finding = Finding::problem("jobs", "this node has no free GPU of NVIDIA to try");
+        found.push(finding.fix("gpuvine gpus    # then run this command on a node that has one"));
         return found;
     }
     let jobs = Jobs { machine, daemon, setup };

@@ -151,6 +151,8 @@ pub(super) fn limits(machine: &Machine) -> Vec<Finding> {
             );
             match is_root {
                 true => finding.fix("sudo mount -t cgroup2 none /sys/fs/cgroup    # a container needs --privileged"),
+                false if !Path::new("/run/systemd/system").is_dir() => finding
+                    .fix("sudo \"$(which gpuvine)\" start --from ~/.local/state/gpuvine    # without systemd, only root has them"),
                 false => finding
                     .fix("sudo systemctl edit user@.service    # add [Service] and Delegate=cpu memory pids")
                     .fix(format!("{} start    # a daemon in a shell has no control group of its own", machine.gpuvine())),

@@ -165,7 +165,9 @@ impl SwarmTask {
             }
         }
         if let (false, Some((address, error))) = (listens, failed) {
-            return Err(error).with_context(|| format!("cannot listen on {address}"));
+            // Each layer of the transport repeats the cause.
+            let error = anyhow::Error::new(error);
+            bail!("cannot listen on {address}: {}", error.root_cause());
         }
         Ok(Self {
             swarm,

@@ -67,6 +67,13 @@ pub(crate) fn running_program() -> io::Result<PathBuf> {
     }
 }
 
+/// Where this program is installed, also if an upgrade has just put another file there.
+pub(crate) fn installed_program() -> io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    let replaced = path.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
+    Ok(replaced.map_or_else(|| path.clone(), PathBuf::from))
+}
+
 /// This program, as a process of a task with this purpose: its first argument.
 pub(super) fn own_program(purpose: &str) -> io::Result<Command> {
     let mut program = Command::new(running_program()?);

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// Replaces the contents of a file. Returns when the new contents are on disk.
@@ -28,6 +29,24 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
         Some(folder) => File::open(folder)?.sync_all(),
         None => Ok(()),
     }
+}
+
+/// Like [`replace`], for a file that people edit, too: a link to it and its mode stay, and no old
+/// contents are left. Only its owner can read a new one.
+pub(crate) fn replace_edited(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let new = path.with_added_extension(format!("{}.new", std::process::id()));
+    let written = File::options().write(true).create_new(true).mode(0o600).open(&new);
+    let written = written.and_then(|mut file| {
+        if let Ok(old) = path.metadata() {
+            file.set_permissions(old.permissions())?;
+        }
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&new, &path)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&new)))?;
+    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
 }
 
 /// Swaps the names of two files.

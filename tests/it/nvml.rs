@@ -89,8 +89,8 @@ async fn only_the_gpus_in_the_daemons_mask_are_given_to_tasks() {
     for variable in [&[][..], &["-e", "CUDA_VISIBLE_DEVICES=0"]] {
         let run = [&["run", "-q", "-G", "2"], variable, &["--", "sh", "-c", show]].concat();
         let output = gpuvine(alpha, &run, b"").await;
-        // Programs cannot open the others, so CUDA does not count them.
-        assert_eq!(text(&output.stdout), "0,1 GPU-c,GPU-d\n", "{}", text(&output.stderr));
+        // Without device files, as under WSL, the others cannot be hidden, and CUDA counts them.
+        assert_eq!(text(&output.stdout), "2,3 GPU-c,GPU-d\n", "{}", text(&output.stderr));
     }
     let three = gpuvine(alpha, &["run", "-G", "3", "--", "true"], b"").await;
     assert_eq!(exit_code(&three), 1);

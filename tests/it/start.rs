@@ -32,6 +32,21 @@ async fn a_daemon_is_back_after_a_reboot_with_its_options_and_variables() {
     alpha.run_as("ada", "gpuvine start --label rack=b").await;
     assert_eq!(alpha.run_as("ada", starts).await, "2\n");
 
+    let wrong = alpha.try_as("ada", "gpuvine start --listen /ip4/10.9.9.9/tcp/1").await;
+    assert!(
+        text(&wrong.stderr).contains("cannot listen on /ip4/10.9.9.9/tcp/1: Cannot"),
+        "{wrong:?}"
+    );
+    assert_eq!(status(&alpha, "ada").await["node"], node);
+
+    let linked = "cd .local/state/gpuvine; mv config.toml ~/real; chmod 640 ~/real
+        ln -s ~/real config.toml; gpuvine start --label row=1 >&2; stat -c %a ~/real; grep -c row ~/real";
+    assert_eq!(alpha.run_as("ada", linked).await, "640\n1\n");
+
+    let twice = "gpuvine leave; gpuvine start & gpuvine start; wait; gpuvine leave
+        ! grep -qs 'gpuvine.u[p]' /proc/[0-9]*/cmdline";
+    alpha.run_as("ada", twice).await;
+
     alpha.reboot().await;
     let table = alpha.run_as("ada", "crontab -l").await;
     let lines: Vec<&str> = table.lines().collect();
@@ -65,7 +80,12 @@ async fn the_node_of_a_user_becomes_that_of_the_machine_and_stays_in_its_mesh() 
     let refused = beta.try_as("root", take).await;
     assert!(text(&refused.stderr).contains("jobs run on this node (1)"), "{refused:?}");
     beta.run_as("ada", "gpuvine cancel long; gpuvine wait long || true").await;
+    let linked = "cd .local/state/gpuvine; mv config.toml ~/real; ln -s ~/real config.toml";
+    beta.run_as("ada", linked).await;
     beta.run_as("root", take).await;
+    assert!(!beta.path("var/lib/gpuvine/config.toml").is_symlink());
+    // As after a run that was interrupted at its end.
+    beta.run_as("root", &format!("gpuvine leave; {take}")).await;
 
     assert_eq!(status(&beta, "root").await["node"], node);
     assert_eq!(beta.run_as("ada", "crontab -l; gpuvine logs before").await, "kept\n");
@@ -81,6 +101,8 @@ async fn what_keeps_a_daemon_from_starting_is_said() {
     let ticket = alpha.run_as("root", "gpuvine start --new --gpus none >&2; gpuvine invite").await;
     let join = format!("gpuvine start --join {ticket}");
     let second = alpha.try_as("ada", &join).await;
+    assert!(text(&second.stderr).contains("a daemon for all its users"), "{second:?}");
+    let second = alpha.try_as("root", &format!("GPUVINE_DIR=other {join}")).await;
     assert!(text(&second.stderr).contains("another program listens on"), "{second:?}");
 
     let wrong = beta.try_as("ada", &format!("gpuvine start --gpus many --join {ticket}")).await;

@@ -123,6 +123,19 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     mesh.stop().await.unwrap();
 }
 
+/// Its keeper would start the program from before, and the node would be back.
+#[tokio::test]
+async fn a_program_on_trial_refuses_to_leave() {
+    let mut mesh = Mesh::empty().unwrap();
+    // It ends with its standard input, as when its keeper is gone.
+    let script = "case \" $* \" in *' up '*) sleep 1000 | \"$0\" \"$@\" --trial=run;; *) exec \"$0\" \"$@\";; esac";
+    let prefix = vec!["-c".into(), script.into(), program().path.into()];
+    mesh.add(&Program { path: "sh".into(), prefix }, "a", &["--gpus", "none"]).await.unwrap();
+    let refused = mesh.nodes[0].output(&["leave"]).await.unwrap_err().to_string();
+    assert!(refused.contains("in the middle of an upgrade"), "{refused}");
+    mesh.stop().await.unwrap();
+}
+
 #[tokio::test]
 async fn only_an_admin_upgrades_and_only_nodes_that_allow_it() {
     let mesh = mesh(&["admin", "member", "strict"]).await;

@@ -16,7 +16,8 @@ pub fn denied(denied: Denied<'_>) -> String {
                 .into()
         }
         Denied::NotAdmin => {
-            "only root and the daemon's own user can drain nodes, leave the mesh or administer it"
+            "only root and the daemon's own user can drain nodes, leave the mesh or administer it: \
+             use sudo"
                 .into()
         }
         Denied::NotFounder => {

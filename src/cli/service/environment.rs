@@ -60,6 +60,6 @@ pub(in crate::cli) fn keep(paths: &Paths) -> io::Result<Vec<String>> {
     for (name, value) in &new {
         let _ = writeln!(text, "{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""));
     }
-    atomic_file::replace(&file(paths), text.as_bytes())?;
+    atomic_file::replace_edited(&file(paths), text.as_bytes())?;
     Ok(new.into_keys().collect())
 }

@@ -10,8 +10,8 @@ use crate::config::Options;
 use crate::model::time::Duration;
 use crate::store::atomic_file;
 
-/// Returns whether the file has changed.
-pub(super) fn keep(options: &Options, file: &Path) -> Result<bool> {
+/// Returns the text from before, if the file has changed.
+pub(super) fn keep(options: &Options, file: &Path) -> Result<Option<String>> {
     let before = match std::fs::read_to_string(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
         read => read.with_context(|| format!("cannot read {}", file.display()))?,
@@ -26,10 +26,10 @@ pub(super) fn keep(options: &Options, file: &Path) -> Result<bool> {
     }
     let after = document.to_string();
     if after != unchanged {
-        atomic_file::replace(file, after.as_bytes())
+        atomic_file::replace_edited(file, after.as_bytes())
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
-    Ok(after != unchanged)
+    Ok((after != unchanged).then_some(before))
 }
 
 /// Keeps the comment behind the old value.
@@ -79,7 +79,7 @@ fn values(options: &Options) -> impl Iterator<Item = (&'static str, Value)> {
         ("keep_free_bytes", keep_free_bytes.map(bytes)),
         ("end_over_share", end_over_share.then(|| true.into())),
         ("end_idle_after", end_idle_after.map(time)),
-        ("allow_upgrade", allow_upgrade.then(|| true.into())),
+        ("allow_upgrade", allow_upgrade.map(Value::from)),
     ];
     all.into_iter().filter_map(|(key, value)| Some((key, value?)))
 }
@@ -111,10 +111,12 @@ mod tests {
             keep_free_bytes: Some(6),
             end_over_share: true,
             end_idle_after: Some(Duration::from_secs(90)),
-            allow_upgrade: true,
+            allow_upgrade: Some(true),
         };
         let wanted = Config::resolve(paths.clone(), options.clone()).unwrap();
-        assert!(keep(&options, &file).unwrap() && !keep(&options, &file).unwrap());
+        assert!(
+            keep(&options, &file).unwrap().is_some() && keep(&options, &file).unwrap().is_none()
+        );
         assert_eq!(Config::resolve(paths, Options::default()).unwrap(), wanted);
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.starts_with("# ours\n") && text.contains(" # why\n"), "{text}");

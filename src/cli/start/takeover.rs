@@ -2,7 +2,7 @@
 //! and the state of a node that was one user's own.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -65,17 +65,16 @@ pub(super) async fn take_over(
         let hint = format!("run `sudo \"$(which gpuvine)\" start --from {name}`");
         return Err(Failure::usage("--from needs root").hint(hint));
     }
-    let wrong =
-        |_| Failure::usage(format!("--from {name}: this is not the state folder of a node"));
-    let from = from.canonicalize().map_err(wrong)?;
-    let owner = from.join("mesh").metadata().and_then(|_| from.metadata()).map_err(wrong)?;
-    if fs::read_dir(&paths.dir).is_ok_and(|mut entries| entries.next().is_some()) {
-        let told = format!(
-            "{} is not empty: is this machine's service a node already?",
-            paths.dir.display()
-        );
-        return Err(Failure::usage(told).hint("move that folder away, and run the command again"));
-    }
+    let from = std::path::absolute(from)?;
+    let from = from.canonicalize().unwrap_or(from);
+    let old = from.with_added_extension("moved");
+    let key = |dir: &Path| fs::read(dir.join("identity.key")).ok();
+    // An earlier run has moved the node, and was interrupted.
+    let is_moved = key(&from).is_none() && key(&old).is_some() && key(&old) == key(&paths.dir);
+    let source = if is_moved { &old } else { &from };
+    let owner = source.join("mesh").metadata().and_then(|_| source.metadata()).map_err(|_| {
+        Failure::usage(format!("--from {name}: this is not the state folder of a node"))
+    })?;
     let user = User::from_uid(Uid::from_raw(owner.uid())).ok().flatten();
     // Settings and records name libraries, users and paths, which root's daemon then obeys.
     let has_root = user.as_ref().is_some_and(|user| {
@@ -86,47 +85,65 @@ pub(super) async fn take_over(
         let hint = "join anew with a ticket, or add --trust-owner";
         return Err(Failure::usage(told).hint(hint));
     }
-    stop(&from, (owner.uid(), owner.gid()), user.as_ref(), printer).await?;
-    let new = paths.dir.with_extension("new");
+    if !is_moved {
+        // A copy from an interrupted run has never started, because its original exists.
+        let is_copy =
+            key(&from) == key(&paths.dir) && !paths.dir.canonicalize().is_ok_and(|it| it == from);
+        let is_taken = fs::read_dir(&paths.dir).is_ok_and(|mut it| it.next().is_some()) && !is_copy;
+        if let Some(folder) = [(is_taken, &paths.dir), (old.exists(), &old)].iter().find(|it| it.0)
+        {
+            let told = format!("{} is in the way", folder.1.display());
+            return Err(Failure::usage(told).hint("move it away, and run the command again"));
+        }
+        stop(&from, owner.uid(), is_copy, printer).await?;
+        copy(&from, &paths.dir, printer).await?;
+        fs::rename(&from, &old)?;
+    }
+    end_start_at_boot(&from, (owner.uid(), owner.gid()), user.as_ref())?;
+    let (dir, old) = (paths.dir.display(), old.display());
+    printer.message(&format!("the node has moved to {dir}; delete {old}"));
+    Ok(user.map(|user| user.name))
+}
+
+/// Copies a state folder. The copy belongs to root, and has no setuid bits. A link at its top is
+/// replaced by what it leads to, so that the user cannot change root's settings later.
+async fn copy(from: &Path, to: &Path, printer: &Printer) -> Result<(), Failure> {
+    let new = to.with_added_extension("new");
     let _ = fs::remove_dir_all(&new);
     new.parent().map(fs::create_dir_all).transpose()?;
-    let (source, target) = (from.clone(), new.clone());
-    // The copies belong to root, and have no setuid bits.
-    let copy = tokio::task::spawn_blocking(move || {
-        let options = ["-RP", "--preserve=links,timestamps", "--reflink=auto", "--"].map(Path::new);
-        call("cp", options.into_iter().chain([&*source, &*target]))
-    });
-    let copied = Notice::new(printer, false).during(|| format!("copying {name}"), copy).await;
-    if let Err(failure) = copied.map_err(std::io::Error::from)? {
+    fs::DirBuilder::new().mode(0o700).create(&new)?;
+    let mut words: Vec<PathBuf> =
+        ["-RH", "--preserve=links,timestamps", "--reflink=auto", "--"].map(Into::into).into();
+    words.extend(fs::read_dir(from)?.flatten().map(|entry| entry.path()).filter(|it| it.exists()));
+    words.push(new.clone());
+    let copy = tokio::task::spawn_blocking(move || call("cp", words));
+    let what = || format!("copying {}", from.display());
+    if let Err(failure) =
+        Notice::new(printer, false).during(what, copy).await.map_err(std::io::Error::from)?
+    {
         let _ = fs::remove_dir_all(&new);
         return Err(
             failure.hint("the node is stopped and unchanged: `gpuvine start` starts it again")
         );
     }
-    fs::set_permissions(&new, fs::Permissions::from_mode(0o700))?;
     rustix::fs::sync();
-    // In this order, the node never has two folders that can start.
-    let old = from.with_extension("moved");
-    fs::rename(&from, &old)?;
-    fs::rename(&new, &paths.dir)?;
-    printer.message(&format!(
-        "the node has moved to {}; delete {}",
-        paths.dir.display(),
-        old.display()
-    ));
-    Ok(user.map(|user| user.name))
+    let _ = fs::remove_dir_all(to);
+    Ok(fs::rename(&new, to)?)
 }
 
-/// Stops the daemon of a user, also at boot.
+/// Stops the daemon of a user. With `may_be_stopped`, an earlier run has done that.
 async fn stop(
     from: &Path,
-    (uid, gid): (u32, u32),
-    user: Option<&User>,
+    uid: u32,
+    may_be_stopped: bool,
     printer: &Printer,
 ) -> Result<(), Failure> {
-    let runtime = PathBuf::from(format!("/run/user/{uid}"));
+    let runtime = runtime_folder(uid);
     let sockets = [from, &runtime].map(|folder| folder.join("gpuvine.sock"));
     let Some((client, _)) = super::running(&sockets).await else {
+        if may_be_stopped {
+            return Ok(());
+        }
         let told = format!(
             "the daemon of {} does not run, so it is not known whether tasks do",
             from.display()
@@ -140,7 +157,20 @@ async fn stop(
         let hint = "run `gpuvine drain`, wait until they have ended, and later `gpuvine undrain`";
         return Err(Failure::usage(format!("jobs run on this node ({jobs})")).hint(hint));
     }
-    leave::stop(&client, printer).await?;
+    leave::stop(&client, printer).await
+}
+
+fn runtime_folder(uid: u32) -> PathBuf {
+    format!("/run/user/{uid}").into()
+}
+
+/// Removes the user's unit, or the line for cron.
+fn end_start_at_boot(
+    from: &Path,
+    (uid, gid): (u32, u32),
+    user: Option<&User>,
+) -> Result<(), Failure> {
+    let runtime = runtime_folder(uid);
     let mut uninstall = Command::new(crate::runtime::running_program()?);
     uninstall.args(["service", "uninstall", "--user", "--dir"]).arg(from).uid(uid).gid(gid);
     uninstall

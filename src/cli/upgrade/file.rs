@@ -29,6 +29,9 @@ pub(super) struct NewProgram {
 impl NewProgram {
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         let name = path.display();
+        if path.metadata().is_ok_and(|found| found.len() > PROGRAM_MAX) {
+            return Err(Failure::usage(format!("{name} has more than {} MiB", PROGRAM_MAX >> 20)));
+        }
         let mut bytes = Vec::new();
         File::open(path)
             .and_then(|file| file.take(PROGRAM_MAX + 1).read_to_end(&mut bytes))

@@ -24,7 +24,7 @@ use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::core::policy::Action;
 use crate::daemon::inbox;
 use crate::daemon::reach::answers_at;
-use crate::daemon::upgrade::{Health, Upgrades};
+use crate::daemon::upgrade::{Health, Upgrades, in_upgrade};
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::report::GpuHealth;
@@ -52,6 +52,10 @@ impl Maintenance {
         let program = shown_program(&config.paths.dir.join("tasks")).join("gpuvine");
         let setup = Setup { program, nvml_library: config.nvml_library.clone() };
         Self { upgrades, setup, dials: Places::default() }
+    }
+
+    pub(super) fn refuse_in_trial(&self) -> Result<(), ApiError> {
+        if self.upgrades.is_trial() { Err(in_upgrade()) } else { Ok(()) }
     }
 }
 
@@ -125,7 +129,7 @@ async fn check(
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
     let deed = Deed::Upgrade { node: snapshot.name(snapshot.me), hash: hash.to_string() };
     api.record(&peer, deed, |_, _| false).await;
-    api.stored().await?;
+    api.stored().await.map_err(not_stored)?;
     upgrades.check(hash).await.map(Json)
 }
 
@@ -141,8 +145,12 @@ async fn start(
         has_links: api.ask(inbox::Request::Status).await?.links > 0,
         working_gpus: gpus.filter(|gpu| !matches!(gpu.health, GpuHealth::Broken(_))).count(),
     };
-    api.stored().await?;
+    api.stored().await.map_err(not_stored)?;
     upgrades.start(hash, before).await.map(|()| Json(json!({})))
+}
+
+fn not_stored(_: ApiError) -> ApiError {
+    ApiError::new("not_stored", "the node cannot write to its state folder: is the disk full?")
 }
 
 /// Lets another node check a program, which runs it there, and records that.

@@ -72,6 +72,8 @@ pub(super) async fn leave(
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Result<Json<serde_json::Value>, ApiError> {
     api.check(&peer.user, Action::Leave)?;
+    // Its keeper would take the end for a failure, and start the program from before.
+    api.maintenance.refuse_in_trial()?;
     api.inbox.tell(Request::Leave).await;
     Ok(Json(serde_json::json!({ "leaving": true })))
 }

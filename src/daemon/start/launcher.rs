@@ -28,7 +28,8 @@ pub(super) async fn launcher(
         // The daemon must start also on a full disk.
         tracing::warn!(%error, "cannot record that the state folder belongs to this machine");
     }
-    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let program =
+        crate::runtime::installed_program().context("cannot find the path of this program")?;
     let tasks = config.paths.dir.join("tasks");
     let files = TaskFiles::open(tasks.clone())
         .with_context(|| format!("cannot create {}", tasks.display()))?;

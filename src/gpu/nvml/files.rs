@@ -10,7 +10,9 @@ use super::raw::slice_numbers;
 /// Those of a whole GPU; `None` if they are unknown. The numbers in their names are not the indices
 /// of the driver.
 pub(super) fn of_gpu(gpu: &Handle<'_>) -> Option<Vec<PathBuf>> {
-    let mut files = vec![PathBuf::from(format!("/dev/nvidia{}", minor_number(gpu)?))];
+    let file = PathBuf::from(format!("/dev/nvidia{}", minor_number(gpu)?));
+    // WSL has one device for all GPUs, so none can be hidden, and CUDA counts all.
+    let mut files = vec![Some(file).filter(|file| file.exists())?];
     // For programs that draw. The system writes the domain with four digits instead of eight.
     let address = gpu.pci_info().ok().and_then(|pci| Some(pci.bus_id.get(4..)?.to_lowercase()));
     let folder = address.map(|address| format!("/sys/bus/pci/devices/{address}/drm"));
