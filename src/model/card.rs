@@ -17,7 +17,8 @@ const SIZES: [u64; 29] = [
 pub fn card_memory(reported: u64) -> u64 {
     let sold = SIZES.map(|gib| gib * GIB).into_iter().find(|size| *size >= reported);
     // Every known card reports at least 92 % of its nominal size.
-    sold.filter(|size| reported >= size / 100 * 92).unwrap_or_else(|| reported.div_ceil(GIB) * GIB)
+    sold.filter(|size| reported >= size / 100 * 92)
+        .unwrap_or_else(|| reported.div_ceil(GIB).saturating_mul(GIB))
 }
 
 /// Whether this is the name of a model of AMD. Nodes of earlier versions report it without the

@@ -210,7 +210,7 @@ fn fit<'a>(
         // Tasks without GPUs go to the node with the fewest of them, other tasks to the node with
         // the fewest GPUs left over.
         crowd: if need.gpus == 0 { report.gpuless_tasks.len() } else { left },
-        memory: gpus.iter().map(|gpu| gpu.memory_bytes).sum(),
+        memory: gpus.iter().map(|gpu| gpu.memory_bytes).fold(0, u64::saturating_add),
         node: report.node,
     };
     Some((rank, report, gpus))
@@ -234,7 +234,7 @@ fn choose_shared<'a>(
     open.sort_by_key(|(is_whole, left, index, _)| (*is_whole, *left, *index));
     let open = open.get(..count)?;
     let whole = open.iter().filter(|(is_whole, ..)| *is_whole).count();
-    let left = open.iter().map(|(_, left, ..)| left).sum();
+    let left = open.iter().map(|(_, left, ..)| *left).fold(0, u64::saturating_add);
     Some((whole, left, open.iter().map(|(.., gpu)| *gpu).collect()))
 }
 
@@ -322,7 +322,7 @@ pub fn reserve<'a>(
         gpus.sort_by_key(|(free_at, gpu)| (*free_at, gpu.memory_bytes, gpu.index));
         gpus.truncate(wanted);
         let missing = gpus.iter().filter(|(free_at, _)| *free_at != FreeAt::Now).count();
-        let memory = gpus.iter().map(|(_, gpu)| gpu.memory_bytes).sum();
+        let memory = gpus.iter().map(|(_, gpu)| gpu.memory_bytes).fold(0, u64::saturating_add);
         let rank = (
             before != Some(node),
             Rank { lacks: 0, short: 0, misses_nvlink: false, crowd: missing, memory, node },
