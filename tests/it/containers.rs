@@ -141,7 +141,7 @@ async fn a_container_gets_its_gpu_and_infiniband_and_a_stale_description_fails_n
     }
     let Some(root) = project(&mesh) else { return };
     let script = format!(
-        "set -e; cd \"$0\"; {}; mkdir -p cdi /etc/cdi; mount --bind cdi /etc/cdi; exec \"$@\"",
+        "set -e; (cd \"$0\"; {}; mkdir -p cdi /etc/cdi; mount --bind cdi /etc/cdi); exec \"$@\"",
         with_devices("nvidiactl infiniband/uverbs0")
     );
     let words = ["--mount", "sh", "-c", &script].map(Into::into).into_iter();
@@ -169,8 +169,9 @@ async fn a_container_gets_its_gpu_and_infiniband_and_a_stale_description_fails_n
         |view: &View| format!("{:?}", view.jobs).contains("is from another driver").then_some(());
     alpha.until("the job says why it does not run", says_why).await.unwrap();
     fs::write(&library, "driver\n").unwrap();
-    alpha.output(&["wait", "it"]).await.unwrap();
-    assert_eq!(alpha.output(&["logs", "it"]).await.unwrap(), "driver\nuverbs0\n");
+    gpuvine(alpha, &["wait", "it"], b"").await;
+    let logs = gpuvine(alpha, &["logs", "it"], b"").await;
+    assert_eq!(text(&logs.stdout), "driver\nuverbs0\n", "{}", text(&logs.stderr));
     mesh.stop().await.unwrap();
 }
 
