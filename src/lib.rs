@@ -5,6 +5,8 @@
 //! the I/O and do not import each other; `content` stores and sends the files of jobs; `daemon`
 //! connects them to the core; `cli` talks to the daemon through `api` only.
 
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux runs tasks"))]
+
 #[cfg(feature = "daemon")]
 pub mod api;
 #[cfg(feature = "daemon")]

@@ -142,12 +142,12 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
             format!("GPUs are free, but {} ahead in the queue", count(*ahead, "job is"))
         }
         JobReason::Busy { matching: 0, ahead, .. } => no_such_gpus(job) + &queue(*ahead),
-        JobReason::Busy { matching, free, ahead, .. } if let Some(nodes) = nodes => {
-            gang::busy(job, nodes, *matching, *free, *ahead)
-        }
-        JobReason::Busy { matching, free, ahead, reserved } => {
-            busy(job, *matching, *free) + &queue(*ahead) + &reservation(job, reserved.as_ref())
-        }
+        JobReason::Busy { matching, free, ahead, reserved } => match nodes {
+            Some(nodes) => gang::busy(job, nodes, *matching, *free, *ahead),
+            None => {
+                busy(job, *matching, *free) + &queue(*ahead) + &reservation(job, reserved.as_ref())
+            }
+        },
         JobReason::CancelledEarly => "cancelled before it started".into(),
         JobReason::Cancelling => "cancelled; waiting for the task to end".into(),
         JobReason::DiskFull { node, why } => format!("{} accepts no new jobs: {why}", node.name),
@@ -161,11 +161,10 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
             over_limit(&job.need, nodes.unwrap_or(1), *limit)
         }
         JobReason::Infeasible { best } if best.is_not_allowed => not_allowed(&job.owner),
-        JobReason::Infeasible { best } if let Some(why) = too_few(best) => why,
-        JobReason::Infeasible { best } => match &job.only_on {
+        JobReason::Infeasible { best } => too_few(best).unwrap_or_else(|| match &job.only_on {
             Some(node) => infeasible_on(&node.name, best, &job.need),
             None => infeasible(best, &job.need, nodes.is_some()),
-        },
+        }),
         JobReason::MayNotSubmit => {
             "this node may not submit jobs: get a ticket with the role `submit`".into()
         }

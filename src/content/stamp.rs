@@ -42,7 +42,7 @@ pub(super) fn is_special(about: &Stat) -> bool {
 
 /// Identifies a version of a file: its inode, and when that was changed.
 pub(super) fn changed(about: &Stat) -> (u64, FileTime) {
-    (about.st_ino, (about.st_ctime, about.st_ctime_nsec.cast_signed()))
+    (about.st_ino, (about.st_ctime, about.st_ctime_nsec as i64))
 }
 
 /// The present time of the file system on which a folder is.

@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Mode, OFlags, Stat, fstat, openat};
+use rustix::fs::{OFlags, Stat, fstat};
 
 use self::lease::Lease;
 use crate::clock;
@@ -153,14 +153,15 @@ impl Watch {
     /// Whether a file is open only to append. `None` if it is not open for writing.
     fn is_appended(&self, about: &Stat) -> Option<bool> {
         let open = self.open.get_or_init(|| open_for_writing(about.st_uid));
-        open.get(&(about.st_dev, about.st_ino)).copied()
+        #[allow(clippy::unnecessary_cast, reason = "the number of a device is signed on macOS")]
+        open.get(&(about.st_dev as u64, about.st_ino)).copied()
     }
 }
 
 #[cfg(target_os = "linux")]
 fn unnamed_file(folder: &OwnedFd) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    Ok(openat(folder, ".", flags, Mode::RUSR)?.into())
+    Ok(rustix::fs::openat(folder, ".", flags, rustix::fs::Mode::RUSR)?.into())
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -218,7 +219,7 @@ pub(super) fn is_record(path: &[u8]) -> bool {
 /// and numbered like `checkpoint-500`.
 #[cfg(target_os = "linux")]
 pub(super) fn is_new_checkpoint(path: &[u8], folder: &OwnedFd) -> bool {
-    use rustix::fs::{StatxFlags, statx};
+    use rustix::fs::{AtFlags, StatxFlags, statx};
 
     let created = statx(folder, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME);
     let now = clock::wall().secs().cast_signed();

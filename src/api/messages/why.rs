@@ -61,11 +61,11 @@ pub fn explanation(job: &JobSnapshot, candidates: Option<&Candidates>) -> String
         parts.push(format!("{kept}{} ahead in the queue", count(ahead, "job")));
     }
     let parts = parts.join("; ");
-    let what = match (job.need.gpus, &job.need.filter) {
-        _ if let Some(nodes) = nodes => gang::nodes(job, nodes),
-        (0, None) if job.need.machine.is_some() => need(&job.need),
-        (0, None) => "a node".into(),
-        (0, Some(filter)) => format!("a node with `{filter}`"),
+    let what = match (nodes, job.need.gpus, &job.need.filter) {
+        (Some(nodes), ..) => gang::nodes(job, nodes),
+        (None, 0, None) if job.need.machine.is_some() => need(&job.need),
+        (None, 0, None) => "a node".into(),
+        (None, 0, Some(filter)) => format!("a node with `{filter}`"),
         _ => need(&job.need),
     };
     format!("waits for {what}{place}: {parts}{}", reservation(job, reserved))

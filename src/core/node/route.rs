@@ -366,6 +366,13 @@ impl Node {
         self.send(to, Message::Control(control::Message::Changed(report)), turn);
     }
 
+    /// Withdraws the attempt of a misplaced grant. Returns whether the message was one.
+    fn withdraws_misplaced(&mut self, message: &control::Message, turn: &mut Turn<'_>) -> bool {
+        let Some(attempt) = self.misplaced(message) else { return false };
+        self.tell_the_controller(control::Message::Withdraw { attempt }, turn);
+        true
+    }
+
     pub(super) fn tell_the_controller(&mut self, message: control::Message, turn: &mut Turn<'_>) {
         if let Some(controller) = self.election.controller() {
             self.say(controller, message, turn);
@@ -404,9 +411,7 @@ impl Node {
             | control::Message::Present { .. }
             | control::Message::Withdraw { .. } => self.for_controller(from, message, turn),
             _ if self.contradicts(&message) => {}
-            _ if let Some(attempt) = self.misplaced(&message) => {
-                self.tell_the_controller(control::Message::Withdraw { attempt }, turn);
-            }
+            _ if self.withdraws_misplaced(&message, turn) => {}
             control::Message::NoNodeLeft { .. }
             | control::Message::Forbidden { .. }
             | control::Message::Full { .. }

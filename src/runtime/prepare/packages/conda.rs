@@ -28,6 +28,11 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
         command.arg("--file").arg(installation.list.file_name().unwrap_or_default());
         // The pip of the environment would count what is in ~/.local as installed.
         command.env("PYTHONNOUSERSITE", "1");
+        // micromamba fails if it cannot list the environment in `~/.conda`.
+        let home = std::env::var_os("HOME").unwrap_or_default();
+        if rustix::fs::access(&home, rustix::fs::Access::WRITE_OK).is_err() {
+            command.env("HOME", &installation.place);
+        }
     }
     installation.run(&mut command).map(drop)
 }
