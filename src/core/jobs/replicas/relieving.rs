@@ -50,6 +50,10 @@ impl Replicas {
         if replica.secret != secret {
             return;
         }
+        // An end that only this node has stored does not count if another home has followed it.
+        let later = self.held.latest(job).filter(|it| replica.ended && it.epoch > replica.epoch);
+        let (ballot, replica) =
+            later.map_or((ballot, replica), |later| (Ballot { node: later.home, ..ballot }, later));
         let wished = match self.entries.get(&job) {
             None if replica.home == from && replica.is_handed_over() => {
                 self.relieve(job, now, out);

@@ -252,6 +252,25 @@ fn new_holders_wait_until_the_home_has_read_again() {
     assert_eq!(handle(Input::Holders(job, [ME, 1, 3].map(node).to_vec())), []);
 }
 
+/// The end may be of an attempt that the next home has started again.
+#[test]
+fn a_former_home_does_not_tell_an_end_that_only_it_has_stored() {
+    let mut replicas = Replicas::new(node(1), Incarnation(1));
+    let job = JobId::from_bits(7);
+    let Message::Accept { ballot, replica } = accept(1, 5, 10) else { panic!() };
+    let later = Replica { home: node(2), epoch: 1, ..replica.clone() };
+    let end = Message::Accept { ballot, replica: Replica { ended: true, ..replica } };
+    replicas.held.answer(node(1), node(1), job, end);
+    replicas.held.learn(node(1), job, later.clone());
+    let mut out = Outbox::new();
+    replicas.on_asked((node(ME), job, 5), None, &[], Instant::ZERO, &mut out);
+    let told = out.drain().find_map(|effect| match effect {
+        Effect::Following(.., crate::model::following::Message::Record { replica, .. }) => replica,
+        _ => None,
+    });
+    assert_eq!(told.as_deref(), Some(&later));
+}
+
 /// Two writers that both try again at once outbid each other for ever.
 #[test]
 fn of_two_writers_the_one_with_the_lower_id_pauses() {
