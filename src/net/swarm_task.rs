@@ -165,9 +165,7 @@ impl SwarmTask {
             }
         }
         if let (false, Some((address, error))) = (listens, failed) {
-            // Each layer of the transport repeats the cause.
-            let error = anyhow::Error::new(error);
-            bail!("cannot listen on {address}: {}", error.root_cause());
+            bail!("cannot listen on {address}: {}", anyhow::Error::new(error).root_cause());
         }
         Ok(Self {
             swarm,

@@ -274,14 +274,14 @@ fn a_former_home_does_not_tell_an_end_that_only_it_has_stored() {
 /// Two writers that both try again at once outbid each other for ever.
 #[test]
 fn of_two_writers_the_one_with_the_lower_id_pauses() {
-    let (lower, higher): (Vec<u8>, Vec<u8>) = (20..60).partition(|it| node(*it) < node(ME));
-    for (rival, expected) in [(lower[0], [true; 4]), (higher[0], [true, true, false, true])] {
+    for (rival, expected) in [(0, [true; 4]), (255, [true, true, false, true])] {
         let mut handle = started(1);
         let job = spec().id;
         handle(Input::Job(job, JobEffect::Store(Box::new(record()))));
         let mut ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
         let asks_at_once = expected.map(|_| {
-            let promised = Ballot { number: ballot.number + 1, node: node(rival), ..ballot };
+            let promised =
+                Ballot { number: ballot.number + 1, node: NodeId([rival; 32]), ..ballot };
             let lost = Message::Conflict { ballot, promised };
             ballot = ballot.above(promised);
             !handle(Input::Received(node(1), job, lost)).is_empty()
