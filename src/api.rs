@@ -6,8 +6,14 @@ pub(crate) mod admin;
 pub mod attach;
 pub mod client;
 mod codes;
+#[doc(hidden)]
+pub mod events;
 mod gpus;
+#[doc(hidden)]
+pub mod history;
 pub(crate) mod maintenance;
+#[doc(hidden)]
+pub mod mesh;
 pub mod messages;
 mod parts;
 pub mod process;
@@ -16,6 +22,7 @@ use std::collections::BTreeMap;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
 
 pub use self::client::{Explained, ExplainedNode, Revision};
 pub use self::codes::{
@@ -40,7 +47,7 @@ pub use crate::model::results::{DeliveryState, Results};
 use crate::model::task::{Image, TimeLimit};
 
 /// `GET /v1/status`: this node and its mesh.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// This node's id.
     pub node: String,
@@ -81,7 +88,7 @@ pub struct Status {
 }
 
 /// The controller.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ControllerView {
     /// The node's id.
     pub id: String,
@@ -96,7 +103,7 @@ pub struct ControllerView {
 }
 
 /// `GET /v1/nodes`: one member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeView {
     /// Its id.
     pub id: String,
@@ -156,7 +163,7 @@ pub struct NodeView {
 }
 
 /// `GET /v1/jobs`: one job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobView {
     /// Its id. That of an element of an array ends with its index: `3f9k00000000.7`.
     pub id: String,
@@ -174,9 +181,11 @@ pub struct JobView {
     pub reason: Option<String>,
     /// The same for programs. `None` if only a newer version knows this kind of reason.
     #[serde(default, deserialize_with = "if_known")]
+    #[schema(value_type = Option<serde_json::Value>)]
     pub cause: Option<JobReason>,
     /// The nodes that refused it while it waits.
     #[serde(default, deserialize_with = "if_known")]
+    #[schema(value_type = Vec<Object>)]
     pub refusals: Vec<NodeRefusal>,
     /// Number of GPUs it needs.
     pub gpus_needed: u32,
@@ -204,6 +213,7 @@ pub struct JobView {
     pub earlier: Vec<AttemptView>,
     /// How it was submitted. Only in the answer about a single job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
     pub command_line: Option<CommandLine>,
     /// The beginning of its command. In lists, only for those who may see its output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -233,6 +243,7 @@ pub struct JobView {
     pub batch: Option<String>,
     /// Where its results are, if it is detached and its user wants them on this machine.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "if_known")]
+    #[schema(value_type = Option<serde_json::Value>)]
     pub results: Option<DeliveryState>,
     /// Set in the answer to a submission if only this node has the files of the job, although
     /// others have its record.
@@ -254,7 +265,7 @@ pub struct JobView {
 }
 
 /// An attempt after which a job was started again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AttemptView {
     /// Its number.
     pub attempt: u64,
@@ -273,13 +284,14 @@ pub struct AttemptView {
 }
 
 /// `GET /v1/jobs/{job}/why`: why a job is in its state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Why {
     /// As text for the user.
     pub why: String,
     /// The job. Its `cause` has the number of jobs ahead in the queue.
     pub job: JobView,
     /// The nodes that could run it, while it waits.
+    #[schema(value_type = Option<Object>)]
     pub candidates: Option<Candidates>,
 }
 
@@ -291,7 +303,7 @@ fn if_known<'a, D: Deserializer<'a>, T: DeserializeOwned + Default>(
 }
 
 /// `POST /v1/jobs`: a new job.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Submit {
     /// The job's name.
@@ -318,12 +330,14 @@ pub struct Submit {
     /// What else must be true of the GPUs and their node, e.g. `memory >= 80G & rack = a`. Left out
     /// if unset: daemons of earlier versions refuse it.
     #[serde(rename = "where", default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub filter: Option<Filter>,
     /// Whether it gets a node without other jobs, with all its GPUs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub exclusive: bool,
     /// `{"cpus": N, "memory_bytes": N}`: what is kept for each task on its node.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schema(value_type = Object)]
     pub machine: MachineNeed,
     /// Whether it may share its GPUs with other jobs. It then gets `gpu_memory_bytes` of each.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -352,6 +366,7 @@ pub struct Submit {
     pub key: Option<u64>,
     /// How long the task may run. Left out if unset, like `where`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
     pub time_limit: Option<TimeLimit>,
     /// Jobs with a higher priority come first, from -20 to 20. Left out if 0, like `where`.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -375,15 +390,18 @@ pub struct Submit {
     /// Starts a detached job again after its node was lost. The task ends itself after so many
     /// seconds without contact with its home, from 10 to 86,400.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u32>)]
     pub contact_limit: Option<ContactLimit>,
     /// The files that the command needs. `POST /v1/files/MANIFEST` sends them before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<SubmitFiles>,
     /// Folders that the command only reads, sent before in the same way. It then also has `files`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>)]
     pub data: Vec<SubmitData>,
     /// Files of a detached job that the daemon brings to its user when it has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
     pub results: Option<Results>,
     /// The file that lists the Python packages that the command needs, relative to its working
     /// directory, in base64.
@@ -394,6 +412,7 @@ pub struct Submit {
     pub installer: Option<String>,
     /// Runs the command in a container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<serde_json::Value>)]
     pub image: Option<Image>,
     /// Where it is submitted. A parameter of the request: earlier daemons refuse unknown fields.
     #[serde(skip)]
@@ -409,7 +428,7 @@ impl Submit {
 }
 
 /// The files of a new job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SubmitFiles {
     /// The BLAKE3 hash of their manifest, in hexadecimal digits.
@@ -419,17 +438,18 @@ pub struct SubmitFiles {
 }
 
 /// Another job that has to end first.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SubmitAfter {
     /// Its id, the start of its id, its number or its name.
     pub job: String,
     /// How it has to end. Otherwise the new job never starts.
+    #[schema(value_type = String)]
     pub end: ExpectedEnd,
 }
 
 /// `POST /v1/drain`: whether a node takes new tasks. The answer is its [`NodeView`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drain {
     /// The node: a name or id. `None` for the node that gets the request.
@@ -443,21 +463,21 @@ pub struct Drain {
 }
 
 /// `GET /v1/addresses`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Addresses {
     /// Multiaddresses at which other nodes can reach this one, including its peer id.
     pub addresses: Vec<String>,
 }
 
 /// `GET /v1/changes?since=N`: the answer comes when something has changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Changes {
     /// The `since` of the next request.
     pub seq: u64,
 }
 
 /// The body of every failed request: `{"error": {...}}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ErrorBody {
     /// What is wrong.
     pub error: ApiError,
@@ -467,7 +487,7 @@ pub struct ErrorBody {
 pub(crate) const DELIVER: &str = "deliver";
 
 /// An error for programs and for people.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
     /// For programs; never changes.

@@ -9,6 +9,7 @@ mod completions;
 mod copy;
 mod doctor;
 mod drain;
+mod events;
 mod exec;
 mod exit;
 mod expel;
@@ -44,9 +45,13 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 mod ticket;
+mod top;
 mod up;
 mod upgrade;
+mod usage;
 mod wait;
+#[doc(hidden)]
+pub mod web;
 mod when;
 mod why;
 
@@ -101,6 +106,8 @@ enum Command {
     Doctor(doctor::Args),
     /// Start no new tasks on a node; running tasks continue
     Drain(drain::Args),
+    /// List what happens in the mesh: jobs that start and end, nodes that come and go
+    Events(events::Args),
     /// Run a command in a running job, with its GPUs, environment and directory
     #[command(after_help = "Example:\n  gpuvine exec 3f9k -- nvidia-smi")]
     Exec(exec::Args),
@@ -171,14 +178,20 @@ enum Command {
     /// Submit a job and return: the same as `gpuvine run --detach`
     #[command(after_help = "Example:\n  gpuvine submit --name llama -- python train.py")]
     Submit(run::Args),
+    /// Watch all GPUs and the queue in this terminal
+    Top(top::Args),
     /// Start new tasks on a node again after `gpuvine drain`
     Undrain(drain::UndoArgs),
     /// Run the daemon in this terminal
     Up(up::Args),
     /// Replace the program on the nodes, one after the other; for admins
     Upgrade(upgrade::Args),
+    /// Sum up who has used the GPUs, how well, and how long their jobs waited
+    Usage(usage::Args),
     /// Wait until jobs have ended
     Wait(wait::Args),
+    /// Watch all GPUs and the queue in a browser
+    Web(web::Args),
     /// Explain why a job waits, or how it ended
     Why(why::Args),
 }
@@ -274,6 +287,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         }
         Command::Doctor(args) => wait(doctor::run(args, globals, printer)),
         Command::Drain(args) => wait(drain::run(args, &globals.client()?, printer)),
+        Command::Events(args) => wait(events::run(args, &globals.client()?, printer)),
         Command::Exec(args) => wait(exec::exec(args, &globals.client()?)),
         Command::Expel(args) => wait(expel::run(args, globals, &globals.client()?, printer)),
         Command::Forward(args) => wait(forward::run(args, globals, &globals.client()?, printer)),
@@ -308,10 +322,13 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         }
         Command::Status(args) => wait(status::run(args, &globals.client()?, printer)),
         Command::Submit(args) => submit(args, true),
+        Command::Top(args) => wait(top::run(args, globals, &globals.client()?, printer)),
         Command::Undrain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Up(args) => up::run(args, globals, printer),
         Command::Upgrade(args) => wait(upgrade::run(args, &globals.client()?, printer)),
+        Command::Usage(args) => wait(usage::run(args, &globals.client()?, printer)),
         Command::Wait(args) => wait(wait::run(args, &globals.client()?, printer)),
+        Command::Web(args) => wait(web::run(args, globals, &globals.client()?, printer)),
         Command::Why(args) => wait(why::run(args, &globals.client()?, printer)),
     }
 }

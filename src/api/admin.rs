@@ -1,9 +1,10 @@
 //! The types of the requests of admins. See `docs/admin/admins.md`.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// `POST /v1/tickets`: a new ticket.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Invite {
     /// As for `gpuvine invite --role`.
@@ -15,7 +16,7 @@ pub(crate) struct Invite {
 }
 
 /// The answer to [`Invite`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Invited {
     pub(crate) ticket: String,
     pub(crate) expires: String,
@@ -30,7 +31,7 @@ pub(crate) struct Invited {
 }
 
 /// `POST /v1/bans`: ends memberships.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Ban {
     /// Expels the machine with this id. What it did as an admin after `since` is undone.
@@ -52,7 +53,7 @@ pub(crate) enum Ban {
 }
 
 /// The answer to [`Ban`].
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Banned {
     /// The id of the expelled node, the name of the removed user, or the id of the revoked ticket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +73,7 @@ pub(crate) struct Banned {
 }
 
 /// `POST /v1/limits`: changes the rule of a user, or of `*`. What is left out stays.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LimitChange {
     pub(crate) user: String,
@@ -87,7 +88,7 @@ pub(crate) struct LimitChange {
 }
 
 /// `GET /v1/limits`, and the answer to [`LimitChange`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Limits {
     pub(crate) users: Vec<LimitView>,
     /// The nodes whose version ignores the rules of admins while they are the controller.
@@ -95,7 +96,7 @@ pub(crate) struct Limits {
 }
 
 /// What applies to one user, or with `*` to all others.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct LimitView {
     pub(crate) user: String,
     /// `None` for any number.
@@ -106,7 +107,7 @@ pub(crate) struct LimitView {
 }
 
 /// Where a value of a [`LimitView`] comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LimitSource {
     /// The rule of this user.
@@ -120,7 +121,7 @@ pub(crate) enum LimitSource {
 }
 
 /// `GET /v1/audit`: one act.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ActView {
     pub(crate) id: String,
     /// When it was done, by the clock of its signer.
@@ -141,7 +142,7 @@ pub(crate) struct ActView {
 }
 
 /// Where an act counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ActScope {
     /// All members keep it.

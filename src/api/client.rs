@@ -5,6 +5,7 @@ mod admin;
 mod explain;
 mod homes;
 mod maintenance;
+mod mesh;
 mod output;
 mod revision;
 

@@ -1,13 +1,14 @@
 //! The GPUs of the mesh, and which jobs use them.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{GpuStatus, NodeStatus};
 use crate::model::report::GpuProcess;
 use crate::model::stream::GpuDetails;
 
 /// `GET /v1/gpus`: one GPU of the mesh.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GpuView {
     /// Its node's id.
     pub node: String,
@@ -35,6 +36,7 @@ pub struct GpuView {
     pub utilization: Option<u8>,
     /// Facts from its driver. Only with `live=true`, and only if the node answered.
     #[serde(default)]
+    #[schema(value_type = Option<Object>)]
     pub details: Option<GpuDetails>,
     /// Its state.
     pub state: GpuStatus,
@@ -59,11 +61,12 @@ pub struct GpuView {
     pub why: Option<String>,
     /// Processes that use it but were not started by gpuvine.
     #[serde(default)]
+    #[schema(value_type = Vec<Object>)]
     pub processes: Vec<GpuProcess>,
 }
 
 /// A job that shares a GPU.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ShareView {
     /// Its id.
     pub job: String,

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// Most bytes of a program. A build with debug information has a few hundred megabytes.
 pub(crate) const PROGRAM_MAX: u64 = 1 << 30;
 
 /// `GET /v1/upgrade`: the program of a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ProgramView {
     /// Whether the client may replace it.
     pub(crate) is_allowed: bool,
@@ -26,21 +27,23 @@ pub(crate) struct ProgramView {
 }
 
 /// The answer to `POST /v1/upgrade/check`, and what a program prints for it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Checked {
     pub(crate) version: String,
 }
 
 /// `GET /v1/setup`: what a job on this node needs to try its GPUs.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Setup {
     /// The daemon's program, as tasks see it.
+    #[schema(value_type = String)]
     pub(crate) program: PathBuf,
+    #[schema(value_type = Option<String>)]
     pub(crate) nvml_library: Option<PathBuf>,
 }
 
 /// `GET /v1/reachability`: TCP connections with one other member.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Reach {
     /// Its name.
     pub(crate) node: String,

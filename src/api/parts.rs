@@ -1,11 +1,12 @@
 //! The parts of a job: the elements of an array, and the tasks on several nodes.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{JobStatus, if_known};
 
 /// The tasks of a job over several nodes. `JOB.RANK` names one of them where a job is expected.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GangView {
     /// The number of nodes. `gpus_needed` is for each.
     pub nodes: u32,
@@ -16,7 +17,7 @@ pub struct GangView {
 }
 
 /// One of these tasks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RankView {
     /// The name of its node.
     pub node_name: String,
@@ -29,7 +30,7 @@ pub struct RankView {
 }
 
 /// How far an array is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ArrayView {
     /// The indexes of its elements and how many may run at the same time, e.g. `0-99%10`.
     pub spec: String,
@@ -52,7 +53,7 @@ pub struct ArrayView {
 }
 
 /// Elements that failed in the same way.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FailureView {
     /// Their indexes, as `--array` reads them: `3,10-17`.
     pub indexes: String,

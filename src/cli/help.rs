@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use super::exit::{Exit, Failure};
 
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
-pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run jobs", &["run", "submit", "shell", "gpus"]),
     ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
+    ("Watch the mesh", &["top", "web", "usage", "events"]),
     ("Work with a job", &["ls", "cp", "exec", "forward", "hold", "release", "hostnames"]),
     ("Set up", &["start", "invite", "doctor", "secret", "ssh-config", "completions"]),
     ("Look after nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave"]),

@@ -1,21 +1,23 @@
 //! Where a job would run if it were submitted now.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{Client, ClientError, Method, lost};
 use crate::api::{CommandLine, Submit};
 
 /// `POST /v1/explain`: how a submission is understood, and which nodes it would get.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explained {
     /// The submission, always in the same form.
+    #[schema(value_type = Object)]
     pub command_line: CommandLine,
     /// The living nodes that run tasks, the best first.
     pub nodes: Vec<ExplainedNode>,
 }
 
 /// One of those nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExplainedNode {
     /// Its name.
     pub name: String,

@@ -1,12 +1,13 @@
 //! The git commits of jobs' projects.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{Client, ClientError, Method, escape, lost};
 
 /// `PUT` and `GET /v1/jobs/{job}/revision`: from which git commit a job was submitted, and what was
 /// not committed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Revision {
     /// The id of the commit.
     pub commit: String,

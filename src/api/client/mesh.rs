@@ -1,0 +1,75 @@
+//! Requests about the whole mesh: its picture, its jobs, its events and its past.
+
+use hyper::body::Incoming;
+use hyper::{Request, Response};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Bytes, Client, ClientError, escape, lost};
+use crate::api::ApiError;
+use crate::api::events::{Events, EventsQuery};
+use crate::api::history::{History, HistoryQuery, Usage, UsageQuery};
+use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
+
+impl Client {
+    /// All nodes and GPUs. With the `version` of the last answer, this waits for a change.
+    #[doc(hidden)]
+    pub async fn mesh(&self, after: Option<u64>) -> Result<MeshView, ClientError> {
+        self.query("/v1/mesh", &MeshQuery { after }).await
+    }
+
+    /// One page of the jobs of all homes.
+    #[doc(hidden)]
+    pub async fn mesh_jobs(&self, query: &JobsQuery) -> Result<JobPage, ClientError> {
+        self.query("/v1/mesh/jobs", query).await
+    }
+
+    /// One job of any home, by its id or the start of it, its number or its name.
+    #[doc(hidden)]
+    pub async fn mesh_job(&self, job: &str) -> Result<MeshJob, ClientError> {
+        self.get(&format!("/v1/mesh/jobs/{}", escape(job))).await.map_err(name_old_daemon)
+    }
+
+    /// The events after a cursor.
+    #[doc(hidden)]
+    pub async fn events(&self, query: &EventsQuery) -> Result<Events, ClientError> {
+        self.query("/v1/events", query).await
+    }
+
+    /// The load of GPUs in the past, and who had them.
+    #[doc(hidden)]
+    pub async fn history(&self, query: &HistoryQuery) -> Result<History, ClientError> {
+        self.query("/v1/mesh/history", query).await
+    }
+
+    /// Who has used how much.
+    #[doc(hidden)]
+    pub async fn usage(&self, query: &UsageQuery) -> Result<Usage, ClientError> {
+        self.query("/v1/mesh/usage", query).await
+    }
+
+    /// Sends a GET request for a path with its query, and returns the answer unread.
+    pub(crate) async fn get_raw(&self, path: &str) -> Result<Response<Incoming>, ClientError> {
+        self.send(Request::get(path), Bytes::new()).await.map_err(name_old_daemon)
+    }
+
+    async fn query<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        let query = serde_urlencoded::to_string(query).map_err(lost)?;
+        self.get(&format!("{path}?{query}")).await.map_err(name_old_daemon)
+    }
+}
+
+/// A daemon keeps running when its program is replaced, so it may lack the routes of this one.
+fn name_old_daemon(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Api(error) if error.code == "no_such_path" => {
+            let message = "the daemon runs an earlier version of gpuvine".into();
+            ApiError { message, ..error }.hint("restart it: gpuvine start --restart").into()
+        }
+        error => error,
+    }
+}
