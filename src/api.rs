@@ -163,7 +163,7 @@ pub struct NodeView {
 }
 
 /// `GET /v1/jobs`: one job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JobView {
     /// Its id. That of an element of an array ends with its index: `3f9k00000000.7`.
     pub id: String,

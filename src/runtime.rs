@@ -56,7 +56,7 @@ pub(crate) use self::folders::remove as remove_folder;
 pub(crate) use self::lane::Lane;
 pub(crate) use self::output::Chunk;
 pub(crate) use self::owner::task_above;
-pub(crate) use self::places::Places;
+pub(crate) use self::places::{Place, Places};
 pub(crate) use self::prepare::{INSTALLER, UV_MIN, cdi, find_installer};
 pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::process_backend::ProcessBackend;

@@ -164,6 +164,9 @@ pub enum Action<'a> {
     LimitUsers,
     /// Offer GPUs and run tasks.
     RunTasks,
+    /// List the jobs of all users and who had the GPUs: names, owners, states and times. Commands,
+    /// output and the reasons of failures need [`Action::AccessJob`].
+    SeeJobs,
     /// Submit jobs.
     Submit,
     /// Replace the program of this node.
@@ -226,7 +229,7 @@ impl Principal<'_> {
     /// If not: the reason.
     pub fn check<'a>(self, action: Action<'a>) -> Result<(), Denied<'a>> {
         use Action::{AccessJob, AccessTask, Administer, Drain, EndTasks, FetchFiles, HoldJobs};
-        use Action::{Leave, LimitUsers, RunTasks, Submit, Upgrade, UseApi};
+        use Action::{Leave, LimitUsers, RunTasks, SeeJobs, Submit, Upgrade, UseApi};
         use Principal::{Peer, Remote, User};
         let (is_allowed, denied) = match (action, self) {
             (AccessJob { job, owner, realm }, User { user, home_user, .. }) => {
@@ -267,6 +270,7 @@ impl Principal<'_> {
             }
             (LimitUsers, Peer(_, rights)) => (rights.limit_users, Denied::NotFounder),
             (RunTasks, Peer(_, rights)) => (rights.node, Denied::NoNodeRole),
+            (SeeJobs, Peer(_, rights)) => (rights.submit || rights.admin, Denied::NoSubmitRole),
             (Submit, User { rights, .. } | Peer(_, rights)) => {
                 (rights.submit, Denied::NoSubmitRole)
             }
@@ -274,7 +278,8 @@ impl Principal<'_> {
                 true => (is_allowed, Denied::NoUpgrades),
                 false => (false, Denied::NoAdminRole),
             },
-            (UseApi, User { user, .. }) => (!user.is_contained, Denied::Contained),
+            (SeeJobs | UseApi, User { user, .. }) => (!user.is_contained, Denied::Contained),
+            (SeeJobs, Remote(_)) => (false, Denied::NotPeer),
             (UseApi, Remote(user)) => (user.is_admin || user.name.is_some(), Denied::NotSameUser),
             (
                 AccessTask { .. } | FetchFiles { .. } | HoldJobs | LimitUsers | RunTasks,

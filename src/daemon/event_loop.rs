@@ -25,6 +25,7 @@ use super::ended::Ended;
 use super::home::Order;
 use super::http::RemoteClient;
 use super::inbox::{Inbox, Request};
+use super::job_feed::ChangedJobs;
 use super::links::{Links, Streams};
 use super::member_filter::MemberFilter;
 use super::members::Members;
@@ -74,6 +75,7 @@ pub(super) struct EventLoop {
     /// Incremented on every change, for requests that wait for one.
     pub(super) changes: watch::Sender<u64>,
     pub(super) watchers: Watchers,
+    pub(super) changed_jobs: ChangedJobs,
     /// The running tasks whose results the next attempts of their jobs get.
     pub(super) carried: BTreeMap<JobId, TaskId>,
     /// Who presents the grant that the ledger is checking. It answers before the next input.
@@ -278,6 +280,7 @@ impl EventLoop {
             Request::Carrying { task, reply } => drop(reply.send(self.carrying(task))),
             Request::Carry { job, reply } => self.carry_now(job, reply),
             Request::Changed => self.changed(),
+            Request::ChangedJobs { all, reply } => drop(reply.send(self.changed_jobs(all))),
             Request::Decided => self.on_decided(),
             Request::Drain(why) => self.on_drain(why),
             Request::Expel { expulsion, reply } => drop(reply.send(self.expel(expulsion))),

@@ -91,6 +91,7 @@ pub(super) struct Latest {
     details: bool,
     /// Whether CUDA was checked for it.
     checks_cuda: bool,
+    gpus: Arc<[Gpu]>,
     figures: Vec<GpuFigures>,
     facts: Facts,
     conditions: Conditions,
@@ -188,6 +189,11 @@ impl Gpus {
         }
         let wanted = timeout(patience, latest.wait_for(|latest| is_wanted(latest))).await;
         Some(wanted.ok()?.ok()?.clone())
+    }
+
+    /// The GPUs of the latest reading.
+    pub(super) fn inventory(&self) -> Arc<[Gpu]> {
+        Arc::clone(&self.latest.borrow().gpus)
     }
 
     /// All later readings.
@@ -300,7 +306,9 @@ impl Looker {
             inbox.input(Input::Inventory(seen.gpus.clone(), seen.note)).await;
             let Seen { figures, facts, conditions, by_tasks, .. } = seen;
             let began = Some(began);
-            let latest = Latest { began, details, checks_cuda, figures, facts, conditions };
+            let all = seen.gpus.as_slice().into();
+            let latest =
+                Latest { began, details, checks_cuda, gpus: all, figures, facts, conditions };
             self.latest.send_replace(latest);
             // Nobody waits for this.
             inbox.ledger(ledger::Input::MemoryUsed(by_tasks)).await;

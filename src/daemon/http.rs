@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod adopt;
 mod attach;
+mod board;
 mod clients;
 mod command_line;
 mod draft;
@@ -14,10 +15,12 @@ mod files;
 mod folder;
 mod gpus;
 mod hangup;
+mod history;
 mod jobs;
 mod logs;
 mod maintenance;
 mod mesh;
+mod openapi;
 mod remote;
 mod revision;
 mod tasks;
@@ -47,8 +50,10 @@ use self::remote::RemoteClients;
 use self::revision::Revisions;
 use super::administration::Administration;
 use super::deliveries::Deliveries;
+use super::history::History;
 use super::inbox::{self, Inbox};
 use super::links::Streams;
+use super::observer::Observer;
 use super::start::socket::ApiSocket;
 use super::unix_users;
 use crate::api::{
@@ -85,6 +90,9 @@ pub(super) struct Api {
     /// Limits the number of pages of acts that wait for each node.
     pages: Places,
     maintenance: Maintenance,
+    observer: Observer,
+    /// Limits the number of requests of each node about jobs and history.
+    viewers: Places,
 }
 
 impl Api {
@@ -96,7 +104,10 @@ impl Api {
         administration: Arc<Administration>,
         maintenance: Maintenance,
     ) -> Self {
+        let mesh = administration.mesh().to_string();
         Self {
+            observer: Observer::new(streams.clone(), inbox.clone(), changes.clone(), mesh),
+            viewers: Places::default(),
             inbox,
             streams,
             changes,
@@ -110,6 +121,10 @@ impl Api {
             pages: Places::default(),
             maintenance,
         }
+    }
+
+    fn history(&self) -> &History {
+        &self.streams.executor.launcher.history
     }
 
     /// Checks whether a user may do something.
@@ -289,6 +304,7 @@ fn router(api: Api) -> Router {
         .route("/v1/bans", post(admin::ban))
         .route("/v1/changes", get(mesh::changes))
         .route("/v1/drain", post(drain::drain))
+        .route("/v1/events", get(board::events))
         .route("/v1/expel", post(mesh::expel))
         .route("/v1/explain", post(why::explain))
         .route("/v1/files/{manifest}", post(files::receive))
@@ -298,9 +314,15 @@ fn router(api: Api) -> Router {
         .route("/v1/jobs/{job}/revision", put(revision::put))
         .route("/v1/leave", post(mesh::leave))
         .route("/v1/limits", get(admin::limits).post(admin::change_limit))
+        .route("/v1/mesh", get(board::mesh))
+        .route("/v1/mesh/history", get(history::history))
+        .route("/v1/mesh/jobs", get(board::jobs))
+        .route("/v1/mesh/jobs/{job}", get(board::job))
+        .route("/v1/mesh/usage", get(history::usage))
         .route("/v1/nodes", get(mesh::nodes))
         .route("/v1/nodes/{node}/jobs", any(remote::forward))
         .route("/v1/nodes/{node}/jobs/{*rest}", any(remote::forward))
+        .route("/v1/openapi.json", get(openapi::document))
         .route("/v1/processes/{pid}/adopt", post(adopt::adopt))
         .route("/v1/reachability", get(maintenance::reachability))
         .route("/v1/setup", get(maintenance::setup))

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::attachment::{Attachment, UserInput};
+use super::job_feed::Changes;
 use super::sharing::Sharing;
 use crate::api::{ApiError, Status};
 use crate::auth::Expulsion;
@@ -42,6 +43,8 @@ pub(crate) enum Request {
     Carry { job: JobId, reply: oneshot::Sender<()> },
     /// Something that users see has changed outside of the event loop.
     Changed,
+    /// The jobs of this home that have changed since the last such request, or with `all` each.
+    ChangedJobs { all: bool, reply: oneshot::Sender<Changes> },
     /// The acts of admins have changed.
     Decided,
     /// The operator drains this node, with a reason that may be empty; `None` ends that.

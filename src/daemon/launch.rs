@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::accounts::Accounts;
 use super::files::{Files, Wanted};
 use super::gpus::Gpus;
+use super::history::History;
 use super::inbox::Inbox;
 use super::local_tasks::{LocalTask, Table, ended};
 use super::starting::Starting;
@@ -67,6 +68,7 @@ pub(crate) struct Launcher {
     /// Time between SIGTERM and SIGKILL.
     pub(crate) grace: Duration,
     pub(crate) gpus: Gpus,
+    pub(crate) history: History,
     /// Whether tasks are ended that use more than their share of a GPU.
     pub(crate) ends_over_share: bool,
     /// The settings `hide_gpus` and `task_env`.
@@ -103,8 +105,10 @@ impl Launcher {
         let port = if is_first { self.ports.reserve(task) } else { None };
         let record = LeaseRecord { port, ..record };
         let has_files = accepted.offer.command.files.is_some();
+        let waited_ms = accepted.offer.waited_ms;
         let error = match self.start(&record, accepted, &starting).await {
             Ok(started) => {
+                self.history.begin(&record, waited_ms);
                 let local = self.follow(&record, started);
                 self.inbox.ledger(Input::Started { task }).await;
                 if has_files {
@@ -287,6 +291,7 @@ impl Launcher {
             ..self.local_task(record, events.progress.subscribe())
         });
         self.table.insert(Arc::clone(&local));
+        self.history.begin(record, None);
         let fed = Arc::clone(&local);
         tokio::spawn(async move {
             let mut changes = fed.input.subscribe();
@@ -319,6 +324,7 @@ impl Launcher {
                     Event::CommandEnded => inbox.ledger(Input::CommandEnded { task }).await,
                     Event::Stuck(why) => inbox.ledger(Input::Stuck { task, why }).await,
                     Event::Gone(outcome, at) => {
+                        launcher.history.end(task, at);
                         let outcome = launcher.explain(&local_task, outcome).await;
                         launcher.ports.release(task);
                         // The GPU first: the home may want it for its next job.
@@ -391,6 +397,7 @@ impl Launcher {
             return;
         }
         self.files.forget(task).await;
+        self.history.end(task, clock::wall());
         self.ports.release(task);
         self.table.abandon(task);
         self.inbox.ledger(Input::Gone { task }).await;
@@ -398,6 +405,11 @@ impl Launcher {
 
     /// Adds a task that ended before this start to the table.
     fn recall(&self, record: &LeaseRecord, ending: Ending) {
+        // Without a time, the machine was lost, and the task counts until its last record.
+        if let Some(at) = ending.at {
+            self.history.begin(record, None);
+            self.history.end(record.task, at);
+        }
         self.table.ended(record.task);
         let progress = ended(ending.totals, ending.outcome, ending.at.unwrap_or_else(clock::wall));
         self.table.insert(Arc::new(self.local_task(record, progress)));

@@ -97,7 +97,12 @@ impl Streams {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn ask_node(&self, node: NodeId, question: &ToExecutor) -> Result<ToHome, StreamError> {
+    /// Asks one node on a stream of its own.
+    pub(super) async fn ask_node(
+        &self,
+        node: NodeId,
+        question: &ToExecutor,
+    ) -> Result<ToHome, StreamError> {
         let stream = self.open(node).await.map_err(std::io::Error::other)?;
         let (mut reader, mut writer) = split(stream);
         writer.message(question).await?;

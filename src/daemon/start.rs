@@ -29,6 +29,7 @@ use super::files::Files;
 use super::gpus::{self};
 use super::inbox::{Inbox, Request};
 use super::isolation::close_memory;
+use super::job_feed::ChangedJobs;
 use super::links::{Links, Streams};
 use super::member_filter::MemberFilter;
 use super::members::Members;
@@ -135,6 +136,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         remote_clients: remote_clients_in,
         changes: changes_in,
         watchers: Watchers::default(),
+        changed_jobs: ChangedJobs::default(),
         carried: BTreeMap::new(),
         offer: None,
         members: Members::new(&member.loaded.peers),

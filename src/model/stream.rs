@@ -169,6 +169,9 @@ pub struct Offer {
     /// The CPUs and the memory that are kept for the task. Earlier versions ignore them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub machine: MachineNeed,
+    /// How long the task has waited for its GPUs, for the usage that its node records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waited_ms: Option<u64>,
 }
 
 impl Offer {
@@ -450,6 +453,7 @@ pub(crate) mod testing {
             secret: 0,
             asks: false,
             restarts: 0,
+            waited_ms: None,
             batch: None,
             team: None,
             machine: MachineNeed::default(),

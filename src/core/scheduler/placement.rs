@@ -26,6 +26,8 @@
 mod closeness;
 mod explain;
 mod filter;
+#[cfg(feature = "daemon")]
+pub(crate) mod forecast;
 mod gang;
 mod names;
 #[cfg(test)]

@@ -12,10 +12,12 @@ use crate::clock;
 use crate::core::jobs::stream::First;
 use crate::core::jobs::{self, JobRecord, JobSpec, JobState};
 use crate::core::node::Input;
+use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Realm;
 use crate::daemon::attachment::Attachment;
 use crate::daemon::home::{self, ORDERS_MAX, Order};
 use crate::daemon::inbox::{Found, Named};
+use crate::daemon::job_feed::Changes;
 use crate::daemon::views;
 use crate::model::gang::{Rendezvous, Team, TeamNode};
 use crate::model::grant::{Grant, Refusal};
@@ -58,6 +60,7 @@ impl EventLoop {
             jobs::Effect::FetchFiles(job) => self.fetch_files(job),
             jobs::Effect::Forget(job) => {
                 self.watchers.forget(job);
+                self.changed_jobs.add(job);
                 self.store.write(StoreWrite::ForgetJob(job), None::<fn()>);
             }
             jobs::Effect::HomeConfirmed { task, at } => self.confirm_home(task, at),
@@ -110,10 +113,39 @@ impl EventLoop {
             batch: spec.batch.clone(),
             team: self.team(task.job),
             machine: spec.need.machine,
+            waited_ms: self.waited_ms(record),
         };
         // If this daemon ends now, the next start has to know which node to ask.
         let stored = self.store.journaled();
         self.connect(task, node, First::Open(Box::new(offer)), Some(stored));
+    }
+
+    /// How long a task has waited for GPUs: since its job was submitted, or its last attempt ended.
+    fn waited_ms(&self, task: &JobRecord) -> Option<u64> {
+        let jobs = self.node.jobs();
+        let job = jobs.find(jobs.stored_with(task.spec.id))?;
+        let since = job.earlier.last().map_or(job.spec.submitted, |earlier| earlier.at);
+        let since = since.max(job.spec.start.begin.unwrap_or_default());
+        Some(clock::wall().0.saturating_sub(since.0))
+    }
+
+    /// The jobs that have changed since the last call, or with `all` each job.
+    pub(super) fn changed_jobs(&mut self, all: bool) -> Changes {
+        let ids = self.changed_jobs.take().filter(|_| !all);
+        let (node, now) = (&self.node, clock::now());
+        let find = |id: &JobId| node.jobs().find(*id).filter(|record| !record.spec.is_part());
+        let jobs = match &ids {
+            Some(ids) => ids.iter().filter_map(find).map(|it| node.job_snapshot(it, now)).collect(),
+            None => node.job_snapshots(now),
+        };
+        let with_limit = |mut job: JobSnapshot| {
+            let record = find(&job.task.job);
+            // Its home is gone, and this node only stores its record.
+            job.is_copy |= record.is_none();
+            let limit = record.and_then(|record| record.spec.task.as_ref()?.time_limit);
+            (job, limit.map(|limit| limit.secs))
+        };
+        Changes { jobs: jobs.into_iter().map(with_limit).collect(), ids }
     }
 
     /// The mandate of a task's job, if that was submitted on another node.
@@ -149,6 +181,7 @@ impl EventLoop {
     }
 
     fn on_job_changed(&mut self, job: JobId) {
+        self.changed_jobs.add(job);
         self.changed();
         self.carry(job);
         let Some(record) = self.node.jobs().find(job) else { return };

@@ -8,6 +8,7 @@ use crate::daemon::accounts::Accounts;
 use crate::daemon::disk;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::gpus::Gpus;
+use crate::daemon::history::History;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::isolation::isolate;
 use crate::daemon::launch::{DIRECTORY_THREADS, Launcher};
@@ -49,6 +50,7 @@ pub(super) async fn launcher(
         accounts,
         output_max: config.output_max_bytes,
         grace: config.kill_grace,
+        history: History::start(config.paths.dir.join("history"), gpus.clone()),
         gpus,
         ends_over_share: config.end_over_share,
         hides_gpus: config.hide_gpus,

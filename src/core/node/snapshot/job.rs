@@ -109,7 +109,7 @@ impl JobSnapshot {
 }
 
 /// The state of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "daemon", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum JobStatus {
@@ -130,6 +130,7 @@ pub enum JobStatus {
     /// It waits for GPUs.
     Waiting,
     /// A state that only a newer version knows.
+    #[default]
     #[serde(other)]
     Unknown,
 }

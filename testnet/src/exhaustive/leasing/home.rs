@@ -230,6 +230,7 @@ impl Home {
                         secret: 0,
                         asks: false,
                         restarts: 0,
+                        waited_ms: None,
                         batch: None,
                         team: None,
                         machine: MachineNeed::default(),

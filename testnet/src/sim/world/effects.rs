@@ -143,6 +143,7 @@ impl World {
                     secret,
                     asks,
                     restarts: 0,
+                    waited_ms: None,
                     batch,
                     team: None,
                     machine: MachineNeed::default(),

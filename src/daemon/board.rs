@@ -1,0 +1,289 @@
+//! The picture of the whole mesh from which `top`, the page and `events` are answered.
+//!
+//! It is told this node's snapshot, the jobs of each home and the load of each node, and does no
+//! I/O: `observer.rs` feeds it in a daemon, and `testnet watch` in a simulation. What other nodes
+//! say here is only shown. No decision depends on it.
+
+mod events;
+mod jobs;
+mod listed;
+mod pages;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use self::events::EventLog;
+pub(super) use self::jobs::HOME_BYTES_MAX;
+use self::jobs::{JobTable, LEASES};
+pub use self::listed::{Access, HomeJobs, ListedJob};
+use self::pages::Row;
+use crate::api::events::{Event, Events};
+use crate::api::mesh::{GpuJob, MeshGpu, MeshNode, MeshView, SilentNode};
+use crate::api::{ApiError, GpuStatus, JobStatus, messages};
+use crate::core::node::snapshot::{NodeSnapshot, NodeStatus, Snapshot};
+use crate::model::id::NodeId;
+use crate::model::report::{Gpu, LeaseView};
+use crate::model::stream::GpuFigures;
+use crate::model::time::WallTime;
+
+/// Why the part of a node is missing in an answer.
+pub(crate) const SILENT: &str = "does not answer";
+
+/// What is known of the mesh.
+#[derive(Debug)]
+pub struct Board {
+    mesh: String,
+    snapshot: Snapshot,
+    /// Events before this time are not news.
+    began: WallTime,
+    version: u64,
+    jobs_version: u64,
+    contacts: BTreeMap<NodeId, Contact>,
+    jobs: JobTable,
+    /// The jobs in the order of pages; `None` after a change, until somebody asks.
+    rows: Option<Vec<Row>>,
+    events: EventLog,
+}
+
+/// What one node has answered.
+#[derive(Debug, Default)]
+struct Contact {
+    load: Vec<GpuFigures>,
+    load_at: Option<WallTime>,
+    has_load_failed: bool,
+    jobs_at: Option<WallTime>,
+    /// Why its jobs are old or missing.
+    jobs_problem: Option<String>,
+}
+
+impl Board {
+    /// A board without jobs of homes. Cursors are valid only on a board with the same `at`.
+    pub fn new(mesh: String, snapshot: Snapshot, at: WallTime) -> Self {
+        let mut board = Self {
+            mesh,
+            snapshot: snapshot.clone(),
+            began: at,
+            // A client of an earlier board must not take its version for the present one.
+            version: at.0,
+            jobs_version: at.0,
+            contacts: BTreeMap::new(),
+            jobs: JobTable::default(),
+            rows: None,
+            events: EventLog::new(at.0),
+        };
+        board.on_snapshot(snapshot, at);
+        board
+    }
+
+    /// Changes whenever an answer would.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Takes the nodes, their GPUs and their leases from a new snapshot.
+    pub fn on_snapshot(&mut self, snapshot: Snapshot, at: WallTime) {
+        let is_same = |(old, new): (&NodeSnapshot, &NodeSnapshot)| {
+            old.state == new.state && old.report().age() == new.report().age()
+        };
+        let (old, new) = (&self.snapshot, &snapshot);
+        let controller = |of: &Snapshot| of.controller.as_ref().map(|claim| claim.signer());
+        if self.version != self.began.0
+            && old.nodes.keys().eq(new.nodes.keys())
+            && old.nodes.values().zip(new.nodes.values()).all(is_same)
+            && controller(old) == controller(new)
+        {
+            return;
+        }
+        self.events.extend(events::of_mesh(old, new, at));
+        self.snapshot = snapshot;
+        let homes: Vec<NodeId> = self.contacts.keys().copied().collect();
+        for home in homes {
+            match self.snapshot.nodes.get(&home).map(|node| node.state) {
+                None | Some(NodeStatus::Expelled) => {
+                    self.contacts.remove(&home);
+                    self.jobs.replace(home, Vec::new(), &mut Vec::new());
+                }
+                Some(state) if !state.is_alive() => self.on_jobs_failed(home, SILENT),
+                Some(_) => {}
+            }
+        }
+        let running = self.snapshot.jobs_of_others();
+        let running = running.iter().map(ListedJob::of_lease).collect();
+        self.jobs.replace(LEASES, running, &mut Vec::new());
+        self.jobs_changed();
+    }
+
+    /// Takes what a home says about its jobs.
+    pub fn on_jobs(&mut self, home: NodeId, news: HomeJobs, at: WallTime) {
+        let contact = self.contacts.entry(home).or_default();
+        let is_first = contact.jobs_at.replace(at).is_none();
+        let was_silent = contact.jobs_problem.take().is_some();
+        if !(was_silent || news.is_whole || !news.jobs.is_empty() || !news.forgotten.is_empty()) {
+            return;
+        }
+        let mut events: Vec<Event> = Vec::new();
+        self.jobs.set_silent(home, false, &mut events);
+        let fits = match news.is_whole {
+            true => self.jobs.replace(home, news.jobs, &mut events),
+            false => self.jobs.update(home, news.jobs, &news.forgotten, &mut events),
+        };
+        if !fits {
+            contact.jobs_problem = Some("has more jobs than can be listed".into());
+        }
+        let began = format!("{:.3}", self.began);
+        events.retain(|event| !is_first || event.at >= began);
+        events.sort_by(|one, other| one.at.cmp(&other.at));
+        self.events.extend(events);
+        self.jobs_changed();
+    }
+
+    /// A home has not told its jobs. They stay as they were, unless another node has them too.
+    pub fn on_jobs_failed(&mut self, home: NodeId, why: &str) {
+        let problem = &mut self.contacts.entry(home).or_default().jobs_problem;
+        if problem.replace(why.into()).as_deref() != Some(why) {
+            let mut events = Vec::new();
+            self.jobs.set_silent(home, true, &mut events);
+            self.events.extend(events);
+            self.jobs_changed();
+        }
+    }
+
+    /// Takes the load of a node's GPUs; `None` if it has not answered.
+    pub fn on_load(&mut self, node: NodeId, load: Option<Vec<GpuFigures>>, at: WallTime) {
+        let contact = self.contacts.entry(node).or_default();
+        let mut is_new = contact.has_load_failed != load.is_none();
+        contact.has_load_failed = load.is_none();
+        if let Some(load) = load {
+            is_new |= contact.load != load;
+            contact.load = load;
+            contact.load_at = Some(at);
+        }
+        self.version += u64::from(is_new);
+    }
+
+    fn jobs_changed(&mut self) {
+        self.version += 1;
+        self.jobs_version += 1;
+        self.rows = None;
+    }
+
+    /// Whether each living node has answered or failed once: about its jobs, and if `with_load`
+    /// about its GPUs.
+    pub(crate) fn is_complete(&self, with_load: bool) -> bool {
+        self.snapshot.nodes.iter().filter(|(_, node)| node.state.is_alive()).all(|(id, node)| {
+            self.contacts.get(id).is_some_and(|contact| {
+                let has_load = contact.load_at.is_some() || contact.has_load_failed;
+                (contact.jobs_at.is_some() || contact.jobs_problem.is_some())
+                    && (has_load || !with_load || node.gpus().is_empty())
+            })
+        })
+    }
+
+    /// All nodes and GPUs.
+    pub fn view(&self, at: WallTime) -> MeshView {
+        let mut nodes = self.snapshot.in_join_order();
+        nodes.retain(|node| !node.state.has_left());
+        let count = |is_meant: fn(JobStatus) -> bool| {
+            self.jobs.shown().filter(|job| is_meant(job.view.state)).count()
+        };
+        MeshView {
+            version: self.version,
+            jobs_version: self.jobs_version,
+            at: format!("{at:.3}"),
+            mesh: self.mesh.clone(),
+            nodes: nodes.into_iter().map(|node| self.node(node, at)).collect(),
+            jobs_waiting: count(|state| state == JobStatus::Waiting),
+            jobs_running: count(|state| matches!(state, JobStatus::Starting | JobStatus::Running)),
+        }
+    }
+
+    fn node(&self, node: &NodeSnapshot, at: WallTime) -> MeshNode {
+        let report = node.report();
+        let contact = self.contacts.get(&report.node);
+        let load = contact.map_or(&[][..], |contact| &contact.load);
+        let controller = self.snapshot.controller.as_ref().map(|claim| claim.signer());
+        MeshNode {
+            id: report.node.to_string(),
+            name: report.name.clone(),
+            state: node.state,
+            controller: controller == Some(report.node),
+            me: report.node == self.snapshot.me,
+            is_silent: !node.state.is_alive() || contact.is_some_and(|it| it.has_load_failed),
+            age_secs: age(contact.and_then(|it| it.load_at), at),
+            note: messages::node_problems(report).reduce(|all, next| format!("{all}; {next}")),
+            cpus: report.cpus,
+            memory_bytes: report.memory_bytes,
+            labels: report.labels.clone(),
+            version: report.software.clone(),
+            always_on: report.always_on,
+            gpus: node.gpus().iter().map(|it| gpu(node, it, load)).collect(),
+        }
+    }
+
+    /// The homes whose jobs are old or missing. A closed laptop is none, unless it keeps a job.
+    fn silent(&self, at: WallTime) -> Vec<SilentNode> {
+        let silent = |node: &NodeSnapshot| {
+            let report = node.report();
+            let contact = self.contacts.get(&report.node);
+            let is_away = node.state.has_left() || report.sleeps() && !node.state.is_alive();
+            if is_away && !self.jobs.has_unended(report.node) {
+                return None;
+            }
+            let why = match contact {
+                _ if !node.state.is_alive() => SILENT,
+                Some(Contact { jobs_problem: Some(why), .. }) => why,
+                Some(Contact { jobs_at: Some(_), .. }) => return None,
+                _ => "has not answered yet",
+            };
+            Some(SilentNode {
+                id: report.node.to_string(),
+                name: report.name.clone(),
+                why: why.into(),
+                age_secs: age(contact.and_then(|it| it.jobs_at), at),
+            })
+        };
+        self.snapshot.in_join_order().into_iter().filter_map(silent).collect()
+    }
+
+    /// The events after a cursor, or without one the latest.
+    ///
+    /// # Errors
+    /// If the cursor is not one, or its events are gone.
+    pub fn events(&self, cursor: Option<&str>) -> Result<Events, ApiError> {
+        match cursor {
+            Some(cursor) => self.events.after(cursor),
+            None => Ok(self.events.latest(self.jobs.shown().map(|job| &job.view))),
+        }
+    }
+}
+
+fn age(then: Option<WallTime>, now: WallTime) -> Option<u64> {
+    then.map(|then| now.0.saturating_sub(then.0) / 1_000)
+}
+
+fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &[GpuFigures]) -> MeshGpu {
+    let load = load.iter().find(|load| load.uuid == gpu.uuid);
+    let free = load.and_then(|load| load.memory_free_bytes);
+    let state = node.gpu_state(gpu);
+    let job = |lease: &LeaseView| GpuJob {
+        id: lease.shown_job().to_string(),
+        name: lease.name.clone(),
+        owner: lease.owner.clone(),
+        since: format!("{:.3}", lease.since),
+        ends_by: lease.ends_by().map(|at| format!("{at:.3}")),
+    };
+    MeshGpu {
+        index: gpu.index,
+        uuid: gpu.uuid.0.clone(),
+        model: gpu.model.clone(),
+        memory_bytes: gpu.memory_bytes,
+        state,
+        why: messages::gpu_reason(node, gpu, &gpu.processes).filter(|_| state != GpuStatus::Free),
+        utilization: load.and_then(|load| load.utilization).map(|percent| percent.min(100)),
+        memory_used_bytes: free.map(|free| gpu.memory_bytes.saturating_sub(free)),
+        power_watts: load.and_then(|load| load.details.power_watts),
+        temperature: load.and_then(|load| load.details.temperature),
+        jobs: gpu.leases().map(job).collect(),
+    }
+}

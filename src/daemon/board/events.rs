@@ -1,0 +1,157 @@
+//! Derives events from changes of jobs and nodes, and keeps the latest ones for cursors.
+//!
+//! The events of a job come from its times, not from its states. So a job that starts and ends
+//! between two answers of its home still has all three.
+
+use std::collections::VecDeque;
+
+use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, What};
+use crate::api::{ApiError, JobStatus, JobView, messages};
+use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
+use crate::model::report::GpuHealth;
+use crate::model::text::{printable, shorten};
+use crate::model::time::WallTime;
+
+/// Events that are kept, and most in one answer.
+const KEPT_MAX: usize = 30_000;
+const ANSWER_MAX: usize = 1_000;
+
+/// The latest events. A cursor is `EPOCH-NUMBER`: the board, and the number of events before it.
+#[derive(Debug)]
+pub(super) struct EventLog {
+    epoch: u64,
+    events: VecDeque<Event>,
+    dropped: usize,
+}
+
+impl EventLog {
+    pub(super) fn new(epoch: u64) -> Self {
+        Self { epoch, events: VecDeque::new(), dropped: 0 }
+    }
+
+    pub(super) fn extend(&mut self, events: Vec<Event>) {
+        self.events.extend(events);
+        let excess = self.events.len().saturating_sub(KEPT_MAX);
+        self.events.drain(..excess);
+        self.dropped += excess;
+    }
+
+    /// The cursor after all events so far.
+    pub(super) fn cursor(&self) -> String {
+        format!("{}-{}", self.epoch, self.dropped + self.events.len())
+    }
+
+    pub(super) fn after(&self, cursor: &str) -> Result<Events, ApiError> {
+        let shown = shorten(printable(cursor), 60);
+        let parse = |(epoch, number): (&str, &str)| epoch.parse().ok().zip(number.parse().ok());
+        let Some((epoch, number)): Option<(u64, usize)> = cursor.split_once('-').and_then(parse)
+        else {
+            let message = format!("`{shown}` is not a cursor: use the `cursor` of an answer");
+            return Err(ApiError::new("bad_cursor", message));
+        };
+        if epoch != self.epoch || number < self.dropped {
+            let message = format!("the events after cursor `{shown}` are gone");
+            let hint = "list the jobs again, and continue with the cursor of that list";
+            return Err(ApiError::new(CURSOR_EXPIRED, message).hint(hint));
+        }
+        if number - self.dropped > self.events.len() {
+            let message = format!("cursor `{shown}` is after the last event: {}", self.cursor());
+            return Err(ApiError::new("bad_cursor", message));
+        }
+        let events = self.events.range(number - self.dropped..).take(ANSWER_MAX);
+        let events: Vec<Event> = events.cloned().collect();
+        Ok(Events { cursor: format!("{epoch}-{}", number + events.len()), events })
+    }
+
+    /// The latest events, also those of jobs from before anybody has watched.
+    pub(super) fn latest<'a>(&self, jobs: impl Iterator<Item = &'a JobView>) -> Events {
+        let is_of_mesh = |event: &&Event| {
+            use What::{JobEnded, JobStarted, JobSubmitted};
+            !matches!(event.what, JobEnded { .. } | JobStarted { .. } | JobSubmitted { .. })
+        };
+        let mut events: Vec<Event> = self.events.iter().filter(is_of_mesh).cloned().collect();
+        let mut jobs: Vec<&JobView> = jobs.filter(|job| job.submitted.is_some()).collect();
+        jobs.sort_by_key(|job| {
+            job.ended.as_ref().or(job.started.as_ref()).or(job.submitted.as_ref())
+        });
+        for job in &jobs[jobs.len().saturating_sub(ANSWER_MAX)..] {
+            Told::default().catch_up(job, &mut events);
+        }
+        events.sort_by(|one, other| one.at.cmp(&other.at));
+        events.drain(..events.len().saturating_sub(ANSWER_MAX));
+        Events { events, cursor: self.cursor() }
+    }
+}
+
+/// Which events of a job there have been.
+#[derive(Debug, Default)]
+pub(super) struct Told {
+    is_submitted: bool,
+    /// The last attempt that has started.
+    started: Option<u64>,
+    is_ended: bool,
+}
+
+impl Told {
+    /// Adds the events of a job that are new.
+    pub(super) fn catch_up(&mut self, job: &JobView, events: &mut Vec<Event>) {
+        // The clocks of the home and of the node that runs the job may differ.
+        let mut latest = String::new();
+        let mut time = |at: &Option<String>| {
+            latest = at.clone()?.max(std::mem::take(&mut latest));
+            Some(latest.clone())
+        };
+        let in_state = |state: JobStatus| EventJob {
+            id: job.id.clone(),
+            name: job.name.clone(),
+            owner: job.owner.clone(),
+            state,
+            node: job.node_name.clone().filter(|_| state != JobStatus::Waiting),
+            exit_code: job.exit_code.filter(|_| state.is_ended()),
+        };
+        if let Some(at) = time(&job.submitted).filter(|_| !self.is_submitted) {
+            self.is_submitted = true;
+            let what = What::JobSubmitted { job: in_state(JobStatus::Waiting) };
+            events.push(Event { at, what });
+        }
+        let is_new = !self.is_ended && self.started < Some(job.attempt);
+        if let Some(at) = time(&job.started).filter(|_| is_new) {
+            self.started = Some(job.attempt);
+            events.push(Event { at, what: What::JobStarted { job: in_state(JobStatus::Running) } });
+        }
+        if let Some(at) = time(&job.ended).filter(|_| job.state.is_ended() && !self.is_ended) {
+            self.is_ended = true;
+            events.push(Event { at, what: What::JobEnded { job: in_state(job.state) } });
+        }
+    }
+}
+
+/// The events between two snapshots.
+pub(super) fn of_mesh(old: &Snapshot, new: &Snapshot, at: WallTime) -> Vec<Event> {
+    let mut all = Vec::new();
+    for (id, node) in &new.nodes {
+        let before = old.nodes.get(id);
+        if before.is_none_or(|before| before.state != node.state) {
+            all.push(What::NodeState { node: node.report().name.clone(), state: node.state });
+        }
+        all.extend(before.into_iter().flat_map(|before| of_gpus(before, node)));
+    }
+    let controller = |of: &Snapshot| of.controller.as_ref().map(|claim| claim.signer());
+    if let Some(id) = controller(new).filter(|id| controller(old) != Some(*id)) {
+        all.push(What::Controller { node: new.name(id) });
+    }
+    all.into_iter().map(|what| Event { at: format!("{at:.3}"), what }).collect()
+}
+
+fn of_gpus<'a>(old: &'a NodeSnapshot, new: &'a NodeSnapshot) -> impl Iterator<Item = What> + 'a {
+    new.gpus().iter().filter_map(|gpu| {
+        let works = gpu.health == GpuHealth::Usable;
+        let worked = old.report().gpu(&gpu.uuid)?.health == GpuHealth::Usable;
+        (works != worked).then(|| What::GpuHealth {
+            node: new.report().name.clone(),
+            index: gpu.index,
+            state: new.gpu_state(gpu),
+            why: messages::gpu_reason(new, gpu, &[]).filter(|_| !works),
+        })
+    })
+}

@@ -1,0 +1,248 @@
+//! Orders the jobs of a board, and answers with pages of those that match a filter.
+//!
+//! A page begins after the last job of the page before, not at a number. So a job that keeps its
+//! state and its place in the queue is listed exactly once, whatever happens to the others.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use serde::Deserialize as _;
+use serde::de::IntoDeserializer as _;
+use serde::de::value::Error;
+
+use super::Board;
+use super::listed::{Access, ListedJob};
+use crate::api::mesh::{JobPage, JobsQuery, MeshJob};
+use crate::api::{ApiError, JobReason, JobStatus, JobView, NO_SUCH_JOB};
+use crate::core::node::snapshot::NodeStatus;
+use crate::core::scheduler::placement::forecast::{Queued, expected_starts};
+use crate::daemon::parameters::{self, bad};
+use crate::daemon::views;
+use crate::model::id::JobId;
+use crate::model::text::printable;
+use crate::model::time::WallTime;
+
+const PAGE_DEFAULT: usize = 200;
+const PAGE_MAX: usize = 1_000;
+
+/// The order of jobs: a group of states, a rank in it, a time, and the id.
+type Key = [u64; 4];
+
+/// A job with its place in the order.
+#[derive(Debug)]
+pub(super) struct Row {
+    key: Key,
+    job: Arc<ListedJob>,
+    position: Option<u32>,
+    expected_start: Option<WallTime>,
+}
+
+/// The number of jobs before this one, if it waits in the controller's queue.
+fn ahead(job: &JobView) -> Option<u32> {
+    match job.cause {
+        Some(JobReason::Behind { ahead } | JobReason::Busy { ahead, .. }) => Some(ahead),
+        _ => None,
+    }
+    .filter(|_| job.state == JobStatus::Waiting)
+}
+
+fn time(text: Option<&String>) -> u64 {
+    text.and_then(|text| text.parse::<WallTime>().ok()).map_or(0, |at| at.0)
+}
+
+fn key(job: &ListedJob) -> Key {
+    let ListedJob { id, view, .. } = job;
+    match view.state {
+        JobStatus::Starting => [0, 0, time(view.submitted.as_ref()), id.bits()],
+        JobStatus::Running => [0, 1, !time(view.started.as_ref()), id.bits()],
+        JobStatus::Waiting => {
+            let rank = ahead(view).unwrap_or(u32::MAX);
+            [1, rank.into(), time(view.submitted.as_ref()), id.bits()]
+        }
+        _ => [2, 0, !time(view.ended.as_ref()), id.bits()],
+    }
+}
+
+/// The conditions of a [`JobsQuery`].
+struct Filter<'a> {
+    query: &'a JobsQuery,
+    states: Vec<JobStatus>,
+    words: Vec<String>,
+    since: u64,
+}
+
+impl<'a> Filter<'a> {
+    fn new(query: &'a JobsQuery) -> Result<Self, ApiError> {
+        let names = query.state.iter().flat_map(|states| states.split(','));
+        let states = names.map(states).collect::<Result<Vec<_>, _>>()?.concat();
+        let words = query.text.iter().flat_map(|text| text.split_whitespace());
+        let since = parameters::time("since", query.since.as_deref())?;
+        let words = words.map(str::to_lowercase).collect();
+        Ok(Self { query, states, words, since: since.map_or(0, |at| at.0) })
+    }
+
+    fn includes(&self, job: &JobView) -> bool {
+        let has_words = || {
+            let nodes = nodes(job).collect::<Vec<_>>().join(" ");
+            let text = format!("{} {} {} {nodes} {}", job.id, job.name, job.owner, job.state);
+            let text = text.to_lowercase();
+            self.words.iter().all(|word| text.contains(word))
+        };
+        (self.states.is_empty() || self.states.contains(&job.state))
+            && self.query.owner.as_ref().is_none_or(|owner| *owner == job.owner)
+            && self.query.node.as_ref().is_none_or(|name| nodes(job).any(|node| node == name))
+            && (self.since == 0 || job.ended.is_none() || time(job.ended.as_ref()) >= self.since)
+            && (self.words.is_empty() || has_words())
+    }
+}
+
+/// The names of the nodes of a job's latest attempt.
+fn nodes(job: &JobView) -> impl Iterator<Item = &str> {
+    let tasks = job.gang.iter().flat_map(|gang| &gang.tasks).map(|task| &task.node_name);
+    job.node_name.iter().chain(tasks).map(String::as_str)
+}
+
+/// The states that a name stands for.
+fn states(name: &str) -> Result<Vec<JobStatus>, ApiError> {
+    use JobStatus::{Cancelled, Failed, Lost, Rejected, Running, Starting, Succeeded, Waiting};
+    let lower = name.trim().to_lowercase();
+    let found: Result<JobStatus, Error> =
+        JobStatus::deserialize(lower.as_str().into_deserializer());
+    match (lower.as_str(), found) {
+        ("active", _) => Ok(vec![Waiting, Starting, Running]),
+        ("ended", _) => Ok(vec![Cancelled, Failed, Lost, Rejected, Succeeded]),
+        (_, Ok(state)) if state != JobStatus::Unknown => Ok(vec![state]),
+        _ => {
+            let known = "use waiting, starting, running, succeeded, failed, cancelled, rejected, \
+                         lost, active or ended";
+            Err(bad("state", name, known))
+        }
+    }
+}
+
+fn parse_page(text: &str) -> Result<Key, ApiError> {
+    let numbers: Option<Vec<u64>> = text.split('-').map(|part| part.parse().ok()).collect();
+    let key = numbers.and_then(|numbers| numbers.try_into().ok());
+    key.ok_or_else(|| bad("page", text, "use the `next` of the page before"))
+}
+
+impl Board {
+    /// One page of the jobs that match a query.
+    ///
+    /// # Errors
+    /// If a parameter is not valid.
+    pub fn jobs(
+        &mut self,
+        query: &JobsQuery,
+        access: &Access<'_>,
+        at: WallTime,
+    ) -> Result<JobPage, ApiError> {
+        let filter = Filter::new(query)?;
+        let after = query.page.as_deref().map(parse_page).transpose()?;
+        let limit = query.limit.unwrap_or(PAGE_DEFAULT);
+        if !(1..=PAGE_MAX).contains(&limit) {
+            return Err(bad("limit", &limit.to_string(), "a page has 1 to 1000 jobs"));
+        }
+        self.order(at);
+        let rows = self.rows.iter().flatten().filter(|row| filter.includes(&row.job.view));
+        let rows: Vec<&Row> = rows.collect();
+        let rest = &rows[rows.partition_point(|row| Some(row.key) <= after)..];
+        let page = &rest[..limit.min(rest.len())];
+        let last = page.last().filter(|_| rest.len() > limit);
+        Ok(JobPage {
+            jobs: page.iter().map(|row| self.shown(row, access, at)).collect(),
+            total: rows.len(),
+            next: last.map(|row| row.key.map(|number| number.to_string()).join("-")),
+            cursor: self.events.cursor(),
+            silent: self.silent(at),
+        })
+    }
+
+    /// The job with this id, number or name, or whose id starts so. A name means the caller's own
+    /// job if there is one; of several, that which has not ended, or else the latest.
+    ///
+    /// # Errors
+    /// If there is no such job, or several.
+    pub fn job(
+        &mut self,
+        text: &str,
+        access: &Access<'_>,
+        at: WallTime,
+    ) -> Result<MeshJob, ApiError> {
+        self.order(at);
+        let exact = text.parse::<JobId>().ok();
+        let rank = |row: &Row| {
+            let ListedJob { id, view, .. } = &*row.job;
+            let is_own = || self.jobs.claims(*id).any(|job| job.is_open_to(access));
+            let ended = view.ended.as_ref().map(|ended| Reverse(time(Some(ended))));
+            match () {
+                () if exact == Some(*id) => Some((0, None)),
+                () if view.name == text => Some((if is_own() { 1 } else { 2 }, ended)),
+                () => id.is_meant_by(text).then_some((3, None)),
+            }
+        };
+        let found = self.rows.iter().flatten().filter_map(|row| Some((rank(row)?, row)));
+        let mut found: Vec<_> = found.collect();
+        let best = found.iter().map(|(rank, _)| *rank).min();
+        found.retain(|(rank, _)| Some(*rank) == best);
+        match &found[..] {
+            [(_, row)] => Ok(self.shown(row, access, at)),
+            [] => {
+                let message = format!("there is no job `{}` in the mesh", printable(text));
+                let silent = self.silent(at).into_iter().take(3);
+                let hints = silent.map(|node| format!("{} {}", node.name, node.why)).collect();
+                Err(ApiError { hints, ..ApiError::new(NO_SUCH_JOB, message) })
+            }
+            _ => {
+                let ids: Vec<JobId> = found.iter().map(|(_, row)| row.job.id).collect();
+                Err(views::ambiguous(&printable(text), &ids))
+            }
+        }
+    }
+
+    /// A job as one user may see it. A laptop has all of its user's job, also if the home does not
+    /// know that user.
+    fn shown(&self, row: &Row, access: &Access<'_>, at: WallTime) -> MeshJob {
+        let open = self.jobs.claims(row.job.id).find(|job| job.is_open_to(access));
+        let job = match open.filter(|open| open.view.state == row.job.view.state) {
+            Some(open) => open.view.clone(),
+            None => row.job.summary().view,
+        };
+        MeshJob {
+            job,
+            may_access: open.is_some() || access.is_admin,
+            position: row.position,
+            expected_start: row.expected_start.map(|start| format!("{:.3}", start.max(at))),
+            time_limit_secs: row.job.time_limit_secs,
+        }
+    }
+
+    /// Sorts the jobs and estimates their starts, unless nothing has changed.
+    fn order(&mut self, at: WallTime) {
+        if self.rows.is_some() {
+            return;
+        }
+        let row = |job: &Arc<ListedJob>| Row {
+            key: key(job),
+            job: Arc::clone(job),
+            position: None,
+            expected_start: None,
+        };
+        let mut rows: Vec<Row> = self.jobs.shown().map(row).collect();
+        rows.sort_unstable_by_key(|row| row.key);
+        let nodes = self.snapshot.nodes.values().filter(|node| node.state == NodeStatus::Serving);
+        let queue = rows.iter().filter(|row| ahead(&row.job.view).is_some()).map(|row| Queued {
+            need: &row.job.need,
+            nodes: row.job.view.gang.as_ref().map_or(1, |gang| gang.nodes),
+            runs: row.job.view.array.as_ref().map_or(1, |array| array.waiting),
+            time_limit_secs: row.job.time_limit_secs,
+        });
+        let mut starts = expected_starts(nodes.map(|node| node.report()), queue, at).into_iter();
+        let queue = rows.iter_mut().filter(|row| ahead(&row.job.view).is_some());
+        for (position, row) in (1..).zip(queue) {
+            row.position = Some(position);
+            row.expected_start = starts.next().flatten();
+        }
+        self.rows = Some(rows);
+    }
+}

@@ -1,0 +1,120 @@
+//! Tests of the board.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::api::events::What;
+use crate::api::mesh::{JobPage, JobsQuery};
+use crate::api::{JobReason, JobView};
+use crate::core::node::snapshot::JobSnapshot;
+use crate::core::node::snapshot::testing::{job, mesh};
+use crate::model::id::JobId;
+use crate::model::report::testing::node;
+use crate::model::task::{Outcome, TaskId};
+
+const NOW: WallTime = WallTime(1_000_000);
+const NOBODY: Access<'_> = Access { may_access: &|_, _, _| false, is_admin: false };
+
+fn board() -> Board {
+    Board::new("mesh".into(), mesh(vec![(NodeStatus::Serving, Vec::new()); 3]), NOW)
+}
+
+/// A job that was submitted at `NOW` plus its number.
+fn numbered(number: u64, state: JobStatus) -> JobSnapshot {
+    let at = Some(WallTime(NOW.0 + number));
+    JobSnapshot {
+        task: TaskId { job: JobId::from_bits(number), ..job().task },
+        state,
+        submitted: at,
+        started: at.filter(|_| state != JobStatus::Waiting),
+        ended: at.filter(|_| state.is_ended()),
+        ..job()
+    }
+}
+
+fn tell(board: &mut Board, home: u8, jobs: &[JobSnapshot]) {
+    let jobs = jobs.iter().map(|job| ListedJob::of(job, None)).collect();
+    board.on_jobs(node(home), HomeJobs { jobs, ..HomeJobs::default() }, NOW);
+}
+
+fn list(board: &mut Board, query: &JobsQuery) -> JobPage {
+    board.jobs(query, &NOBODY, NOW).unwrap()
+}
+
+fn only(board: &mut Board) -> JobView {
+    let [job] = &list(board, &JobsQuery::default()).jobs[..] else { panic!() };
+    job.job.clone()
+}
+
+#[test]
+fn pages_have_each_job_once_although_others_end_meanwhile() {
+    let mut board = board();
+    let jobs: Vec<_> = (0..25).map(|number| numbered(number, JobStatus::Waiting)).collect();
+    tell(&mut board, 2, &jobs);
+    let mut query = JobsQuery { limit: Some(10), state: Some("active".into()), ..Default::default() };
+    let mut seen = Vec::new();
+    for round in 0.. {
+        let page = list(&mut board, &query);
+        seen.extend(page.jobs.into_iter().map(|job| job.job.id));
+        tell(&mut board, 2, &[numbered(round, JobStatus::Cancelled)]);
+        query.page = page.next;
+        if query.page.is_none() {
+            break;
+        }
+    }
+    assert_eq!(seen, jobs.iter().map(|job| job.task.job.to_string()).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_member_replaces_what_a_home_says_only_when_that_is_silent() {
+    let mut board = board();
+    let cursor = list(&mut board, &JobsQuery::default()).cursor;
+    tell(&mut board, 2, &[numbered(1, JobStatus::Running)]);
+    tell(&mut board, 3, &[numbered(1, JobStatus::Failed)]);
+    assert_eq!(only(&mut board).state, JobStatus::Running);
+    board.on_jobs_failed(node(2), SILENT);
+    assert_eq!(only(&mut board).state, JobStatus::Failed);
+    let events = board.events(Some(&cursor)).unwrap().events;
+    let kinds: Vec<&What> = events.iter().map(|event| &event.what).collect();
+    assert!(
+        matches!(kinds[..], [What::JobSubmitted { .. }, What::JobStarted { .. }, What::JobEnded { .. }]),
+        "{kinds:?}"
+    );
+}
+
+#[test]
+fn others_do_not_learn_why_a_job_has_failed() {
+    let mut board = board();
+    let reason = Some(JobReason::Ended(Outcome::failed("/home/ada/secret is missing")));
+    tell(&mut board, 1, &[JobSnapshot { reason, ..numbered(1, JobStatus::Failed) }]);
+    assert!(!serde_json::to_string(&only(&mut board)).unwrap().contains("secret"));
+    let owner = Access { may_access: &|_, owner, _| owner == "ada", is_admin: false };
+    let job = board.job("job", &owner, NOW).unwrap();
+    assert_eq!(job.job.reason.unwrap(), "/home/ada/secret is missing");
+}
+
+#[test]
+fn a_reader_that_falls_behind_is_told_to_list_again() {
+    let mut board = board();
+    let cursor = list(&mut board, &JobsQuery::default()).cursor;
+    let jobs: Vec<_> = (0..10_001).map(|number| numbered(number, JobStatus::Failed)).collect();
+    tell(&mut board, 2, &jobs);
+    assert_eq!(board.events(Some(&cursor)).unwrap_err().code, "cursor_expired");
+    let cursor = list(&mut board, &JobsQuery::default()).cursor;
+    assert_eq!(board.events(Some(&cursor)).unwrap().events, []);
+    assert_eq!(board.events(None).unwrap().events.len(), 1_000);
+}
+
+#[test]
+fn one_home_cannot_fill_the_memory() {
+    let mut board = board();
+    let large = |number| {
+        let job = Arc::unwrap_or_clone(ListedJob::of(&numbered(number, JobStatus::Waiting), None));
+        Arc::new(ListedJob { bytes: HOME_BYTES_MAX / 4, ..job })
+    };
+    let jobs = (0..9).map(large).collect();
+    board.on_jobs(node(2), HomeJobs { jobs, ..HomeJobs::default() }, NOW);
+    let page = list(&mut board, &JobsQuery::default());
+    assert_eq!(page.total, 4);
+    assert!(page.silent.iter().any(|node| node.why == "has more jobs than can be listed"));
+}

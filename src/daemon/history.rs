@@ -1,0 +1,237 @@
+//! This node's record of its GPUs: their load, and which tasks had them.
+//!
+//! It is kept where the GPUs are, so it outlives the homes of the jobs. Nothing of it is sent
+//! unless somebody asks. A failure to write it never affects a task.
+
+mod curves;
+mod recorder;
+mod series;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use self::recorder::{Card, Recorder, Slice};
+use self::series::{ALL, Folder, USAGE};
+pub(super) use self::usage::NodeUsage;
+use super::gpus::Gpus;
+use crate::api::ApiError;
+use crate::api::history::{NodeHistory, UsageBy};
+use crate::clock;
+use crate::core::executor::ledger::LeaseRecord;
+use crate::model::id::JobId;
+use crate::model::task::TaskId;
+use crate::model::time::{Duration, WallTime};
+use crate::runtime::Lane;
+
+/// The error code of a node that cannot read its history.
+pub(super) const UNREADABLE: &str = "history_unreadable";
+
+/// Time between two samples while a task has GPUs, and otherwise. The second is less than the
+/// interval of the readings that happen anyway, so it replaces them.
+const SAMPLE_EVERY: Duration = Duration::from_secs(5);
+const SAMPLE_IDLE_EVERY: Duration = Duration::from_secs(25);
+
+/// Time between two flushes of the usage to the disk, and between two removals of old files.
+const FLUSH_EVERY: Duration = Duration::from_secs(60);
+const PRUNE_EVERY: Duration = Duration::from_mins(30);
+
+/// What is asked of one node's history. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Question {
+    pub(super) since: WallTime,
+    pub(super) until: WallTime,
+    pub(super) job: Option<JobId>,
+    pub(super) owner: Option<String>,
+    /// Most points of each curve, and most tenures.
+    pub(super) points: usize,
+    pub(super) tenures: usize,
+    pub(super) by: UsageBy,
+    pub(super) utc_offset_secs: i32,
+}
+
+impl Question {
+    fn includes(&self, slice: &Slice) -> bool {
+        self.job.is_none_or(|job| job == slice.job)
+            && self.owner.as_ref().is_none_or(|owner| *owner == slice.owner)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct History(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    folder: Folder,
+    recorder: Mutex<Recorder>,
+    gpus: Gpus,
+    /// Told when a task has begun or ended.
+    news: Notify,
+    /// One thread each, so that a long question does not delay the records.
+    writer: Lane,
+    reader: Lane,
+}
+
+impl History {
+    /// Starts to record into a folder.
+    pub(super) fn start(folder: PathBuf, gpus: Gpus) -> Self {
+        let this = Self(Arc::new(Shared {
+            folder: Folder::new(folder),
+            recorder: Mutex::default(),
+            gpus,
+            news: Notify::new(),
+            writer: Lane::new(1),
+            reader: Lane::new(2),
+        }));
+        tokio::spawn(this.clone().keep_sampling());
+        tokio::spawn(this.clone().keep_writing());
+        this
+    }
+
+    /// A task has GPUs: it has started, or was found after a restart. Idempotent.
+    pub(super) fn begin(&self, lease: &LeaseRecord, waited_ms: Option<u64>) {
+        if !lease.gpus.is_empty() {
+            self.0.recorder.lock().begin(lease, waited_ms);
+            self.0.news.notify_one();
+        }
+    }
+
+    /// A task has given its GPUs back.
+    pub(super) fn end(&self, task: TaskId, at: WallTime) {
+        if self.0.recorder.lock().end(task, at) {
+            self.0.news.notify_one();
+        }
+    }
+
+    async fn keep_sampling(self) {
+        let mut waited = SAMPLE_IDLE_EVERY;
+        loop {
+            if waited >= SAMPLE_IDLE_EVERY || self.0.recorder.lock().has_tasks() {
+                let figures = self.0.gpus.look(true).await.unwrap_or_default();
+                let cards = self.cards();
+                if self.0.recorder.lock().sample(cards, &figures, clock::wall()) {
+                    self.0.news.notify_one();
+                }
+                waited = Duration::ZERO;
+            }
+            tokio::time::sleep(SAMPLE_EVERY).await;
+            waited += SAMPLE_EVERY;
+        }
+    }
+
+    fn cards(&self) -> Vec<Card> {
+        self.0.gpus.inventory().iter().map(Card::of).collect()
+    }
+
+    async fn keep_writing(self) {
+        let (mut flush_at, mut prune_at) = (None, clock::now());
+        let mut has_failed = false;
+        loop {
+            let _ = timeout(FLUSH_EVERY, self.0.news.notified()).await;
+            let now = clock::now();
+            let flushes = flush_at.take_if(|at| *at <= now).is_some();
+            let prunes = prune_at <= now;
+            let shared = Arc::clone(&self.0);
+            let work = move || {
+                // First, because it may make room on a full disk.
+                let pruned = ALL.iter().filter(|_| prunes);
+                pruned.for_each(|series| shared.folder.prune(series, clock::wall()));
+                let has_usage = shared.write()?;
+                flushes.then(|| shared.folder.flush(&USAGE, clock::wall())).transpose()?;
+                Ok(has_usage)
+            };
+            let written = self.0.writer.run(work).await;
+            if prunes {
+                prune_at = now + PRUNE_EVERY;
+            }
+            if written.as_ref().is_ok_and(|has_usage| *has_usage) {
+                flush_at.get_or_insert(now + FLUSH_EVERY);
+            }
+            if let (Err(error), false) = (&written, has_failed) {
+                tracing::warn!(%error, "cannot write the history of the GPUs; retrying");
+            }
+            has_failed = written.is_err();
+        }
+    }
+
+    /// The load of the GPUs and their tenures. The caller adds the node's id and name.
+    pub(super) async fn curves(&self, question: Question) -> Result<NodeHistory, ApiError> {
+        self.read(move |past| curves::read(past, &question)).await
+    }
+
+    /// The sums of this node.
+    pub(super) async fn usage(&self, question: Question) -> Result<NodeUsage, ApiError> {
+        self.read(move |past| usage::read(past, &question)).await
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Past<'_>) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let (shared, cards) = (Arc::clone(&self.0), self.cards());
+        let work = move || {
+            // Before the files are read: a slice that is written meanwhile is then seen twice,
+            // which counts once, instead of never.
+            let now = clock::wall();
+            let (unwritten, running) = shared.recorder.lock().in_memory(now);
+            read(&Past { folder: &shared.folder, now, unwritten, running, cards })
+        };
+        self.0.reader.run(work).await.map_err(|error| {
+            tracing::warn!(%error, "cannot read the history of the GPUs");
+            ApiError::new(UNREADABLE, format!("cannot read the history of the GPUs: {error}"))
+        })
+    }
+}
+
+impl Shared {
+    /// Appends what the recorder has collected, and returns whether that had usage. What cannot be
+    /// written stays in the recorder.
+    fn write(&self) -> io::Result<bool> {
+        let pending = self.recorder.lock().pending();
+        self.folder.append(&USAGE, &pending.slices, clock::wall())?;
+        self.recorder.lock().written(pending.slices.len());
+        for (series, sample) in &pending.samples {
+            self.folder.append(series, std::slice::from_ref(sample), sample.at)?;
+        }
+        Ok(!pending.slices.is_empty())
+    }
+}
+
+/// All that a question is answered from.
+struct Past<'a> {
+    folder: &'a Folder,
+    now: WallTime,
+    unwritten: Vec<Slice>,
+    /// The tasks that have GPUs, from their last slices until now.
+    running: Vec<Slice>,
+    /// The present GPUs, for slices that were made before the first reading.
+    cards: Vec<Card>,
+}
+
+impl Past<'_> {
+    /// Passes on each slice that a question may be about, those of one task in their order. The
+    /// second argument says whether the task still has its GPUs.
+    fn slices(&self, question: &Question, mut each: impl FnMut(&Slice, bool)) -> io::Result<()> {
+        let mut pass = |mut slice: Slice, is_running| {
+            if question.includes(&slice) {
+                slice.complete(&self.cards);
+                each(&slice, is_running);
+            }
+        };
+        // A slice is written after its end, which is days later if the daemon was down.
+        let all_later = question.since..=WallTime(u64::MAX);
+        self.folder.read(&USAGE, all_later, |slice| pass(slice, false))?;
+        self.unwritten.iter().for_each(|slice| pass(slice.clone(), false));
+        self.running.iter().for_each(|slice| pass(slice.clone(), true));
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! The files of the history: lines of JSON, in one file for each hour or day.
+//!
+//! Appending takes microseconds and survives `kill -9`, a damaged line costs only itself, and old
+//! records are removed by removing files. All calls may block.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::ops::RangeInclusive;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::model::time::WallTime;
+
+const HOUR: u64 = 3_600_000;
+pub(super) const DAY: u64 = 24 * HOUR;
+
+/// Bytes of a line. That of a task with 128 GPUs has about 30 kB.
+const LINE_MAX: u64 = 256 * 1024;
+
+/// One kind of records.
+#[derive(Debug)]
+pub(super) struct Series {
+    name: &'static str,
+    /// Milliseconds of one file.
+    period: u64,
+    /// Files that are kept besides the present one, and their bytes.
+    files_max: usize,
+    bytes_max: u64,
+}
+
+pub(super) const FINE: Series =
+    Series { name: "fine", period: HOUR, files_max: 1, bytes_max: 16 << 20 };
+pub(super) const COARSE: Series =
+    Series { name: "coarse", period: DAY, files_max: 31, bytes_max: 128 << 20 };
+pub(super) const USAGE: Series =
+    Series { name: "usage", period: DAY, files_max: 400, bytes_max: 512 << 20 };
+pub(super) const ALL: [Series; 3] = [FINE, COARSE, USAGE];
+
+/// The folder with the files. One is named after its series and its start: `usage-1798243200`.
+#[derive(Debug)]
+pub(super) struct Folder(PathBuf);
+
+impl Folder {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    fn file(&self, series: &Series, at: WallTime) -> PathBuf {
+        self.0.join(format!("{}-{}", series.name, (at.0 - at.0 % series.period) / 1_000))
+    }
+
+    /// The file that says until when records were removed.
+    fn marker(&self, series: &Series) -> PathBuf {
+        self.0.join(format!("{}.removed", series.name))
+    }
+
+    pub(super) fn append(
+        &self,
+        series: &Series,
+        records: &[impl Serialize],
+        at: WallTime,
+    ) -> io::Result<()> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        let mut lines = Vec::new();
+        for record in records {
+            // The line break comes first, so that it ends a line that a crash has cut off.
+            lines.push(b'\n');
+            serde_json::to_writer(&mut lines, record)?;
+        }
+        let open = || OpenOptions::new().create(true).append(true).open(self.file(series, at));
+        let mut file = match open() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                fs::DirBuilder::new().mode(0o700).create(&self.0)?;
+                open()?
+            }
+            file => file?,
+        };
+        file.write_all(&lines)
+    }
+
+    /// Makes the present file survive a loss of power.
+    pub(super) fn flush(&self, series: &Series, now: WallTime) -> io::Result<()> {
+        match File::open(self.file(series, now)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            file => file?.sync_data().and_then(|()| File::open(&self.0)?.sync_all()),
+        }
+    }
+
+    /// The starts of the files of a series, the earliest first.
+    fn starts(&self, series: &Series) -> io::Result<Vec<WallTime>> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let start = |entry: fs::DirEntry| {
+            let name = entry.file_name();
+            let secs = name.to_str()?.strip_prefix(series.name)?.strip_prefix('-')?;
+            secs.parse::<u64>().ok()?.checked_mul(1_000).map(WallTime)
+        };
+        let mut starts: Vec<WallTime> = entries.flatten().filter_map(start).collect();
+        starts.sort_unstable();
+        Ok(starts)
+    }
+
+    /// Passes on the records of the files that cover these times. Skips lines that are damaged.
+    pub(super) fn read<T: DeserializeOwned>(
+        &self,
+        series: &Series,
+        times: RangeInclusive<WallTime>,
+        mut each: impl FnMut(T),
+    ) -> io::Result<()> {
+        let covers = |start: &WallTime| {
+            start <= times.end() && start.0.saturating_add(series.period) > times.start().0
+        };
+        let mut line = Vec::new();
+        for start in self.starts(series)?.into_iter().filter(covers) {
+            let mut file = match File::open(self.file(series, start)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                file => BufReader::new(file?),
+            };
+            while file.by_ref().take(LINE_MAX).read_until(b'\n', &mut line)? > 0 {
+                // After a loss of power, zeros can follow the last line that was written whole.
+                let end = line.iter().position(|byte| *byte == 0).unwrap_or(line.len());
+                serde_json::from_slice(&line[..end]).into_iter().for_each(&mut each);
+                line.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest files beyond the limits. It counts files, not days, so a clock that jumps
+    /// ahead removes nothing.
+    pub(super) fn prune(&self, series: &Series, now: WallTime) {
+        let present = self.file(series, now);
+        let starts = self.starts(series).unwrap_or_default().into_iter().rev();
+        let mut bytes = 0;
+        let mut removed_until = None;
+        for (count, start) in (1..).zip(starts.filter(|at| self.file(series, *at) != present)) {
+            let file = self.file(series, start);
+            bytes += file.metadata().map_or(0, |found| found.len());
+            if (count > series.files_max || bytes > series.bytes_max)
+                && fs::remove_file(file).is_ok()
+            {
+                removed_until.get_or_insert(start.0.saturating_add(series.period));
+            }
+        }
+        if let Some(until) = removed_until {
+            let _ = fs::write(self.marker(series), until.to_string());
+        }
+    }
+
+    /// The time before which the records of a series were removed, if any were.
+    pub(super) fn removed_until(&self, series: &Series) -> Option<WallTime> {
+        fs::read_to_string(self.marker(series)).ok()?.trim().parse().ok().map(WallTime)
+    }
+}

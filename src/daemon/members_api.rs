@@ -1,0 +1,80 @@
+//! Asks the API of another member in the name of this node, not of one of its users.
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper::header::HOST;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::inbox::Inbox;
+use super::links::Streams;
+use crate::api::ErrorBody;
+use crate::core::node::Input;
+use crate::model::id::NodeId;
+use crate::model::time::Duration;
+
+/// The routes that tell members about the jobs, the history and the usage of a node.
+pub(super) const JOBS: &str = "/v1/member/jobs";
+pub(super) const HISTORY: &str = "/v1/member/history";
+pub(super) const USAGE: &str = "/v1/member/usage";
+
+/// The error code with which a node refuses to show these.
+pub(super) const MAY_NOT_SEE: &str = "may_not_see";
+
+/// Bytes of an answer. A page of jobs has about 0.4 MB.
+const ANSWER_MAX: usize = 16 * 1024 * 1024;
+
+/// Why a member has not answered, as the rest of a sentence that begins with its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Silence {
+    #[error("runs an earlier version of gpuvine")]
+    Earlier,
+    #[error("cannot read its history: see its log")]
+    Failed,
+    #[error("answers only nodes that may submit jobs")]
+    Refused,
+    #[error("sent an answer that cannot be read")]
+    Unreadable,
+    #[error("{}", super::board::SILENT)]
+    Unreachable,
+}
+
+/// Gets JSON from a member.
+pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
+    (streams, inbox): (&Streams, &Inbox),
+    node: NodeId,
+    (path, query): (&str, &impl Serialize),
+    within: Duration,
+) -> Result<T, Silence> {
+    let query = serde_urlencoded::to_string(query).unwrap_or_default();
+    let request = Request::get(format!("{path}?{query}")).header(HOST, "gpuvine");
+    let answer = async {
+        // In a large mesh there may be no link yet; the stream waits for one.
+        inbox.input(Input::RequestLink(node)).await;
+        let stream = streams.open_api(node).await.ok()?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let request = request.body(Empty::<Bytes>::new()).ok()?;
+        let (head, body) = sender.send_request(request).await.ok()?.into_parts();
+        Some((head.status, Limited::new(body, ANSWER_MAX).collect().await.ok()?.to_bytes()))
+    };
+    let (status, body) =
+        timeout(within, answer).await.ok().flatten().ok_or(Silence::Unreachable)?;
+    if status == StatusCode::OK {
+        let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice(&body).ok());
+        return parsed.await.ok().flatten().ok_or(Silence::Unreadable);
+    }
+    let error: ErrorBody = serde_json::from_slice(&body).map_err(|_| Silence::Unreadable)?;
+    Err(match error.error.code.as_str() {
+        // An earlier version checks the user before it looks for the path.
+        "no_such_path" | "not_allowed" => Silence::Earlier,
+        MAY_NOT_SEE => Silence::Refused,
+        super::history::UNREADABLE => Silence::Failed,
+        _ => Silence::Unreachable,
+    })
+}
