@@ -38,7 +38,8 @@ async fn submit(node: &Node, options: &str) -> String {
 }
 
 async fn lab() -> Mesh {
-    let nodes = [("server", "ops", "sim:1xA100-80G"), ("ada", "ada", "none"), ("bob", "bob", "none")];
+    let nodes =
+        [("server", "ops", "sim:1xA100-80G"), ("ada", "ada", "none"), ("bob", "bob", "none")];
     mesh_of_users(&nodes).await
 }
 
@@ -141,12 +142,16 @@ async fn a_node_that_hangs_is_named_and_its_values_stay() {
     let (view, page) = until(alpha, "beta is down", is_down).await;
     let node = &view.nodes[1];
     assert!(node.is_silent && node.age_secs.is_some() && node.gpus[0].utilization == Some(0));
-    assert_eq!((page.silent[0].name.as_str(), page.silent[0].why.as_str()), ("beta", "does not answer"));
+    assert_eq!(
+        (page.silent[0].name.as_str(), page.silent[0].why.as_str()),
+        ("beta", "does not answer")
+    );
     assert_eq!(page.jobs[0].job.id, job);
     let history = alpha.client().history(&HistoryQuery::default()).await.unwrap();
     assert_eq!((history.nodes.len(), history.silent[0].name.as_str()), (0, "beta"));
     beta.signal(Signal::CONT).unwrap();
-    let is_back = |view: &MeshView, page: &JobPage| !view.nodes[1].is_silent && page.silent.is_empty();
+    let is_back =
+        |view: &MeshView, page: &JobPage| !view.nodes[1].is_silent && page.silent.is_empty();
     until(alpha, "beta is back", is_back).await;
     mesh.stop().await.unwrap();
 }
@@ -183,7 +188,10 @@ async fn a_wrong_parameter_is_named() {
     let text = |text: &str| Some(text.to_owned());
     let any = JobsQuery::default;
     for (query, start) in [
-        (JobsQuery { state: text("running,runing"), ..any() }, "invalid state `runing`: use waiting"),
+        (
+            JobsQuery { state: text("running,runing"), ..any() },
+            "invalid state `runing`: use waiting",
+        ),
         (JobsQuery { since: text("noon"), ..any() }, "invalid since `noon`: write a time like"),
         (JobsQuery { limit: Some(0), ..any() }, "invalid limit `0`: a page has 1 to"),
         (JobsQuery { page: text("2"), ..any() }, "invalid page `2`: use the `next`"),

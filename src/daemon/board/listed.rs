@@ -84,8 +84,8 @@ impl ListedJob {
         // Events copy these texts, and are not counted in the bytes of a home.
         let texts = [&view.submitted, &view.started, &view.ended, &view.node_name];
         let texts = texts.into_iter().flatten().chain([&view.name, &view.owner]);
-        let is_valid =
-            view.id == job.id.to_string() && texts.map(String::len).max() <= Some(TEXT_MAX);
+        let longest = texts.map(String::len).max().unwrap_or(0);
+        let is_valid = view.id == job.id.to_string() && longest <= TEXT_MAX;
         is_valid.then(|| Arc::new(Self { bytes: json.len(), ..job }))
     }
 

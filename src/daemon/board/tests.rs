@@ -51,7 +51,8 @@ fn pages_have_each_job_once_although_others_end_meanwhile() {
     let mut board = board();
     let jobs: Vec<_> = (0..25).map(|number| numbered(number, JobStatus::Waiting)).collect();
     tell(&mut board, 2, &jobs);
-    let mut query = JobsQuery { limit: Some(10), state: Some("active".into()), ..Default::default() };
+    let mut query =
+        JobsQuery { limit: Some(10), state: Some("active".into()), ..Default::default() };
     let mut seen = Vec::new();
     for round in 0.. {
         let page = list(&mut board, &query);
@@ -77,7 +78,10 @@ fn a_member_replaces_what_a_home_says_only_when_that_is_silent() {
     let events = board.events(Some(&cursor)).unwrap().events;
     let kinds: Vec<&What> = events.iter().map(|event| &event.what).collect();
     assert!(
-        matches!(kinds[..], [What::JobSubmitted { .. }, What::JobStarted { .. }, What::JobEnded { .. }]),
+        matches!(
+            kinds[..],
+            [What::JobSubmitted { .. }, What::JobStarted { .. }, What::JobEnded { .. }]
+        ),
         "{kinds:?}"
     );
 }

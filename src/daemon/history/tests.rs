@@ -26,7 +26,8 @@ fn uuid(index: u32) -> GpuUuid {
 }
 
 fn cards() -> Vec<Card> {
-    let card = |index| Card { uuid: uuid(index), index, model: "A100".into(), memory_bytes: 80 << 30 };
+    let card =
+        |index| Card { uuid: uuid(index), index, model: "A100".into(), memory_bytes: 80 << 30 };
     vec![card(0), card(1)]
 }
 
@@ -128,7 +129,9 @@ fn a_share_counts_by_its_memory_and_a_running_task_until_now() {
 fn a_damaged_line_costs_only_itself() {
     let mut node = Machine::new();
     let file = node.root.path().join(format!("history/usage-{}", 20_000 * DAY / 1_000));
-    for (job, damage) in [&b"\n{\"task\":{\"jo"[..], &[0; 600_000], b"\n\xff\xfe\r\n"].iter().enumerate() {
+    for (job, damage) in
+        [&b"\n{\"task\":{\"jo"[..], &[0; 600_000], b"\n\xff\xfe\r\n"].iter().enumerate()
+    {
         let task = lease(job as u64, START);
         node.recorder.begin(&task, None);
         node.recorder.end(task.task, WallTime(START + 10_000));
@@ -145,7 +148,8 @@ fn old_load_is_coarse_and_a_pause_is_a_gap() {
     node.run(START + 2 * HOUR, START + 4 * HOUR - 5_000);
     let now = WallTime(START + 4 * HOUR - 5_000);
     [FINE, COARSE].iter().for_each(|series| node.folder.prune(series, now));
-    let question = Question { since: WallTime(START), until: now, points: 240, ..Default::default() };
+    let question =
+        Question { since: WallTime(START), until: now, points: 240, ..Default::default() };
     let curves = &curves::read(&node.past(now.0), &question).unwrap().curves[0];
     let early = curves.at.iter().filter(|at| **at < (START + HOUR) / 1_000).count();
     assert!(early == 12 && curves.at.len() > 130 && curves.at.is_sorted(), "{:?}", curves.at);
