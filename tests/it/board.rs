@@ -50,7 +50,7 @@ async fn all_see_the_queue_and_only_owners_their_commands() {
     submit(ada, "--name train --time 60 -- sleep 600").await;
     until(bob, "it runs", |view, _| view.jobs_running == 1).await;
     let waits = submit(ada, "--name secret --time 30 --node server -- echo password").await;
-    submit(bob, "--name eval -- true").await;
+    submit(bob, "--name eval --time 10 -- true").await;
     let is_queued = |_: &MeshView, page: &JobPage| {
         page.jobs.iter().filter(|job| job.expected_start.is_some()).count() == 2
     };
