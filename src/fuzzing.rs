@@ -8,6 +8,7 @@
 
 mod acts;
 mod auth;
+mod board;
 mod database;
 mod files;
 mod folder;
@@ -44,8 +45,9 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 11] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "acts", seeds: acts::seeds, run: acts::run },
+    Target { name: "board", seeds: board::seeds, run: board::run },
     Target { name: "database", seeds: database::seeds, run: database::run },
     Target { name: "files", seeds: files::seeds, run: files::run },
     Target { name: "handshake", seeds: auth::handshake_seeds, run: auth::handshake },

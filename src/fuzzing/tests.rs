@@ -51,6 +51,7 @@ macro_rules! short_runs {
 
 short_runs! {
     acts: 60,
+    board: 400,
     database: 60,
     files: 400,
     handshake: 100,

@@ -310,7 +310,7 @@ impl Node {
 }
 
 /// Values for tests of other modules.
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub mod testing {
     use super::*;
     use crate::core::policy::Realm;

@@ -29,7 +29,8 @@ pub(crate) struct NodeUsage {
 }
 
 pub(super) fn read(past: &Past<'_>, question: &Question) -> io::Result<NodeUsage> {
-    let mut sums = Sums { question, rows: BTreeMap::new(), counted: BTreeMap::new() };
+    let latest = WallTime(past.now.0.saturating_add(DAY));
+    let mut sums = Sums { question, latest, rows: BTreeMap::new(), counted: BTreeMap::new() };
     past.slices(question, |slice, _| sums.add(slice))?;
     let mut rows: Vec<UsageRow> = sums.rows.into_values().collect();
     rows.sort_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
@@ -44,6 +45,8 @@ pub(super) fn read(past: &Past<'_>, question: &Question) -> io::Result<NodeUsage
 
 struct Sums<'a> {
     question: &'a Question,
+    /// No slice counts beyond this time, so that a damaged one cannot add thousands of days.
+    latest: WallTime,
     rows: BTreeMap<String, UsageRow>,
     /// Until when each task is counted. A slice that was written twice adds nothing.
     counted: BTreeMap<TaskId, WallTime>,
@@ -58,7 +61,7 @@ impl Sums<'_> {
             self.add_start(slice);
         }
         let from = before.unwrap_or(slice.since);
-        let (mut at, end) = (from.max(since).0, slice.until.min(until).0);
+        let (mut at, end) = (from.max(since).0, slice.until.min(until).min(self.latest).0);
         while at < end {
             let next = match self.question.by {
                 UsageBy::Day => end.min(at + DAY - self.local(at) % DAY),

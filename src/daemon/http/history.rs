@@ -184,6 +184,15 @@ fn nodes_of(job: &JobView) -> Option<BTreeSet<String>> {
     Some(names).filter(|names| is_known && (!names.is_empty() || job.started.is_none()))
 }
 
+/// A member could lower the sums of others, or make them infinite, which JSON cannot hold.
+fn is_possible(row: &UsageRow) -> bool {
+    let UsageRow {
+        gpu_secs, measured_secs, idle_secs, busy_secs, wait_secs, wait_max_secs, ..
+    } = row;
+    let all = [gpu_secs, measured_secs, idle_secs, busy_secs, wait_secs, wait_max_secs];
+    all.into_iter().all(|secs| (0.0..1e20).contains(secs))
+}
+
 pub(super) async fn history(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -243,6 +252,10 @@ pub(super) async fn usage(
     let add = |node: &NodeRef, answer: NodeUsage| {
         let mut why = answer.removed_until.map(|at| format!("has removed its records before {at}"));
         for mut row in answer.rows {
+            if !is_possible(&row) {
+                why = Some(Silence::Unreadable.to_string());
+                continue;
+            }
             if by == UsageBy::Node {
                 row.key.clone_from(&node.name);
             }
