@@ -1,12 +1,283 @@
-//! `gpuvine usage`
+//! `gpuvine usage`, and the line that says how well a job has used its GPUs.
+
+use std::io;
+
+use futures::{StreamExt as _, stream};
+use tokio::time::timeout;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use super::when;
 use crate::api::client::Client;
+use crate::api::history::{Usage, UsageBy, UsageQuery, UsageRow};
+use crate::api::{JobView, messages};
+use crate::clock;
+use crate::model::text::{NAME_RULE, is_name, printable};
+use crate::model::time::{Duration, WallTime};
+
+/// A shorter job has too few samples for a summary, and its end must not be delayed.
+const SUMMARY_FROM_SECS: u64 = 20;
+
+/// How long the end of a command waits for summaries.
+const SUMMARY_WITHIN: Duration = Duration::from_secs(1);
+
+/// Summaries that are requested at once.
+const AT_ONCE: usize = 8;
+
+/// The idle share from which GPUs count as mostly idle.
+const MOSTLY_IDLE: f64 = 0.5;
+
+const HOUR_SECS: f64 = 3_600.0;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {}
+#[command(
+    after_help = "Examples:\n  gpuvine usage --by user --since 30d\n  gpuvine usage --by job --user alice --since yesterday\n  gpuvine usage --by day --since 2026-12-01 --until 2027-01-01 --csv > december.csv"
+)]
+pub(crate) struct Args {
+    /// What a row stands for
+    #[arg(long, value_enum, default_value_t = By::User, value_name = "WHAT")]
+    by: By,
+    /// Start of the period: 30d (ago), 18:00, yesterday, 2026-12-01
+    #[arg(long, value_parser = when::past, default_value = "30d", value_name = "WHEN")]
+    since: WallTime,
+    /// End of the period; now by default
+    #[arg(long, value_parser = when::past, value_name = "WHEN")]
+    until: Option<WallTime>,
+    /// Count only the jobs of this user
+    #[arg(long, value_parser = user, value_name = "NAME")]
+    user: Option<String>,
+    /// Print CSV, for spreadsheets
+    #[arg(long)]
+    csv: bool,
+}
 
-pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    printer.value(&client.mesh(None).await?, |mesh| format!("{} nodes", mesh.nodes.len()))
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum By {
+    User,
+    Job,
+    Node,
+    Model,
+    Day,
+}
+
+impl By {
+    fn in_query(self) -> UsageBy {
+        match self {
+            Self::User => UsageBy::User,
+            Self::Job => UsageBy::Job,
+            Self::Node => UsageBy::Node,
+            Self::Model => UsageBy::Model,
+            Self::Day => UsageBy::Day,
+        }
+    }
+
+    /// The names of the columns that identify a row.
+    fn columns(self) -> &'static [&'static str] {
+        match self {
+            Self::User => &["user"],
+            Self::Job => &["job", "name", "user"],
+            Self::Node => &["node"],
+            Self::Model => &["model"],
+            Self::Day => &["day"],
+        }
+    }
+
+    /// The cells of these columns.
+    fn cells(self, row: &UsageRow) -> impl Iterator<Item = String> + use<> {
+        let all = [Some(row.key.clone()), row.name.clone(), row.owner.clone()];
+        all.into_iter().take(self.columns().len()).map(Option::unwrap_or_default)
+    }
+}
+
+/// Parses the name of a user.
+pub(super) fn user(text: &str) -> Result<String, String> {
+    is_name(text).then(|| text.to_owned()).ok_or_else(|| NAME_RULE.to_owned())
+}
+
+pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    if args.csv && printer.json {
+        return Err(Failure::usage("--csv and --json cannot be combined; choose one"));
+    }
+    let (since, end) = (args.since, args.until.unwrap_or_else(clock::wall));
+    if since > end {
+        let told = format!("--since {since} is after the end, {end}; choose an earlier start");
+        return Err(Failure::usage(told));
+    }
+    let query = UsageQuery {
+        by: args.by.in_query(),
+        since: Some(format!("{since:.3}")),
+        until: args.until.map(|until| format!("{until:.3}")),
+        owner: args.user.clone(),
+        utc_offset_secs: when::local(end).offset().seconds(),
+        ..UsageQuery::default()
+    };
+    let usage = client.usage(&query).await?;
+    if !usage.silent.is_empty() {
+        let nodes = usage.silent.iter().map(|node| format!("{} {}", node.name, node.why));
+        printer.message(&format!("some GPU time may be missing: {}", messages::list(nodes)));
+    }
+    if args.csv {
+        return printer.line(&to_csv(&usage, args.by).map_err(io::Error::other)?);
+    }
+    printer.value(&usage, |usage| match (usage.rows.is_empty(), &args.user) {
+        (false, _) => table(usage, args.by, printer),
+        (true, None) => format!("no job had GPUs from {since} to {end}"),
+        (true, Some(user)) => format!("no job of `{user}` had GPUs from {since} to {end}"),
+    })
+}
+
+fn table(usage: &Usage, by: By, printer: &Printer) -> String {
+    let keys: Vec<String> = by.columns().iter().map(|name| name.to_uppercase()).collect();
+    let figures = ["GPU-HOURS", "IDLE", "UTIL", "STARTS", "MEAN-WAIT", "MAX-WAIT"];
+    let header: Vec<&str> = keys.iter().map(String::as_str).chain(figures).collect();
+    let mut total = UsageRow { key: "(total)".into(), ..UsageRow::default() };
+    usage.rows.iter().for_each(|row| total.add(row));
+    let hours = |row: &UsageRow| format!("{:.2}", row.gpu_secs / HOUR_SECS);
+    let widest = hours(&total).len().max(figures[0].len());
+    let cells = |row: &UsageRow| {
+        let share =
+            |share: Option<f64>| format!("{:>4}", share.map_or_else(|| "-".into(), percent));
+        let wait = |secs: Option<f64>| secs.map_or_else(|| "-".into(), |it| span(it as u64));
+        let figures = [
+            format!("{:>widest$}", hours(row)),
+            share(row.idle_share()),
+            share(row.utilization()),
+            format!("{:>6}", row.starts),
+            format!("{:>9}", wait(row.mean_wait_secs())),
+            format!("{:>8}", wait(longest_wait_secs(row))),
+        ];
+        by.cells(row).chain(figures).collect::<Vec<_>>()
+    };
+    let total = (usage.rows.len() > 1).then_some(&total);
+    printer.table(&header, usage.rows.iter().chain(total).map(cells).collect())
+}
+
+fn longest_wait_secs(row: &UsageRow) -> Option<f64> {
+    (row.waits > 0).then_some(row.wait_max_secs)
+}
+
+fn to_csv(usage: &Usage, by: By) -> anyhow::Result<String> {
+    let figures = [
+        "gpu_hours",
+        "idle_share",
+        "utilization",
+        "memory_peak_bytes",
+        "starts",
+        "mean_wait_secs",
+        "max_wait_secs",
+    ];
+    let mut writer = csv::Writer::from_writer(Vec::new());
+    writer.write_record(by.columns().iter().chain(&figures))?;
+    for row in &usage.rows {
+        let number = |value: Option<f64>| value.map(|it| format!("{it:.3}")).unwrap_or_default();
+        let figures = [
+            format!("{:.6}", row.gpu_secs / HOUR_SECS),
+            number(row.idle_share()),
+            number(row.utilization()),
+            row.memory_peak_bytes.map(|bytes| bytes.to_string()).unwrap_or_default(),
+            row.starts.to_string(),
+            number(row.mean_wait_secs()),
+            number(longest_wait_secs(row)),
+        ];
+        writer.write_record(by.cells(row).map(|cell| without_formulas(&cell)).chain(figures))?;
+    }
+    Ok(String::from_utf8(writer.into_inner().map_err(|error| error.into_error())?)?)
+}
+
+/// Spreadsheets run a cell that begins with `=`, `+`, `-` or `@`, unless a `'` precedes it. In many
+/// languages they also begin a cell after `;`.
+fn without_formulas(text: &str) -> String {
+    let guard = |part: &str| match part.trim_start_matches([' ', '"']).chars().next() {
+        Some('=' | '+' | '-' | '@') => format!("'{part}"),
+        _ => part.to_owned(),
+    };
+    printable(text).split(';').map(guard).collect::<Vec<_>>().join(";")
+}
+
+/// A share from 0 to 1, e.g. `87%`.
+fn percent(share: f64) -> String {
+    format!("{:.0}%", share * 100.0)
+}
+
+/// A duration in at most six characters, e.g. `45s`, `12m` or `2h05m`.
+pub(super) fn span(secs: u64) -> String {
+    match secs {
+        0..120 => format!("{secs}s"),
+        120..3_600 => format!("{}m", secs / 60),
+        3_600..172_800 => format!("{}h{:02}m", secs / 3_600, secs / 60 % 60),
+        172_800..8_640_000 => format!("{}d{:02}h", secs / 86_400, secs / 3_600 % 24),
+        _ => format!("{}d", secs / 86_400),
+    }
+}
+
+/// One line on how well the job with this id has used its GPUs. `None` if nothing was measured, or
+/// the daemon cannot say.
+pub(super) async fn summary(client: &Client, job: &str) -> Option<String> {
+    let query = UsageQuery { by: UsageBy::Job, job: Some(job.into()), ..UsageQuery::default() };
+    let usage = client.usage(&query).await.ok()?;
+    let mut sum = UsageRow::default();
+    usage.rows.iter().for_each(|row| sum.add(row));
+    describe(&sum)
+}
+
+fn describe(row: &UsageRow) -> Option<String> {
+    let (idle, utilization) = (row.idle_share()?, percent(row.utilization()?));
+    let load = match idle >= MOSTLY_IDLE {
+        true => format!("mostly idle ({} of the time), {utilization} utilization", percent(idle)),
+        false => format!("{utilization} utilization, idle {} of the time", percent(idle)),
+    };
+    let memory = match (row.memory_peak_bytes, row.memory_bytes) {
+        (Some(peak), Some(all)) if all > 0 => {
+            format!(", peak memory {} of {}", messages::gib(peak), messages::gib(all))
+        }
+        _ => String::new(),
+    };
+    Some(format!("{load}{memory}"))
+}
+
+/// Prints the summary of each of these jobs that has ended after it had GPUs for long enough.
+pub(super) async fn tell(client: &Client, jobs: &[JobView], printer: &Printer) {
+    if !jobs.iter().any(deserves_summary) {
+        return;
+    }
+    let ask = async |job: &JobView| {
+        let told = summary(client, &job.id).await?;
+        Some(format!("GPU use of job {}: {told}", job.id))
+    };
+    let print = async {
+        let asked = jobs.iter().filter(|job| deserves_summary(job)).map(ask);
+        let mut lines = stream::iter(asked).buffered(AT_ONCE);
+        while let Some(line) = lines.next().await {
+            line.iter().for_each(|line| printer.message(line));
+        }
+    };
+    // Boxed, because a large future delays the start of `gpuvine run`.
+    let _ = timeout(SUMMARY_WITHIN, Box::pin(print)).await;
+}
+
+fn deserves_summary(job: &JobView) -> bool {
+    let time = |text: &Option<String>| text.as_ref()?.parse::<WallTime>().ok();
+    let ran = time(&job.started).zip(time(&job.ended));
+    let has_gpus = job.gpus_needed > 0 || !job.gpu_uuids.is_empty();
+    has_gpus && ran.is_some_and(|(start, end)| end.0 >= start.0 + SUMMARY_FROM_SECS * 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_needs_measurements_and_names_idle_gpus() {
+        let row = |measured_secs, idle_secs, busy_secs| UsageRow {
+            measured_secs,
+            idle_secs,
+            busy_secs,
+            ..UsageRow::default()
+        };
+        assert_eq!(describe(&row(0.0, 0.0, 0.0)), None);
+        let idle = describe(&row(100.0, 75.0, 20.0)).unwrap();
+        assert_eq!(idle, "mostly idle (75% of the time), 20% utilization");
+        let busy = describe(&row(100.0, 4.0, 87.0)).unwrap();
+        assert_eq!(busy, "87% utilization, idle 4% of the time");
+    }
 }

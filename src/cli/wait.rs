@@ -5,6 +5,7 @@ use futures::future::join_all;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::task_files::tell_left_files;
+use super::usage;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{DeliveryState, JobStatus, JobView, NO_ANSWER, NO_SUCH_JOB, messages};
 use crate::clock;
@@ -25,6 +26,9 @@ pub(crate) struct Args {
     /// Job ids, the first characters of job ids, job numbers or names
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
+    /// Do not print how well the jobs have used their GPUs, or which files they have left
+    #[arg(short, long)]
+    quiet: bool,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
@@ -37,8 +41,11 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         };
         jobs.iter().map(|job| printable(&line(job))).collect::<Vec<_>>().join("\n")
     })?;
-    if let [job] = jobs.as_slice() {
-        tell_left_files(client, &job.id, printer).await;
+    if !args.quiet {
+        usage::tell(client, &jobs, printer).await;
+        if let [job] = jobs.as_slice() {
+            tell_left_files(client, &job.id, printer).await;
+        }
     }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {

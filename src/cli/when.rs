@@ -31,7 +31,7 @@ pub(super) fn future(text: &str) -> Result<WallTime, String> {
 }
 
 /// A time in the time zone of this machine, or of the variable `TZ`.
-fn local(time: WallTime) -> ZonedDateTime {
+pub(super) fn local(time: WallTime) -> ZonedDateTime {
     let millis = i64::try_from(time.0).unwrap_or(i64::MAX);
     Timestamp::from_millisecond(millis)
         .unwrap_or(Timestamp::MAX)

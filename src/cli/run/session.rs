@@ -29,6 +29,7 @@ use crate::cli::notice::{self, Notice};
 use crate::cli::output::Printer;
 use crate::cli::ranks::Ranks;
 use crate::cli::terminal::{RawMode, UserInput};
+use crate::cli::usage;
 use crate::clock;
 use crate::core::jobs::input::Limits;
 use crate::model::stream::Output;
@@ -199,6 +200,9 @@ impl<'a> Session<'a> {
                 End::Done(exit) => {
                     if let Some(job) = self.job.as_ref().filter(|_| self.printer.json) {
                         self.printer.value(job, |_| String::new())?;
+                    }
+                    if let Some(job) = self.job.as_ref().filter(|_| !self.quiet) {
+                        usage::tell(&self.client, std::slice::from_ref(job), self.printer).await;
                     }
                     return Ok(exit);
                 }
