@@ -19,22 +19,26 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let cancel = async |job: &str| {
-        let cancelled = client.at_home(job, async |home, job| home.cancel(job, args.now).await);
+    let request = async |job: &str| {
         let what = || format!("waiting for the nodes that store job {job}");
-        match Notice::new(printer, false).during(what, cancelled).await {
-            // It may be somebody else's, or its home may be gone.
-            Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {
-                client.end_tasks_anywhere(job, args.now).await.ok_or_else(|| error.into())
-            }
-            // Its task may still be running.
-            Ok(lost) if lost.state == JobStatus::Lost => {
-                Ok(client.end_tasks_anywhere(&lost.id, args.now).await.unwrap_or(lost))
-            }
-            result => result,
-        }
+        Notice::new(printer, false).during(what, cancel(client, job, args.now)).await
     };
-    change(&args.jobs, printer, cancel).await
+    change(&args.jobs, printer, request).await
+}
+
+/// Cancels a job at its home, or else ends its tasks where the user may.
+pub(super) async fn cancel(client: &Client, job: &str, now: bool) -> Result<JobView, ClientError> {
+    match client.at_home(job, async |home, job| home.cancel(job, now).await).await {
+        // It may be somebody else's, or its home may be gone.
+        Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {
+            client.end_tasks_anywhere(job, now).await.ok_or_else(|| error.into())
+        }
+        // Its task may still be running.
+        Ok(lost) if lost.state == JobStatus::Lost => {
+            Ok(client.end_tasks_anywhere(&lost.id, now).await.unwrap_or(lost))
+        }
+        result => result,
+    }
 }
 
 /// Changes each of these jobs, and prints their states.

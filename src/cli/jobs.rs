@@ -83,7 +83,7 @@ fn merge(mut here: Vec<JobView>, elsewhere: Vec<JobView>) -> Vec<JobView> {
 }
 
 /// The job's name or, if its user gave it none, its command.
-fn name(job: &JobView) -> &str {
+pub(super) fn name(job: &JobView) -> &str {
     let program = |command: &&String| {
         let first = command.split(' ').next().unwrap_or_default();
         first.rsplit('/').next() == Some(job.name.as_str())
@@ -106,7 +106,7 @@ fn reason(job: &JobView) -> String {
 }
 
 /// The state of the job. For an array that has not ended, also how many of its elements have.
-fn state(job: &JobView) -> String {
+pub(super) fn state(job: &JobView) -> String {
     match job.array.as_ref().filter(|_| !job.state.is_ended()) {
         Some(array) => {
             let ended = array.succeeded + array.failed + array.cancelled;
@@ -118,7 +118,7 @@ fn state(job: &JobView) -> String {
 }
 
 /// How many GPUs the job has got, or needs: `2x8` are 8 on each of 2 nodes.
-fn gpus(job: &JobView) -> String {
+pub(super) fn gpus(job: &JobView) -> String {
     match (&job.gang, job.gpus_most) {
         (Some(gang), _) => {
             let mut got = gang.tasks.iter().map(|task| task.gpus.len()).filter(|gpus| *gpus > 0);

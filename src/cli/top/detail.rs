@@ -1,0 +1,208 @@
+//! Draws the page of one job, and that of one node.
+
+use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
+use ratatui::style::Style;
+
+use super::canvas::{
+    BAD, BOLD, FAINT, PLAIN, Pen, WARNING, between, count, secs, take_left, take_top, width, wrap,
+};
+use super::curves;
+use super::gpus::{self, Columns, GpuLine};
+use super::jobs::{expected_start, state_style};
+use super::log::Log;
+use super::state::{JobDetail, Page, State};
+use crate::api::mesh::{MeshGpu, MeshJob, MeshNode};
+use crate::api::{JobStatus, messages};
+use crate::cli::jobs;
+use crate::cli::usage::span;
+use crate::clock;
+
+/// The column of the names of facts.
+const NAME: usize = 9;
+
+/// Most lines of one fact.
+const FACT_MAX: usize = 5;
+
+/// Lowest and highest chart.
+const CURVES_MIN: usize = 5;
+const CURVES_MAX: usize = 14;
+
+/// Lines that the log keeps before charts get any.
+const LOG_MIN: usize = 5;
+
+/// A name, its value, and the style of that.
+type Fact = (&'static str, String, Style);
+
+pub(super) fn job(buffer: &mut Buffer, mut area: Rect, state: &mut State) {
+    let Page::Job(detail) = &state.page else { return };
+    let found = detail.job.as_ref().and_then(|job| job.as_ref().ok());
+    let title = take_top(&mut area, 1);
+    let mut pen = Pen::new(buffer, title, 0);
+    let name = found.map_or(detail.target.name.as_str(), |it| jobs::name(&it.job));
+    let most = width(name).min(pen.room() / 2);
+    pen.skip(1).left(name, most, BOLD).skip(2);
+    if let Some(found) = found {
+        pen.text(&jobs::state(&found.job), state_style(found.job.state)).skip(2);
+    }
+    pen.text(&detail.target.owner, state.color(&detail.target.owner));
+    pen.skip(2).text(&detail.target.id, FAINT);
+    if !detail.is_log_only {
+        draw_facts(buffer, &mut area, &job_facts(detail));
+        let id = &detail.target.id;
+        let gpus =
+            state.mesh.nodes.iter().flat_map(|node| node.gpus.iter().map(move |it| (node, it)));
+        let gpus: Vec<_> = gpus.filter(|(_, gpu)| gpu.jobs.iter().any(|it| it.id == *id)).collect();
+        let most = usize::from(area.height) / 3;
+        draw_gpus(buffer, &mut area, state, &gpus, most);
+        let has_had_gpus = found.is_some_and(|it| {
+            it.job.started.is_some() && (it.job.gpus_needed > 0 || !it.job.gpus.is_empty())
+        });
+        let height = usize::from(area.height);
+        if has_had_gpus && height >= CURVES_MIN + LOG_MIN {
+            let lines = (height * 2 / 5).clamp(CURVES_MIN, CURVES_MAX);
+            curves::draw(buffer, take_top(&mut area, lines), state.history());
+        }
+    }
+    if let Page::Job(detail) = &mut state.page {
+        draw_log(buffer, area, &mut detail.log);
+    }
+}
+
+fn job_facts(detail: &JobDetail) -> Vec<Fact> {
+    let found = match &detail.job {
+        None => return Vec::new(),
+        Some(Err(why)) => return vec![("error", why.clone(), BAD)],
+        Some(Ok(found)) => found,
+    };
+    let job = &found.job;
+    let place = match (jobs::nodes(job), job.gpus.as_slice()) {
+        (nodes, _) if nodes.is_empty() => format!("needs {}", jobs::gpus(job)),
+        (nodes, _) if job.gang.is_some() => format!("{} on {nodes}", jobs::gpus(job)),
+        (nodes, []) => format!("none, on {nodes}"),
+        (nodes, gpus) => format!("{} on {nodes}", messages::list(gpus)),
+    };
+    let is_idle = detail.usage.as_ref().is_some_and(|line| line.starts_with("mostly idle"));
+    let facts = [
+        ("why", job.reason.clone().filter(|_| job.state != JobStatus::Succeeded), PLAIN),
+        ("time", Some(times(found)), PLAIN),
+        ("GPUs", Some(place), PLAIN),
+        ("GPU use", detail.usage.clone(), if is_idle { WARNING } else { PLAIN }),
+        ("command", job.command.clone(), PLAIN),
+        ("results", messages::results(job), PLAIN),
+    ];
+    facts.into_iter().filter_map(|(name, value, style)| Some((name, value?, style))).collect()
+}
+
+/// For example `waited 2m, running for 1h05m, limit 4h00m`.
+fn times(found: &MeshJob) -> String {
+    let (job, now) = (&found.job, Some(clock::wall().secs()));
+    let [submitted, started, ended] =
+        [&job.submitted, &job.started, &job.ended].map(|time| secs(time.as_deref()));
+    let is_known = job.state != JobStatus::Lost;
+    let parts = [
+        submitted.map(|_| format!("waited {}", between(submitted, started.or(ended).or(now)))),
+        found.position.map(|place| format!("place {place} in the queue")),
+        expected_start(found).map(|when| format!("expected to start {when}")),
+        started.filter(|_| is_known).map(|_| match ended {
+            Some(_) => format!("ran {}", between(started, ended)),
+            None => format!("running for {}", between(started, now)),
+        }),
+        found.time_limit_secs.map(|limit| format!("limit {}", span(limit))),
+        ended.map(|_| format!("ended {} ago", between(ended, now))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+/// Draws facts at the top of an area, and removes their lines from it.
+fn draw_facts(buffer: &mut Buffer, area: &mut Rect, facts: &[Fact]) {
+    let columns = usize::from(area.width).saturating_sub(NAME + 2);
+    for (name, value, style) in facts {
+        let mut lines = wrap(value, columns);
+        // The last line is too long then, and ends with `…`.
+        let most = (usize::from(area.height) / 4).clamp(1, FACT_MAX);
+        if lines.len() > most {
+            let rest = lines.split_off(most - 1).join(" ");
+            lines.push(rest);
+        }
+        for (at, line) in lines.iter().enumerate() {
+            let mut pen = Pen::new(buffer, take_top(area, 1), 0);
+            pen.skip(1).left(if at == 0 { name } else { "" }, NAME, FAINT).text(line, *style);
+        }
+    }
+    take_top(area, usize::from(area.height > 20));
+}
+
+/// Draws GPUs in at most `most` lines at the top of an area, and removes these from it.
+fn draw_gpus(
+    buffer: &mut Buffer,
+    area: &mut Rect,
+    state: &State,
+    gpus: &[(&MeshNode, &MeshGpu)],
+    most: usize,
+) {
+    if gpus.is_empty() || most < 2 {
+        return;
+    }
+    let (columns, mut lines) = (Columns::new(state, *area), Rect { height: 0, ..*area });
+    let nodes = || gpus.chunk_by(|a, b| a.0.id == b.0.id);
+    lines.height = take_top(area, (gpus.len() + nodes().count()).min(most)).height;
+    for of_node in nodes() {
+        let mut pen = Pen::new(buffer, take_top(&mut lines, 1), 0);
+        let node = of_node[0].0;
+        match gpus::silence(state, node) {
+            Some(why) => _ = pen.skip(1).text(&node.name, BOLD).skip(2).text(&why, BAD),
+            None => columns.header(&mut pen, &node.name, BOLD),
+        }
+        for (node, gpu) in of_node {
+            let line = GpuLine { state, columns, node, gpu, job: 0, is_selected: false };
+            line.draw(Pen::new(buffer, take_top(&mut lines, 1), 0).skip(1));
+        }
+    }
+    take_top(area, usize::from(area.height > 20));
+}
+
+fn draw_log(buffer: &mut Buffer, mut area: Rect, log: &mut Log) {
+    take_left(&mut area, 1);
+    let header = take_top(&mut area, 1);
+    log.draw(buffer, area);
+    let title = match (log.scrolled(), log.note.as_ref().filter(|_| !log.is_empty())) {
+        (0, None) => "LOG".into(),
+        (0, Some(note)) => format!("LOG: {note}"),
+        (lines, _) => format!("LOG: {} below; G follows", count(lines, "line")),
+    };
+    Pen::new(buffer, header, 0).label(&title, usize::from(area.width).saturating_sub(1), BOLD);
+    if log.is_empty() {
+        let told = log.note.as_deref().unwrap_or("no output yet");
+        for (line, text) in wrap(told, usize::from(area.width)).iter().enumerate() {
+            Pen::new(buffer, area, line).text(text, FAINT);
+        }
+    }
+}
+
+pub(super) fn node(buffer: &mut Buffer, mut area: Rect, state: &State, id: &str) {
+    let mut pen = Pen::new(buffer, take_top(&mut area, 1), 0);
+    let Some(node) = state.mesh.nodes.iter().find(|node| node.id == id) else {
+        pen.skip(1).text("this node is no longer a member", FAINT);
+        return;
+    };
+    pen.skip(1).text(&node.name, BOLD).skip(2).text(&node.state.to_string(), PLAIN).skip(2);
+    pen.text(if node.controller { "controller" } else { "" }, FAINT);
+    let memory = messages::gib(node.memory_bytes);
+    let machine = format!("{} CPUs, {memory}, gpuvine {}", node.cpus, node.version);
+    let labels = node.labels.iter().map(|(name, value)| format!("{name}={value}"));
+    let facts = [
+        ("problem", gpus::silence(state, node).unwrap_or_default(), BAD),
+        ("note", node.note.clone().unwrap_or_default(), WARNING),
+        ("GPUs", gpus::models(node), PLAIN),
+        ("machine", machine, PLAIN),
+        ("labels", labels.collect::<Vec<_>>().join(" "), PLAIN),
+    ];
+    draw_facts(buffer, &mut area, &facts);
+    let gpus: Vec<_> = node.gpus.iter().map(|gpu| (node, gpu)).collect();
+    let most = usize::from(area.height);
+    draw_gpus(buffer, &mut area, state, &gpus, most);
+    if !gpus.is_empty() && usize::from(area.height) >= CURVES_MIN {
+        curves::draw(buffer, take_top(&mut area, CURVES_MAX), state.history());
+    }
+}

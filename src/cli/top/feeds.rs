@@ -1,0 +1,255 @@
+//! The requests to the daemon. Each [`Subject`] has a feed of updates, which is dropped with its
+//! request when the subject is no longer shown. So no answer arrives for another page.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use futures::channel::mpsc;
+use futures::stream::{self, LocalBoxStream};
+use futures::{SinkExt as _, StreamExt as _};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::log::TAIL;
+use super::state::{Subject, Update};
+use crate::api::attach::Frame;
+use crate::api::client::{Client, ClientError, OutputReader, RESTARTS_WITHIN, Wanted};
+use crate::api::mesh::MeshView;
+use crate::api::{JobView, messages};
+use crate::cli::ranks::Ranks;
+use crate::cli::{cancel, usage};
+use crate::clock;
+use crate::model::stream::{Latest, Output};
+use crate::model::time::Duration;
+
+/// Shortest time between two views of the mesh, and the time before a request is repeated.
+const PACE: Duration = Duration::from_millis(500);
+
+/// The daemon answers after 5 s even if nothing has changed.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
+
+/// Time between two requests for curves or usage. Nodes take samples as often.
+const SAMPLED_EVERY: Duration = Duration::from_secs(5);
+
+/// The feeds that are running.
+pub(super) struct Feeds {
+    client: Client,
+    /// The `jobs_version` of the mesh; `None` while the daemon does not answer.
+    jobs_version: watch::Sender<Option<u64>>,
+    /// The `version` of the view that the first picture shows.
+    first_version: u64,
+    running: Vec<(Subject, LocalBoxStream<'static, Update>)>,
+}
+
+impl Feeds {
+    pub(super) fn new(client: &Client, mesh: &MeshView) -> Self {
+        Self {
+            // A message on standard error would damage the picture.
+            client: client.clone().tell(|_| ()).retry_for(Duration::ZERO),
+            jobs_version: watch::Sender::new(Some(mesh.jobs_version)),
+            first_version: mesh.version,
+            running: Vec::new(),
+        }
+    }
+
+    /// Starts and stops feeds, so that exactly these subjects have one. Earlier ones have priority.
+    pub(super) fn follow(&mut self, subjects: Vec<Subject>) {
+        let mut before = std::mem::take(&mut self.running);
+        for subject in subjects {
+            let feed = match before.iter().position(|(running, _)| *running == subject) {
+                Some(at) => before.swap_remove(at).1,
+                None => self.start(subject.clone()),
+            };
+            self.running.push((subject, feed));
+        }
+    }
+
+    /// The next update of any feed. Cancel safe.
+    pub(super) async fn next(&mut self) -> Update {
+        poll_fn(|context| {
+            for (_, feed) in &mut self.running {
+                if let Poll::Ready(Some(update)) = feed.poll_next_unpin(context) {
+                    return Poll::Ready(update);
+                }
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    fn start(&self, subject: Subject) -> LocalBoxStream<'static, Update> {
+        let (sender, updates) = mpsc::channel(0);
+        let (client, jobs_version) = (self.client.clone(), self.jobs_version.clone());
+        let feed = Feed { client, jobs_version, sender };
+        let work = stream::once(feed.run(subject, self.first_version));
+        stream::select(updates, work.filter_map(|()| std::future::ready(None))).fuse().boxed_local()
+    }
+}
+
+struct Feed {
+    client: Client,
+    jobs_version: watch::Sender<Option<u64>>,
+    sender: mpsc::Sender<Update>,
+}
+
+impl Feed {
+    async fn send(&mut self, update: Update) {
+        // The receiver is dropped only together with this feed.
+        let _ = self.sender.send(update).await;
+    }
+
+    async fn run(mut self, subject: Subject, first_version: u64) {
+        let client = self.client.clone();
+        match subject {
+            Subject::Mesh => self.mesh(first_version).await,
+            Subject::Jobs(pane, query) => {
+                let request = async || client.mesh_jobs(&query).await;
+                self.with_jobs(request, |list| Update::Jobs(pane, list)).await;
+            }
+            Subject::Job(id) => {
+                self.with_jobs(async || client.mesh_job(&id).await, Update::Job).await
+            }
+            Subject::History(query) => loop {
+                if let Some(history) =
+                    lasting(timeout(ANSWERS_WITHIN, client.history(&query)).await)
+                {
+                    self.send(Update::History(query.clone(), history)).await;
+                }
+                sleep(SAMPLED_EVERY).await;
+            },
+            Subject::Usage(id) => loop {
+                if let Ok(Some(line)) = timeout(ANSWERS_WITHIN, usage::summary(&client, &id)).await
+                {
+                    self.send(Update::Usage(line)).await;
+                }
+                sleep(SAMPLED_EVERY).await;
+            },
+            Subject::Cancel(id) => {
+                let result = cancel::cancel(&client, &id, false).await;
+                let result = result.map_err(|error| format!("cannot cancel job {id}: {error}"));
+                self.send(Update::Cancelled(id, result)).await;
+            }
+            Subject::Log(id) => {
+                while let Err(error) = self.log(&id).await {
+                    self.send(Update::LogEnd(error.to_string())).await;
+                    sleep(if error.is_temporary() { PACE } else { SAMPLED_EVERY }).await;
+                }
+            }
+        }
+    }
+
+    async fn mesh(&mut self, first_version: u64) {
+        let mut after = Some(first_version);
+        loop {
+            let mesh = match timeout(ANSWERS_WITHIN, self.client.mesh(after)).await {
+                Ok(Ok(mesh)) => Ok(mesh),
+                Ok(Err(error)) if !error.is_temporary() => Err(error.to_string()),
+                _ => Err("the daemon does not answer".into()),
+            };
+            let next_at = clock::now() + PACE;
+            after = mesh.as_ref().ok().map(|mesh| mesh.version);
+            let jobs = mesh.as_ref().ok().map(|mesh| mesh.jobs_version);
+            self.jobs_version.send_if_modified(|known| std::mem::replace(known, jobs) != jobs);
+            self.send(Update::Mesh(mesh)).await;
+            clock::sleep_until(Some(next_at)).await;
+        }
+    }
+
+    /// Makes a request now, and again whenever a job has changed.
+    async fn with_jobs<T>(
+        &mut self,
+        request: impl AsyncFn() -> Result<T, ClientError>,
+        update: impl Fn(Result<T, String>) -> Update,
+    ) {
+        let mut version = self.jobs_version.subscribe();
+        loop {
+            version.mark_unchanged();
+            match lasting(timeout(ANSWERS_WITHIN, request()).await) {
+                Some(answer) => {
+                    self.send(update(answer)).await;
+                    // This feed has a sender itself.
+                    let _ = version.changed().await;
+                }
+                None => sleep(PACE).await,
+            }
+        }
+    }
+
+    /// Follows the output of a job to its end.
+    async fn log(&mut self, id: &str) -> Result<(), ClientError> {
+        let found = self.client.mesh_job(id).await?;
+        if !found.may_access {
+            let told = format!("only {} can read the output of this job", found.job.owner);
+            self.send(Update::LogEnd(told)).await;
+            return Ok(());
+        }
+        let client = self.client.clone().retry_for(RESTARTS_WITHIN);
+        let latest = Latest::new(Some(TAIL), None);
+        let wanted = Wanted { follow: true, latest, ..Wanted::default() };
+        let mut reader = OutputReader::open(&client, id, wanted.clone()).await?;
+        self.send(Update::LogStart).await;
+        if reader.job().gang.is_some() {
+            let job = reader.job().clone();
+            drop(reader);
+            self.log_of_ranks(&job, &wanted).await;
+            return Ok(());
+        }
+        let mut missing = None;
+        loop {
+            match reader.next().await? {
+                Frame::Stdout(bytes) | Frame::Stderr(bytes) => self.send(Update::Log(bytes)).await,
+                Frame::Gap(gap) => self.remark(&messages::gap(&gap)).await,
+                Frame::OutputUnavailable(why) => missing = Some(format!("incomplete: {why}")),
+                Frame::Ended(job) => {
+                    let told = missing.unwrap_or_else(|| messages::job_state(&job));
+                    self.send(Update::LogEnd(told)).await;
+                    return Ok(());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Follows all tasks of a job over several nodes. Each line begins with its rank.
+    async fn log_of_ranks(&mut self, job: &JobView, wanted: &Wanted) {
+        let mut ranks = Ranks::default();
+        ranks.lines.has_labels = true;
+        for rank in 0..job.gang.as_ref().map_or(0, |gang| gang.nodes) {
+            ranks.read(&self.client, &job.id, rank, wanted.clone());
+        }
+        while let Some((rank, frame)) = ranks.next().await {
+            let lines = match frame {
+                Frame::Stdout(bytes) => ranks.lines.push(rank, Output::Stdout, &bytes),
+                Frame::Stderr(bytes) => ranks.lines.push(rank, Output::Stderr, &bytes),
+                Frame::Gap(gap) => {
+                    self.remark(&format!("node {rank}: {}", messages::gap(&gap))).await;
+                    continue;
+                }
+                Frame::OutputUnavailable(why) => {
+                    self.remark(&format!("node {rank}: its output is incomplete: {why}")).await;
+                    continue;
+                }
+                _ => continue,
+            };
+            self.send(Update::Log(lines)).await;
+        }
+        while let Some((_, line)) = ranks.lines.rest() {
+            self.send(Update::Log(line)).await;
+        }
+        self.send(Update::LogEnd("end of the output".into())).await;
+    }
+
+    /// Adds a line of gpuvine's own to the log.
+    async fn remark(&mut self, text: &str) {
+        self.send(Update::Log(format!("\ngpuvine: {text}\n").into())).await;
+    }
+}
+
+/// An answer, or an error that a retry would not change. After other errors, the last answer stays
+/// on the screen.
+fn lasting<T, E>(answer: Result<Result<T, ClientError>, E>) -> Option<Result<T, String>> {
+    match answer.ok()? {
+        Err(error) if error.is_temporary() => None,
+        answer => Some(answer.map_err(|error| error.to_string())),
+    }
+}

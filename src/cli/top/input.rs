@@ -1,0 +1,164 @@
+//! What the keys do.
+
+use super::keys::Key;
+use super::log::Log;
+use super::state::{JobDetail, Mode, Page, Pane, State, Target};
+use crate::cli::exit::Exit;
+use crate::cli::terminal;
+
+/// Most characters of a filter.
+const FILTER_MAX: usize = 100;
+
+/// A log moves by the height of the terminal for a page, less so many lines.
+const PAGE_MARGIN: usize = 4;
+
+/// Something for which `top` gives the terminal back.
+#[derive(Debug)]
+pub(super) enum Action {
+    Quit(Exit),
+    Redraw,
+    Shell(Target),
+    Suspend,
+}
+
+/// Handles keys that have arrived together.
+pub(super) fn on_keys(state: &mut State, keys: &[Key]) -> Option<Action> {
+    for key in keys {
+        let action = on_key(state, *key);
+        // Pasted text must not answer a question that the user has not seen.
+        if action.is_some() || matches!(state.mode, Mode::ConfirmCancel(_)) {
+            return action;
+        }
+    }
+    None
+}
+
+fn on_key(state: &mut State, key: Key) -> Option<Action> {
+    state.dismiss_message();
+    match (key, std::mem::replace(&mut state.mode, Mode::Normal)) {
+        (Key::Ctrl('c'), _) => return Some(Action::Quit(Exit::Done)),
+        (Key::Ctrl('z'), _) => return Some(Action::Suspend),
+        (Key::Ctrl('l'), _) => return Some(Action::Redraw),
+        (_, Mode::Normal) => return on_page_key(state, key),
+        (_, Mode::Filter) => on_filter_key(state, key),
+        (_, Mode::Help(first)) => {
+            if let Some(lines) = movement(key, 1) {
+                state.mode = Mode::Help(first.saturating_add_signed(lines));
+            }
+        }
+        (Key::Char('y' | 'Y'), Mode::ConfirmCancel(job)) => {
+            state.tell(Ok(format!("asking to cancel job {}", job.id)));
+            state.cancelling.insert(job.id);
+        }
+        (_, Mode::ConfirmCancel(_)) => {}
+    }
+    None
+}
+
+fn on_filter_key(state: &mut State, key: Key) {
+    if !matches!(key, Key::Enter | Key::Escape | Key::Up | Key::Down | Key::Tab) {
+        state.mode = Mode::Filter;
+    }
+    match key {
+        Key::Char(letter) if state.filter.chars().count() < FILTER_MAX => state.filter.push(letter),
+        Key::Backspace => _ = state.filter.pop(),
+        Key::Escape | Key::Ctrl('u') => state.filter.clear(),
+        _ => return,
+    }
+    state.on_filter();
+}
+
+/// How many lines a key moves down.
+fn movement(key: Key, page: usize) -> Option<isize> {
+    let page = page.max(1).cast_signed();
+    Some(match key {
+        Key::Up | Key::Char('k') => -1,
+        Key::Down | Key::Char('j') => 1,
+        Key::PageUp | Key::Ctrl('b') => -page,
+        Key::PageDown | Key::Ctrl('f') => page,
+        Key::Home | Key::Char('g') => -isize::MAX,
+        Key::End | Key::Char('G') => isize::MAX,
+        _ => return None,
+    })
+}
+
+fn on_page_key(state: &mut State, key: Key) -> Option<Action> {
+    match (key, state.target()) {
+        (Key::Char('?' | 'h'), _) => state.mode = Mode::Help(0),
+        (Key::Char('l' | 's' | 'c'), None) => state.tell(Err("select a job first".into())),
+        (Key::Char('s'), Some(job)) => return Some(Action::Shell(job)),
+        (Key::Char('c'), Some(job)) => state.mode = Mode::ConfirmCancel(job),
+        (_, job) => match &mut state.page {
+            Page::Overview => return on_overview_key(state, key, job),
+            Page::Job(detail) => {
+                if on_job_key(detail, key) {
+                    state.page = Page::Overview;
+                }
+            }
+            Page::Node(_) if is_back(key) => state.page = Page::Overview,
+            Page::Node(_) => {}
+        },
+    }
+    None
+}
+
+fn is_back(key: Key) -> bool {
+    matches!(key, Key::Escape | Key::Char('q') | Key::Left | Key::Backspace)
+}
+
+/// Returns whether the user leaves the page.
+fn on_job_key(detail: &mut JobDetail, key: Key) -> bool {
+    let page = usize::from(terminal::size().rows).saturating_sub(PAGE_MARGIN);
+    match (key, movement(key, page)) {
+        (_, Some(lines)) => detail.log.scroll(lines),
+        (Key::Char('l'), _) => detail.is_log_only = !detail.is_log_only,
+        (Key::Enter, _) => (detail.is_log_only, detail.is_opened) = (false, true),
+        _ if !is_back(key) => {}
+        _ if detail.is_log_only && detail.is_opened => detail.is_log_only = false,
+        _ => return true,
+    }
+    false
+}
+
+fn on_overview_key(state: &mut State, key: Key, job: Option<Target>) -> Option<Action> {
+    let focus = state.focus as usize;
+    let row = state.selected_row().filter(|_| state.focus == Pane::Gpus);
+    let node = row.map(|row| row.of(&state.mesh).0);
+    let node = node.map(|node| (node.id.clone(), state.is_node_folded(node)));
+    match (key, job, node) {
+        (Key::Char('q'), ..) => return Some(Action::Quit(Exit::Done)),
+        (Key::Char('/'), ..) => state.mode = Mode::Filter,
+        (Key::Escape, ..) if !state.filter.is_empty() => on_filter_key(state, key),
+        (Key::Tab, ..) => state.focus = Pane::ALL[(focus + 1) % Pane::ALL.len()],
+        (Key::BackTab, ..) => {
+            state.focus = Pane::ALL[focus.checked_sub(1).unwrap_or(Pane::ALL.len() - 1)];
+        }
+        (Key::Enter | Key::Char('l'), Some(target), _) => {
+            let is_opened = key == Key::Enter;
+            let (log, is_log_only) = (Log::default(), !is_opened);
+            let detail = JobDetail { target, job: None, usage: None, log, is_log_only, is_opened };
+            state.page = Page::Job(Box::new(detail));
+        }
+        (Key::Enter, None, Some((id, _))) => state.page = Page::Node(id),
+        (Key::Char(' '), _, Some((id, _)))
+        | (Key::Left, _, Some((id, false)))
+        | (Key::Right, _, Some((id, true))) => {
+            if !state.toggled.remove(&id) {
+                state.toggled.insert(id);
+            }
+            state.on_folded();
+        }
+        (Key::Char('v'), ..) => {
+            state.is_folded = !state.is_folded;
+            state.toggled.clear();
+            state.on_folded();
+        }
+        _ => {
+            let last = state.len(state.focus).saturating_sub(1);
+            let cursor = &mut state.cursors[focus];
+            let lines = movement(key, cursor.visible)?;
+            cursor.selected = cursor.selected.saturating_add_signed(lines).min(last);
+        }
+    }
+    None
+}

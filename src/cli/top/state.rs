@@ -1,0 +1,388 @@
+//! All that `top` knows and shows, and how answers of the daemon change it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+use ratatui::style::{Color, Style};
+
+use super::canvas::{PLAIN, USERS};
+use super::log::Log;
+use super::rows::{self, Row, Totals};
+use crate::api::history::{History, HistoryQuery};
+use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshNode, MeshView};
+use crate::api::{JobView, messages};
+use crate::clock;
+use crate::model::time::{Duration, Instant};
+
+/// Most jobs in a list: one page of the API. A filter finds the others.
+pub(super) const LISTED_MAX: usize = 1_000;
+
+/// A list grows by so many jobs when the selection comes near its end.
+const LISTED_STEP: usize = 100;
+
+/// A mesh with more GPUs is shown with one line for each node at first.
+const UNFOLDED_MAX: usize = 128;
+
+/// Most users whose colour is remembered.
+const COLORED_MAX: usize = 4_096;
+
+/// Points of a curve.
+const POINTS: usize = 240;
+
+/// How long the result of an action is shown.
+const MESSAGE_FOR: Duration = Duration::from_secs(8);
+
+/// A list of the overview.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pane {
+    Gpus,
+    Queue,
+    Running,
+    Ended,
+}
+
+impl Pane {
+    pub(super) const ALL: [Self; 4] = [Self::Gpus, Self::Queue, Self::Running, Self::Ended];
+}
+
+/// The position in a list.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cursor {
+    pub(super) selected: usize,
+    /// The first entry that is visible, and how many fit.
+    pub(super) first: usize,
+    pub(super) visible: usize,
+}
+
+impl Cursor {
+    /// Scrolls as little as is needed to show the selection. Returns the visible entries.
+    pub(super) fn show(&mut self, len: usize, visible: usize) -> std::ops::Range<usize> {
+        let lowest = (self.selected + 1).saturating_sub(visible.max(1));
+        self.first = self.first.clamp(lowest, self.selected).min(len.saturating_sub(visible));
+        self.visible = visible;
+        self.first..len.min(self.first + visible)
+    }
+
+    /// Follows the selected entry to its new index, or stays near its place if it is gone.
+    fn follow(&mut self, index: Option<usize>, len: usize) {
+        self.selected = index.unwrap_or(self.selected).min(len.saturating_sub(1));
+    }
+}
+
+/// A job that a key refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) owner: String,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "job {} ({}) of {}", self.id, self.name, self.owner)
+    }
+}
+
+/// The page of one job.
+pub(super) struct JobDetail {
+    pub(super) target: Target,
+    /// `None` until the daemon has answered.
+    pub(super) job: Option<Result<MeshJob, String>>,
+    pub(super) usage: Option<String>,
+    pub(super) log: Log,
+    /// Whether the log fills the page, and whether the user came to it from the rest of the page.
+    pub(super) is_log_only: bool,
+    pub(super) is_opened: bool,
+}
+
+/// What fills the screen.
+pub(super) enum Page {
+    Overview,
+    Job(Box<JobDetail>),
+    /// The node with this id.
+    Node(String),
+}
+
+/// What takes the keys before the page does.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    Normal,
+    Filter,
+    /// With the first line that is visible.
+    Help(usize),
+    ConfirmCancel(Target),
+}
+
+/// Something that is requested from the daemon for as long as the state needs it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    Mesh,
+    Jobs(Pane, JobsQuery),
+    History(HistoryQuery),
+    // These have the id of a job.
+    Job(String),
+    Usage(String),
+    Cancel(String),
+    Log(String),
+}
+
+/// An answer about a [`Subject`]. Errors are text for the user.
+pub(super) enum Update {
+    Mesh(Result<MeshView, String>),
+    Jobs(Pane, Result<JobPage, String>),
+    History(HistoryQuery, Result<History, String>),
+    Job(Result<MeshJob, String>),
+    Usage(String),
+    Cancelled(String, Result<JobView, String>),
+    LogStart,
+    Log(Bytes),
+    LogEnd(String),
+}
+
+pub(super) struct State {
+    pub(super) mesh: MeshView,
+    /// When `mesh` arrived.
+    pub(super) mesh_at: Instant,
+    /// Why there is no newer one.
+    pub(super) trouble: Option<String>,
+    pub(super) totals: Totals,
+    pub(super) rows: Vec<Row>,
+    /// By [`Pane`]; that of the GPUs stays `None`.
+    lists: [Option<Result<JobPage, String>>; 4],
+    history: Option<(HistoryQuery, Result<History, String>)>,
+    pub(super) cursors: [Cursor; 4],
+    pub(super) focus: Pane,
+    pub(super) page: Page,
+    pub(super) mode: Mode,
+    pub(super) filter: String,
+    /// Whether nodes have one line, and the ids of those for which the opposite holds.
+    pub(super) is_folded: bool,
+    pub(super) toggled: BTreeSet<String>,
+    /// Whether the last picture of the overview had room for curves.
+    pub(super) has_curves: bool,
+    /// The ids of the jobs whose cancellation the daemon has not answered yet.
+    pub(super) cancelling: BTreeSet<String>,
+    message: Option<(Result<String, String>, Instant)>,
+    colors: BTreeMap<String, u8>,
+}
+
+impl State {
+    pub(super) fn new(mesh: MeshView, filter: String) -> Self {
+        let mut state = Self {
+            is_folded: Totals::of(&mesh).gpus > UNFOLDED_MAX,
+            mesh: MeshView::default(),
+            mesh_at: clock::now(),
+            trouble: None,
+            totals: Totals::default(),
+            rows: Vec::new(),
+            lists: Default::default(),
+            history: None,
+            cursors: Default::default(),
+            focus: Pane::Gpus,
+            page: Page::Overview,
+            mode: Mode::Normal,
+            filter,
+            toggled: BTreeSet::new(),
+            has_curves: false,
+            cancelling: BTreeSet::new(),
+            message: None,
+            colors: BTreeMap::new(),
+        };
+        state.on_mesh(mesh);
+        state.select_first_gpu();
+        state
+    }
+
+    /// `None` until the daemon has answered.
+    pub(super) fn list(&self, pane: Pane) -> Option<&Result<JobPage, String>> {
+        self.lists[pane as usize].as_ref()
+    }
+
+    pub(super) fn jobs(&self, pane: Pane) -> &[MeshJob] {
+        self.list(pane).and_then(|list| list.as_ref().ok()).map_or(&[], |page| &page.jobs)
+    }
+
+    pub(super) fn len(&self, pane: Pane) -> usize {
+        if pane == Pane::Gpus { self.rows.len() } else { self.jobs(pane).len() }
+    }
+
+    /// The history that belongs to the page.
+    pub(super) fn history(&self) -> Option<&Result<History, String>> {
+        let (query, history) = self.history.as_ref()?;
+        (*query == self.history_query()).then_some(history)
+    }
+
+    pub(super) fn color(&self, user: &str) -> Style {
+        self.colors.get(user).map_or(PLAIN, |color| PLAIN.fg(Color::Indexed(*color)))
+    }
+
+    pub(super) fn is_node_folded(&self, node: &MeshNode) -> bool {
+        self.is_folded != self.toggled.contains(&node.id)
+    }
+
+    /// Shows the result of an action for some seconds.
+    pub(super) fn tell(&mut self, message: Result<String, String>) {
+        self.message = Some((message, clock::now() + MESSAGE_FOR));
+    }
+
+    pub(super) fn message(&self) -> Option<&Result<String, String>> {
+        self.message.as_ref().filter(|(_, until)| clock::now() < *until).map(|(text, _)| text)
+    }
+
+    pub(super) fn dismiss_message(&mut self) {
+        self.message = None;
+    }
+
+    /// The request for the jobs of a list.
+    pub(super) fn query(&self, pane: Pane, limit: usize) -> JobsQuery {
+        let states = match pane {
+            Pane::Queue => "waiting",
+            Pane::Gpus | Pane::Running => "starting,running",
+            Pane::Ended => "ended",
+        };
+        JobsQuery {
+            state: Some(states.into()),
+            text: Some(self.filter.trim().to_owned()).filter(|text| !text.is_empty()),
+            limit: Some(limit.min(LISTED_MAX)),
+            ..JobsQuery::default()
+        }
+    }
+
+    fn history_query(&self) -> HistoryQuery {
+        let all = HistoryQuery { points: Some(POINTS), ..HistoryQuery::default() };
+        match &self.page {
+            Page::Overview => all,
+            Page::Job(detail) => HistoryQuery { job: Some(detail.target.id.clone()), ..all },
+            Page::Node(id) => HistoryQuery { node: Some(id.clone()), ..all },
+        }
+    }
+
+    /// What the page needs from the daemon.
+    pub(super) fn subjects(&self) -> Vec<Subject> {
+        let mut subjects = vec![Subject::Mesh];
+        subjects.extend(self.cancelling.iter().cloned().map(Subject::Cancel));
+        let history = Subject::History(self.history_query());
+        match &self.page {
+            Page::Overview => {
+                for pane in [Pane::Queue, Pane::Running, Pane::Ended] {
+                    let Cursor { selected, visible, .. } = self.cursors[pane as usize];
+                    let limit = (selected + visible + 1).next_multiple_of(LISTED_STEP);
+                    subjects.push(Subject::Jobs(pane, self.query(pane, limit)));
+                }
+                subjects.extend(self.has_curves.then_some(history));
+            }
+            Page::Node(_) => subjects.push(history),
+            Page::Job(detail) => {
+                let id = || detail.target.id.clone();
+                subjects.push(Subject::Job(id()));
+                if !detail.is_log_only {
+                    subjects.extend([history, Subject::Usage(id())]);
+                }
+                subjects.push(Subject::Log(id()));
+            }
+        }
+        subjects
+    }
+
+    pub(super) fn on_update(&mut self, update: Update) {
+        match (update, &mut self.page) {
+            (Update::Mesh(Ok(mesh)), _) => self.on_mesh(mesh),
+            (Update::Mesh(Err(why)), _) => self.trouble = Some(why),
+            (Update::Jobs(pane, list), _) => self.on_jobs(pane, list),
+            (Update::History(query, history), _) => self.history = Some((query, history)),
+            (Update::Cancelled(id, result), _) => {
+                self.cancelling.remove(&id);
+                self.tell(result.map(|job| match job.state.is_ended() {
+                    true => messages::job_state(&job),
+                    false => format!("cancelling job {id}"),
+                }));
+            }
+            (Update::Job(job), Page::Job(detail)) => detail.job = Some(job),
+            (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),
+            (Update::LogStart, Page::Job(detail)) => detail.log = Log::default(),
+            (Update::Log(bytes), Page::Job(detail)) => detail.log.push(&bytes),
+            (Update::LogEnd(why), Page::Job(detail)) => detail.log.note = Some(why),
+            // The user has left the job's page.
+            _ => {}
+        }
+    }
+
+    fn on_mesh(&mut self, mesh: MeshView) {
+        let before = std::mem::replace(&mut self.mesh, mesh);
+        (self.mesh_at, self.trouble, self.totals) = (clock::now(), None, Totals::of(&self.mesh));
+        for (user, _) in &self.totals.users {
+            give_color(&mut self.colors, user);
+        }
+        let selected = self.selected_row();
+        self.list_rows();
+        let key = selected.map(|row| row.key(&before));
+        let index = self.rows.iter().position(|row| Some(row.key(&self.mesh)) == key);
+        self.cursors[Pane::Gpus as usize].follow(index, self.rows.len());
+    }
+
+    fn on_jobs(&mut self, pane: Pane, list: Result<JobPage, String>) {
+        let mut cursor = self.cursors[pane as usize];
+        // At the top of a list without the focus, the selection stays there to show new jobs.
+        let is_chosen = self.focus == pane || cursor.selected > 0;
+        let id = self.jobs(pane).get(cursor.selected).filter(|_| is_chosen).map(|it| &it.job.id);
+        let jobs = list.as_ref().map_or(&[][..], |page| &page.jobs);
+        cursor.follow(jobs.iter().position(|it| Some(&it.job.id) == id), jobs.len());
+        jobs.iter().for_each(|it| give_color(&mut self.colors, &it.job.owner));
+        self.cursors[pane as usize] = cursor;
+        self.lists[pane as usize] = Some(list);
+    }
+
+    pub(super) fn selected_row(&self) -> Option<Row> {
+        self.rows.get(self.cursors[Pane::Gpus as usize].selected).copied()
+    }
+
+    fn list_rows(&mut self) {
+        self.rows = rows::list(&self.mesh, &self.filter, |node| self.is_node_folded(node));
+    }
+
+    /// Lists the GPUs again after nodes were folded or unfolded. The selection stays in its node.
+    pub(super) fn on_folded(&mut self) {
+        let selected = self.selected_row();
+        self.list_rows();
+        let node = selected.map(|row| row.key(&self.mesh).0);
+        let index = self.rows.iter().position(|row| Some(row.key(&self.mesh).0) == node);
+        self.cursors[Pane::Gpus as usize].follow(index, self.rows.len());
+    }
+
+    /// Begins all lists at their tops after the filter has changed.
+    pub(super) fn on_filter(&mut self) {
+        self.list_rows();
+        self.cursors = Default::default();
+        self.select_first_gpu();
+    }
+
+    fn select_first_gpu(&mut self) {
+        let is_gpu = self.rows.get(1).is_some_and(|row| row.of(&self.mesh).1.is_some());
+        self.cursors[Pane::Gpus as usize].selected = usize::from(is_gpu);
+    }
+
+    /// The job of the page, or of the selected line.
+    pub(super) fn target(&self) -> Option<Target> {
+        let (id, name, owner) = match (&self.page, self.focus) {
+            (Page::Job(detail), _) => return Some(detail.target.clone()),
+            (Page::Node(_), _) => return None,
+            (Page::Overview, Pane::Gpus) => {
+                let job = self.selected_row()?.of(&self.mesh).2?;
+                (&job.id, &job.name, &job.owner)
+            }
+            (Page::Overview, pane) => {
+                let job = &self.jobs(pane).get(self.cursors[pane as usize].selected)?.job;
+                (&job.id, &job.name, &job.owner)
+            }
+        };
+        Some(Target { id: id.clone(), name: name.clone(), owner: owner.clone() })
+    }
+}
+
+/// Users get the colours in turn, so that few users never have the same one.
+fn give_color(colors: &mut BTreeMap<String, u8>, user: &str) {
+    if !colors.contains_key(user) && colors.len() < COLORED_MAX {
+        colors.insert(user.into(), USERS[colors.len() % USERS.len()]);
+    }
+}
