@@ -32,6 +32,7 @@ use self::screen::Screen;
 use self::state::{Pane, State, Target};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
+use super::notice::Notice;
 use super::output::Printer;
 use crate::api::client::Client;
 use crate::clock;
@@ -66,7 +67,9 @@ pub(crate) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    let (mut mesh, filter) = (client.mesh(None).await?, args.filter.join(" "));
+    let waiting = || "waiting for the daemon's answer".into();
+    let mut mesh = Notice::new(printer, false).during(waiting, client.mesh(None)).await?;
+    let filter = args.filter.join(" ");
     if printer.json {
         rows::retain(&mut mesh, &filter);
         return printer.value(&mesh, |_| String::new());
@@ -79,7 +82,9 @@ pub(crate) async fn run(
     let mut signals = Signals::new()?;
     let mut feeds = Feeds::new(client, &state.mesh);
     let exit = loop {
-        match watch(&mut state, &mut feeds, &mut signals, printer.color).await? {
+        let action = watch(&mut state, &mut feeds, &mut signals, printer.color).await?;
+        feeds.pause();
+        match action {
             Action::Quit(exit) => break exit,
             Action::Redraw => {}
             // Returns after `fg`.
@@ -89,7 +94,10 @@ pub(crate) async fn run(
                 match shell(&job, globals, client, &mut signals).await {
                     Ok(Some(exit)) => break exit,
                     Ok(None) => {}
-                    Err(failure) => state.tell(Err(failure.error.message)),
+                    Err(failure) => {
+                        let why = feeds::explain(client, &job.id, failure.error.message).await;
+                        state.tell(Err(format!("no shell: {why}")));
+                    }
                 }
             }
         }

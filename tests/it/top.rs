@@ -8,9 +8,9 @@ use fake_nvml::{Gpu, Scenario};
 use gpuvine::api::JobStatus;
 use gpuvine::api::mesh::MeshView;
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::mesh::{Mesh, Node, PATIENCE};
+use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 
-use crate::support::{mesh, on_all_nodes, program, skipped, text};
+use crate::support::{mesh, mesh_of_users, on_all_nodes, program, skipped, text};
 
 /// Whether the terminal is on its alternate screen, shows the cursor, and wraps lines.
 const MODES: &str = "#{alternate_on} #{cursor_flag} #{wrap_flag}";
@@ -20,6 +20,8 @@ const PROMPT: &str = "prompt>";
 /// A tmux server of its own, with one shell in which the user types `gpuvine top`.
 struct Tmux {
     socket: PathBuf,
+    /// Not that of the mesh: the socket is needed to end the server after the mesh has stopped.
+    _folder: tempfile::TempDir,
 }
 
 impl Tmux {
@@ -29,7 +31,8 @@ impl Tmux {
             skipped("top in a terminal: tmux is not installed");
             return None;
         }
-        let tmux = Self { socket: mesh.root().join("tmux") };
+        let folder = tempfile::tempdir().unwrap();
+        let tmux = Self { socket: folder.path().join("tmux"), _folder: folder };
         let shell = format!("PS1='{PROMPT} ' HISTFILE= {variables} exec bash --norc --noprofile");
         tmux.run(&["new-session", "-d", "-x", "120", "-y", "40", &shell]);
         tmux.sees(&[PROMPT]).await;
@@ -125,7 +128,7 @@ async fn submit(node: &Node, name: &str, options: &[&str], script: &str) {
 }
 
 async fn is_in_state(node: &Node, name: &str, state: JobStatus) {
-    let is_so = |view: &testnet::live::mesh::View| {
+    let is_so = |view: &View| {
         view.jobs.iter().any(|job| job.name == name && job.state == state).then_some(())
     };
     node.until(&format!("{name} is {state}"), is_so).await.unwrap();
@@ -227,9 +230,31 @@ async fn a_job_is_opened_read_entered_and_cancelled() {
     tmux.sees(&["[y/N]"]).await;
     tmux.types("y");
     is_in_state(alpha, "llama", JobStatus::Cancelled).await;
-    tmux.sees_line(&["LOG", "was cancelled"]).await;
+    tmux.sees(&["llama  cancelled", "LOG: end of the output"]).await;
     tmux.types("s");
-    tmux.sees_line(&["job", "cancelled"]).await;
+    tmux.sees_line(&["no shell", "only running jobs"]).await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_job_of_another_user_is_shown_but_not_read_entered_or_cancelled() {
+    let users =
+        [("alpha", "alice", "cpu"), ("beta", "bob", "sim:1xT4-16G"), ("desk", "chen", "cpu")];
+    let mut mesh = mesh_of_users(&users).await;
+    // The founder is an admin.
+    mesh.nodes.swap(0, 2);
+    submit(&mesh.nodes[1], "private", &[], "echo secret; sleep 1000").await;
+    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    tmux.sees_line(&["/16G", "private", "bob"]).await;
+    tmux.presses("Enter");
+    let screen = tmux.sees(&["running for", "only bob can read the output"]).await;
+    assert!(!screen.contains("secret"), "{screen}");
+    tmux.types("s");
+    tmux.sees_line(&["no shell", "belongs to bob"]).await;
+    tmux.types("c");
+    tmux.sees(&["of bob? [y/N]"]).await;
+    tmux.types("y");
+    tmux.sees_line(&["cannot cancel", "belongs to bob"]).await;
     mesh.stop().await.unwrap();
 }
 

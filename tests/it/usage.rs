@@ -145,9 +145,11 @@ async fn idle_gpus_are_counted_and_named_at_the_end_of_a_job() {
         assert_eq!(code(&output), 0, "{}", text(&output.stderr));
         text(&output.stderr)
     };
+    let submit = ["submit", "--no-upload", "--gpu-model", "Lazy", "--name", "lazy"];
+    alpha.output(&[&submit[..], &["--", "sleep", "21"]].concat()).await.unwrap();
     let (busy, lazy, quiet) = tokio::join!(
         run(&["--gpu-model", "Busy", "--name", "busy"], "21"),
-        run(&["--gpu-model", "Lazy", "--name", "lazy"], "21"),
+        async { text(&gpuvine(alpha, &["attach", "lazy"], b"").await.stderr) },
         run(&["--gpu-model", "A100", "--quiet"], "21"),
     );
     assert!(busy.contains(": 80% utilization, idle 0% of the time, peak memory "), "{busy}");

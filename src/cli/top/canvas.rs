@@ -186,3 +186,18 @@ pub(super) fn plain_text(buffer: &Buffer) -> String {
     let rows = buffer.content.chunks(usize::from(buffer.area.width).max(1));
     rows.map(line).collect::<Vec<_>>().join("\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_stays_in_its_column_and_controls_nothing() {
+        let area = Rect::new(0, 0, 12, 2);
+        let mut buffer = Buffer::empty(area);
+        Pen::new(&mut buffer, area, 0).left("a\x1b[2J\u{202e}", 8, PLAIN).text("|", PLAIN);
+        Pen::new(&mut buffer, area, 1).left("翻译翻译翻译", 8, PLAIN).text("|too long", PLAIN);
+        Pen::new(&mut buffer, area, 2).text("below the area", PLAIN);
+        assert_eq!(plain_text(&buffer).replace('\u{fffd}', "?"), "a?[2J?  |\n翻译翻… |to…");
+    }
+}

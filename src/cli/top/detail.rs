@@ -77,6 +77,7 @@ fn job_facts(detail: &JobDetail) -> Vec<Fact> {
     };
     let job = &found.job;
     let place = match (jobs::nodes(job), job.gpus.as_slice()) {
+        _ if job.array.is_some() => format!("{} for each element", jobs::gpus(job)),
         (nodes, _) if nodes.is_empty() => format!("needs {}", jobs::gpus(job)),
         (nodes, _) if job.gang.is_some() => format!("{} on {nodes}", jobs::gpus(job)),
         (nodes, []) => format!("none, on {nodes}"),

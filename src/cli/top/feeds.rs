@@ -31,13 +31,18 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
 /// Time between two requests for curves or usage. Nodes take samples as often.
 const SAMPLED_EVERY: Duration = Duration::from_secs(5);
 
+/// How long the reason for a failed action may take.
+const EXPLAINED_WITHIN: Duration = Duration::from_secs(1);
+
+const END: &str = "end of the output";
+
 /// The feeds that are running.
 pub(super) struct Feeds {
     client: Client,
     /// The `jobs_version` of the mesh; `None` while the daemon does not answer.
     jobs_version: watch::Sender<Option<u64>>,
-    /// The `version` of the view that the first picture shows.
-    first_version: u64,
+    /// The `version` of the view that the first picture shows, until the feed of the mesh starts.
+    first_version: Option<u64>,
     running: Vec<(Subject, LocalBoxStream<'static, Update>)>,
 }
 
@@ -47,7 +52,7 @@ impl Feeds {
             // A message on standard error would damage the picture.
             client: client.clone().tell(|_| ()).retry_for(Duration::ZERO),
             jobs_version: watch::Sender::new(Some(mesh.jobs_version)),
-            first_version: mesh.version,
+            first_version: Some(mesh.version),
             running: Vec::new(),
         }
     }
@@ -64,6 +69,11 @@ impl Feeds {
         }
     }
 
+    /// Stops the feed of the mesh while nothing is drawn: its answer would be old afterwards.
+    pub(super) fn pause(&mut self) {
+        self.running.retain(|(subject, _)| *subject != Subject::Mesh);
+    }
+
     /// The next update of any feed. Cancel safe.
     pub(super) async fn next(&mut self) -> Update {
         poll_fn(|context| {
@@ -77,11 +87,12 @@ impl Feeds {
         .await
     }
 
-    fn start(&self, subject: Subject) -> LocalBoxStream<'static, Update> {
+    fn start(&mut self, subject: Subject) -> LocalBoxStream<'static, Update> {
         let (sender, updates) = mpsc::channel(0);
         let (client, jobs_version) = (self.client.clone(), self.jobs_version.clone());
         let feed = Feed { client, jobs_version, sender };
-        let work = stream::once(feed.run(subject, self.first_version));
+        let after = self.first_version.take_if(|_| subject == Subject::Mesh);
+        let work = stream::once(feed.run(subject, after));
         stream::select(updates, work.filter_map(|()| std::future::ready(None))).fuse().boxed_local()
     }
 }
@@ -98,10 +109,10 @@ impl Feed {
         let _ = self.sender.send(update).await;
     }
 
-    async fn run(mut self, subject: Subject, first_version: u64) {
+    async fn run(mut self, subject: Subject, after: Option<u64>) {
         let client = self.client.clone();
         match subject {
-            Subject::Mesh => self.mesh(first_version).await,
+            Subject::Mesh => self.mesh(after).await,
             Subject::Jobs(pane, query) => {
                 let request = async || client.mesh_jobs(&query).await;
                 self.with_jobs(request, |list| Update::Jobs(pane, list)).await;
@@ -125,21 +136,29 @@ impl Feed {
                 sleep(SAMPLED_EVERY).await;
             },
             Subject::Cancel(id) => {
-                let result = cancel::cancel(&client, &id, false).await;
-                let result = result.map_err(|error| format!("cannot cancel job {id}: {error}"));
+                let result = match cancel::cancel(&client, &id, false).await {
+                    Ok(job) => Ok(job),
+                    Err(error) => {
+                        let why = explain(&client, &id, error.to_string()).await;
+                        Err(format!("cannot cancel: {why}"))
+                    }
+                };
                 self.send(Update::Cancelled(id, result)).await;
             }
             Subject::Log(id) => {
                 while let Err(error) = self.log(&id).await {
-                    self.send(Update::LogEnd(error.to_string())).await;
+                    let mut told = vec![error.to_string()];
+                    if let ClientError::Api(error) = &error {
+                        told.extend(error.hints.iter().cloned());
+                    }
+                    self.send(Update::LogEnd(told.join("; "))).await;
                     sleep(if error.is_temporary() { PACE } else { SAMPLED_EVERY }).await;
                 }
             }
         }
     }
 
-    async fn mesh(&mut self, first_version: u64) {
-        let mut after = Some(first_version);
+    async fn mesh(&mut self, mut after: Option<u64>) {
         loop {
             let mesh = match timeout(ANSWERS_WITHIN, self.client.mesh(after)).await {
                 Ok(Ok(mesh)) => Ok(mesh),
@@ -200,8 +219,8 @@ impl Feed {
                 Frame::Stdout(bytes) | Frame::Stderr(bytes) => self.send(Update::Log(bytes)).await,
                 Frame::Gap(gap) => self.remark(&messages::gap(&gap)).await,
                 Frame::OutputUnavailable(why) => missing = Some(format!("incomplete: {why}")),
-                Frame::Ended(job) => {
-                    let told = missing.unwrap_or_else(|| messages::job_state(&job));
+                Frame::Ended(_) => {
+                    let told = missing.unwrap_or_else(|| END.into());
                     self.send(Update::LogEnd(told)).await;
                     return Ok(());
                 }
@@ -236,12 +255,21 @@ impl Feed {
         while let Some((_, line)) = ranks.lines.rest() {
             self.send(Update::Log(line)).await;
         }
-        self.send(Update::LogEnd("end of the output".into())).await;
+        self.send(Update::LogEnd(END.into())).await;
     }
 
     /// Adds a line of gpuvine's own to the log.
     async fn remark(&mut self, text: &str) {
         self.send(Update::Log(format!("\ngpuvine: {text}\n").into())).await;
+    }
+}
+
+/// Why an action on a job has failed. For the job of another user, the error only says that there
+/// is no such job, although it is on the screen.
+pub(super) async fn explain(client: &Client, id: &str, error: String) -> String {
+    match timeout(EXPLAINED_WITHIN, client.mesh_job(id)).await {
+        Ok(Ok(found)) if !found.may_access => format!("job {id} belongs to {}", found.job.owner),
+        _ => error,
     }
 }
 

@@ -29,6 +29,10 @@ const BAR_MAX: usize = 40;
 /// The column of the models in the line of a folded node, so that its users are aligned.
 const MODELS: usize = 18;
 
+/// From so many spare columns, a folded node has bars of this width for the means of its GPUs.
+const MEANS_FROM: usize = 88;
+const MEANS_BAR: usize = 10;
+
 /// GPUs in the line of a folded node.
 const STRIP_MAX: usize = 16;
 
@@ -185,6 +189,9 @@ fn node_line(pen: &mut Pen<'_>, state: &State, node: &MeshNode, is_selected: boo
     let is_folded = state.is_node_folded(node) && !node.gpus.is_empty();
     if is_folded {
         strip(pen, state, node);
+        if pen.room() >= MEANS_FROM {
+            means(pen, state, node);
+        }
     }
     let free = node.gpus.iter().filter(|gpu| gpu.state == GpuStatus::Free).count();
     match silence(state, node) {
@@ -235,6 +242,19 @@ fn strip(pen: &mut Pen<'_>, state: &State, node: &MeshNode) {
     }
     pen.skip(places.saturating_sub(node.gpus.len()) * each);
     pen.left(if node.gpus.len() > places { "+" } else { "" }, 2, FAINT);
+}
+
+/// Draws the mean utilization of a node's GPUs, and the used share of all their memory.
+fn means(pen: &mut Pen<'_>, state: &State, node: &MeshNode) {
+    let sum = |of: fn(&MeshGpu) -> f64| node.gpus.iter().map(of).sum::<f64>();
+    let load = sum(|gpu| gpu.utilization.unwrap_or(0).into()) / node.gpus.len() as f64;
+    let used = sum(|gpu| gpu.memory_used_bytes.unwrap_or(0) as f64);
+    let memory = used / sum(|gpu| gpu.memory_bytes as f64).max(1.0);
+    let style = |style| if node.is_silent || state.trouble.is_some() { FAINT } else { style };
+    pen.bar(load / 100.0, MEANS_BAR, style(LOAD));
+    pen.right(&format!("{load:.0}%"), PERCENT, style(PLAIN)).skip(2);
+    pen.bar(memory, MEANS_BAR, style(MEMORY));
+    pen.right(&format!("{:.0}G", used / GIB), SENSOR, style(PLAIN)).skip(3);
 }
 
 /// The line of a GPU with one of its jobs.
