@@ -149,7 +149,13 @@ fn footer(pen: &mut Pen<'_>, state: &State) {
         (Mode::ConfirmCancel(job), _) => {
             let (style, end) = (BAD.patch(SELECTED), "? [y/N] ");
             let room = pen.room().saturating_sub(end.len());
-            let mut text = format!(" cancel {job}");
+            // The selected GPU may run only one element of an array, or one task of many.
+            let gpus = state.mesh.nodes.iter().flat_map(|node| &node.gpus);
+            let gpus = gpus.filter(|gpu| gpu.jobs.iter().any(|it| it.id == job.id)).count();
+            let mut text = match gpus {
+                0 | 1 => format!(" cancel {job}"),
+                _ => format!(" cancel {job} on all its {gpus} GPUs"),
+            };
             if width(&text) > room {
                 text = format!(" cancel {} of {}", job.name, job.owner);
             }
