@@ -8,6 +8,7 @@ mod attachment;
 #[doc(hidden)]
 pub mod board;
 mod carrying;
+mod curl;
 mod deliveries;
 mod diagnostics;
 mod disk;

@@ -1,6 +1,5 @@
 //! Gives tasks copies of their jobs' files, and other nodes the files that they need.
 
-mod answer;
 mod data;
 mod download;
 mod hold;

@@ -4,29 +4,24 @@
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
-use std::process::Stdio;
 
 use bytesize::ByteSize;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{Child, ChildStderr, Command};
+use tokio::process::{Child, ChildStderr};
 
-use super::answer::Answer;
 use super::{TELL_EVERY, TRY_AGAIN, disk_error, refuse};
 use crate::clock;
 use crate::content::hash;
+use crate::daemon::curl::{self, Answer};
 use crate::daemon::starting::Starting;
 use crate::model::data::name_at;
 use crate::model::files::FileHash;
 use crate::model::grant::Refusal;
 use crate::model::text::printable;
 use crate::model::time::Duration;
-use crate::runtime::environment::{PATH, network};
 use crate::runtime::{Account, DataFolder, Download, Lane, Space};
 
 /// How often curl may fail in a row without having got more of the file than before. The time
@@ -44,30 +39,8 @@ const LOCKED_MAX: usize = 20;
 /// systems do not store that. Then that task begins again.
 const VERSION: &str = "user.gpuvine.version";
 
-/// The options of curl. It gives up when it has got nothing for a minute. It reads the address from
-/// its input: that may contain a key, and others can see the arguments. Only the verbose output has
-/// the headers in all versions of curl, and at once.
-const OPTIONS: [&str; 17] = [
-    // Ignores `.curlrc`, but only as the first option. Tasks may be able to write that file, and
-    // curl runs outside of their sandbox, where it can read the keys of the node.
-    "-q",
-    "--config",
-    "-",
-    "--globoff",
-    "--fail",
-    "--location",
-    "--silent",
-    "--show-error",
-    "--verbose",
-    "--proto",
-    "=http,https",
-    "--connect-timeout",
-    "20",
-    "--speed-limit",
-    "1",
-    "--speed-time",
-    "60",
-];
+/// The options of curl for a download. It gives up when it has got nothing for a minute.
+const OPTIONS: [&str; 6] = ["--fail", "--location", "--speed-limit", "1", "--speed-time", "60"];
 
 /// What an exit code of curl means.
 const REFUSED: i32 = 22;
@@ -209,24 +182,14 @@ async fn start_curl(
     account: Option<&Account>,
     room: u64,
 ) -> Result<Child, Refusal> {
-    let mut curl = Command::new("curl");
-    // The daemon's own search path may have folders that tasks can write.
-    curl.env_clear().env("PATH", PATH);
-    for (name, value) in network::inherited(&[]) {
-        curl.env(OsStr::from_bytes(&name), OsStr::from_bytes(&value));
-    }
+    let mut curl = curl::command(account);
     curl.args(OPTIONS).arg("--max-filesize").arg(room.to_string());
     if let Some((start, version)) = rest {
         curl.arg("--continue-at").arg(start.to_string());
         curl.arg("--header").arg(format!("If-Range: {version}"));
     }
-    if let Some(account) = account {
-        curl.uid(account.uid).gid(account.gid);
-    }
     let file = download.file.try_clone().map_err(disk_error)?;
-    curl.current_dir(Path::new("/")).kill_on_drop(true);
-    let curl = curl.stdin(Stdio::piped()).stdout(file).stderr(Stdio::piped()).spawn();
-    let mut curl = curl.map_err(|error| match error.kind() {
+    let mut curl = curl.stdout(file).spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => refuse(
             "it has no curl, which downloads data: install it there in /usr/bin or /usr/local/bin",
             true,
@@ -234,9 +197,8 @@ async fn start_curl(
         _ => refuse(format!("cannot run curl: {error}"), true),
     })?;
     if let Some(mut input) = curl.stdin.take() {
-        let address = address.replace('\\', "\\\\").replace('"', "\\\"");
         // If it has ended already, it says why.
-        let _ = input.write_all(format!("url = \"{address}\"\n").as_bytes()).await;
+        let _ = input.write_all(curl::setting("url", address).as_bytes()).await;
     }
     Ok(curl)
 }
@@ -253,9 +215,8 @@ async fn hear(
     let mut lines = BufReader::new(output?).split(b'\n');
     while let Ok(Some(line)) = lines.next_segment().await {
         let line = String::from_utf8_lossy(&line);
-        // The last line begins with `curl: (22) `.
-        if let Some((_, said)) = line.strip_prefix("curl: (").and_then(|it| it.split_once(") ")) {
-            why = said.trim().to_owned();
+        if let Some(said) = curl::error_in(&line) {
+            said.clone_into(&mut why);
         }
         if !answer.hear(&line) {
             continue;

@@ -1,16 +1,16 @@
-//! What a web server says about the file that it sends, as `curl --verbose` prints it.
+//! The status and the headers of a web server's answer, as `curl --verbose` prints it.
 
 use crate::model::time::Duration;
 
 /// The headers of the latest answer.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
+pub(crate) struct Answer {
     /// Its HTTP status. 0 if the server has not answered.
-    pub(super) status: u16,
+    pub(crate) status: u16,
     /// How long the server wants to be left alone, if it names that in seconds.
-    pub(super) retry_after: Option<Duration>,
+    pub(crate) retry_after: Option<Duration>,
     /// The length of the whole file, if it has only a part.
-    pub(super) bytes: Option<u64>,
+    pub(crate) bytes: Option<u64>,
     /// Only a strong one: a weak one may name files that differ.
     etag: Option<String>,
     modified: Option<String>,
@@ -19,7 +19,7 @@ pub(super) struct Answer {
 
 impl Answer {
     /// Adds a line. Returns whether it ends the headers of an answer.
-    pub(super) fn hear(&mut self, line: &str) -> bool {
+    pub(crate) fn hear(&mut self, line: &str) -> bool {
         let Some(line) = line.strip_prefix("< ").map(str::trim_end) else { return false };
         if line.starts_with("HTTP/") {
             // Those before were for a redirect.
@@ -43,30 +43,30 @@ impl Answer {
     }
 
     /// Whether it has only the rest of the file.
-    pub(super) const fn is_part(&self) -> bool {
+    pub(crate) const fn is_part(&self) -> bool {
         self.status == 206
     }
 
     /// Whether the server is busy or broken, so that the same request may succeed later.
-    pub(super) const fn is_temporary(&self) -> bool {
+    pub(crate) const fn is_temporary(&self) -> bool {
         matches!(self.status, 408 | 429 | 500..=599)
     }
 
     /// Whether the file does not exist, so that no other node would get it either.
-    pub(super) const fn is_missing(&self) -> bool {
+    pub(crate) const fn is_missing(&self) -> bool {
         matches!(self.status, 404 | 410)
     }
 
     /// Names this version of the file in `If-Range`, if that is certain. A file that was changed in
     /// this second may change again without another date (RFC 9110, 8.8.2.2).
-    pub(super) fn version(&self) -> Option<&str> {
+    pub(crate) fn version(&self) -> Option<&str> {
         let is_old = self.date.is_some() && self.date != self.modified;
         self.etag.as_deref().or_else(|| self.modified.as_deref().filter(|_| is_old))
     }
 
     /// Whether this is a part of that version. Some servers ignore `If-Range`. Those that know it
     /// may leave out the date.
-    pub(super) fn is_of(&self, version: &str) -> bool {
+    pub(crate) fn is_of(&self, version: &str) -> bool {
         match version.starts_with('"') {
             true => self.etag.as_deref() == Some(version),
             false => self.modified.as_deref().is_none_or(|modified| modified == version),
