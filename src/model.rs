@@ -28,6 +28,8 @@ pub mod machine_need;
 pub mod mandate;
 pub mod memory_size;
 pub mod node_map;
+#[doc(hidden)]
+pub mod notify;
 pub mod outbox;
 pub mod replica;
 pub mod report;

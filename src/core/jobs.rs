@@ -8,13 +8,14 @@
 //!
 //! In: user requests, and answers of the controller and the nodes. Out: requests, offers, records.
 //!
-//! Always true: a job has one attempt at a time; an ended job never changes again; an outcome is
-//! acknowledged only after its record is stored.
+//! Always true: a job has one attempt at a time; an ended job never changes again, except for its
+//! notifications; an outcome is acknowledged only after its record is stored.
 
 mod array;
 mod gang;
 pub mod input;
 mod machine;
+mod notify;
 pub mod register;
 pub mod replicas;
 pub mod stream;
@@ -37,6 +38,7 @@ use crate::model::gang::Gang;
 use crate::model::grant::Grant;
 use crate::model::id::{Attempt, GpuUuid, JobId, NodeId, OrderKey};
 use crate::model::mandate::{Mandate, Submitter};
+use crate::model::notify::Notify;
 use crate::model::replica::{Ballot, Holders};
 use crate::model::request::{Best, Need, WaitReason};
 use crate::model::signed::Signed;
@@ -93,6 +95,10 @@ pub struct JobSpec {
     /// Set if it runs on several nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gang: Option<Gang>,
+    /// Where its user wants to hear of it, and what was sent there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub notify: Option<Box<Notify>>,
 }
 
 impl JobSpec {

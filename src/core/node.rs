@@ -91,6 +91,7 @@ impl Node {
         if own.is_some_and(|report| !report.value().gpus.is_empty()) {
             // Its jobs must not be handed over while the GPU driver starts.
             facts.always_on.get_or_insert(true);
+            facts.runs_no_tasks = false;
         }
         let gpu_time = own.map(|report| report.value().gpu_time.clone()).unwrap_or_default();
         let gpu_time = GpuTimes::new(gpu_time, now);

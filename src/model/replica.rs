@@ -75,6 +75,10 @@ pub struct Replica {
     pub holders: Holders,
     /// Whether the job has ended.
     pub ended: bool,
+    /// Whether it has ended and a notification is left to send, so that it still needs a home.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[doc(hidden)]
+    pub owes_notification: bool,
     /// The manifest of the job's files. Its holders store them, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<FileHash>,

@@ -89,6 +89,10 @@ pub struct Report {
     /// Whether tasks can share a GPU of the node. Earlier versions would give it to one alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_gpus: bool,
+    /// Whether the node sends the notifications of other nodes' jobs. One that runs no tasks does
+    /// not, and earlier versions would drop the URL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub notifies: bool,
     /// Whether the machine stays on. `None` from earlier versions, which also know no mandates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub always_on: Option<bool>,

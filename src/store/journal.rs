@@ -10,6 +10,7 @@
 //! it was never acknowledged.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::StoreWrite;
+use super::scrub::has_url;
 use crate::clock;
 use crate::core::jobs::JobRecord;
 use crate::model::cbor;
@@ -54,6 +56,10 @@ pub(super) struct Journal {
     size: Option<u64>,
     /// When to try again to restart it.
     retry_at: Instant,
+    /// The jobs whose latest record in the file has the URL of notifications, which is a secret.
+    with_url: HashSet<JobId>,
+    /// Whether the file has a URL that its job no longer needs.
+    has_old_url: bool,
 }
 
 impl Journal {
@@ -61,7 +67,14 @@ impl Journal {
     pub(super) fn begin(folder: &Path, incarnation: Incarnation) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let file = options.create(true).append(true).mode(0o600).open(path(folder))?;
-        let mut journal = Self { file, incarnation, size: None, retry_at: clock::now() };
+        let mut journal = Self {
+            file,
+            incarnation,
+            size: None,
+            retry_at: clock::now(),
+            with_url: HashSet::new(),
+            has_old_url: false,
+        };
         journal.begin_anew();
         Ok(journal)
     }
@@ -73,8 +86,12 @@ impl Journal {
             match change {
                 StoreWrite::Job(record) => {
                     cbor::append(&Item::Job(Cow::Borrowed(record)), &mut bytes);
+                    self.note_url(record.spec.id, has_url(record));
                 }
-                StoreWrite::ForgetJob(job) => cbor::append(&Item::Forget(*job), &mut bytes),
+                StoreWrite::ForgetJob(job) => {
+                    cbor::append(&Item::Forget(*job), &mut bytes);
+                    self.note_url(*job, false);
+                }
                 StoreWrite::Incarnation(incarnation) => {
                     self.incarnation = self.incarnation.max(*incarnation);
                     cbor::append(&Item::Raise(*incarnation), &mut bytes);
@@ -91,9 +108,20 @@ impl Journal {
         }
     }
 
+    fn note_url(&mut self, job: JobId, has_url: bool) {
+        match has_url {
+            true => _ = self.with_url.insert(job),
+            false => self.has_old_url |= self.with_url.remove(&job),
+        }
+    }
+
     /// Whether the journal should be restarted, once the database contains everything in it.
     pub(super) fn is_due(&self) -> bool {
-        self.size.is_none_or(|size| size >= SIZE_USUAL) && clock::now() >= self.retry_at
+        self.needs_restart() && clock::now() >= self.retry_at
+    }
+
+    fn needs_restart(&self) -> bool {
+        self.has_old_url || self.size.is_none_or(|size| size >= SIZE_USUAL)
     }
 
     /// Restarts the journal if the database contains everything in it.
@@ -101,12 +129,14 @@ impl Journal {
         if caught_up {
             self.begin_anew();
         }
-        if self.size.is_none_or(|size| size >= SIZE_USUAL) {
+        if self.needs_restart() {
             self.retry_at = clock::now() + RETRY_EVERY;
         }
     }
 
     fn begin_anew(&mut self) {
+        self.with_url.clear();
+        self.has_old_url = false;
         let bytes = cbor::encode(&Item::Begin(clock::boot(), self.incarnation));
         let begun = self.file.set_len(0).and_then(|()| self.file.write_all(&bytes));
         self.size = match begun {

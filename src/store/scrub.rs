@@ -1,5 +1,5 @@
-//! Decides when the database is compacted to remove the variables of ended jobs, which may be
-//! secrets. A log keeps old rows until then.
+//! Decides when the database is compacted to remove the variables and the notification URLs of
+//! ended jobs, which may be secrets. A log keeps old rows until then.
 
 use std::collections::HashSet;
 
@@ -88,12 +88,17 @@ fn has_secrets(task: &TaskSpec) -> bool {
     task.env.iter().any(|(name, _)| !is_ours(name))
 }
 
+/// Whether a record has the URL of its job's notifications.
+pub(super) fn has_url(record: &JobRecord) -> bool {
+    record.spec.notify.as_ref().is_some_and(|notify| notify.url.is_some())
+}
+
 fn of_job(record: &JobRecord) -> bool {
-    record.spec.task.as_deref().is_some_and(has_secrets)
+    has_url(record) || record.spec.task.as_deref().is_some_and(has_secrets)
 }
 
 /// A record that this version cannot read may have secrets, too.
 fn of_register(register: &Register) -> bool {
-    let unended = register.replica().filter(|replica| !replica.ended);
-    unended.is_some_and(|replica| replicas::record(replica).is_none_or(|record| of_job(&record)))
+    let live = register.replica().filter(|replica| !replica.ended || replica.owes_notification);
+    live.is_some_and(|replica| replicas::record(replica).is_none_or(|record| of_job(&record)))
 }

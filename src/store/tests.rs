@@ -46,6 +46,7 @@ fn record(number: u64) -> JobRecord {
             array: None,
             batch: None,
             gang: None,
+            notify: None,
         },
         attempt: AttemptId { job: id, attempt: Attempt(1) },
         key: None,

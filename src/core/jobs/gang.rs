@@ -82,6 +82,7 @@ impl JobRecord {
         let spec = JobSpec {
             id,
             command_line: None,
+            notify: None,
             start: StartOptions::default(),
             gang: Some(Gang { member: Some((job, rank)), ..gang.clone() }),
             ..self.spec.clone()

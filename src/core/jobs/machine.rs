@@ -10,6 +10,7 @@ mod end;
 mod event;
 mod follow;
 mod gang;
+mod notified;
 mod preparing;
 mod recall;
 mod request;
@@ -207,6 +208,7 @@ impl Jobs {
             Input::NodeUp(node) => self.on_node_up(node, now, out),
             Input::NotConfirmed(task) => self.on_not_confirmed(task, now, at, out),
             Input::NotOffered { task } => self.on_not_offered(task, now, at, out),
+            Input::Notified(job, tried) => self.on_notified(job, tried, out),
             Input::Preparing(task, what) => self.on_preparing(task, what, out),
             Input::Recall(record) => self.on_recall(*record, now, at, out),
             Input::Received(from, message) => self.on_received(from, *message, now, at, out),

@@ -187,6 +187,15 @@ impl Replicas {
         self.entries.get(&job).is_some_and(Entry::is_busy) || self.following.has_wishes(job)
     }
 
+    /// Whether no other node is known to be the home of a job, or may have become it.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn is_home(&self, job: JobId) -> bool {
+        match self.entries.get(&job) {
+            Some(entry) => entry.role == Role::Home,
+            None => self.held.latest(job).is_none_or(|replica| replica.home == self.first.node),
+        }
+    }
+
     /// The record that this home has written last for a job.
     pub(crate) fn written(&self, job: JobId) -> Option<&JobRecord> {
         self.entries.get(&job).map(|entry| &*entry.record)

@@ -64,6 +64,7 @@ pub(super) fn spec() -> JobSpec {
         array: None,
         batch: None,
         gang: None,
+        notify: None,
     }
 }
 

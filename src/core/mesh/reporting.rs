@@ -51,6 +51,8 @@ pub struct Facts {
     pub always_on: Option<bool>,
     /// The only users whose jobs may run on the node.
     pub allow_users: Option<Vec<String>>,
+    /// Whether the node runs no tasks at all, unless it turns out to have GPUs.
+    pub runs_no_tasks: bool,
 }
 
 /// Inputs of [`Reporting`].
@@ -153,6 +155,7 @@ impl Reporting {
             asks_always: true,
             runs_gangs: true,
             shares_gpus: true,
+            notifies: !facts.runs_no_tasks,
             always_on: Some(facts.always_on.unwrap_or(false)),
             allow_users: facts.allow_users,
             cpus: facts.cpus,
@@ -264,6 +267,7 @@ impl Reporting {
         if self.is_on_with_gpus && !next.gpus.is_empty() {
             next.always_on = Some(true);
         }
+        next.notifies |= !next.gpus.is_empty();
         if next != self.report {
             next.version = next.version.next();
             next.memory_free_bytes = self.memory_free_bytes;

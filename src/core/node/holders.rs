@@ -53,6 +53,8 @@ impl Node {
     fn choose(&self, what: ToHold<'_>, mut kept: Vec<NodeId>) -> Vec<NodeId> {
         let stays_on = self.report().stays_on();
         let report = |node: &NodeId| self.directory.get(*node).map(|entry| entry.report());
+        let may_notify = |it: &Report| what.spec.is_none_or(|spec| self.may_notify(it, spec));
+        kept.retain(|node| *node == self.me || report(node).is_none_or(may_notify));
         // Nodes of earlier versions do not say it, and cannot take a job over at once.
         let is_on = |report: &Report| report.stays_on() || stays_on && report.is_earlier_server();
         if stays_on {
@@ -119,10 +121,21 @@ impl Node {
             report.holds_jobs
                 // An earlier version would forget a part of the record.
                 && (report.data.is_some() || !what.has_files)
+                && what.spec.is_none_or(|spec| self.may_notify(report, spec))
                 && report.state != NodeState::Leaving
                 && what.spec.is_none_or(allows)
                 && (is_mandated || self.peer_rights.may(report.node, Action::HoldJobs))
         }
+    }
+
+    /// Whether a node sends the notifications of a job, if it has any. Any member can make a node
+    /// the home, so that node calls a member's URL only if it would also run the member's tasks.
+    pub(crate) fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
+        spec.notify.is_none()
+            || spec.origin.unwrap_or(self.me) == report.node
+            || report.notifies
+                && self.may_run_tasks(report.node)
+                && report.allows(spec.account_on(self.me), &spec.owner)
     }
 
     /// Changes the holders of a job, which keeps those that are given if they are fit. A change

@@ -72,7 +72,7 @@ impl Node {
         replica.origin != self.me
             || [own, held].contains(&Some((Some(self.me), replica.secret)))
             || is_signed
-            || record.state.is_ended()
+            || record.state.is_ended() && !record.owes_notification()
             || self.peer_rights.has_same_user(from, self.me)
     }
 

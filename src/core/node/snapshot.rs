@@ -8,6 +8,8 @@ mod candidates;
 mod gang;
 mod job;
 mod others;
+#[cfg(feature = "daemon")]
+mod own;
 mod reason;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -374,6 +376,7 @@ pub mod testing {
             array: None,
             gang: None,
             element: None,
+            notify: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Whole nodes in virtual time: joining, submitting, losing the controller.
 
 mod makers;
+mod notify;
 mod reasons;
 mod rights;
 
@@ -68,6 +69,7 @@ fn spec(job: u64, gpus: u32) -> JobSpec {
         array: None,
         batch: None,
         gang: None,
+        notify: None,
     }
 }
 
@@ -88,6 +90,7 @@ fn write(writer: NodeId, home: NodeId) -> replica::Message {
         files,
         carried,
         record,
+        owes_notification: false,
     };
     let ballot = replica::Ballot { number: 1, node: writer, incarnation: Incarnation(1) };
     replica::Message::Accept { ballot, replica }

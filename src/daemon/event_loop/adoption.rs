@@ -65,6 +65,7 @@ impl EventLoop {
             array: None,
             batch: None,
             gang: None,
+            notify: None,
         };
         let place = Place { node: me, name: self.name.clone(), gpus };
         let record = JobRecord {

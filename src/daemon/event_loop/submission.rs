@@ -81,6 +81,7 @@ impl EventLoop {
             array: draft.array,
             batch: None,
             gang: draft.gang,
+            notify: None,
         };
         let holders = self.holders(&spec, is_copied, known.is_some())?;
         self.check_disks(&holders)?;

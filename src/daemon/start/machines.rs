@@ -47,6 +47,7 @@ pub(super) fn node(
         user: own.user(),
         unproven_rights: Rights::NONE,
         facts: Facts {
+            runs_no_tasks: config.tasks_max == 0,
             name: name.to_owned(),
             labels: config.labels.clone(),
             priority: config.priority,

@@ -70,6 +70,7 @@ pub(crate) fn report(number: u8, gpus: Vec<Gpu>) -> Report {
         asks_always: false,
         runs_gangs: false,
         shares_gpus: false,
+        notifies: false,
         always_on: None,
         allow_users: None,
         cpus: 8,

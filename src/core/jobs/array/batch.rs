@@ -45,6 +45,7 @@ impl JobRecord {
             id,
             array: None,
             command_line: None,
+            notify: None,
             batch: Some(Batch { array, indexes, first, count, last_from, tries }),
             start: StartOptions { retries: self.spec.start.retries, ..StartOptions::default() },
             ..self.spec.clone()

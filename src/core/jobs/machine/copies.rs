@@ -53,7 +53,10 @@ impl Jobs {
             self.on_batch_copy(record, out);
             return;
         }
-        let Some(before) = self.jobs.get(&job).filter(|entry| !entry.recorded) else { return };
+        let Some(before) = self.jobs.get(&job).filter(|entry| !entry.recorded) else {
+            self.on_notified_elsewhere(record, out);
+            return;
+        };
         let was_cancelled = before.record.cancelled;
         if before.is_requesting() {
             // Otherwise the controller takes the request of the new home for a stranger's.
@@ -99,6 +102,8 @@ impl Jobs {
             _ => (None, None),
         };
         record.state = JobState::Ended { outcome: Outcome::Lost { why }, place, started, at };
+        // Only a home sends, and it is not known what the last one has sent.
+        record.spec.notify = None;
         self.on_copy(record, now, at, out);
     }
 }

@@ -1,7 +1,7 @@
 //! Ends jobs, and forgets the oldest ones.
 
 use super::{ENDED_MAX, Effect, Entry, Jobs};
-use crate::core::jobs::{Blocked, EarlierAttempt, JobState, Rejection};
+use crate::core::jobs::{Blocked, EarlierAttempt, JobRecord, JobState, Rejection};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::task::Outcome;
@@ -51,6 +51,7 @@ impl Jobs {
         // Its arguments and environment may contain secrets.
         entry.record.spec.task = None;
         entry.record.mandate = None;
+        entry.record.forget_unused_url();
         entry.refused = Vec::new();
         out.push(Effect::Store(Box::new(entry.record.clone())));
         out.push(Effect::Changed(job));
@@ -76,10 +77,11 @@ impl Jobs {
         self.forget_oldest_batches(out);
     }
 
-    /// Whether the end of a job is not stored yet, or another job has yet to see it.
+    /// Whether the end of a job is not stored or notified yet, or another job has yet to see it.
     fn is_needed(&self, job: JobId) -> bool {
         let dependent = self.unended.dependent.iter().filter_map(|other| self.find(*other));
         self.end_of(job) == Some(None)
+            || self.find(job).is_some_and(JobRecord::owes_notification)
             || dependent.flat_map(|other| &other.spec.start.after).any(|after| after.job == job)
     }
 
@@ -96,6 +98,10 @@ impl Jobs {
             return;
         }
         entry.recorded = true;
+        if entry.record.owes_notification() {
+            // It may be sent now.
+            out.push(Effect::Changed(job));
+        }
         if matches!(entry.record.state, JobState::Ended { place: Some(_), .. }) {
             out.push(Effect::Acknowledge { task: entry.record.task() });
         }

@@ -6,6 +6,7 @@ use crate::model::files::FileHash;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{JobId, Leadership, NodeId};
+use crate::model::notify::Notification;
 use crate::model::stream::LastElement;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Instant, WallTime};
@@ -123,6 +124,9 @@ pub enum Input {
     },
     /// The answer to this task's node has waited long for the holders of the job's record.
     NotConfirmed(TaskId),
+    /// This node has tried to send a notification of a job.
+    #[doc(hidden)]
+    Notified(JobId, Notification),
     /// The node has the task, but has to do this first, in words for the user.
     Preparing(TaskId, String),
     /// A job from before the daemon's restart, or one that ended while another node was its home.

@@ -24,6 +24,10 @@ impl Jobs {
             return;
         }
         let is_ended = record.state.is_ended();
+        if record.owes_notification() && record.spec.origin.is_some() {
+            // Another node may have become its home, and sent it.
+            out.push(Effect::Confirm(Box::new(record.clone())));
+        }
         if is_ended || record.spec.origin.is_none() {
             self.resume(record, now, at, out);
             if is_ended {

@@ -41,6 +41,7 @@ fn value(writes: Vec<u8>, holders: Holders) -> Replica {
         files,
         carried,
         record,
+        owes_notification: false,
     }
 }
 

@@ -214,6 +214,7 @@ impl Replicas {
             let has_all = entry.writer.holders().all().all(|it| entry.writer.message(it).is_none());
             entry.role == Role::Home
                 && entry.record.state.is_ended()
+                && !entry.record.owes_notification()
                 && !entry.is_busy()
                 && (has_all || entry.tries > ENDED_TRIES)
         });

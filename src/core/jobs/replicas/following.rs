@@ -340,6 +340,8 @@ impl Replicas {
         }
         record.copy_of = Some(ballot);
         match replica.ended {
+            // Later writes say what has become of the notification.
+            true if is_final && is_complete && replica.owes_notification => {}
             true if is_final && is_complete => self.following.remove(job),
             true if ballot > known => {
                 self.following.timers.set(job, Some(now));

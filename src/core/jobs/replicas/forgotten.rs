@@ -121,7 +121,11 @@ impl Replicas {
             && self.reminded < self.shown_max
             && !self.entries.contains_key(&job)
             && !self.held.has_removed(job);
-        let record = record(replica).filter(|record| is_forgotten && record.spec.id == job);
+        let mut record = record(replica).filter(|record| is_forgotten && record.spec.id == job);
+        if let Some(record) = record.as_mut().filter(|record| record.owes_notification()) {
+            // No majority has confirmed the record, so this node does not call its URL.
+            record.spec.notify = None;
+        }
         self.reminded += usize::from(record.is_some());
         out.extend(record.map(|record| Effect::Tell(JobInput::Recall(record))));
     }

@@ -108,6 +108,12 @@ impl Held {
         replicas.filter(|(_, replica)| !replica.ended)
     }
 
+    /// The same with the ended jobs that have a notification left to send.
+    pub(super) fn in_need_of_home(&self) -> impl Iterator<Item = (JobId, &Replica)> {
+        let replicas = self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)));
+        replicas.filter(|(_, replica)| !replica.ended || replica.owes_notification)
+    }
+
     /// The jobs that have ended, the latest first.
     pub(super) fn ended(&self) -> impl Iterator<Item = (JobId, &Replica)> {
         let jobs = self.removable.iter().rev();

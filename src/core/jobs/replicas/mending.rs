@@ -34,7 +34,7 @@ impl Replicas {
         }
         let me = self.first.node;
         let mut due = Vec::new();
-        for (job, replica) in self.held.unended() {
+        for (job, replica) in self.held.in_need_of_home() {
             let Some(since) = self.gone.get(&replica.home) else { continue };
             if self.entries.contains_key(&job) || !replica.holders.nodes.contains(&me) {
                 continue;
@@ -55,13 +55,13 @@ impl Replicas {
         }
     }
 
-    /// Unended jobs whose home is gone, each with that home and the last known record.
+    /// Jobs that need a home and whose home is gone, each with that home and the last known record.
     pub fn orphans(&self) -> impl Iterator<Item = (NodeId, Box<JobRecord>)> {
         let is_orphan = |replica: &&Replica| {
             self.gone.contains_key(&replica.home)
                 && replica.holders.nodes.contains(&self.first.node)
         };
-        let replicas = self.held.unended().map(|(_, replica)| replica).filter(is_orphan);
+        let replicas = self.held.in_need_of_home().map(|(_, replica)| replica).filter(is_orphan);
         replicas.take(SHOWN_MAX).filter_map(|replica| Some((replica.home, record(replica)?)))
     }
 
@@ -74,6 +74,7 @@ impl Replicas {
         let is_gone = |(_, replica): &(_, &Replica)| self.gone.contains_key(&replica.home);
         for (job, replica) in self.held.ended().filter(is_gone).take(self.shown_max) {
             if self.shown.len() < self.shown_max
+                && !replica.owes_notification
                 && !self.entries.contains_key(&job)
                 && !self.shown.contains(&job)
                 && let Some(record) = record(replica)

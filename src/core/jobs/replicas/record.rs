@@ -41,6 +41,7 @@ pub(super) fn replica(record: &JobRecord, home: NodeId, home_stays_on: bool) -> 
         secret: record.spec.secret,
         holders: record.holders.clone(),
         ended: record.state.is_ended(),
+        owes_notification: record.owes_notification(),
         record: ByteBuf::from(encode(&RecordWithSpec {
             record: record.clone(),
             task,

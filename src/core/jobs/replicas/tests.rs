@@ -45,6 +45,7 @@ fn accept(from: u8, secret: u64, bytes: usize) -> Message {
         files: None,
         carried: None,
         record,
+        owes_notification: false,
     };
     Message::Accept { ballot, replica }
 }

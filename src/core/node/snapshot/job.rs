@@ -9,6 +9,7 @@ use crate::core::policy::Realm;
 use crate::model::command_line::CommandLine;
 use crate::model::grant::Refusal;
 use crate::model::id::{Attempt, GpuUuid, JobId, NodeId};
+use crate::model::notify::Notifications;
 use crate::model::report::{Gpu, LeaseView, NodeState};
 use crate::model::request::{Need, WaitReason};
 use crate::model::task::{Outcome, TaskId};
@@ -73,6 +74,8 @@ pub struct JobSnapshot {
     pub gang: Option<GangSnapshot>,
     /// If this is not a whole job but one element of it, or one task of a job over several nodes.
     pub element: Option<ElementSnapshot>,
+    /// Its notifications, if its user wants any.
+    pub notify: Option<Notifications>,
 }
 
 impl JobSnapshot {
@@ -284,7 +287,7 @@ impl Node {
             owner: spec.owner.clone(),
             realm: Realm::new(spec.in_mesh, spec.origin, self.me),
             secret: spec.task_secret(),
-            is_stored: !self.replicas.is_writing(self.jobs.stored_with(spec.id)),
+            is_stored: self.is_stored(spec.id),
             home: self.report().name.clone(),
             is_copy: record.copy_of.is_some(),
             need: spec.need.clone(),
@@ -305,7 +308,16 @@ impl Node {
             array: self.array_snapshot(record),
             gang: None,
             element: None,
+            notify: record.notifications(),
         }
+    }
+
+    /// Whether the latest change of a job is on a majority of its holders. Notifications change
+    /// the record after its end is stored, and the job must not seem to run again meanwhile.
+    pub(crate) fn is_stored(&self, job: JobId) -> bool {
+        let job = self.jobs.stored_with(job);
+        let notifies = || self.jobs.find(job).is_some_and(|record| record.spec.notify.is_some());
+        !self.replicas.is_writing(job) || notifies() && self.jobs.end_of(job).flatten().is_some()
     }
 
     pub(super) fn rejection(&self, why: Rejection, now: Instant) -> JobReason {

@@ -76,6 +76,7 @@ impl Snapshot {
             array: None,
             gang: None,
             element: None,
+            notify: None,
         }
     }
 }

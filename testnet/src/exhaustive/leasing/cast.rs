@@ -90,6 +90,7 @@ impl Cast {
             array: None,
             batch: None,
             gang: None,
+            notify: None,
         }
     }
 

@@ -27,6 +27,7 @@ pub(crate) fn spec(origin: NodeId) -> JobSpec {
         array: None,
         batch: None,
         gang: None,
+        notify: None,
     }
 }
 

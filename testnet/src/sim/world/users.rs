@@ -243,6 +243,7 @@ impl World {
                 member: None,
             }),
             priority,
+            notify: None,
         }
     }
 
