@@ -5,8 +5,11 @@ pub(crate) mod machine;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::fmt;
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde::de::Error as _;
@@ -93,6 +96,48 @@ pub struct Options {
     #[arg(long, env = "GPUVINE_ALLOW_UPGRADE", value_name = "BOOL", num_args = 0..=1)]
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     pub allow_upgrade: Option<bool>,
+    /// Serve /metrics for Prometheus on this address, e.g. 0.0.0.0:9400, to anybody who can reach
+    /// it [default: off]
+    #[arg(long, value_name = "IP:PORT|off", env = "GPUVINE_METRICS")]
+    pub metrics: Option<Metrics>,
+}
+
+/// Where a daemon serves its metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Metrics {
+    /// On this address. With port 0 the system chooses one.
+    At(SocketAddr),
+    /// Nowhere.
+    #[default]
+    Off,
+}
+
+impl FromStr for Metrics {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "off" => Ok(Self::Off),
+            _ => text.parse().map(Self::At).map_err(|_| {
+                format!("`{text}` is not an IP address with a port; examples: 0.0.0.0:9400, off")
+            }),
+        }
+    }
+}
+
+impl fmt::Display for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::At(address) => write!(f, "{address}"),
+            Self::Off => f.write_str("off"),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Metrics {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
 }
 
 fn label(text: &str) -> Result<(String, String), String> {
@@ -181,6 +226,8 @@ pub struct Config {
     /// Most GPUs that each user of the mesh may have at once; `*` stands for all others. Only the
     /// founder can set it.
     pub gpus_per_user: BTreeMap<String, u32>,
+    /// Where to serve `/metrics`. Off by default.
+    pub metrics: Metrics,
 }
 
 impl Default for Config {
@@ -219,6 +266,7 @@ impl Default for Config {
             end_over_share: false,
             end_idle_after: None,
             gpus_per_user: BTreeMap::new(),
+            metrics: Metrics::Off,
         }
     }
 }
@@ -324,6 +372,7 @@ impl Config {
         config.keep_for = options.keep_for.unwrap_or(config.keep_for);
         config.keep_user_bytes = options.keep_user_bytes.or(config.keep_user_bytes);
         config.allow_upgrade = options.allow_upgrade.unwrap_or(config.allow_upgrade);
+        config.metrics = options.metrics.unwrap_or(config.metrics);
         config.end_over_share |= options.end_over_share;
         config.end_idle_after = options.end_idle_after.or(config.end_idle_after);
         config.keep_free_bytes = options.keep_free_bytes.unwrap_or(config.keep_free_bytes);

@@ -7,6 +7,7 @@ mod denied;
 mod gang;
 mod gpus;
 mod mesh;
+mod notify;
 mod why;
 
 pub(crate) use self::admin::{old_nodes, undone};
@@ -15,6 +16,7 @@ pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
 use self::mesh::not_allowed;
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
+pub(crate) use self::notify::{failed_notification, notifications};
 pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;
 use super::{DeliveryState, JobView};
@@ -72,7 +74,12 @@ fn starting(node: &str, first: Option<&str>) -> String {
 
 /// The state of a job in a sentence, e.g. `job 3f9k has failed`.
 pub fn job_state(job: &JobView) -> String {
-    let is = match job.state {
+    format!("job {} {}", job.id, state_phrase(job.state))
+}
+
+/// The end of that sentence.
+pub(crate) fn state_phrase(state: JobStatus) -> &'static str {
+    match state {
         JobStatus::Cancelled => "was cancelled",
         JobStatus::Failed => "has failed",
         JobStatus::Lost => "is lost",
@@ -82,8 +89,7 @@ pub fn job_state(job: &JobView) -> String {
         JobStatus::Succeeded => "has succeeded",
         JobStatus::Waiting => "is waiting",
         JobStatus::Unknown => "has a state that only a newer version knows",
-    };
-    format!("job {} {is}", job.id)
+    }
 }
 
 /// Where the results of a job are, if there is something to say.

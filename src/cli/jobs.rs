@@ -91,8 +91,8 @@ pub(super) fn name(job: &JobView) -> &str {
     job.command.as_ref().filter(program).unwrap_or(&job.name)
 }
 
-/// Why the job waits or how it ended, how long it ran, where its results are, and when its files
-/// were removed.
+/// Why the job waits or how it ended, how long it ran, where its results are, which notification
+/// has failed, and when its files were removed.
 fn reason(job: &JobView) -> String {
     let (results, ended) = (messages::results(job), job.ended.as_deref());
     let ended = ended.and_then(|ended| ended.parse::<WallTime>().ok());
@@ -101,7 +101,8 @@ fn reason(job: &JobView) -> String {
     let ran = ended.filter(|_| job.started.is_some() && is_known);
     let ran = ran.map(|ended| format!("ran {}", ago(job.started.as_deref(), ended.secs())));
     let why = job.reason.clone().map(|why| shorten(why, REASON_MAX));
-    let parts = why.iter().chain(&ran).chain(&results).chain(&job.files_removed);
+    let notify = messages::failed_notification(job).map(|told| shorten(told, REASON_MAX));
+    let parts = why.iter().chain(&ran).chain(&results).chain(&notify).chain(&job.files_removed);
     parts.map(String::as_str).collect::<Vec<_>>().join("; ")
 }
 

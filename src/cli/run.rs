@@ -11,6 +11,7 @@ pub(super) mod input;
 mod interactive;
 mod interpreter;
 mod interrupts;
+pub(super) mod notify;
 pub(super) mod output_files;
 mod packages;
 mod printing;
@@ -37,6 +38,7 @@ use data_encoding::BASE64;
 
 use self::attached::Attached;
 use self::detached::{follow, tell_accepted};
+use self::notify::NotifyOptions;
 use self::output_files::OutputOptions;
 use self::processes::{Processes, Shares};
 use self::project::Project;
@@ -232,6 +234,8 @@ pub(crate) struct Args {
     env: Vec<OsString>,
     #[command(flatten)]
     files: OutputOptions,
+    #[command(flatten)]
+    notifications: NotifyOptions,
     /// Read options and the command from a TOML file; the command line overrides it
     #[arg(long, value_name = "JOB.TOML")]
     file: Option<PathBuf>,
@@ -423,6 +427,7 @@ fn submit(mut args: Args) -> Result<Submit, Failure> {
         directory: std::env::current_dir().ok().map(|it| it.to_string_lossy().into_owned()),
         time_limit: time_limit::limit(args.time, args.signal)?,
         priority: args.priority,
+        notify: args.notifications.chosen()?,
     })
 }
 

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use super::run::notify;
 use super::saved_text::decoded;
 use super::terminal::RawMode;
 use crate::api::ApiError;
@@ -87,6 +88,9 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
             }
             check_name(&name)?;
             let Some(value) = ask(&name)? else { return Ok(Exit::Interrupted) };
+            if name == notify::VARIABLE {
+                notify::url(&name, &String::from_utf8_lossy(&value))?;
+            }
             store(&folder, &name, &value)?;
             let told = format!("{name} is set for the jobs that you submit from now on");
             printer.value(&json!({ "set": name }), |_| told)
@@ -130,7 +134,7 @@ fn check_name(name: &str) -> Result<(), Failure> {
         let told = "a secret needs the name of an environment variable; example: HF_TOKEN";
         return Err(Failure::usage(told));
     }
-    if is_ours(name.as_bytes()) {
+    if is_ours(name.as_bytes()) && name != notify::VARIABLE {
         return Err(Failure::usage(format!("gpuvine sets {name} itself: choose another name")));
     }
     Ok(())

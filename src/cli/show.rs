@@ -88,6 +88,7 @@ fn text(Shown { job, revision }: &Shown) -> Vec<String> {
     lines.extend(some("ends by", &job.ends_by));
     lines.extend(job.exit_code.map(|code| line("exit code", &code.to_string())));
     lines.extend(some("results", &messages::results(job)));
+    lines.extend(messages::notifications(job).iter().map(|told| line("notify", told)));
     lines.extend(some("files", &job.files_removed));
     lines.extend(revision.iter().flat_map(changes));
     lines

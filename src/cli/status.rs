@@ -45,6 +45,7 @@ pub(crate) fn words(status: &Status) -> String {
         ("version", status.version.clone()),
     ];
     lines.extend(status.addresses.iter().map(|address| ("address", address.clone())));
+    lines.extend(status.metrics.iter().map(|url| ("metrics", url.clone())));
     lines.extend(status.notes.iter().map(|note| ("note", note.clone())));
     let line = |(key, value): &(&str, String)| format!("{key:<11} {}", printable(value));
     lines.iter().map(line).collect::<Vec<_>>().join("\n")

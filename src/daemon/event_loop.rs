@@ -29,12 +29,15 @@ use super::job_feed::ChangedJobs;
 use super::links::{Links, Streams};
 use super::member_filter::MemberFilter;
 use super::members::Members;
+use super::node_counts::NodeCounts;
+use super::notifier::Notifier;
 use super::watchers::Watchers;
 use super::{user_limits, views};
 use crate::api::{Status, messages};
 use crate::auth::Expulsion;
 use crate::clock;
 use crate::core::executor::ledger;
+use crate::core::node::snapshot::Snapshot;
 use crate::core::node::{Effect, Input, Node};
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
@@ -76,6 +79,9 @@ pub(super) struct EventLoop {
     pub(super) changes: watch::Sender<u64>,
     pub(super) watchers: Watchers,
     pub(super) changed_jobs: ChangedJobs,
+    pub(super) notifier: Notifier,
+    /// The URL of this node's metrics, if it serves them.
+    pub(super) metrics: Option<String>,
     /// The running tasks whose results the next attempts of their jobs get.
     pub(super) carried: BTreeMap<JobId, TaskId>,
     /// Who presents the grant that the ledger is checking. It answers before the next input.
@@ -317,6 +323,7 @@ impl EventLoop {
                 let is_unused = report.gpus.iter().all(|gpu| gpu.lease.is_none());
                 let _ = reply.send(report.drained.is_some() && is_unused);
             }
+            Request::Metrics(reply) => drop(reply.send(self.node_counts(now))),
             Request::Offer { mut offer, reply } => {
                 offer.follows = self.node.election().leadership();
                 self.offer = Some(reply);
@@ -356,11 +363,21 @@ impl EventLoop {
     }
 
     fn status(&self, now: Instant) -> Option<Status> {
+        let (up, notes) = (now.since(self.started), self.diagnostics.all());
+        let status = views::status(&self.mesh_of_member(now), self.mesh.clone(), up, notes)?;
+        Some(Status { metrics: self.metrics.clone(), ..status })
+    }
+
+    fn node_counts(&self, now: Instant) -> NodeCounts {
+        NodeCounts::new(&self.node, self.mesh_of_member(now), self.notifier.tries())
+    }
+
+    /// The mesh, without a controller if this node was expelled.
+    fn mesh_of_member(&self, now: Instant) -> Snapshot {
         let mut snapshot = self.member_filter.snapshot(&self.node, now);
         // It believes that it leads a mesh of its own.
         snapshot.controller.take_if(|_| self.diagnostics.is_expelled());
-        let (up, notes) = (now.since(self.started), self.diagnostics.all());
-        views::status(&snapshot, self.mesh.clone(), up, notes)
+        snapshot
     }
 
     /// Passes on the ledger's answer to an offer.

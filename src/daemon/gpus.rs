@@ -137,6 +137,17 @@ impl Gpus {
         Some(self.read(details, is_fresh, PATIENCE).await?.figures)
     }
 
+    /// The current load with details or, if the driver is slow, the latest one. `None` before the
+    /// first reading and while the driver hangs.
+    pub(super) async fn recent(&self) -> Option<Vec<GpuFigures>> {
+        self.latest.borrow().began?;
+        let current = self.look(true).await;
+        current.or_else(|| {
+            let latest = self.latest.borrow();
+            latest.began.map(|_| latest.figures.clone())
+        })
+    }
+
     /// A task with GPUs has ended. While it ran, readings did not tell its processes from others,
     /// and a process that it has only adopted may have left some that still use the GPUs.
     pub(crate) fn outdate(&self) {

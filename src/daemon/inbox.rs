@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::attachment::{Attachment, UserInput};
 use super::job_feed::Changes;
+use super::node_counts::NodeCounts;
 use super::sharing::Sharing;
 use crate::api::{ApiError, Status};
 use crate::auth::Expulsion;
@@ -22,6 +23,7 @@ use crate::model::command_line::CommandLine;
 use crate::model::files::FileHash;
 use crate::model::gang::Gang;
 use crate::model::id::{GpuUuid, JobId, NodeId};
+use crate::model::notify::Notify;
 use crate::model::replica::TaskHome;
 use crate::model::request::Need;
 use crate::model::results::Carried;
@@ -86,6 +88,8 @@ pub(crate) enum Request {
     /// The GPUs are about to be read. Answered when the core knows, see `ledger::Input::Looking`.
     /// The answer says whether the node is drained and no task has a GPU.
     Looking(oneshot::Sender<bool>),
+    /// What `/metrics` says, except the load of the GPUs.
+    Metrics(oneshot::Sender<NodeCounts>),
     /// The jobs of this home with a name, latest last.
     Named { name: String, reply: oneshot::Sender<Vec<Named>> },
     /// A home presents a grant to this node. The event loop sets which controller it follows.
@@ -177,6 +181,7 @@ pub(crate) struct Draft {
     pub(crate) gang: Option<Gang>,
     /// See [`crate::api::Submit::key`].
     pub(crate) key: Option<u64>,
+    pub(crate) notify: Option<Notify>,
     /// `None` if the job is detached.
     pub(crate) attachment: Option<Attachment>,
 }

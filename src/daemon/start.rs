@@ -30,12 +30,14 @@ use super::gpus::{self};
 use super::inbox::{Inbox, Request};
 use super::isolation::close_memory;
 use super::job_feed::ChangedJobs;
+use super::launch::Launcher;
 use super::links::{Links, Streams};
 use super::member_filter::MemberFilter;
 use super::members::Members;
+use super::notifier::Notifier;
 use super::upgrade::Upgrades;
 use super::watchers::Watchers;
-use super::{disk, gpu_watch, http, setup, user_limits};
+use super::{disk, gpu_watch, http, metrics, setup, user_limits};
 use crate::clock;
 use crate::config::Config;
 use crate::core::executor::ledger;
@@ -114,6 +116,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (changes_in, changes) = watch::channel(1);
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
     let streams = Streams { me, own: Arc::clone(&member.own), net, executor, links };
+    let metrics = metrics::start(config.metrics, &inbox, &launcher.gpus).await?;
     let listener = listen(&config)?;
     let mesh = member.mesh.to_string();
     let node = node(&config, &member, &name, isolation)?;
@@ -137,6 +140,8 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         changes: changes_in,
         watchers: Watchers::default(),
         changed_jobs: ChangedJobs::default(),
+        notifier: Notifier::new(Arc::clone(&launcher)),
+        metrics,
         carried: BTreeMap::new(),
         offer: None,
         members: Members::new(&member.loaded.peers),
@@ -145,14 +150,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let deliveries = std::mem::take(&mut member.loaded.deliveries);
     let deliveries =
         Deliveries::new(deliveries, inbox.clone(), &member.store, config.paths.clone())?;
-    // The order matters: running tasks must hold their GPUs before other nodes see the GPUs, and
-    // must be known before a home asks for them.
-    let leases = launcher.recover().await.into_iter();
-    let leases = leases.map(|lease| Input::Ledger(ledger::Input::Adopt(lease)));
-    let trial = config.is_trial.then(|| "it tries a new version".to_owned());
-    let drained = member.loaded.drained.take().or(trial).map(|why| Input::Drain(Some(why)));
-    let known = founder.into_iter().chain(drained).chain(leases);
-    let known = known.chain(stored_jobs(&mut member.loaded)).collect();
+    let known = left_by_previous(&config, &launcher, founder, &mut member.loaded).await;
     let driver = tokio::spawn(driver.run(events, requests, known));
     tokio::spawn(looker.run(inbox.clone()));
     administration.start(&streams, member.loaded.peers);
@@ -168,6 +166,23 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     // Released last: the next daemon creates its socket as soon as it can lock the database.
     drop(member.store);
     end
+}
+
+/// What the previous daemon has left, as the first inputs of the core.
+async fn left_by_previous(
+    config: &Config,
+    launcher: &Arc<Launcher>,
+    founder: impl IntoIterator<Item = Input>,
+    loaded: &mut Loaded,
+) -> Vec<Input> {
+    // The order matters: running tasks must hold their GPUs before other nodes see the GPUs, and
+    // must be known before a home asks for them.
+    let leases = launcher.recover().await.into_iter();
+    let leases = leases.map(|lease| Input::Ledger(ledger::Input::Adopt(lease)));
+    let trial = config.is_trial.then(|| "it tries a new version".to_owned());
+    let drained = loaded.drained.take().or(trial).map(|why| Input::Drain(Some(why)));
+    let known = founder.into_iter().chain(drained).chain(leases);
+    known.chain(stored_jobs(loaded)).collect()
 }
 
 /// The registers and jobs that the previous daemon has stored.

@@ -73,6 +73,7 @@ pub(super) fn status(
         jobs_waiting: snapshot.jobs_waiting,
         jobs_running: snapshot.jobs_running,
         queue: snapshot.queue,
+        metrics: None,
         notes: notes
             .chain(messages::node_problems(report))
             .chain(messages::not_enforced(report.enforced.missing()))
@@ -297,6 +298,7 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         // Not in lists, which other users see, too.
         command_line: None,
         command: None,
+        notify: None,
         submitted: job.submitted.map(utc),
         started: job.started.map(utc),
         ends_by: job.ends_by.map(utc),

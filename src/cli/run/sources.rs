@@ -15,6 +15,7 @@ use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 
 use super::Args;
 use super::interpreter::{run_file, warning};
+use super::notify;
 use super::project::{NO_PROJECT, Project};
 use super::sbatch::Script;
 use super::steps;
@@ -39,6 +40,7 @@ pub(in crate::cli) fn complete(
     matches: &ArgMatches,
     printer: &Printer,
 ) -> Result<Args, Failure> {
+    args.notifications.hide();
     let mut sources = Vec::new();
     if let Some(file) = args.file.take() {
         sources = vec![job_file::read(&file)?, typed(matches)];
@@ -110,9 +112,14 @@ pub(in crate::cli) fn complete(
     Ok(args)
 }
 
-/// Adds the user's secrets to the variables of a job. Those of `-e` win.
+/// Adds the user's secrets to the variables of a job. Those of `-e` win. The default of
+/// `--notify` is stored with them, but the job does not get it.
 pub(in crate::cli) fn add_secrets(args: &mut Args) -> Result<(), Failure> {
     for (name, value) in secret::all()? {
+        if name == notify::VARIABLE {
+            args.notifications.stored = Some(value);
+            continue;
+        }
         // `-e NAME` copies the variable from here. If there is none, it means the secret.
         args.env.retain(|named| *named != *name || std::env::var_os(&name).is_some());
         let has_name = |variable: &OsString| {

@@ -60,11 +60,12 @@ fn values(options: &Options) -> impl Iterator<Item = (&'static str, Value)> {
         end_over_share,
         end_idle_after,
         allow_upgrade,
+        metrics,
     } = options.clone();
     let list = |items: Vec<String>| (!items.is_empty()).then(|| Value::from_iter(items));
     let time = |time: Duration| humantime::format_duration(time).to_string().into();
     let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX).into();
-    let all: [(&str, Option<Value>); 15] = [
+    let all: [(&str, Option<Value>); 16] = [
         ("name", name.map(Value::from)),
         ("listen", list(listen)),
         ("peers", list(peers)),
@@ -80,6 +81,7 @@ fn values(options: &Options) -> impl Iterator<Item = (&'static str, Value)> {
         ("end_over_share", end_over_share.then(|| true.into())),
         ("end_idle_after", end_idle_after.map(time)),
         ("allow_upgrade", allow_upgrade.map(Value::from)),
+        ("metrics", metrics.map(|metrics| metrics.to_string().into())),
     ];
     all.into_iter().filter_map(|(key, value)| Some((key, value?)))
 }
@@ -112,6 +114,7 @@ mod tests {
             end_over_share: true,
             end_idle_after: Some(Duration::from_secs(90)),
             allow_upgrade: Some(true),
+            metrics: "[::1]:9400".parse().ok(),
         };
         let wanted = Config::resolve(paths.clone(), options.clone()).unwrap();
         assert!(

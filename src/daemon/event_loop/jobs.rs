@@ -51,7 +51,10 @@ impl EventLoop {
                 self.connect(task, node, first, None);
             }
             jobs::Effect::Changed(job) => self.on_job_changed(job),
-            jobs::Effect::CloseStream(job) => drop(self.homes.remove(&job)),
+            jobs::Effect::CloseStream(job) => {
+                self.homes.remove(&job);
+                self.notifier.stop(job);
+            }
             // The core handles these.
             jobs::Effect::AskEnd { .. }
             | jobs::Effect::Confirm(_)
@@ -60,6 +63,7 @@ impl EventLoop {
             jobs::Effect::FetchFiles(job) => self.fetch_files(job),
             jobs::Effect::Forget(job) => {
                 self.watchers.forget(job);
+                self.notifier.stop(job);
                 self.changed_jobs.add(job);
                 self.store.write(StoreWrite::ForgetJob(job), None::<fn()>);
             }
@@ -184,8 +188,9 @@ impl EventLoop {
         self.changed_jobs.add(job);
         self.changed();
         self.carry(job);
+        self.notifier.on_changed(job, &self.node);
         let Some(record) = self.node.jobs().find(job) else { return };
-        if record.state.is_ended() && self.node.replicas().is_writing(job) {
+        if record.state.is_ended() && !self.node.is_stored(job) {
             // Its watchers are told when the end is stored.
             return;
         }

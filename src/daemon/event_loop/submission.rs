@@ -81,7 +81,7 @@ impl EventLoop {
             array: draft.array,
             batch: None,
             gang: draft.gang,
-            notify: None,
+            notify: draft.notify.map(Box::new),
         };
         let holders = self.holders(&spec, is_copied, known.is_some())?;
         self.check_disks(&holders)?;

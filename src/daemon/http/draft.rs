@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 
 use super::command_line::command_line;
 use super::files::parse_hash;
-use crate::api::{ApiError, Results, Submit};
+use crate::api::{ApiError, Results, Submit, SubmitNotify};
 use crate::core::jobs::{After, RETRIES_MAX, StartOptions};
 use crate::daemon::attachment::Attachment;
 use crate::daemon::files::name_of;
@@ -18,6 +18,7 @@ use crate::model::data::{DATA_MAX, JobData};
 use crate::model::files::JobFiles;
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::gang::{Gang, NODES_MAX};
+use crate::model::notify::{Notify, NotifyEvent};
 use crate::model::request::{Need, PRIORITY_MAX};
 use crate::model::results::Carried;
 use crate::model::task::{Image, TaskSpec, TimeLimit};
@@ -51,17 +52,7 @@ pub(super) fn draft(
     owner: String,
     attachment: Option<Attachment>,
 ) -> Result<Draft, ApiError> {
-    let bytes = |text: &String| -> Result<ByteBuf, ApiError> {
-        let decoded = BASE64.decode(text.as_bytes());
-        let bytes = decoded.map_err(|error| {
-            ApiError::new("bad_base64", format!("`{text}` is not base64: {error}"))
-        })?;
-        if bytes.contains(&0) {
-            let message = "arguments, variables and directories may not contain NUL bytes";
-            return Err(ApiError::new("nul_byte", message));
-        }
-        Ok(bytes.into())
-    };
+    let bytes = |text: &String| decoded(text);
     let args = submit.args.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
     if args.first().is_none_or(|program| program.is_empty()) {
         return Err(ApiError::new("no_command", "no command given"));
@@ -118,8 +109,25 @@ pub(super) fn draft(
         array,
         gang,
         key: submit.key.filter(|_| submit.detached),
+        notify: submit.notify.map(notify).transpose()?,
         attachment,
     })
+}
+
+fn decoded(text: &str) -> Result<ByteBuf, ApiError> {
+    let bytes = BASE64
+        .decode(text.as_bytes())
+        .map_err(|error| ApiError::new("bad_base64", format!("`{text}` is not base64: {error}")))?;
+    if bytes.contains(&0) {
+        let message = "arguments, variables and directories may not contain NUL bytes";
+        return Err(ApiError::new("nul_byte", message));
+    }
+    Ok(bytes.into())
+}
+
+fn notify(SubmitNotify { url, on }: SubmitNotify) -> Result<Notify, ApiError> {
+    let events = if on.is_empty() { vec![NotifyEvent::Start, NotifyEvent::End] } else { on };
+    Notify::new(url, &events).map_err(|why| ApiError::new("bad_notify", format!("notify: {why}")))
 }
 
 fn check_gpus(submit: &Submit) -> Result<(), ApiError> {

@@ -51,8 +51,8 @@ pub(super) async fn list(
     for (job, view) in jobs.iter().zip(&mut views) {
         match api.check(&user, access(job.task.job, &job.owner, job.realm)) {
             Ok(()) => view.command = command(job),
-            // They name folders and files of the job's user.
-            Err(_) => view.results = None,
+            // They name folders, files and hosts of the job's user.
+            Err(_) => (view.results, view.notify) = (None, None),
         }
     }
     Ok(Json(views))
@@ -97,6 +97,7 @@ async fn with_files(api: &Api, jobs: &[JobSnapshot]) -> Vec<JobView> {
     let view = |job: &JobSnapshot| JobView {
         files_removed: removed.get(&job.task).cloned(),
         results: api.deliveries.find(job.task.job).map(|delivery| delivery.state),
+        notify: job.notify.clone(),
         ..views::job(job)
     };
     jobs.iter().map(view).collect()

@@ -1,0 +1,114 @@
+//! Writes a notification in the format of its receiver.
+
+use data_encoding::BASE64;
+use serde_json::json;
+
+use crate::api::{JobView, messages};
+use crate::model::notify::{NotifyEvent, NotifyFormat, Receiver};
+use crate::model::text::{printable, shorten};
+
+/// Most characters of a name, and of the rest of the text. ntfy turns a message of more than
+/// 4,096 bytes into an attachment.
+const NAME_MAX: usize = 100;
+const DETAILS_MAX: usize = 500;
+
+const JSON: &str = "application/json";
+
+/// A POST request. It has no `Debug`, because its address is a secret.
+pub(super) struct Message {
+    pub(super) address: String,
+    /// Each as `Name: value`, in ASCII.
+    pub(super) headers: Vec<String>,
+    pub(super) body: String,
+}
+
+impl Message {
+    pub(super) fn new(receiver: &Receiver<'_>, event: NotifyEvent, job: &JobView) -> Self {
+        // The same on each home, so that a receiver can drop a repetition.
+        let id = format!("{}-{event}", job.id);
+        let mut headers = vec![format!("Idempotency-Key: {id}")];
+        let (title, details) = (title(event, job), details(event, job));
+        let text = format!("{title} ({details})");
+        let (kind, body) = match receiver.format {
+            NotifyFormat::Json => {
+                let body = json!({ "id": id, "event": event, "text": text, "job": summary(job) });
+                (JSON, body.to_string())
+            }
+            NotifyFormat::Ntfy => {
+                headers.push(format!("Title: {}", header_text(&title)));
+                headers.extend((event == NotifyEvent::Fail).then(|| "Priority: high".to_owned()));
+                ("text/plain; charset=utf-8", details)
+            }
+            NotifyFormat::Slack => {
+                // Slack reads mentions and links between `<` and `>`.
+                let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+                let body = json!({
+                    "text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false,
+                });
+                (JSON, body.to_string())
+            }
+        };
+        headers.push(format!("Content-Type: {kind}"));
+        Self { address: receiver.address.to_owned(), headers, body }
+    }
+}
+
+/// For example `llama has failed`.
+fn title(event: NotifyEvent, job: &JobView) -> String {
+    let name = match job.name.trim() {
+        "" => format!("job {}", job.id),
+        name => short(name, NAME_MAX),
+    };
+    match event {
+        NotifyEvent::Start => format!("{name} has started"),
+        NotifyEvent::End | NotifyEvent::Fail => {
+            format!("{name} {}", messages::state_phrase(job.state))
+        }
+    }
+}
+
+/// For example `job 3f9k00000000 of ada on gpu7: exit code 3`.
+fn details(event: NotifyEvent, job: &JobView) -> String {
+    let nodes = nodes(job);
+    let place = (!nodes.is_empty()).then(|| format!(" on {}", messages::list(nodes)));
+    // A short job may have ended before its start is told.
+    let reason = job.reason.as_ref().filter(|_| event != NotifyEvent::Start);
+    let rest: String = place.into_iter().chain(reason.map(|why| format!(": {why}"))).collect();
+    short(&format!("job {} of {}{rest}", job.id, job.owner), DETAILS_MAX)
+}
+
+fn nodes(job: &JobView) -> Vec<&String> {
+    match &job.gang {
+        Some(gang) => gang.tasks.iter().map(|task| &task.node_name).collect(),
+        None => job.node_name.iter().collect(),
+    }
+}
+
+/// The fields of a job that a receiver gets. The command is not among them: it may have secrets.
+fn summary(job: &JobView) -> serde_json::Value {
+    json!({
+        "id": job.id,
+        "name": job.name,
+        "owner": job.owner,
+        "state": job.state,
+        "reason": job.reason.as_ref().map(|why| short(why, DETAILS_MAX)),
+        "exit_code": job.exit_code,
+        "nodes": nodes(job),
+        "submitted": job.submitted,
+        "started": job.started,
+        "ended": job.ended,
+    })
+}
+
+fn short(text: &str, most: usize) -> String {
+    shorten(printable(text), most)
+}
+
+/// A text as the value of a header. ntfy decodes the encoded words of RFC 2047, so a text that
+/// looks like one is encoded, too.
+fn header_text(text: &str) -> String {
+    match text.is_ascii() && !text.contains("=?") {
+        true => text.to_owned(),
+        false => format!("=?UTF-8?B?{}?=", BASE64.encode(text.as_bytes())),
+    }
+}
