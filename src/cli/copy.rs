@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_bytes::ByteBuf;
 
@@ -175,11 +176,14 @@ fn write_into(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// A folder for a file that is not complete. It is removed at the end.
-struct Staging(PathBuf);
+pub(super) struct Staging(pub(super) PathBuf);
 
 impl Staging {
-    fn new() -> io::Result<Self> {
-        let name = format!("gpuvine-{}-{}", std::process::id(), clock::wall().0);
+    pub(super) fn new() -> io::Result<Self> {
+        // `gpuvine web` may need several in the same millisecond.
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let number = COUNT.fetch_add(1, Ordering::Relaxed);
+        let name = format!("gpuvine-{}-{}-{number}", std::process::id(), clock::wall().0);
         let path = std::env::temp_dir().join(name);
         // Fails if somebody else has created it.
         std::fs::DirBuilder::new().mode(0o700).create(&path)?;

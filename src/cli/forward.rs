@@ -86,7 +86,7 @@ impl Display for Ports {
 }
 
 /// What `--json` prints for each port.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Forwarded {
     url: String,
     job: String,
@@ -181,6 +181,25 @@ async fn forward_attempt(
     Ok(pass_on(&listeners, (client, job), &connect, ended(client, job, node)).await)
 }
 
+/// Listens for a port on which a running job listens already. The returned future forwards it until
+/// the job has ended or has left its node.
+pub(super) async fn open(
+    client: Client,
+    job: String,
+    remote: u16,
+) -> Result<(Forwarded, impl Future<Output = ()>), Failure> {
+    let (home, found) = client.find(&job).await?;
+    home.port_opens(&found.id, remote).await?;
+    let (listeners, local) = listen(remote).await?;
+    let forwarded = Forwarded::new(&found.id, Ports { local, remote });
+    let serve = async move {
+        let (client, job) = (&client, found.id.as_str());
+        let connect = async |home: &Client, job: &str| home.access(job, Some(remote)).await;
+        pass_on(&listeners, (client, job), &connect, ended(client, job, found.node)).await;
+    };
+    Ok((forwarded, serve))
+}
+
 /// Joins each connection to these listeners with a stream to the job, until `ended` returns.
 async fn pass_on<T>(
     listeners: &[TcpListener],
@@ -226,7 +245,7 @@ async fn listen(wished: u16) -> io::Result<(Vec<TcpListener>, u16)> {
 
 /// Listens on both addresses of localhost. Otherwise a browser could reach another program with the
 /// same URL.
-async fn listen_on(port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
+pub(super) async fn listen_on(port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
     let first = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
     let port = first.local_addr()?.port();
     match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {

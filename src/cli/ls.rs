@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     printer.line(&printer.table(&["SIZE", "CHANGED", "NAME"], entries.iter().map(row).collect()))
 }
 
-fn as_json(entry: &Listed) -> serde_json::Value {
+pub(super) fn as_json(entry: &Listed) -> serde_json::Value {
     let name = printable_bytes(&entry.name);
     let modified = format!("{:.3}", entry.modified);
     json!({ "name": name, "kind": entry.kind, "size": entry.size, "modified": modified })

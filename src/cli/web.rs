@@ -1,17 +1,65 @@
-//! `gpuvine web`
+//! `gpuvine web`: the mesh as a page in a browser.
+//!
+//! [`Server`] serves the page and guards everything else. Requests below `/v1/` go to the daemon
+//! (`daemon.rs`), and those below `/web/` do what `logs`, `ls`, `cp`, `forward` and `cancel` do
+//! (`jobs.rs`). The page itself is in `web/page/`; it has no build step.
 
+mod answer;
+mod assets;
+mod daemon;
+mod jobs;
+mod server;
+mod worker;
+
+use serde_json::json;
+
+pub use self::assets::Extension;
+pub use self::server::Server;
+use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use crate::api::ApiError;
 use crate::api::client::Client;
+use crate::signals::Signals;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {}
+#[command(
+    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n\nOpen the link that it prints. Anybody on this machine who has the link can read and cancel your jobs, until you end the command."
+)]
+pub(crate) struct Args {
+    /// Listen on this port of localhost; by default on any free one
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+}
 
 pub(crate) async fn run(
-    _: Args,
-    _: &super::args::Globals,
+    args: Args,
+    _: &Globals,
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    printer.value(&client.mesh(None).await?, |mesh| format!("{} nodes", mesh.nodes.len()))
+    // Without a daemon the page would be empty, so that is reported here.
+    client.status().await?;
+    let port = args.port.unwrap_or(0);
+    let server = Server::bind(port).await.map_err(|error| {
+        let told = format!("cannot listen on port {port} of localhost: {error}");
+        ApiError::new("cannot_listen", told).hint("choose another one with --port")
+    })?;
+    let mut signals = Signals::new()?;
+    let link = server.link();
+    printer.value(&json!({ "url": link }), |_| link.clone())?;
+    if !printer.json {
+        printer.message("open this link in a browser, and keep it to yourself; Ctrl-C ends this");
+    }
+    // The page shows what it waits for.
+    let client = client.clone().tell(|_| ());
+    let (worker, work) = worker::start(client.clone());
+    let api = daemon::routes(client).merge(jobs::routes(worker));
+    tokio::select! {
+        served = server.serve(api, None) => served?,
+        () = work => {}
+        // Returning removes the copies of files that are on their way to the page.
+        _ = signals.next() => {}
+    }
+    Ok(Exit::Done)
 }

@@ -1,0 +1,32 @@
+//! Errors as the page gets them: in the JSON of the daemon's API.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+
+use crate::api::{ApiError, ErrorBody, NO_ANSWER, NO_SUCH_JOB, STOPPING};
+use crate::cli::exit::Failure;
+
+/// The answer to a request that has failed.
+#[derive(Debug)]
+pub(super) struct Refusal(pub(super) StatusCode, pub(super) ApiError);
+
+impl<E: Into<Failure>> From<E> for Refusal {
+    fn from(error: E) -> Self {
+        let Failure { error, .. } = error.into();
+        let status = match error.code.as_str() {
+            NO_ANSWER | STOPPING | "connection_lost" | "daemon_unreachable" => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            NO_SUCH_JOB | "no_files" => StatusCode::NOT_FOUND,
+            _ => StatusCode::BAD_REQUEST,
+        };
+        Self(status, error)
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        (self.0, Json(ErrorBody { error: self.1 })).into_response()
+    }
+}

@@ -1,0 +1,35 @@
+//! What the page does with one job, with the rights of the user who started the command.
+
+mod files;
+mod log;
+mod ports;
+
+use axum::extract::{Path, State};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+
+use super::answer::Refusal;
+use super::worker::Worker;
+use crate::api::JobView;
+use crate::cli::cancel;
+
+pub(super) fn routes(worker: Worker) -> Router {
+    let ports = Router::new()
+        .route("/web/jobs/{job}/ports", get(ports::list))
+        .route("/web/jobs/{job}/ports/{port}", post(ports::open).delete(ports::close))
+        .with_state(ports::Forwards::new(worker.clone()));
+    Router::new()
+        .route("/web/jobs/{job}/cancel", post(cancel))
+        .route("/web/jobs/{job}/file", get(files::read))
+        .route("/web/jobs/{job}/files", get(files::list))
+        .route("/web/jobs/{job}/log", get(log::follow))
+        .with_state(worker)
+        .merge(ports)
+}
+
+async fn cancel(
+    State(worker): State<Worker>,
+    Path(job): Path<String>,
+) -> Result<Json<JobView>, Refusal> {
+    worker.ask(|client| async move { Ok(Json(cancel::cancel(&client, &job, false).await?)) }).await
+}

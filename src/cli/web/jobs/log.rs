@@ -1,0 +1,98 @@
+//! The output of a job, as one line of JSON for each piece.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use data_encoding::BASE64;
+use futures::stream;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use crate::api::attach::{Frame, Position};
+use crate::api::client::{Client, ClientError, OutputReader, Wanted};
+use crate::api::messages;
+use crate::cli::exit::Failure;
+use crate::cli::web::worker::Worker;
+use crate::model::stream::{Latest, Offsets};
+
+/// Pieces that wait for the browser. After that, the job's node waits.
+const PIECES_MAX: usize = 4;
+
+/// Where to start: with the last lines, or at the `next` of a piece.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Start {
+    tail: Option<u64>,
+    attempt: Option<u64>,
+    #[serde(default)]
+    stdout: u64,
+    #[serde(default)]
+    stderr: u64,
+}
+
+/// Sends `base64` or `note` with `next`, and last `ended` or `error`.
+pub(super) async fn follow(
+    State(worker): State<Worker>,
+    Path(job): Path<String>,
+    Query(start): Query<Start>,
+) -> impl IntoResponse {
+    let next = Offsets { stdout: start.stdout, stderr: start.stderr };
+    let from = Position { attempt: start.attempt.unwrap_or(1), next };
+    let latest = Latest::new(start.tail, None);
+    let wanted = Wanted { follow: true, latest, from, ..Wanted::default() };
+    let (sender, mut receiver) = mpsc::channel(PIECES_MAX);
+    let work = move |client: Client| async move {
+        let sent = tokio::select! {
+            sent = send(&client, &job, wanted, &sender) => sent,
+            () = sender.closed() => Ok(()),
+        };
+        if let Err(error) = sent {
+            let _ = sender.send(json!({ "error": Failure::from(error).error })).await;
+        }
+    };
+    worker.spawn(work).await;
+    let lines = stream::poll_fn(move |context| {
+        let line = |piece: Value| Ok::<_, Infallible>(format!("{piece}\n"));
+        receiver.poll_recv(context).map(|piece| piece.map(line))
+    });
+    ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines))
+}
+
+async fn send(
+    client: &Client,
+    job: &str,
+    wanted: Wanted,
+    to: &mpsc::Sender<Value>,
+) -> Result<(), ClientError> {
+    let mut next = wanted.from;
+    let mut reader = OutputReader::open(client, job, wanted).await?;
+    loop {
+        let frame = reader.next().await?;
+        let before = next;
+        next.advance(&frame);
+        let piece = match &frame {
+            Frame::Stdout(bytes) | Frame::Stderr(bytes) => {
+                json!({ "base64": BASE64.encode(bytes), "next": next })
+            }
+            Frame::Gap(gap) => json!({ "note": messages::gap(gap), "next": next }),
+            Frame::OutputStart(_) if next.next != Offsets::default() && next != before => {
+                json!({ "note": "earlier output is left out; see `gpuvine logs`", "next": next })
+            }
+            Frame::OutputStart(_) if next.attempt != before.attempt => {
+                json!({ "note": format!("attempt {}", next.attempt), "next": next })
+            }
+            Frame::OutputUnavailable(why) => {
+                json!({ "note": format!("the output is incomplete: {why}") })
+            }
+            Frame::Ended(_) => json!({ "ended": true }),
+            _ => continue,
+        };
+        if to.send(piece).await.is_err() || matches!(frame, Frame::Ended(_)) {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,1 @@
+export const board = { id: "board", title: "board", open() {} };

@@ -1,0 +1,1 @@
+export const jobs = { id: "jobs", title: "jobs", open() {} };

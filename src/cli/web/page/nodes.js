@@ -1,0 +1,1 @@
+export const nodes = { id: "nodes", title: "nodes", open() {} };

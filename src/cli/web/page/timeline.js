@@ -1,0 +1,1 @@
+export const timeline = { id: "timeline", title: "timeline", open() {} };

@@ -1,0 +1,157 @@
+//! Listens on localhost, serves the page, and checks every request.
+//!
+//! Every user of the machine can connect, and every site in the user's browser can send requests.
+//! So all but the page's own files need a secret key. The link has it in its fragment, which
+//! browsers do not send. The page stores it for its origin and sends it in `Authorization`. A cookie
+//! would also go to all other ports of localhost, including those that lead into jobs.
+
+use std::future::IntoFuture as _;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, ORIGIN};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use data_encoding::HEXLOWER;
+use futures::future::try_join_all;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
+use tokio::net::TcpListener;
+
+use super::answer::Refusal;
+use super::assets::{self, Extension};
+use crate::api::ApiError;
+use crate::cli::forward::listen_on;
+
+/// How often a free port of IPv4 may turn out to be in use for IPv6.
+const TRIES: usize = 10;
+
+/// The headers of every answer. With Trusted Types, the browser refuses to parse a string as HTML.
+const HEADERS: [(&str, &str); 6] = [
+    ("cache-control", "no-store"),
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+         img-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'; trusted-types 'none'",
+    ),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+
+/// A port of localhost for the page, and the key to it.
+pub struct Server {
+    listeners: Vec<TcpListener>,
+    port: u16,
+    key: String,
+}
+
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Server").field("port", &self.port).finish_non_exhaustive()
+    }
+}
+
+impl Server {
+    /// Listens on this port of localhost; with 0 on any free one.
+    ///
+    /// # Errors
+    /// If the port is in use, or the system has no random numbers.
+    pub async fn bind(port: u16) -> io::Result<Self> {
+        let mut key = [0; 16];
+        SysRng.try_fill_bytes(&mut key).map_err(io::Error::other)?;
+        let mut bound = listen_on(port).await;
+        for _ in 1..TRIES {
+            if port == 0 && bound.as_ref().is_err_and(|it| it.kind() == ErrorKind::AddrInUse) {
+                bound = listen_on(port).await;
+            }
+        }
+        let (listeners, port) = bound?;
+        Ok(Self { listeners, port, key: HEXLOWER.encode(&key) })
+    }
+
+    /// The link for the user. It contains the key.
+    pub fn link(&self) -> String {
+        format!("http://localhost:{}/#key={}", self.port, self.key)
+    }
+
+    /// Serves the page until the future is dropped. `api` gets all other requests that have the
+    /// key. It has to answer `/v1/mesh` and `/v1/mesh/jobs`; the page shows errors of other paths.
+    ///
+    /// # Errors
+    /// If a listener fails.
+    pub async fn serve(self, api: Router, extension: Option<Extension>) -> io::Result<()> {
+        let guard = Guard {
+            authorization: blake3::hash(format!("Bearer {}", self.key).as_bytes()),
+            extension: extension.unwrap_or_default(),
+        };
+        let router = api.layer(from_fn_with_state(Arc::new(guard), answer));
+        let serve = |listener| axum::serve(listener, router.clone()).into_future();
+        let servers: Vec<_> = self.listeners.into_iter().map(serve).collect();
+        try_join_all(servers).await.map(drop)
+    }
+}
+
+struct Guard {
+    /// The hash of the right `Authorization`. Hashes are compared in constant time.
+    authorization: blake3::Hash,
+    extension: Extension,
+}
+
+impl Guard {
+    fn check_key(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let given = headers.get(AUTHORIZATION).map(|value| blake3::hash(value.as_bytes()));
+        if given == Some(self.authorization) {
+            return Ok(());
+        }
+        let error = ApiError::new("wrong_key", "the key of this page is missing or out of date");
+        Err(Refusal(StatusCode::UNAUTHORIZED, error.hint("open the link that the command printed")))
+    }
+}
+
+async fn answer(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
+    let is_read = [Method::GET, Method::HEAD].contains(request.method());
+    let asset = assets::find(request.uri().path(), &guard.extension).filter(|_| is_read);
+    let checked = check_site(request.headers()).and_then(|()| match asset {
+        Some(_) => Ok(()),
+        None => guard.check_key(request.headers()),
+    });
+    let mut response = match (checked, asset) {
+        (Err(refusal), _) => refusal.into_response(),
+        (Ok(()), Some((kind, content))) => ([(CONTENT_TYPE, kind)], content).into_response(),
+        (Ok(()), None) => next.run(request).await,
+    };
+    for (name, value) in HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Refuses other sites, also those whose name resolves to this machine (DNS rebinding). The port in
+/// `Host` may be any, because `ssh -L` changes it.
+fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
+    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+    let refuse = |code, told: String| {
+        let error = ApiError::new(code, told).hint("open the link that the command printed");
+        Err(Refusal(StatusCode::FORBIDDEN, error))
+    };
+    let host = headers.get(HOST).map(text).unwrap_or_default();
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.parse::<u16>().is_ok() => name,
+        _ => &host,
+    };
+    if !["localhost", "127.0.0.1", "[::1]"].contains(&name) {
+        return refuse("wrong_host", format!("the page is served for localhost, not for `{host}`"));
+    }
+    match headers.get(ORIGIN).map(text) {
+        Some(origin) if origin.strip_prefix("http://") != Some(host.as_str()) => {
+            refuse("wrong_origin", format!("requests from `{origin}` are not accepted"))
+        }
+        _ => Ok(()),
+    }
+}
