@@ -242,8 +242,10 @@ extern "C" fn nvmlDeviceGetTemperature(
     _sensor: nvmlTemperatureSensors_t,
     celsius: &mut c_uint,
 ) -> nvmlReturn_t {
-    *celsius = 41;
-    answer_about("nvmlDeviceGetTemperature", device, |_| Ok(()))
+    answer_about("nvmlDeviceGetTemperature", device, |gpu| {
+        *celsius = gpu.temperature;
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -251,8 +253,10 @@ extern "C" fn nvmlDeviceGetPowerUsage(
     device: nvmlDevice_t,
     milliwatts: &mut c_uint,
 ) -> nvmlReturn_t {
-    *milliwatts = 87_654;
-    answer_about("nvmlDeviceGetPowerUsage", device, |_| Ok(()))
+    answer_about("nvmlDeviceGetPowerUsage", device, |gpu| {
+        *milliwatts = gpu.milliwatts;
+        Ok(())
+    })
 }
 
 #[unsafe(no_mangle)]

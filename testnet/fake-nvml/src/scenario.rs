@@ -62,6 +62,10 @@ pub struct Gpu {
     pub used_mib: u64,
     /// In percent.
     pub utilization: u32,
+    /// The power that it uses.
+    pub milliwatts: u32,
+    /// In degrees Celsius.
+    pub temperature: u32,
     /// The processes that use it.
     pub processes: Vec<Process>,
     /// Whether the driver describes it with values that did not exist before.
@@ -107,6 +111,8 @@ impl Default for Gpu {
             memory_mib: 80 << 10,
             used_mib: 4,
             utilization: 0,
+            milliwatts: 87_654,
+            temperature: 41,
             processes: Vec::new(),
             has_new_values: false,
             errors: Errors::new(),
