@@ -45,7 +45,7 @@ impl Worker {
         let (mut sender, receiver) = oneshot::channel();
         let answer = move |client| async move {
             tokio::select! {
-                result = work(client) => _ = sender.send(result),
+                result = work(client) => drop(sender.send(result)),
                 () = sender.closed() => {}
             }
         };

@@ -1,0 +1,205 @@
+// Charts of the load of some GPUs: utilization, memory, power and temperature.
+
+/** @import { Curves, History, RequestOptions, State } from "./types.js" */
+/** @import uPlot from "./vendor/uPlot.esm.js" */
+import { api } from "./api.js";
+import { element, h, render } from "./dom.js";
+import { GIB, UNKNOWN, clock, day } from "./format.js";
+import { missing, problem } from "./parts.js";
+import { follow } from "./store.js";
+
+const HEIGHT = 120;
+
+/** Colours that are readable on the light and on the dark background. */
+const COLOURS = "#7c6cf0 #e8862e #22a6c3 #e0559c #3aa872 #b39b1c #4c86f0 #a8785a".split(" ");
+
+/**
+ * `top` is the least end of the axis.
+ * @typedef {{ title: string, unit: string, of: (gpu: Curves) => (number | null)[],
+ *   top: (gpu: Curves) => number }} Measure
+ * @typedef {Curves & { label: string }} Line
+ * @type {Measure[]}
+ */
+const MEASURES = [
+  { title: "Utilization", unit: "%", of: (gpu) => gpu.utilization, top: () => 100 },
+  {
+    title: "Memory",
+    unit: " GiB",
+    of: (gpu) => gpu.memory_used_bytes.map((bytes) => bytes && bytes / GIB),
+    top: (gpu) => Math.round(gpu.memory_bytes / GIB),
+  },
+  { title: "Power", unit: " W", of: (gpu) => gpu.power_watts, top: () => 100 },
+  { title: "Temperature", unit: " °C", of: (gpu) => gpu.temperature, top: () => 100 },
+];
+
+/**
+ * Loads curves whenever `wanted` changes. Returns the function that draws them.
+ * @param {AbortSignal} signal
+ * @param {(state: State) => { query: RequestOptions["query"], version: unknown } | undefined} wanted
+ */
+export function followCurves(signal, wanted) {
+  const loaded = follow(
+    signal,
+    (state) => [wanted(state)?.version],
+    async (state, signal) => {
+      const query = wanted(state)?.query;
+      if (!query) return undefined;
+      const asked = api("/v1/mesh/history", { query: { ...query, points: 240 }, signal });
+      // The board does not need the library, so it is loaded only here.
+      const [history, library] = await Promise.all([asked, import("./vendor/uPlot.esm.js")]);
+      const { silent } = /** @type {History} */ (history);
+      return { lines: linesOf(history), silent, Plot: library.default };
+    },
+  );
+  const charts = MEASURES.map((measure) => new Chart(measure, signal));
+  return () => {
+    const { value, error } = loaded;
+    const drawn = value ? charts.map((chart) => chart.draw(value.lines, value.Plot)) : [];
+    const names = value?.lines.map(({ label }, at) =>
+      h("span.user", { vars: { user: COLOURS[at % COLOURS.length] } }, label),
+    );
+    const legend = names && names.length > 1 && h("div.legend", {}, names);
+    const all =
+      drawn.some(Boolean) &&
+      h("div.card.curves", { key: "curves" }, h("div.charts", {}, drawn), legend);
+    return [problem(error), missing(value?.silent), all];
+  };
+}
+
+/**
+ * @param {History} history
+ * @returns {Line[]}
+ */
+function linesOf(history) {
+  const nodes = history.nodes.filter((node) => node.curves.length > 0);
+  return nodes.flatMap(({ name, curves }) =>
+    curves.map((it) => ({ ...it, label: `${nodes.length > 1 ? name : "GPU"} ${it.index}` })),
+  );
+}
+
+/**
+ * Labels for the ticks of the time axis.
+ * @param {number[]} ticks In seconds since 1970.
+ * @param {number} step
+ */
+function timeLabels(ticks, step) {
+  return ticks.map((at) => {
+    if (step >= 86_400) return day(at * 1000);
+    const seconds = step < 60 ? `:${String(Math.floor(at % 60)).padStart(2, "0")}` : "";
+    return clock(at * 1000, at * 1000) + seconds;
+  });
+}
+
+/** The chart of one measure. Its caption has the mean of all lines under the pointer, or now. */
+class Chart {
+  #box = element("div", "plot");
+  #value = element("b", "push");
+  /** @type {uPlot | undefined} */
+  #plot;
+  /** @type {Line[]} */
+  #lines = [];
+  #ink = "";
+  #measure;
+
+  /**
+   * @param {Measure} measure
+   * @param {AbortSignal} signal
+   */
+  constructor(measure, signal) {
+    this.#measure = measure;
+    const resized = new ResizeObserver(() => this.#plot?.setSize(this.#size()));
+    resized.observe(this.#box);
+    signal.addEventListener("abort", () => {
+      resized.disconnect();
+      this.#plot?.destroy();
+    });
+  }
+
+  #size() {
+    return { width: this.#box.clientWidth, height: HEIGHT };
+  }
+
+  /**
+   * @param {Line[]} lines
+   * @param {typeof uPlot} Plot
+   */
+  draw(lines, Plot) {
+    const { title, of } = this.#measure;
+    if (!lines.some((line) => of(line).some((value) => value !== null))) return false;
+    const ink = getComputedStyle(document.body).color;
+    if (lines !== this.#lines || ink !== this.#ink) {
+      [this.#lines, this.#ink] = [lines, ink];
+      const data = Plot.join(lines.map((line) => [line.at, of(line)]));
+      if (this.#plot?.series.length === data.length) this.#plot.setData(data);
+      else {
+        this.#plot?.destroy();
+        this.#plot = new Plot(this.#options(), data, this.#box);
+      }
+    }
+    const caption = h("figcaption.toolbar", {}, h("span.muted", {}, title), this.#value);
+    return h("figure", { key: title }, caption, this.#box);
+  }
+
+  /** @param {uPlot} plot */
+  #showValue({ cursor, data: [times, ...series] }) {
+    const at = cursor.idx ?? undefined;
+    const values = series.flatMap(
+      (line) =>
+        (at === undefined ? [...line].findLast((it) => typeof it === "number") : line[at]) ?? [],
+    );
+    const mean = values.reduce((sum, value) => sum + value, 0) / values.length;
+    const text = values.length
+      ? `${Number(mean.toFixed(mean < 10 ? 1 : 0))}${this.#measure.unit}`
+      : UNKNOWN;
+    const time =
+      at !== undefined && h("span.muted.small", {}, `${clock(times[at] * 1000, Date.now())} `);
+    render(this.#value, time, text);
+  }
+
+  /** @returns {uPlot.Options} */
+  #options() {
+    const faint = (/** @type {number} */ alpha) => () => this.#ink.replace(")", `, ${alpha})`);
+    const font = `11px ${getComputedStyle(document.body).fontFamily}`;
+    const axis = { stroke: faint(0.65), font, ticks: { show: false }, gap: 4 };
+    const series = this.#lines.map((_, at) => {
+      const stroke = COLOURS[at % COLOURS.length];
+      const fill = this.#lines.length === 1 ? `${stroke}26` : undefined;
+      return {
+        stroke,
+        fill,
+        width: 1.5,
+        points: { show: (/** @type {uPlot} */ it) => it.data[0].length === 1 },
+      };
+    });
+    const top = (/** @type {number} */ most) =>
+      Math.max(
+        most > 100 && this.#measure.unit === " W" ? Math.ceil(most / 100) * 100 : most,
+        ...this.#lines.map(this.#measure.top),
+      );
+    const show = (/** @type {uPlot} */ plot) => this.#showValue(plot);
+    return {
+      ...this.#size(),
+      padding: [8, 4, 0, 0],
+      legend: { show: false },
+      cursor: { y: false, drag: { x: false }, sync: { key: "load" } },
+      scales: { y: { range: (_plot, _least, most) => [0, top(most)] } },
+      axes: [
+        {
+          ...axis,
+          size: 22,
+          space: 70,
+          grid: { show: false },
+          values: (_plot, ticks, _axis, _space, step) => timeLabels(ticks, step),
+        },
+        {
+          ...axis,
+          size: 32,
+          grid: { stroke: faint(0.09), width: 1 },
+          splits: (_plot, _axis, _least, most) => [0, most / 2, most],
+        },
+      ],
+      series: [{}, ...series],
+      hooks: { setCursor: [show], draw: [show] },
+    };
+  }
+}

@@ -104,5 +104,8 @@ export function shortModel(model) {
  */
 export function matches(filter, texts) {
   const all = texts.join("\n").toLowerCase();
-  return filter.toLowerCase().split(/\s+/).every((word) => all.includes(word));
+  return filter
+    .toLowerCase()
+    .split(/\s+/)
+    .every((word) => all.includes(word));
 }

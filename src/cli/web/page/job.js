@@ -1,0 +1,190 @@
+// One job: its facts, curves, log, files and ports, and the button that cancels it.
+
+/** @import { Job } from "./types.js" */
+/** @import { ApiError } from "./api.js" */
+import { api, jobPath, toApiError } from "./api.js";
+import { followCurves } from "./curves.js";
+import { element, h, render } from "./dom.js";
+import { filesCard } from "./files.js";
+import { between, clock, duration, shortModel } from "./format.js";
+import { logCard } from "./log.js";
+import {
+  card,
+  facts,
+  gpusWanted,
+  isActive,
+  nodeAddress,
+  problem,
+  statePill,
+  user,
+} from "./parts.js";
+import { portsCard } from "./ports.js";
+import { follow, watch } from "./store.js";
+
+/**
+ * @param {HTMLElement} root
+ * @param {AbortSignal} signal
+ * @param {string} name The job's id, the start of it, its number or its name.
+ */
+export function openJob(root, signal, name) {
+  /** @type {ReturnType<typeof panels> | undefined} */
+  let draw;
+  // A name could come to mean another job while the page is open, so the id replaces it.
+  let id = name;
+  const loaded = follow(
+    signal,
+    ({ mesh }) => [mesh.jobs_version],
+    /** @returns {Promise<Job>} */
+    (_, signal) => api(`/v1/mesh/jobs/${encodeURIComponent(id)}`, { signal }),
+  );
+  watch(signal, ({ now }) => {
+    const { value: job, error } = loaded;
+    if (!job) return render(root, problem(error) ?? h("p.empty", {}, "Loading…"));
+    id = job.id;
+    document.title = `${job.name} · ${job.state} · gpuvine`;
+    draw ??= panels(id, signal);
+    const [heading, ...rest] = draw(job, now);
+    render(root, heading, problem(error), ...rest);
+  });
+}
+
+/**
+ * Returns the function that draws the job.
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
+function panels(id, signal) {
+  const dialog = /** @type {HTMLDialogElement} */ (element("dialog"));
+  dialog.ariaLabel = "Cancel the job";
+  /** @type {Job} */
+  let latest;
+  const curves = followCurves(signal, ({ now }) => {
+    return latest?.started
+      ? { query: { job: id }, version: latest.ended ?? Math.floor(now / 5000) }
+      : undefined;
+  });
+  const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
+  return (/** @type {Job} */ job, /** @type {number} */ now) => {
+    latest = job;
+    const onclick = () => askToCancel(dialog, job);
+    const heading = h(
+      "div.toolbar",
+      { key: "heading" },
+      h("h1", {}, job.name || job.id),
+      statePill(job.state),
+      user(job.owner),
+      job.may_access &&
+        isActive(job) &&
+        h("button.danger.push", { id: "cancel", onclick }, "Cancel job"),
+    );
+    const hidden = h(
+      "p.card.empty",
+      {},
+      `You may not read the log and the files of ${job.owner}'s job.`,
+    );
+    const about = card("Details", false, h("div.padded", {}, details(job, now)));
+    const main = h("div.stack", {}, job.may_access ? log(job) : hidden);
+    const side = h("div.stack", {}, about, job.may_access && [files(job), ports(job)]);
+    const reason = job.reason && h("p.lead", { key: "reason" }, job.reason);
+    return [heading, reason, curves(), h("div.columns", { key: "columns" }, main, side), dialog];
+  };
+}
+
+/**
+ * @param {Job} job
+ * @param {number} now
+ */
+function details(job, now) {
+  const at = (/** @type {string | null} */ time) => time && clock(time, now);
+  const ahead = (/** @type {string | null} */ time) =>
+    time && `${at(time)}, in ${between(now, time)}`;
+  const nodes =
+    job.gang?.tasks.map((task) => task.node_name) ?? (job.node_name ? [job.node_name] : []);
+  const links = nodes.map((name, rank) => [
+    rank > 0 && ", ",
+    h("a.link", { href: nodeAddress(name) }, name),
+  ]);
+  const words = job.command_line?.words ?? [];
+  const command = words.slice(words.indexOf("--") + 1).join(" ") || job.command;
+  const { array } = job;
+  const elements =
+    array &&
+    /** @type {const} */ (["waiting", "running", "succeeded", "failed"])
+      .map((state) => `${array[state]} ${state}`)
+      .join(", ");
+  return facts([
+    ["Id", h("code", {}, job.id)],
+    ["Command", command && h("code.command", {}, command)],
+    ["Node", links.length > 0 && links],
+    ["GPUs", gpusOf(job)],
+    ["Elements", elements],
+    ["In the queue", job.position && `place ${job.position}`],
+    ["Submitted", job.submitted && `${at(job.submitted)} on ${job.home}`],
+    ["Expected start", ahead(job.expected_start)],
+    [
+      "Started",
+      job.started &&
+        `${at(job.started)}, ${job.ended ? "ran" : "for"} ${between(job.started, job.ended ?? now)}`,
+    ],
+    ["Ends by", ahead(job.ends_by)],
+    ["Time limit", !job.ends_by && job.time_limit_secs !== null && duration(job.time_limit_secs)],
+    ["Ended", at(job.ended)],
+    ["Exit code", job.exit_code],
+    ["Attempt", job.attempt > 1 && job.attempt],
+  ]);
+}
+
+/** @param {Job} job Its GPUs, which the daemon lists as `index (model)`, with each model once. */
+function gpusOf(job) {
+  /** @type {Map<string, string[]>} */
+  const byModel = new Map();
+  for (const gpu of job.gpus) {
+    const [, index = gpu, model = ""] = /^(\S+) \((.*)\)$/.exec(gpu) ?? [];
+    byModel.set(model, [...(byModel.get(model) ?? []), index]);
+  }
+  const lists = [...byModel].map(([model, all]) => `${all.join(", ")} (${shortModel(model)})`);
+  return lists.join(", ") || gpusWanted(job);
+}
+
+/**
+ * @param {HTMLDialogElement} dialog
+ * @param {Job} job
+ */
+function askToCancel(dialog, job) {
+  const cancel = async () => {
+    show(true);
+    try {
+      await api(jobPath(job.id, "cancel"), { method: "POST" });
+      dialog.close();
+    } catch (error) {
+      show(false, toApiError(error));
+    }
+  };
+  const effect =
+    job.state === "waiting"
+      ? "It leaves the queue."
+      : "It gets SIGTERM, and SIGKILL after its grace period.";
+  /** @type {(isBusy: boolean, error?: ApiError) => void} */
+  const show = (isBusy, error) => {
+    const keep = h(
+      "button",
+      { autofocus: true, onclick: () => dialog.close() },
+      isBusy ? "Close" : "Keep it",
+    );
+    const confirm = h(
+      "button.danger",
+      { id: "confirm", disabled: isBusy, onclick: cancel },
+      isBusy ? "Cancelling…" : "Cancel job",
+    );
+    const question = h("h2", {}, `Cancel ${job.name} of ${job.owner}?`);
+    render(
+      dialog,
+      question,
+      h("p.muted", {}, effect),
+      problem(error),
+      h("div.actions", {}, keep, confirm),
+    );
+  };
+  show(false);
+  dialog.showModal();
+}

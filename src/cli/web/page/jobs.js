@@ -1,1 +1,113 @@
-export const jobs = { id: "jobs", title: "jobs", open() {} };
+// The jobs of all users, a page at a time.
+
+/** @import { Job, JobPage, State, View } from "./types.js" */
+/** @import { Column } from "./parts.js" */
+import { api } from "./api.js";
+import { h, render } from "./dom.js";
+import { between, count } from "./format.js";
+import { openJob } from "./job.js";
+import { choice, chosen, gpusWanted, jobAddress, missing, nodeAddress } from "./parts.js";
+import { problem, statePill, table, user } from "./parts.js";
+import { expectedStart } from "./queue.js";
+import { follow, setParams, watch } from "./store.js";
+
+const PAGE_SIZE = 100;
+
+/** @type {Record<string, { title: string, states?: string }>} */
+const STATES = {
+  all: { title: "All" },
+  running: { title: "Running", states: "starting,running" },
+  waiting: { title: "Waiting", states: "waiting" },
+  ended: { title: "Ended", states: "ended" },
+};
+
+/** @type {View} */
+export const jobs = {
+  id: "jobs",
+  title: "Jobs",
+  filter: "Filter: name, user, node, state",
+  open(root, signal, id) {
+    if (id) return openJob(root, signal, id);
+    const list = follow(
+      signal,
+      (state) => [state.mesh.jobs_version, queryOf(state)],
+      /** @returns {Promise<JobPage>} */
+      (state, signal) => api("/v1/mesh/jobs", { query: queryOf(state), signal }),
+    );
+    watch(signal, (state) => {
+      const { value: page, error } = list;
+      const toolbar = h(
+        "div.toolbar",
+        {},
+        choice("state", STATES, chosen(state.params, "state", STATES)),
+        page && h("span.muted", {}, count(page.total, "job")),
+        h("div.toolbar.push", {}, pageButtons(page, state)),
+      );
+      const rows = page?.jobs.length
+        ? table(columns(state.now), page.jobs, (job) => job.id)
+        : h("p.empty", {}, page ? "No such job." : "Loading…");
+      render(root, toolbar, problem(error), missing(page?.silent), h("div.card", {}, rows));
+    });
+  },
+};
+
+/** @param {State} state */
+function queryOf({ params, filter }) {
+  const state = STATES[chosen(params, "state", STATES)].states;
+  return { state, text: filter.trim(), limit: PAGE_SIZE, page: params.get("page") ?? "" };
+}
+
+/**
+ * @param {JobPage | undefined} page
+ * @param {State} state
+ */
+function pageButtons(page, { params }) {
+  const button = (/** @type {string} */ title, /** @type {string} */ page) =>
+    h("button", { key: title, onclick: () => setParams({ page }) }, title);
+  return [
+    params.has("page") && button("First page", ""),
+    page?.next && button("Next page", page.next),
+  ];
+}
+
+/**
+ * @param {Job} job
+ * @param {number} now
+ */
+function timeOf({ submitted, started, ended, state }, now) {
+  if (ended) return `${between(ended, now)} ago`;
+  const since = state === "waiting" ? submitted : started;
+  return since && `for ${between(since, now)}`;
+}
+
+/**
+ * @param {Job} job
+ * @param {number} now
+ */
+function detailOf(job, now) {
+  const left = job.ends_by && `at most ${between(now, job.ends_by)} more`;
+  const ran = job.started && job.ended && `ran ${between(job.started, job.ended)}`;
+  const text = [job.reason, ran || left].filter(Boolean).join("; ");
+  return [expectedStart(job, now), " ", h("span.muted", { title: text }, text)];
+}
+
+/**
+ * @param {number} now
+ * @returns {Column<Job>[]}
+ */
+function columns(now) {
+  const node = (/** @type {string} */ name) => h("a", { href: nodeAddress(name) }, name);
+  return [
+    [
+      "Job",
+      "",
+      (job) => h("a", { href: jobAddress(job.id), "data-item": true }, job.name || job.id),
+    ],
+    ["User", "", (job) => user(job.owner)],
+    ["State", "", (job) => statePill(job.state)],
+    ["GPUs", "optional", gpusWanted],
+    ["Node", "optional", (job) => job.node_name && node(job.node_name)],
+    ["Time", "number", (job) => timeOf(job, now)],
+    ["Details", "optional wide", (job) => detailOf(job, now)],
+  ];
+}

@@ -1,0 +1,117 @@
+// The live log of a job.
+
+/** @import { Job } from "./types.js" */
+import { ApiError, jobPath, request, toApiError } from "./api.js";
+import { h } from "./dom.js";
+import { card, problem } from "./parts.js";
+import { RETRY, address, notify, pause, setParams, whileVisible } from "./store.js";
+
+/** Lines of each output with which the log starts. */
+const TAIL = 2000;
+
+/**
+ * @typedef {import("./terminal.js").Screen} Screen
+ * @typedef {{ screen?: Screen, error?: ApiError, hasEnded?: boolean }} Log
+ */
+
+/**
+ * The job, or the chosen task of an array or of a job over several nodes.
+ * @param {Job} job
+ */
+export function taskOf(job) {
+  if (!job.array && !job.gang) return job.id;
+  const first = /^\d+/.exec(job.array?.spec ?? "")?.[0] ?? "0";
+  return `${job.id}.${address().params.get("task") ?? first}`;
+}
+
+/**
+ * Returns the function that draws the card.
+ * @param {AbortSignal} signal
+ */
+export function logCard(signal) {
+  let open = { task: "", log: /** @type {Log} */ ({}), stop: new AbortController() };
+  return (/** @type {Job} */ job) => {
+    const task = taskOf(job);
+    const mayHaveOutput = job.started !== null || job.state !== "waiting" || job.attempt > 1;
+    if (task !== open.task && mayHaveOutput) {
+      open.stop.abort();
+      open = { task, log: {}, stop: new AbortController() };
+      void followLog(task, open.log, AbortSignal.any([signal, open.stop.signal]));
+    }
+    const { screen, error, hasEnded } = open.log;
+    const isLive = job.state === "running" && !hasEnded && !error;
+    const aside = [
+      isLive && h("span.pill.good", {}, "live"),
+      task !== job.id && taskField(job, task),
+    ];
+    const none = h(
+      "p.empty",
+      {},
+      mayHaveOutput ? "Loading…" : "The log begins when the job starts.",
+    );
+    return card("Log", aside, problem(error), screen?.element ?? none);
+  };
+}
+
+/**
+ * @param {Job} job
+ * @param {string} task
+ */
+function taskField(job, task) {
+  const onchange = (/** @type {{ target: HTMLInputElement }} */ { target }) => {
+    if (target.validity.valid) setParams({ task: target.value });
+  };
+  const max = job.gang && job.gang.nodes - 1;
+  const field = h("input", { type: "number", min: 0, max, value: task.split(".").pop(), onchange });
+  return h("label.toolbar.push.muted", {}, job.gang ? "Node rank" : "Element", field);
+}
+
+/**
+ * Reads the log to its end. After a lost connection or a hidden tab, it continues where it was.
+ * @param {string} task
+ * @param {Log} log
+ * @param {AbortSignal} signal
+ */
+async function followLog(task, log, signal) {
+  // The board does not need the terminal, so it is loaded only here.
+  const screen = new (await import("./terminal.js")).Screen();
+  screen.element.ariaLabel = "Output of the job";
+  screen.element.role = "region";
+  log.screen = screen;
+  notify();
+  /** @type {Record<string, number>} */
+  let query = { tail: TAIL };
+  while (!signal.aborted && !log.hasEnded) {
+    const visible = await whileVisible(signal);
+    try {
+      const response = await request(jobPath(task, "log"), { query, signal: visible });
+      for await (const piece of jsonLines(response)) {
+        if (piece.error) throw new ApiError(piece.error);
+        if (log.error) {
+          log.error = undefined;
+          notify();
+        }
+        if (piece.base64)
+          await screen.write(Uint8Array.from(atob(piece.base64), (it) => it.charCodeAt(0)));
+        if (piece.note) await screen.note(piece.note);
+        query = piece.next ?? query;
+        log.hasEnded = piece.ended;
+      }
+    } catch (error) {
+      if (!visible.aborted) log.error = toApiError(error);
+    }
+    notify();
+    await pause(RETRY);
+  }
+}
+
+/** @param {Response} response */
+async function* jsonLines({ body }) {
+  const reader = body?.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let read = await reader?.read(); read && !read.done; read = await reader?.read()) {
+    const lines = (rest + read.value).split("\n");
+    rest = lines.pop() ?? "";
+    yield* lines.map((line) => JSON.parse(line));
+  }
+}

@@ -54,7 +54,8 @@ function route() {
  */
 function showConnection(error, age) {
   document.body.classList.toggle("disconnected", error !== undefined);
-  const old = age !== undefined && h("span", { "aria-hidden": "true" }, `shown: ${duration(age)} ago`);
+  const old =
+    age !== undefined && h("span", { "aria-hidden": "true" }, `shown: ${duration(age)} ago`);
   const hints = error?.hints.map((hint) => h("span", {}, hint));
   render(byId("banner"), error && [h("strong", {}, error.message), hints, old]);
 }
@@ -80,7 +81,7 @@ function moveFocus(step) {
 const KEYS = {
   "/": () => filter.focus(),
   "?": () => help.showModal(),
-  Escape: () => setParams({ q: "" }),
+  Escape: () => setParams({ q: "", page: "" }),
   c: () => document.getElementById("cancel")?.click(),
   j: () => moveFocus(1),
   k: () => moveFocus(-1),
@@ -121,7 +122,7 @@ await extension.default?.(page);
 addEventListener("hashchange", route);
 addEventListener("keydown", onKey);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", notify);
-filter.addEventListener("input", () => setParams({ q: filter.value }));
+filter.addEventListener("input", () => setParams({ q: filter.value, page: "" }));
 byId("theme").addEventListener("click", switchTheme);
 byId("keys").addEventListener("click", () => help.showModal());
 byId("help-close").addEventListener("click", () => help.close());

@@ -1,0 +1,145 @@
+// Small parts that several views show.
+
+/** @import { Job, MeshNode, SilentNode } from "./types.js" */
+/** @import { ApiError } from "./api.js" */
+/** @import { Child } from "./dom.js" */
+import { h } from "./dom.js";
+import { count, duration, shortModel, userClass } from "./format.js";
+import { setParams } from "./store.js";
+
+/** Most nodes that a notice names. */
+const NAMED_MAX = 3;
+
+/** @type {Record<string, string>} The colours of the states of jobs and nodes. */
+const TONES = {
+  "disk full": "warn",
+  down: "bad",
+  draining: "warn",
+  failed: "bad",
+  lost: "bad",
+  rejected: "bad",
+  running: "accent",
+  serving: "good",
+  starting: "accent",
+  succeeded: "good",
+  waiting: "warn",
+};
+
+/** @param {string} id */
+export const jobAddress = (id) => `#/jobs/${encodeURIComponent(id)}`;
+
+/** @param {string} idOrName */
+export const nodeAddress = (idOrName) => `#/nodes/${encodeURIComponent(idOrName)}`;
+
+/** @param {string} state */
+export const statePill = (state) => h("span.pill", { class: TONES[state] }, state);
+
+/** @param {string} name */
+export const user = (name) => h("span.user", { class: userClass(name) }, name);
+
+/** @param {Job} job */
+export const isActive = (job) => ["waiting", "starting", "running"].includes(job.state);
+
+/** @param {Job} job */
+export function gpusWanted(job) {
+  const gpus = count(job.gpus.length || job.gpus_needed, "GPU");
+  return job.gang ? `${job.gang.nodes} × ${gpus}` : gpus;
+}
+
+/** @param {MeshNode} node Its GPUs by model: `8 × H100`. */
+export function models(node) {
+  const names = node.gpus.map((gpu) => shortModel(gpu.model));
+  const counted = (/** @type {string} */ name) => names.filter((it) => it === name).length;
+  return [...new Set(names)].map((name) => `${counted(name)} × ${name}`).join(", ");
+}
+
+/** @param {MeshNode} node Why its values are old, if they are. */
+export function silence(node) {
+  if (!node.is_silent) return false;
+  const age = node.age_secs === null ? "" : ` for ${duration(node.age_secs)}`;
+  return h("span.pill.warn", {}, `no answer${age}`);
+}
+
+/** @param {ApiError | undefined} error */
+export function problem(error) {
+  return error && h("p.notice", { role: "status" }, [error.message, ...error.hints].join("; "));
+}
+
+/** @param {SilentNode[]} silent The nodes whose part of an answer is old or missing. */
+export function missing(silent = []) {
+  const told = silent.slice(0, NAMED_MAX).map(({ name, why, age_secs: age }) => {
+    return `${name} ${why} (${age === null ? "its part is missing" : `as of ${duration(age)} ago`})`;
+  });
+  if (silent.length > NAMED_MAX) told.push(`and ${count(silent.length - NAMED_MAX, "more node")}`);
+  return told.length > 0 && h("p.notice", {}, told.join("; "));
+}
+
+/**
+ * The chosen value of a parameter of the address: one of `options`, or else `fallback`.
+ * @param {URLSearchParams} params
+ * @param {string} name
+ * @param {object} options
+ * @param {string} fallback
+ */
+export function chosen(params, name, options, fallback = Object.keys(options)[0]) {
+  const value = params.get(name) ?? "";
+  return Object.hasOwn(options, value) ? value : fallback;
+}
+
+/**
+ * Buttons that set a parameter of the address.
+ * @param {string} name
+ * @param {Record<string, { title: string }>} options
+ * @param {string} value
+ */
+export function choice(name, options, value) {
+  const buttons = Object.entries(options).map(([option, { title }]) => {
+    const onclick = () => setParams({ [name]: option, page: "" });
+    return h("button", { "aria-pressed": String(option === value), onclick }, title);
+  });
+  return h("div.choice", { role: "group", "aria-label": name }, buttons);
+}
+
+/**
+ * A column of a table: its title, its classes, and the content of its cell in a row.
+ * @template T
+ * @typedef {[string, string, (row: T) => Child]} Column
+ */
+
+/**
+ * @template T
+ * @param {Column<T>[]} columns
+ * @param {T[]} rows
+ * @param {(row: T) => string} keyOf
+ * @param {T} [total]
+ */
+export function table(columns, rows, keyOf, total) {
+  const head = columns.map(([title, kind]) => h("th", { class: kind, scope: "col" }, title));
+  const line = (/** @type {T} */ row) => {
+    const cells = columns.map(([, kind, cell]) => h("td", { class: kind }, cell(row)));
+    return h("tr", { key: keyOf(row) }, cells);
+  };
+  const foot = total && h("tfoot", {}, line(total));
+  const parts = [h("thead", {}, h("tr", {}, head)), h("tbody", {}, rows.map(line)), foot];
+  return h("div.table", {}, h("table", {}, parts));
+}
+
+/** @param {[string, Child][]} pairs Names and values. Those without a value are left out. */
+export function facts(pairs) {
+  const known = pairs.filter(([, value]) => value || value === 0);
+  const pair = (/** @type {[string, Child]} */ [key, value]) => [
+    h("dt", { key }, key),
+    h("dd", { key }, value),
+  ];
+  return h("dl.facts", {}, known.map(pair));
+}
+
+/**
+ * @param {string} title
+ * @param {Child} aside What follows the title.
+ * @param {Child[]} content
+ */
+export function card(title, aside, ...content) {
+  const header = h("header", {}, h("h2", {}, title), aside);
+  return h("section.card", { key: title, "aria-label": title }, header, ...content);
+}

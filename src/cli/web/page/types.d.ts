@@ -103,7 +103,13 @@ export interface Tenure {
 }
 
 export interface History {
-  nodes: { id: string; name: string; curves: Curves[]; tenures: Tenure[]; tenures_omitted: number }[];
+  nodes: {
+    id: string;
+    name: string;
+    curves: Curves[];
+    tenures: Tenure[];
+    tenures_omitted: number;
+  }[];
   silent: SilentNode[];
 }
 
