@@ -1,0 +1,99 @@
+"""Takes pictures of each view of the page, wide and narrow, light and dark, and of `gpuvine top`."""
+
+import itertools
+import shlex
+from pathlib import Path
+
+from lab import PATIENCE, Lab, open_browser
+from mesh import until
+from PIL import Image
+from playwright.sync_api import Browser
+from scene import open_scene
+
+ALL = Path("target/pictures")
+
+# The pictures that the docs show, and their names there.
+SHOWN = {"gpus-1280-light": "web", "job-1280-dark": "web-job", "top": "top"}
+
+# Name: address, and an element that is there when the view is complete.
+VIEWS = {
+    "gpus": ("gpus", ".queue li"),
+    "job": ("jobs/llama-sft", ".view:has(canvas):has(.screen span):has(.files button)"),
+    "jobs": ("jobs", "td"),
+    "timeline": ("timeline", ".tenure"),
+    "nodes": ("nodes", "td"),
+    "node": ("nodes/birch", "canvas"),
+    "usage": ("usage", ".hours"),
+}
+
+# The size of the terminal.
+COLUMNS, ROWS = 150, 46
+
+SHOW_TERMINAL = """async ([text, columns, rows]) => {
+  const screen = new (await import("/terminal.js")).Screen(columns, rows);
+  screen.element.style.cssText =
+    "width: max-content; height: auto; border-radius: 0; white-space: pre; font-size: 14px; line-height: 16px";
+  document.querySelector("main").replaceChildren(screen.element);
+  await screen.write(text);
+}"""
+
+
+def take_page(browser: Browser, link: str) -> None:
+    for width, theme in itertools.product((1280, 390), ("light", "dark")):
+        page = browser.new_page(viewport={"width": width, "height": 800}, device_scale_factor=1.5)
+        page.emulate_media(color_scheme="light" if theme == "light" else "dark")
+        page.goto(link)
+        page.locator(".summary").wait_for()
+        for name, (address, complete) in VIEWS.items():
+            page.goto(f"{link.split('#')[0]}#/{address}")
+            page.locator(complete).first.wait_for()
+            # The curves in the tiles come with a request of their own.
+            page.wait_for_timeout(700)
+            page.screenshot(path=ALL / f"{name}-{width}-{theme}.png", full_page=True)
+        page.close()
+
+
+def take_top(browser: Browser, link: str, lab: Lab) -> None:
+    tmux = ["tmux", "-u", "-f", "/dev/null", "-S", lab.root / "tmux"]
+    top = shlex.join([str(lab.program), "--dir", str(lab.root / "atlas"), "top"])
+    # In the foreground, the server is a process of the lab and ends with it.
+    lab.start([*tmux, "-D"], env={"LANG": "C.UTF-8"})
+    until("tmux listens", (lab.root / "tmux").exists, PATIENCE)
+    lab.start([*tmux, "new-session", "-d", "-x", COLUMNS, "-y", ROWS, f"{top}; cat"]).output()
+
+    def capture() -> str:
+        text: str = lab.start([*tmux, "capture-pane", "-e", "-N", "-p"]).output()
+        return text
+
+    until("top shows the queue", lambda: "pretrain-1b" in capture(), PATIENCE)
+    page = browser.new_page(viewport={"width": 1600, "height": 1000}, device_scale_factor=1.5)
+    page.goto(link)
+    page.locator(".summary").wait_for()
+    # The load of the GPUs comes later than the queue.
+    page.wait_for_timeout(3000)
+    page.evaluate(SHOW_TERMINAL, [capture().removesuffix("\n"), COLUMNS, ROWS])
+    page.locator(".screen span").first.wait_for()
+    page.locator(".screen").screenshot(path=ALL / "top.png")
+
+
+def publish(name: str) -> None:
+    """With 256 colours, a picture has a third of its size."""
+    picture = Image.open(ALL / f"{name}.png").convert("RGB")
+    small = picture.quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=2, dither=Image.Dither.NONE)
+    path = Path(__file__).with_name(f"{SHOWN[name]}.png")
+    small.save(path, optimize=True)
+    print(path)
+
+
+def main() -> None:
+    ALL.mkdir(parents=True, exist_ok=True)
+    with open_scene() as lab, open_browser() as browser:
+        link = lab.web("atlas")
+        take_page(browser, link)
+        take_top(browser, link, lab)
+    for name in SHOWN:
+        publish(name)
+
+
+if __name__ == "__main__":
+    main()
