@@ -45,9 +45,10 @@ JOBS = [
     (75, "eval-gsm8k", "ada", "-G 2 --node cedar -t 30m", FOREVER, (78, 35, 0.64)),
     (85, "embed-docs", "ben", "-G 1 --node cedar -t 1h", FOREVER, (64, 20, 0.3)),
     (100, "nerf", "emil", "-G 1 --node ember -t 1h", FOREVER, (92, 18, 0.8)),
-    (105, "mixtral-lora", "ben", "-G h100:4 -t 8h", FOREVER, (0, 0, 0)),
+    (105, "mixtral-lora", "ben", "-G a100:4 -t 8h", FOREVER, (0, 0, 0)),
     (110, "ablation-3", "chen", "-G a100:2 -t 45m", FOREVER, (0, 0, 0)),
     (115, "pretrain-1b", "dara", "-G h100:8 -t 24h", FOREVER, (0, 0, 0)),
+    (118, "lr-sweep", "emil", "-G 1 --begin +2h -t 1h", FOREVER, (0, 0, 0)),
     (120, "llama-eval", "ada", "-G 2 --after llama-sft", FOREVER, (0, 0, 0)),
 ]
 
@@ -115,7 +116,7 @@ def open_scene() -> Iterator[Lab]:
                 time.sleep(max(0, start + at - time.monotonic()))
                 home = next(node for node, about in NODES.items() if about[0] == user)
                 submit = [lab.program, "--dir", lab.root / home, "submit", "-J", name]
-                command = [*options.split(), "--", "python3", "train.py", seconds]
+                command = [*options.split(), "--", "python3", "train.py", f"--seconds={seconds}"]
                 lab.start([*submit, *command], project).output()
             time.sleep(max(0, start + LENGTH - time.monotonic()))
             yield lab

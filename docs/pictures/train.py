@@ -10,7 +10,7 @@ STEPS = 12
 Path("checkpoints").mkdir()
 Path("config.yaml").write_text("model: llama-3-8b\nlearning_rate: 2.0e-5\n")
 print("\x1b[36mINFO\x1b[0m loaded 8.03B parameters, bf16, 52,002 examples", flush=True)
-end = time.monotonic() + float(sys.argv[1])
+end = time.monotonic() + float(sys.argv[1].removeprefix("--seconds="))
 for step in range(1_000_000):
     epoch, done = step // STEPS + 1, step % STEPS + 1
     loss = 0.6 + 1.9 * math.exp(-step / 70)

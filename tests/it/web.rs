@@ -36,7 +36,8 @@ impl Answer {
 impl Web {
     async fn start(node: &Node) -> Self {
         let mut command = node.gpuvine(&["web"]);
-        let mut process = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        command.stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut process = command.kill_on_drop(true).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let link = tokio::time::timeout(PATIENCE, lines.next_line()).await.unwrap();
         let link = link.unwrap().expect("it prints a link");
@@ -83,8 +84,8 @@ async fn all_but_the_files_of_the_page_need_the_key_of_this_start() {
     let job = submit(alpha, "sleep 600").await;
     let (web, other) = (Web::start(alpha).await, Web::start(alpha).await);
     let cookie = format!("Cookie: key={}", web.key);
-    let requests =
-        ["log", "files", "file?path=x", "ports"].map(|it| format!("GET /web/jobs/{job}/{it}"));
+    let requests = ["command", "log", "files", "file?path=x", "ports"]
+        .map(|it| format!("GET /web/jobs/{job}/{it}"));
     let more = [
         format!("GET /v1/mesh?key={}", web.key),
         format!("POST /web/jobs/{job}/cancel"),

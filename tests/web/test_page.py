@@ -5,6 +5,8 @@ import re
 import socket
 import sys
 
+from lab import PATIENCE
+from mesh import until
 from playwright.sync_api import expect
 
 # Prints a line for each of the files `one` and `two` in a folder, when it appears.
@@ -39,6 +41,7 @@ def test_a_job_is_followed_and_cancelled_although_the_controller_dies(lab, page)
     page.locator(".tile", has_text="train").click()
     lines = page.locator(".screen > div > div")
     expect(lines).to_have_text(["green", "100%"])
+    expect(page.locator(".command")).to_contain_text(f"sleep 600\n' {lab.root}")
     expect(lines.first.locator("span")).to_have_css("color", "rgb(69, 214, 148)")
     (lab.root / "one").touch()
     expect(lines).to_have_text(["green", "100%", "step one"])
@@ -205,3 +208,38 @@ def test_an_error_of_one_route_is_shown_and_the_rest_works(shared, page):
     page.unroute(broken)
     expect(page.locator(".notice")).to_have_count(0)
     shared.on("desk", "cancel", "--now", job).output()
+
+
+def test_the_log_of_an_array_is_that_of_the_chosen_element(shared, page):
+    job = shared.submit("desk", "sweep", "--array 3-4", "sh", "-c", "echo is $SLURM_ARRAY_TASK_ID")
+    open_job(page, shared.web("desk"), job)
+    expect(page.locator(".screen")).to_have_text("is 3")
+    page.get_by_label("Element").fill("4")
+    page.keyboard.press("Enter")
+    expect(page.locator(".screen")).to_have_text("is 4")
+    expect(page.locator(".notice")).to_have_count(0)
+
+
+def test_a_hidden_tab_closes_its_requests_and_continues_its_log_later(shared, page):
+    job = shared.submit("desk", "hidden", "", "sh", "-c", STEPS, shared.root)
+    open_job(page, shared.web("desk"), job)
+    lines = page.locator(".screen > div > div")
+    expect(lines).to_have_text(["green", "100%"])
+    # A browser without a window has no hidden tabs.
+    hide = """(value) => {
+      Object.defineProperty(document, "hidden", { value, configurable: true });
+      document.dispatchEvent(new Event("visibilitychange"));
+    }"""
+    with page.expect_event("requestfailed", lambda request: "/log" in request.url):
+        page.evaluate(hide, True)
+    requests = []
+    page.on("request", requests.append)
+    (shared.root / "one").touch()
+    (shared.root / "two").touch()
+    until("it has printed", lambda: "two" in shared.on("desk", "logs", job).output(), PATIENCE)
+    shared.on("desk", "cancel", "--now", job).output()
+    shared.on("desk", "wait", job).wait()
+    assert (lines.count(), requests) == (2, [])
+    page.evaluate(hide, False)
+    expect(lines).to_have_text(["green", "100%", "step one", "step two"])
+    expect(page.locator("h1 + .pill")).to_have_text("cancelled")

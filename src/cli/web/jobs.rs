@@ -10,7 +10,7 @@ use axum::{Json, Router};
 
 use super::answer::Refusal;
 use super::worker::Worker;
-use crate::api::JobView;
+use crate::api::{CommandLine, JobView};
 use crate::cli::cancel;
 
 pub(super) fn routes(worker: Worker) -> Router {
@@ -20,6 +20,7 @@ pub(super) fn routes(worker: Worker) -> Router {
         .with_state(ports::Forwards::new(worker.clone()));
     Router::new()
         .route("/web/jobs/{job}/cancel", post(cancel))
+        .route("/web/jobs/{job}/command", get(command))
         .route("/web/jobs/{job}/file", get(files::read))
         .route("/web/jobs/{job}/files", get(files::list))
         .route("/web/jobs/{job}/log", get(log::follow))
@@ -32,4 +33,12 @@ async fn cancel(
     Path(job): Path<String>,
 ) -> Result<Json<JobView>, Refusal> {
     worker.ask(|client| async move { Ok(Json(cancel::cancel(&client, &job, false).await?)) }).await
+}
+
+/// Only the home of a job has its whole command line.
+async fn command(
+    State(worker): State<Worker>,
+    Path(job): Path<String>,
+) -> Result<Json<Option<CommandLine>>, Refusal> {
+    worker.ask(|client| async move { Ok(Json(client.find(&job).await?.1.command_line)) }).await
 }

@@ -106,9 +106,15 @@ function tally(shares) {
 /**
  * @param {Child} value
  * @param {Child} label
+ * @param {string} [href]
  */
-function figure(value, label) {
-  return h("div.figure", {}, h("b", {}, value), h("span.muted.small", {}, label));
+function figure(value, label, href) {
+  return h(
+    href ? "a.figure" : "div.figure",
+    { href },
+    h("b", {}, value),
+    h("span.muted.small", {}, label),
+  );
 }
 
 /** @param {State} state */
@@ -119,7 +125,8 @@ function summary(state) {
   const live = members(mesh).flatMap((node) => (node.is_silent ? [] : node.gpus));
   const loads = live.flatMap((gpu) => gpu.utilization ?? []);
   const watts = sum(live.map((gpu) => gpu.power_watts ?? 0));
-  const power = watts < 1000 ? `${watts} W` : `${(watts / 1000).toFixed(1)} kW`;
+  const power =
+    watts < 1000 ? `${watts} W` : `${(watts / 1000).toFixed(watts < 100_000 ? 1 : 0)} kW`;
   const byModel = tally(free.map((gpu) => [shortModel(gpu.model), 1]));
   const named = byModel.slice(0, NAMED_MAX).map(([model, gpus]) => `${gpus} × ${model}`);
   const headline = h(
@@ -132,8 +139,8 @@ function summary(state) {
     "div.figures",
     {},
     headline,
-    figure(number(mesh.jobs_running), "running"),
-    figure(number(mesh.jobs_waiting), "waiting"),
+    figure(number(mesh.jobs_running), "running", "#/jobs?state=running"),
+    figure(number(mesh.jobs_waiting), "waiting", "#/jobs?state=waiting"),
     figure(loads.length ? measure(sum(loads) / loads.length, "%") : UNKNOWN, "utilization"),
     watts > 0 && figure(power, "power"),
   );

@@ -13,10 +13,13 @@ const HEIGHT = 120;
 /** Colours that are readable on the light and on the dark background. */
 const COLOURS = "#7c6cf0 #e8862e #22a6c3 #e0559c #3aa872 #b39b1c #4c86f0 #a8785a".split(" ");
 
+/** @type {Measure["top"]} */
+const nextHundred = (_gpu, most) => 100 * Math.max(1, Math.ceil(most / 100));
+
 /**
- * `top` is the least end of the axis.
+ * `top` is the end of the axis, for the largest value.
  * @typedef {{ title: string, unit: string, of: (gpu: Curves) => (number | null)[],
- *   top: (gpu: Curves) => number }} Measure
+ *   top: (gpu: Curves, most: number) => number }} Measure
  * @typedef {Curves & { label: string }} Line
  * @type {Measure[]}
  */
@@ -26,10 +29,10 @@ const MEASURES = [
     title: "Memory",
     unit: " GiB",
     of: (gpu) => gpu.memory_used_bytes.map((bytes) => bytes && bytes / GIB),
-    top: (gpu) => Math.round(gpu.memory_bytes / GIB),
+    top: (gpu) => Math.ceil(gpu.memory_bytes / GIB),
   },
-  { title: "Power", unit: " W", of: (gpu) => gpu.power_watts, top: () => 100 },
-  { title: "Temperature", unit: " °C", of: (gpu) => gpu.temperature, top: () => 100 },
+  { title: "Power", unit: " W", of: (gpu) => gpu.power_watts, top: nextHundred },
+  { title: "Temperature", unit: " °C", of: (gpu) => gpu.temperature, top: nextHundred },
 ];
 
 /**
@@ -163,7 +166,7 @@ class Chart {
     const axis = { stroke: faint(0.65), font, ticks: { show: false }, gap: 4 };
     const series = this.#lines.map((_, at) => {
       const stroke = COLOURS[at % COLOURS.length];
-      const fill = this.#lines.length === 1 ? `${stroke}26` : undefined;
+      const fill = at === 0 ? `${stroke}22` : undefined;
       return {
         stroke,
         fill,
@@ -172,10 +175,7 @@ class Chart {
       };
     });
     const top = (/** @type {number} */ most) =>
-      Math.max(
-        most > 100 && this.#measure.unit === " W" ? Math.ceil(most / 100) * 100 : most,
-        ...this.#lines.map(this.#measure.top),
-      );
+      Math.max(...this.#lines.map((line) => this.#measure.top(line, most)));
     const show = (/** @type {uPlot} */ plot) => this.#showValue(plot);
     return {
       ...this.#size(),

@@ -4,7 +4,7 @@
 /** @import { Child } from "./dom.js" */
 import { api, jobPath, request, toApiError } from "./api.js";
 import { element, h, render, save } from "./dom.js";
-import { size } from "./format.js";
+import { quoted, size } from "./format.js";
 import { taskOf } from "./log.js";
 import { card, isActive, problem } from "./parts.js";
 import { follow, setParams } from "./store.js";
@@ -84,11 +84,6 @@ export function filesCard(signal) {
 function row(name, aside, onclick) {
   const label = h(onclick ? "button.plain.clip" : "span.clip", { onclick, title: name }, name);
   return h("li", { key: name }, label, h("span.muted.small", {}, aside));
-}
-
-/** @param {string} word Quotes it for a shell, because the job has chosen it. */
-function quoted(word) {
-  return /^[\w./:-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 }
 
 /**

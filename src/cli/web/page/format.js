@@ -109,3 +109,8 @@ export function matches(filter, texts) {
     .split(/\s+/)
     .every((word) => all.includes(word));
 }
+
+/** @param {string} word Is quoted if a shell would interpret it. */
+export function quoted(word) {
+  return /^[\w./:=,+-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+}

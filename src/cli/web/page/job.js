@@ -6,7 +6,7 @@ import { api, jobPath, toApiError } from "./api.js";
 import { followCurves } from "./curves.js";
 import { element, h, render } from "./dom.js";
 import { filesCard } from "./files.js";
-import { between, clock, duration, shortModel } from "./format.js";
+import { between, clock, duration, quoted, shortModel } from "./format.js";
 import { logCard } from "./log.js";
 import {
   card,
@@ -42,7 +42,7 @@ export function openJob(root, signal, name) {
     if (!job) return render(root, problem(error) ?? h("p.empty", {}, "Loading…"));
     id = job.id;
     document.title = `${job.name} · ${job.state} · gpuvine`;
-    draw ??= panels(id, signal);
+    draw ??= panels(job, signal);
     const [heading, ...rest] = draw(job, now);
     render(root, heading, problem(error), ...rest);
   });
@@ -50,19 +50,24 @@ export function openJob(root, signal, name) {
 
 /**
  * Returns the function that draws the job.
- * @param {string} id
+ * @param {Job} latest
  * @param {AbortSignal} signal
  */
-function panels(id, signal) {
+function panels(latest, signal) {
   const dialog = /** @type {HTMLDialogElement} */ (element("dialog"));
   dialog.ariaLabel = "Cancel the job";
-  /** @type {Job} */
-  let latest;
   const curves = followCurves(signal, ({ now }) => {
-    return latest?.started
-      ? { query: { job: id }, version: latest.ended ?? Math.floor(now / 5000) }
+    return latest.started
+      ? { query: { job: latest.id }, version: latest.ended ?? Math.floor(now / 5000) }
       : undefined;
   });
+  // Without the whole command line, the page shows its beginning.
+  const line = follow(
+    signal,
+    () => [],
+    /** @returns {Promise<{ words: string[] } | null>} */ async (_, signal) =>
+      latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
+  );
   const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
   return (/** @type {Job} */ job, /** @type {number} */ now) => {
     latest = job;
@@ -82,8 +87,12 @@ function panels(id, signal) {
       {},
       `You may not read the log and the files of ${job.owner}'s job.`,
     );
-    const about = card("Details", false, h("div.padded", {}, details(job, now)));
-    const main = h("div.stack", {}, job.may_access ? log(job) : hidden);
+    const about = card(
+      "Details",
+      false,
+      h("div.padded", {}, details(job, line.value?.words ?? [], now)),
+    );
+    const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
     const side = h("div.stack", {}, about, job.may_access && [files(job), ports(job)]);
     const reason = job.reason && h("p.lead", { key: "reason" }, job.reason);
     return [heading, reason, curves(), h("div.columns", { key: "columns" }, main, side), dialog];
@@ -92,9 +101,10 @@ function panels(id, signal) {
 
 /**
  * @param {Job} job
+ * @param {string[]} words Its options, `--` and its command.
  * @param {number} now
  */
-function details(job, now) {
+function details(job, words, now) {
   const at = (/** @type {string | null} */ time) => time && clock(time, now);
   const ahead = (/** @type {string | null} */ time) =>
     time && `${at(time)}, in ${between(now, time)}`;
@@ -104,8 +114,11 @@ function details(job, now) {
     rank > 0 && ", ",
     h("a.link", { href: nodeAddress(name) }, name),
   ]);
-  const words = job.command_line?.words ?? [];
-  const command = words.slice(words.indexOf("--") + 1).join(" ") || job.command;
+  const command =
+    words
+      .slice(words.indexOf("--") + 1)
+      .map(quoted)
+      .join(" ") || job.command;
   const { array } = job;
   const elements =
     array &&
@@ -116,7 +129,7 @@ function details(job, now) {
     ["Id", h("code", {}, job.id)],
     ["Command", command && h("code.command", {}, command)],
     ["Node", links.length > 0 && links],
-    ["GPUs", gpusOf(job)],
+    ["GPUs", job.gang ? gpusWanted(job) : gpusOf(job)],
     ["Elements", elements],
     ["In the queue", job.position && `place ${job.position}`],
     ["Submitted", job.submitted && `${at(job.submitted)} on ${job.home}`],

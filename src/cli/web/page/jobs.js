@@ -4,7 +4,7 @@
 /** @import { Column } from "./parts.js" */
 import { api } from "./api.js";
 import { h, render } from "./dom.js";
-import { between, count } from "./format.js";
+import { between, count, measure, userClass } from "./format.js";
 import { openJob } from "./job.js";
 import { choice, chosen, gpusWanted, jobAddress, missing, nodeAddress } from "./parts.js";
 import { problem, statePill, table, user } from "./parts.js";
@@ -44,7 +44,7 @@ export const jobs = {
         h("div.toolbar.push", {}, pageButtons(page, state)),
       );
       const rows = page?.jobs.length
-        ? table(columns(state.now), page.jobs, (job) => job.id)
+        ? table(columns(state), page.jobs, (job) => job.id)
         : h("p.empty", {}, page ? "No such job." : "Loading…");
       render(root, toolbar, problem(error), missing(page?.silent), h("div.card", {}, rows));
     });
@@ -91,11 +91,32 @@ function detailOf(job, now) {
   return [expectedStart(job, now), " ", h("span.muted", { title: text }, text)];
 }
 
+/** @param {State} state The utilization of each job's GPUs. An array has those of its elements. */
+function loadsByJob({ mesh }) {
+  /** @type {Map<string, number[]>} */
+  const loads = new Map();
+  for (const { jobs, utilization } of mesh.nodes.flatMap((it) => (it.is_silent ? [] : it.gpus))) {
+    if (utilization === null) continue;
+    for (const [id] of jobs.map((job) => job.id.split("."))) {
+      loads.set(id, [...(loads.get(id) ?? []), utilization]);
+    }
+  }
+  return loads;
+}
+
 /**
- * @param {number} now
+ * @param {State} state
  * @returns {Column<Job>[]}
  */
-function columns(now) {
+function columns(state) {
+  const [{ now }, loads] = [state, loadsByJob(state)];
+  const load = (/** @type {Job} */ job) => {
+    const all = loads.get(job.id);
+    if (!all) return false;
+    const mean = all.reduce((sum, it) => sum + it) / all.length;
+    const bar = h("span.bar", { vars: { share: mean / 100 } });
+    return h("span.load", { class: userClass(job.owner) }, bar, measure(mean, "%"));
+  };
   const node = (/** @type {string} */ name) => h("a", { href: nodeAddress(name) }, name);
   return [
     [
@@ -106,6 +127,7 @@ function columns(now) {
     ["User", "", (job) => user(job.owner)],
     ["State", "", (job) => statePill(job.state)],
     ["GPUs", "optional", gpusWanted],
+    ["Utilization", "optional", load],
     ["Node", "optional", (job) => job.node_name && node(job.node_name)],
     ["Time", "number", (job) => timeOf(job, now)],
     ["Details", "optional wide", (job) => detailOf(job, now)],

@@ -7,6 +7,7 @@ import { count, gib, matches } from "./format.js";
 import { labelsOf, openNode, roles } from "./node.js";
 import { models, nodeAddress, silence, statePill, table } from "./parts.js";
 import { watch } from "./store.js";
+import { cells } from "./tiles.js";
 
 /** @param {MeshNode} node */
 function free({ gpus }) {
@@ -15,11 +16,16 @@ function free({ gpus }) {
   );
 }
 
-/** @type {Column<MeshNode>[]} */
-const COLUMNS = [
+/** @type {(now: number) => Column<MeshNode>[]} */
+const columns = (now) => [
   ["Node", "", (node) => h("a", { href: nodeAddress(node.id), "data-item": true }, node.name)],
   ["State", "pills", (node) => [statePill(node.state), silence(node), roles(node)]],
   ["Free", "number", free],
+  [
+    "Load",
+    "optional",
+    (node) => h("div", { class: node.is_silent && "silent" }, cells(node, node.gpus, now)),
+  ],
   ["GPUs", "optional", models],
   ["CPUs", "optional number", (node) => node.cpus],
   ["Memory", "optional number", (node) => `${gib(node.memory_bytes)} GiB`],
@@ -38,14 +44,14 @@ export const nodes = {
   filter: "Filter: name, state, model, label",
   open(root, signal, name) {
     if (name) return openNode(root, signal, name);
-    watch(signal, ({ mesh, filter }) => {
+    watch(signal, ({ mesh, filter, now }) => {
       const shown = mesh.nodes.filter((node) =>
         matches(filter, [node.name, node.state, models(node), labelsOf(node)]),
       );
       const silent = shown.filter((node) => node.is_silent).length;
       const told = count(shown.length, "node") + (silent ? `, ${silent} without an answer` : "");
       const list = shown.length
-        ? table(COLUMNS, shown, (node) => node.id)
+        ? table(columns(now), shown, (node) => node.id)
         : h("p.empty", {}, "No node matches the filter.");
       render(root, h("p.muted", {}, told), h("div.card", {}, list));
     });

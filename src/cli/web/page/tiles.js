@@ -6,7 +6,7 @@ import { UNKNOWN, between, gib, measure, shortModel, userClass } from "./format.
 import { jobAddress, models, nodeAddress, silence, statePill } from "./parts.js";
 
 /** Seconds and points of the curve in a tile. */
-export const SPARK = { seconds: 600, points: 40 };
+export const SPARK = { seconds: 600, points: 120 };
 
 /** From this temperature on, in degrees Celsius, most GPUs slow down. */
 const HOT = 85;
@@ -152,10 +152,10 @@ export function tiledNode(node, gpus, curves, { now }) {
 /**
  * @param {MeshNode} node
  * @param {Gpu[]} gpus
- * @param {State} state
+ * @param {number} now
  */
-export function compactNode(node, gpus, { now }) {
-  const cells = gpus.map((gpu) => {
+export function cells(node, gpus, now) {
+  const all = gpus.map((gpu) => {
     const vars = { share: (gpu.utilization ?? 0) / 100 };
     // Thousands of tooltips would take longer than the rest of the picture.
     const onpointerenter = (/** @type {{ target: HTMLElement }} */ { target }) => {
@@ -163,6 +163,15 @@ export function compactNode(node, gpus, { now }) {
     };
     return h("a.cell", { ...common(node, gpu), vars, onpointerenter, tabindex: -1 });
   });
+  return h("div.cells", { "aria-hidden": "true" }, all);
+}
+
+/**
+ * @param {MeshNode} node
+ * @param {Gpu[]} gpus
+ * @param {State} state
+ */
+export function compactNode(node, gpus, { now }) {
   const free = gpus.filter((gpu) => gpu.state === "free").length;
   const age = node.age_secs === null ? "no answer" : `${between(0, node.age_secs * 1000)} old`;
   const aside = node.is_silent ? h("span.old", {}, age) : free > 0 && h("span.good", {}, free);
@@ -172,6 +181,6 @@ export function compactNode(node, gpus, { now }) {
     "div.small-node",
     { key: node.id, class: node.is_silent && "silent" },
     h("a", link, h("span.clip", {}, node.name), aside),
-    h("div.cells", { "aria-hidden": "true" }, cells),
+    cells(node, gpus, now),
   );
 }

@@ -52,7 +52,6 @@ export interface Job {
   gpus: string[];
   attempt: number;
   command?: string;
-  command_line?: { words: string[]; directory?: string };
   submitted: string | null;
   started: string | null;
   ends_by: string | null;

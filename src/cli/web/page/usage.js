@@ -84,7 +84,8 @@ export const usage = {
 const ratio = (part, whole) => (whole > 0 ? part / whole : null);
 
 /** @param {number} seconds */
-const hours = (seconds) => number(Number((seconds / 3600).toFixed(seconds < 36_000 ? 2 : 0)));
+const hours = (seconds) =>
+  seconds < 36_000 ? (seconds / 3600).toFixed(2) : number(Math.round(seconds / 3600));
 
 /**
  * @param {string} by
