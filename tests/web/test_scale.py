@@ -7,6 +7,8 @@ import json
 import random
 from urllib.parse import parse_qs, urlsplit
 
+from lab import PATIENCE
+from mesh import until
 from playwright.sync_api import expect
 
 NOW = "2026-12-01T12:00:00Z"
@@ -79,16 +81,19 @@ def test_a_large_mesh_is_shown_whole_and_its_jobs_are_listed_once(shared, page):
     page.route(lambda url: urlsplit(url).path == "/v1/mesh", answer_mesh)
     page.route(lambda url: urlsplit(url).path == "/v1/mesh/jobs", answer_jobs)
     page.add_init_script(OBSERVER)
+    tools = page.context.new_cdp_session(page)
+    tools.send("Performance.enable", {"timeDomain": "threadTicks"})
     page.goto(shared.web("desk"))
     expect(page.locator("h1")).to_have_text("105 of 2,400 GPUs free")
     expect(page.locator(".cell")).to_have_count(2400)
     expect(page.locator(".cell.free")).to_have_count(105)
     expect(page.get_by_role("region", name="Queue")).to_contain_text("7,680 more")
     assert limits == [20]
+    until("it is painted", lambda: page.evaluate("painted.length") > 1, PATIENCE)
     (_, first), *changes = page.evaluate("painted")
+    metrics = {it["name"]: it["value"] for it in tools.send("Performance.getMetrics")["metrics"]}
+    print(f"\n{metrics['TaskDuration'] * 1000:.0f} ms of CPU time for {len(pictures)} pictures")
     slowest = max(painted - arrived for arrived, painted in changes)
-    print(
-        f"\nfirst picture after {first:.0f} ms; a change at most {slowest:.0f} ms after its answer"
-    )
+    print(f"first picture after {first:.0f} ms; a change at most {slowest:.0f} ms after its answer")
     page.keyboard.type("/node-007")
     expect(page.locator(".tile")).to_have_count(8)

@@ -156,7 +156,8 @@ export function tiledNode(node, gpus, curves, { now }) {
  */
 export function cells(node, gpus, now) {
   const all = gpus.map((gpu) => {
-    const vars = { share: (gpu.utilization ?? 0) / 100 };
+    // With steps of a tenth, the browser restyles fewer cells.
+    const vars = { share: Math.ceil((gpu.utilization ?? 0) / 10) / 10 };
     // Thousands of tooltips would take longer than the rest of the picture.
     const onpointerenter = (/** @type {{ target: HTMLElement }} */ { target }) => {
       target.title = describe(node, gpu, now);
