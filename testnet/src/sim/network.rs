@@ -4,7 +4,7 @@
 //! When a link is cut, it keeps the data until the cut heals. After [`GIVE_UP`] it is reset, like
 //! TCP connections with the daemon's settings.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gpuvine::core::mesh::message::Message;
 use gpuvine::model::time::{Duration, Instant};
@@ -54,6 +54,15 @@ impl Link {
     }
 }
 
+/// The last hop of gossip to a machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hop {
+    pub(crate) from: usize,
+    pub(crate) to: usize,
+    /// The delay of all hops up to `to`.
+    pub(crate) delay: Duration,
+}
+
 /// The maximum latency of a message.
 const SLOWEST: Duration = Duration::from_secs(3);
 
@@ -72,6 +81,8 @@ pub(crate) struct Network {
     slow: BTreeMap<(usize, usize), u32>,
     /// At most one between two machines.
     links: BTreeMap<LinkId, Link>,
+    /// The links of each machine with their other ends, the oldest first.
+    peers: Vec<Vec<(LinkId, usize)>>,
     pub(crate) dialling: BTreeSet<(usize, usize)>,
 }
 
@@ -86,6 +97,7 @@ impl Network {
             silent: BTreeSet::new(),
             slow: BTreeMap::new(),
             links: BTreeMap::new(),
+            peers: Vec::new(),
             dialling: BTreeSet::new(),
         }
     }
@@ -132,8 +144,12 @@ impl Network {
 
     /// The link between two machines, even if neither knows about it.
     pub(crate) fn any_link(&self, a: usize, b: usize) -> Option<LinkId> {
-        let mut links = self.links.iter();
-        links.find(|(_, link)| link.ends == [a, b] || link.ends == [b, a]).map(|(id, _)| *id)
+        self.peers(a).iter().find(|(_, peer)| *peer == b).map(|(id, _)| *id)
+    }
+
+    /// The links of a machine with their other ends.
+    pub(crate) fn peers(&self, machine: usize) -> &[(LinkId, usize)] {
+        self.peers.get(machine).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn get(&mut self, id: LinkId) -> Option<&mut Link> {
@@ -142,26 +158,36 @@ impl Network {
 
     /// All links of a machine.
     pub(crate) fn of(&self, machine: usize) -> Vec<LinkId> {
-        let links = self.links.iter().filter(|(_, link)| link.ends.contains(&machine));
-        links.map(|(id, _)| *id).collect()
+        self.peers(machine).iter().map(|(id, _)| *id).collect()
     }
 
     /// All links that cannot deliver data, or only in one direction.
     pub(crate) fn blocked(&self) -> Vec<LinkId> {
-        let links =
-            self.links.iter().filter(|(_, Link { ends: [a, b], .. })| self.is_blocked(*a, *b));
-        links.map(|(id, _)| *id).collect()
+        self.links.keys().copied().filter(|id| self.is_link_blocked(*id)).collect()
+    }
+
+    /// Whether a link is open and cannot deliver data, or only in one direction.
+    pub(crate) fn is_link_blocked(&self, id: LinkId) -> bool {
+        self.links.get(&id).is_some_and(|Link { ends: [a, b], .. }| self.is_blocked(*a, *b))
     }
 
     /// Creates a connection. Neither end knows about it yet; the last does at `open`.
     pub(crate) fn connect(&mut self, id: LinkId, ends: [usize; 2], open: Instant) {
         let stalled = [Vec::new(), Vec::new()];
         self.links.insert(id, Link { ends, known: [false; 2], last: [open; 2], stalled });
+        let [a, b] = ends;
+        self.peers.resize_with(self.peers.len().max(a.max(b) + 1), Vec::new);
+        self.peers[a].push((id, b));
+        self.peers[b].push((id, a));
     }
 
     /// Closes and returns a link.
     pub(crate) fn reset(&mut self, id: LinkId) -> Option<Link> {
-        self.links.remove(&id)
+        let link = self.links.remove(&id)?;
+        for end in link.ends {
+            self.peers[end].retain(|(other, _)| *other != id);
+        }
+        Some(link)
     }
 
     /// Sends data and returns its arrival times: one, or none or two because of a fault. Returns
@@ -214,26 +240,21 @@ impl Network {
         freed
     }
 
-    /// All machines that gossip from `from` reaches now, with the delay of all hops.
-    pub(crate) fn reach(&mut self, from: usize) -> Vec<(usize, Duration)> {
-        let mut near: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for Link { ends: [a, b], .. } in self.links.values().filter(|it| it.known == [true; 2]) {
-            near.entry(*a).or_default().push(*b);
-            near.entry(*b).or_default().push(*a);
-        }
-        let mut reached = BTreeMap::from([(from, Duration::ZERO)]);
-        let mut edge = vec![from];
-        while let Some(at) = edge.pop() {
-            for &next in near.get(&at).into_iter().flatten() {
-                if !reached.contains_key(&next) && !self.is_cut(at, next) {
-                    let delay = reached[&at] + self.delay(at, next);
-                    reached.insert(next, delay);
-                    edge.insert(0, next);
+    /// All machines that gossip from `origin` reaches now, in their order.
+    pub(crate) fn reach(&mut self, origin: usize) -> Vec<Hop> {
+        let mut reached: Vec<Option<Hop>> = vec![None; self.peers.len()];
+        let mut edge = VecDeque::from([(origin, Duration::ZERO)]);
+        while let Some((from, so_far)) = edge.pop_front() {
+            for (id, to) in self.peers(from).to_vec() {
+                let is_new = to != origin && reached[to].is_none();
+                if is_new && self.links[&id].known == [true; 2] && !self.is_cut(from, to) {
+                    let delay = so_far + self.delay(from, to);
+                    reached[to] = Some(Hop { from, to, delay });
+                    edge.push_back((to, delay));
                 }
             }
         }
-        reached.remove(&from);
-        let loss = self.gossip_loss;
-        reached.into_iter().filter(|_| loss == 0.0 || !self.rng.random_bool(loss)).collect()
+        let (reached, loss) = (reached.into_iter().flatten(), self.gossip_loss);
+        reached.filter(|_| loss == 0.0 || !self.rng.random_bool(loss)).collect()
     }
 }

@@ -65,6 +65,8 @@ pub(crate) struct World {
     pub(crate) now: Instant,
     pub(crate) agenda: Agenda<Event>,
     pub(crate) machines: Vec<Machine>,
+    /// The machine of each node id. Copies of machines come after these.
+    originals: BTreeMap<NodeId, usize>,
     pub(crate) network: Network,
     pub(crate) streams: BTreeMap<StreamId, Stream>,
     /// Number of ids given to links, streams and openings.
@@ -92,10 +94,12 @@ impl World {
     /// Creates the machines, without running daemons.
     pub(crate) fn new(options: Options, keep_trace: bool) -> Self {
         let gpus = options.gpus.iter().enumerate();
+        let machines: Vec<_> = gpus.map(|(index, gpus)| Machine::new(index, *gpus)).collect();
         Self {
             now: Instant::from_nanos(1_000_000_000),
             agenda: Agenda::new(),
-            machines: gpus.map(|(index, gpus)| Machine::new(index, *gpus)).collect(),
+            originals: machines.iter().map(|machine| machine.id).zip(0..).collect(),
+            machines,
             network: Network::new(options.rng(1), options.latency),
             streams: BTreeMap::new(),
             ids_made: 0,
@@ -243,7 +247,7 @@ impl World {
 
     /// The machine with this node id. Of twins, the original.
     pub(crate) fn machine_of(&self, node: NodeId) -> Option<usize> {
-        self.machines.iter().position(|machine| machine.id == node)
+        self.originals.get(&node).copied()
     }
 
     /// Adds a line to the trace.

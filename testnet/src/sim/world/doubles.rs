@@ -21,8 +21,9 @@ const VANISHED_MAX: usize = 2;
 impl World {
     /// All machines with this node id.
     pub(super) fn holders(&self, node: NodeId) -> impl Iterator<Item = usize> {
-        let machines = self.machines.iter().enumerate();
-        machines.filter(move |(_, machine)| machine.id == node).map(|(index, _)| index)
+        let copies = self.originals.len()..self.machines.len();
+        let copies = copies.filter(move |copy| self.machines[*copy].id == node);
+        self.machine_of(node).into_iter().chain(copies)
     }
 
     /// A machine's newest link to a node, and the machine at its other end.

@@ -183,9 +183,10 @@ impl World {
 
     /// Cuts all links between these machines and the others.
     pub(crate) fn split(&mut self, left: &[usize]) {
-        for a in 0..self.machines.len() {
-            for b in (0..self.machines.len()).filter(|b| left.contains(&a) != left.contains(b)) {
+        for b in (0..self.machines.len()).filter(|b| !left.contains(b)) {
+            for &a in left {
                 self.network.cut(a, b);
+                self.network.cut(b, a);
             }
         }
         self.time_out_links();

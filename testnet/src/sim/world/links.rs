@@ -6,7 +6,7 @@ use gpuvine::model::time::Duration;
 use rand::RngExt as _;
 
 use super::{Scope, World};
-use crate::sim::network::{Cargo, DIAL_FOR, GIVE_UP, LinkId};
+use crate::sim::network::{Cargo, DIAL_FOR, GIVE_UP, Hop, LinkId};
 use crate::sim::sabotage::Sabotage;
 
 impl World {
@@ -135,7 +135,7 @@ impl World {
         for link in self.network.blocked() {
             let after = self.time_out();
             self.schedule(after, Scope::World, move |world| {
-                if world.network.blocked().contains(&link) {
+                if world.network.is_link_blocked(link) {
                     world.reset(link, None);
                 }
             });
@@ -158,7 +158,7 @@ impl World {
     }
 
     pub(super) fn gossip(&mut self, from: usize, gossip: &Gossip) {
-        for (to, delay) in self.network.reach(from) {
+        for Hop { to, delay, .. } in self.network.reach(from) {
             let gossip = gossip.clone();
             self.later(to, delay, move |world| world.input(to, Input::Gossiped(gossip)));
         }
