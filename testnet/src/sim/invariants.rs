@@ -142,6 +142,11 @@ impl Checks {
         Self { rules, violation: None }
     }
 
+    /// Stops checking the rules. [`Self::fail`] still counts.
+    pub(crate) fn drop_rules(&mut self) {
+        self.rules.clear();
+    }
+
     /// Passes a fact to all rules. Only the first violation is kept.
     pub(crate) fn see(&mut self, fact: &Fact<'_>) {
         if self.violation.is_some() {

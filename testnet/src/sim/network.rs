@@ -57,6 +57,7 @@ impl Link {
 /// The last hop of gossip to a machine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hop {
+    #[cfg_attr(not(feature = "live"), expect(dead_code, reason = "`testnet watch` draws it"))]
     pub(crate) from: usize,
     pub(crate) to: usize,
     /// The delay of all hops up to `to`.

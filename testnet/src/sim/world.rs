@@ -15,6 +15,7 @@ mod night;
 mod power;
 mod processes;
 mod users;
+pub(crate) mod watched;
 
 use std::any::type_name_of_val;
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use gpuvine::model::outbox::Outbox;
 use gpuvine::model::time::{Duration, Instant, WallTime};
 use rand::rngs::ChaCha12Rng;
 
+use self::watched::{Observation, Watched};
 use super::agenda::Agenda;
 use super::invariants::{Checks, Fact, Violation};
 use super::machine::{Machine, Temper};
@@ -88,6 +90,8 @@ pub(crate) struct World {
     /// Number of events so far.
     pub(crate) events: u64,
     same_instant: u32,
+    /// Set by `testnet watch`.
+    watched: Option<Watched>,
 }
 
 impl World {
@@ -115,6 +119,7 @@ impl World {
             probes: Vec::new(),
             events: 0,
             same_instant: 0,
+            watched: None,
             options,
         }
     }
@@ -217,7 +222,8 @@ impl World {
 
     /// The wall-clock time.
     pub(crate) fn wall(&self) -> WallTime {
-        WallTime(self.now.as_nanos() / 1_000_000)
+        let epoch = self.watched.as_ref().map_or(0, |_| watched::EPOCH.0);
+        WallTime(epoch + self.now.as_nanos() / 1_000_000)
     }
 
     /// Passes an input to a machine's core and performs all its effects.
@@ -236,6 +242,7 @@ impl World {
             let is_full = self.sabotage == Some(Sabotage::NoRoom);
             self.checks.see(&Fact::Turn { machine, node, is_full, now: self.now });
         }
+        self.observe(|| Observation::Changed(machine));
         self.set_timer(machine);
     }
 

@@ -17,6 +17,7 @@ use rand::RngExt as _;
 
 use super::World;
 use super::doubles::machine_at;
+use super::watched::Label;
 use crate::sim::disk::Write;
 use crate::sim::invariants::Fact;
 use crate::sim::network::Cargo;
@@ -52,6 +53,8 @@ impl World {
             }
             Effect::Job(effect) => self.perform_job(machine, effect),
             Effect::Ledger(effect) => self.perform_ledger(effect),
+            // See `World::kill_watched`.
+            Effect::MeshChanged if self.watched.is_some() => {}
             Effect::MeshChanged => self.keep_reports(machine),
             Effect::Send(to, message) => {
                 let message = self.tamper(message);
@@ -130,10 +133,11 @@ impl World {
                 let node = grant.value().node;
                 let at = self.machine_of(node).unwrap_or(usize::MAX);
                 self.say(machine, "offers", format_args!("{task} to n{at}"));
+                let Label { owner, name } = self.label(task.job);
                 let offer = Offer {
                     grant,
-                    owner: "user".into(),
-                    name: "job".into(),
+                    owner,
+                    name,
                     home_name: String::new(),
                     command: TaskSpec::default(),
                     follow: false,

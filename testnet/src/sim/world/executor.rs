@@ -13,6 +13,7 @@ use gpuvine::model::time::Duration;
 use rand::RngExt as _;
 
 use super::processes::Step;
+use super::watched::Label;
 use super::{Scope, World};
 use crate::sim::invariants::Fact;
 use crate::sim::machine::Machine;
@@ -123,6 +124,7 @@ impl World {
         let stolen = self.sabotage == Some(Sabotage::StolenGrants);
         let thief = (home + usize::from(stolen)) % self.machines.len();
         let limit_secs = self.tempers.get(&grant.value().job).and_then(|it| it.limit_secs);
+        let Label { owner, name } = self.label(grant.value().job);
         let offer = Offer {
             offer: id.0,
             home: TaskHome { node: self.machines[thief].id, epoch, secret },
@@ -130,8 +132,8 @@ impl World {
             submitter: None,
             forbidden: None,
             follows: node.election().leadership(),
-            owner: "user".into(),
-            name: "job".into(),
+            owner,
+            name,
             at: self.wall(),
             max_secs: limit_secs,
             array: None,

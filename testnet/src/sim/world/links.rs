@@ -5,6 +5,7 @@ use gpuvine::core::node::Input;
 use gpuvine::model::time::Duration;
 use rand::RngExt as _;
 
+use super::watched::Observation;
 use super::{Scope, World};
 use crate::sim::network::{Cargo, DIAL_FOR, GIVE_UP, Hop, LinkId};
 use crate::sim::sabotage::Sabotage;
@@ -49,6 +50,7 @@ impl World {
         let link = LinkId(self.new_id());
         let delay = self.network.delay(from, to);
         self.network.connect(link, [from, to], self.now + delay);
+        self.observe(|| Observation::Linked(link, [from, to]));
         self.later(from, Duration::ZERO, move |world| world.on_linked(link, from));
         self.later(to, delay, move |world| world.on_linked(link, to));
     }
@@ -90,6 +92,7 @@ impl World {
     /// Closes a link. Both ends notice after the latency of the network, or after `after`.
     pub(crate) fn reset(&mut self, link: LinkId, after: Option<Duration>) {
         let Some(closed) = self.network.reset(link) else { return };
+        self.observe(|| Observation::Unlinked(link));
         for (at, known) in closed.ends.into_iter().zip(closed.known) {
             if known {
                 let peer = closed.other(at);
@@ -158,7 +161,9 @@ impl World {
     }
 
     pub(super) fn gossip(&mut self, from: usize, gossip: &Gossip) {
-        for Hop { to, delay, .. } in self.network.reach(from) {
+        let hops = self.network.reach(from);
+        self.observe(|| Observation::Gossiped(from, gossip.clone(), hops.clone()));
+        for Hop { to, delay, .. } in hops {
             let gossip = gossip.clone();
             self.later(to, delay, move |world| world.input(to, Input::Gossiped(gossip)));
         }

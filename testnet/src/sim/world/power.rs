@@ -253,7 +253,7 @@ impl World {
     }
 
     /// The configuration that a daemon reads from its disk.
-    fn config(&self, machine: usize, seed: [u8; 32]) -> Config {
+    pub(super) fn config(&self, machine: usize, seed: [u8; 32]) -> Config {
         let here = &self.machines[machine];
         let image = &here.disk.image;
         let facts = Facts {

@@ -11,6 +11,7 @@ use gpuvine::model::task::{TaskSpec, TimeLimit};
 use gpuvine::model::time::{Duration, WallTime};
 use rand::RngExt as _;
 
+use super::watched::Label;
 use super::{Scope, World};
 use crate::sim::invariants::Fact;
 use crate::sim::machine::{Home, Temper};
@@ -19,9 +20,6 @@ use crate::sim::sabotage::Sabotage;
 
 /// How long the daemon waits for an always-on home before it starts a job itself.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
-
-/// Who owns the jobs of machines whose memberships name no user.
-const OWNER: &str = "user";
 
 /// How long a task of an array runs at most.
 const MOST_OF_A_BATCH: Duration = Duration::from_secs(1);
@@ -218,11 +216,12 @@ impl World {
         let at_once = job.bits().is_multiple_of(3).then_some(2);
         let delay = u64::try_from(temper.begins.as_millis()).unwrap_or(u64::MAX);
         let begin = (delay > 0).then(|| WallTime(self.wall().0 + delay));
+        let Label { owner, name } = self.label(job);
         JobSpec {
             id: job,
             in_mesh: user.is_some(),
-            owner: user.unwrap_or_else(|| OWNER.into()),
-            name: "job".into(),
+            owner: user.unwrap_or(owner),
+            name,
             need,
             task: (detached || time_limit.is_some() || contact_limit.is_some())
                 .then(|| task.into()),
