@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-#[cfg(feature = "live")]
-use crate::live;
 use crate::{exhaustive, scale, sim};
+#[cfg(feature = "live")]
+use crate::{live, watch};
 
 /// Run gpuvine on one machine: the core in virtual time with injected faults, or real daemons with
 /// simulated GPUs.
@@ -38,6 +38,10 @@ enum Command {
     /// Check every state that the core can reach within small limits.
     #[command(after_help = "Example: testnet exhaust")]
     Exhaust(exhaustive::command::Exhaust),
+    /// Show a simulated mesh in a browser: kill nodes, cut the network, and replay it.
+    #[cfg(feature = "live")]
+    #[command(after_help = "Example: testnet watch --nodes 300 --seed 7")]
+    Watch(watch::Watch),
     #[cfg(feature = "live")]
     #[command(flatten)]
     Live(live::command::Command),
@@ -52,6 +56,8 @@ pub fn main() -> ExitCode {
         Command::Scale(arguments) => arguments.run(),
         Command::Placement(arguments) => arguments.run(),
         Command::Exhaust(arguments) => arguments.run(),
+        #[cfg(feature = "live")]
+        Command::Watch(arguments) => arguments.run(),
         #[cfg(feature = "live")]
         Command::Live(command) => command.run(),
     }

@@ -12,3 +12,5 @@ pub mod stopwatch;
 
 #[cfg(feature = "live")]
 pub mod live;
+#[cfg(feature = "live")]
+mod watch;
