@@ -3,6 +3,9 @@
 #![cfg(feature = "live")]
 #![allow(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
+#[path = "commands/watch.rs"]
+mod watch;
+
 use std::process::{Command, Stdio};
 
 /// Runs `testnet` and parses its standard output as JSON.
