@@ -153,7 +153,8 @@ function describe(click) {
     case "cancel":
       return `You cancel job ${click.job}`;
     case "cut":
-      return `You cut off ${click.nodes.length > 1 ? `${click.nodes.length} nodes` : `n${click.nodes[0]}`}`;
+      if (click.nodes.length === 1) return `You cut off n${click.nodes[0]}`;
+      return `You cut off ${click.nodes.length} nodes`;
     case "heal":
       return "You heal the network";
     default:
