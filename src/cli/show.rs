@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::exit::{Exit, Failure};
 use super::jobs::nodes;
 use super::output::Printer;
+use super::usage;
 use crate::api::client::Client;
 use crate::api::{AttemptView, JobView, Revision, messages};
 use crate::model::id::split_element;
@@ -26,6 +27,9 @@ struct Shown {
     #[serde(flatten)]
     job: JobView,
     revision: Option<Revision>,
+    /// How well it has used its GPUs, as text for the user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gpu_use: Option<String>,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
@@ -38,10 +42,11 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         Ok(Some(revision)) => Some(revision),
         _ => client.revision(whole).await.ok().flatten(),
     };
-    printer.value(&Shown { job, revision }, |shown| text(shown).join("\n"))
+    let gpu_use = usage::of_long_job(client, &job).await;
+    printer.value(&Shown { job, revision, gpu_use }, |shown| text(shown).join("\n"))
 }
 
-fn text(Shown { job, revision }: &Shown) -> Vec<String> {
+fn text(Shown { job, revision, gpu_use }: &Shown) -> Vec<String> {
     let line = |name: &str, value: &str| format!("{name:<11}{}", printable(value));
     let some = |name: &str, value: &Option<String>| value.as_ref().map(|value| line(name, value));
     let command = job.command_line.as_ref().map(|it| {
@@ -87,6 +92,7 @@ fn text(Shown { job, revision }: &Shown) -> Vec<String> {
     }
     lines.extend(some("ends by", &job.ends_by));
     lines.extend(job.exit_code.map(|code| line("exit code", &code.to_string())));
+    lines.extend(some("GPU use", gpu_use));
     lines.extend(some("results", &messages::results(job)));
     lines.extend(messages::notifications(job).iter().map(|told| line("notify", told)));
     lines.extend(some("files", &job.files_removed));

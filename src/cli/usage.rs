@@ -255,11 +255,23 @@ pub(super) async fn tell(client: &Client, jobs: &[JobView], printer: &Printer) {
     let _ = timeout(SUMMARY_WITHIN, Box::pin(print)).await;
 }
 
+/// The summary of a job that has ended after it had GPUs for long enough, if it comes in time.
+pub(super) async fn of_long_job(client: &Client, job: &JobView) -> Option<String> {
+    if !deserves_summary(job) {
+        return None;
+    }
+    timeout(SUMMARY_WITHIN, summary(client, &job.id)).await.ok()?
+}
+
 fn deserves_summary(job: &JobView) -> bool {
     let time = |text: &Option<String>| text.as_ref()?.parse::<WallTime>().ok();
     let ran = time(&job.started).zip(time(&job.ended));
     let has_gpus = job.gpus_needed > 0 || !job.gpu_uuids.is_empty();
-    has_gpus && ran.is_some_and(|(start, end)| end.0 >= start.0 + SUMMARY_FROM_SECS * 1_000)
+    // Nodes record the use of an array's tasks, each of which runs several elements.
+    let is_whole = !job.id.contains('.');
+    has_gpus
+        && is_whole
+        && ran.is_some_and(|(start, end)| end.0 >= start.0 + SUMMARY_FROM_SECS * 1_000)
 }
 
 #[cfg(test)]

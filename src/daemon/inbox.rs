@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::attachment::{Attachment, UserInput};
-use super::job_feed::Changes;
 use super::node_counts::NodeCounts;
 use super::sharing::Sharing;
 use crate::api::{ApiError, Status};
@@ -121,6 +120,15 @@ pub(crate) struct Found {
     pub(crate) job: JobSnapshot,
     /// Receives every later change.
     pub(crate) changes: watch::Receiver<JobSnapshot>,
+}
+
+/// The answer to [`Request::ChangedJobs`].
+#[derive(Debug)]
+pub(crate) struct Changes {
+    /// The jobs that were looked at; `None` for all.
+    pub(crate) ids: Option<BTreeSet<JobId>>,
+    /// Those of them that exist, each with its time limit in seconds.
+    pub(crate) jobs: Vec<(JobSnapshot, Option<u64>)>,
 }
 
 /// Which files of a job a node wants.

@@ -12,9 +12,8 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 use super::board::ListedJob;
-use super::inbox::{Inbox, Request};
+use super::inbox::{Changes, Inbox, Request};
 use crate::clock;
-use crate::core::node::snapshot::JobSnapshot;
 use crate::model::id::JobId;
 use crate::model::time::{Duration, Instant};
 
@@ -49,15 +48,6 @@ impl ChangedJobs {
     pub(super) fn take(&mut self) -> Option<BTreeSet<JobId>> {
         self.0.replace(BTreeSet::new())
     }
-}
-
-/// The answer to [`Request::ChangedJobs`].
-#[derive(Debug)]
-pub(crate) struct Changes {
-    /// The jobs that were looked at; `None` for all.
-    pub(super) ids: Option<BTreeSet<JobId>>,
-    /// Those of them that exist, each with its time limit in seconds.
-    pub(super) jobs: Vec<(JobSnapshot, Option<u64>)>,
 }
 
 /// What a reader knows. The default is nothing.

@@ -197,7 +197,7 @@ async fn prometheus_scrapes_five_nodes_and_answers_each_query_of_the_dashboard()
         ("sum(gpuvine_is_controller)", 1.0),
         (r#"min(gpuvine_mesh_members{state="alive"})"#, 5.0),
         (r#"DCGM_FI_DEV_GPU_UTIL{Hostname="alpha", gpu="0", device="nvidia0"}"#, 73.0),
-        (r#"DCGM_FI_DEV_FB_USED{modelName="NVIDIA A100-SXM4-80GB"}"#, 1_000.0),
+        (r#"DCGM_FI_DEV_FB_USED{model="NVIDIA A100-SXM4-80GB"}"#, 1_000.0),
         (r#"sum(DCGM_FI_DEV_FB_FREE{Hostname="gamma"})"#, 32_768.0),
         ("sum(DCGM_FI_DEV_POWER_USAGE)", 87.0),
         ("DCGM_FI_DEV_GPU_TEMP", 41.0),
@@ -220,15 +220,7 @@ async fn prometheus_scrapes_five_nodes_and_answers_each_query_of_the_dashboard()
     }
     for node in &mesh.nodes {
         let metrics = get(&address(node).await, "/metrics").await;
-        let (exit, said) = promtool(&["check", "metrics"], &metrics).await;
-        // It objects to the label `modelName` of dcgm-exporter, with exit code 3.
-        let is_about_dcgm = |line: &str| {
-            let lint = " label names should be written in 'snake_case' not 'camelCase'";
-            line.starts_with("DCGM_FI_DEV_") && line.ends_with(lint)
-        };
-        assert!(said.lines().all(is_about_dcgm), "{said}");
-        let without = promtool(&["check", "metrics"], &metrics.replace("modelName", "model")).await;
-        assert!([0, 3].contains(&exit) && without == (0, String::new()), "{exit}, {without:?}");
+        assert_eq!(promtool(&["check", "metrics"], &metrics).await, (0, String::new()));
     }
 }
 

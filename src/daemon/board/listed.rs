@@ -65,9 +65,10 @@ impl ListedJob {
     /// A job of the node that lists it.
     pub fn of(job: &JobSnapshot, time_limit_secs: Option<u64>) -> Arc<Self> {
         let command = job.command_line.as_ref().map(CommandLine::command);
+        let command = command.filter(|command| !command.is_empty());
         Arc::new(Self {
             id: job.task.job,
-            view: JobView { command: command.filter(|it| !it.is_empty()), ..views::job(job) },
+            view: JobView { command, notify: job.notify.clone(), ..views::job(job) },
             need: Need { data: Vec::new(), ..job.need.clone() },
             time_limit_secs,
             is_copy: job.is_copy,

@@ -59,7 +59,8 @@ fn labels(gpu: &Gpu) -> Labels {
 fn add_figures(families: &mut Families, gpu: &Gpu, figures: &GpuFigures, is_first_of_card: bool) {
     let mut labels = labels(gpu);
     labels.extend((!is_amd(&gpu.model)).then(|| ("device", format!("nvidia{}", gpu.index))));
-    labels.push(("modelName", gpu.model.clone()));
+    // dcgm-exporter calls it `modelName`, which `promtool check metrics` refuses.
+    labels.push(("model", gpu.model.clone()));
     let mib = |bytes: u64| (bytes >> 20) as f64;
     let free = figures.memory_free_bytes;
     let card = Some(&figures.details).filter(|_| is_first_of_card);
