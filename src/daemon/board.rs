@@ -119,7 +119,8 @@ impl Board {
         let contact = self.contacts.entry(home).or_default();
         let is_first = contact.jobs_at.replace(at).is_none();
         let was_silent = contact.jobs_problem.take().is_some();
-        if !(was_silent || news.is_whole || !news.jobs.is_empty() || !news.forgotten.is_empty()) {
+        let is_empty = news.jobs.is_empty() && news.forgotten.is_empty();
+        if is_empty && !was_silent && !news.is_whole {
             return;
         }
         let mut events: Vec<Event> = Vec::new();

@@ -336,7 +336,7 @@ async fn a_default_counts_until_a_job_file_or_an_option_replaces_it() {
     std::fs::write(&file, format!("notify = 'ntfy+{url}'\nnotify-on = 'start,fail'")).unwrap();
     let (file, slack) = (file.to_str().unwrap(), format!("--notify=slack+{url}"));
     let variables = [("GPUVINE_NOTIFY", &*format!("slack+{url}")), ("GPUVINE_NOTIFY_ON", "fail")];
-    let cases: [(&[&str], &[(&str, &str)], &str); 6] = [
+    let cases: [(&[&str], &[_], &str); 6] = [
         (&[], &variables, "slack [Fail]"),
         (&["--file", file], &variables, "ntfy [Start, Fail]"),
         (&["--file", file, &slack, "--notify-on", "end"], &[], "slack [End]"),

@@ -118,7 +118,7 @@ impl Feed {
                 self.with_jobs(request, |list| Update::Jobs(pane, list)).await;
             }
             Subject::Job(id) => {
-                self.with_jobs(async || client.mesh_job(&id).await, Update::Job).await
+                self.with_jobs(async || client.mesh_job(&id).await, Update::Job).await;
             }
             Subject::History(query) => loop {
                 if let Some(history) =

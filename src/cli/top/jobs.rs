@@ -70,7 +70,9 @@ impl Column {
         match self {
             Self::Gpus => (jobs::gpus(job), PLAIN),
             Self::Waited => (between(secs(job.submitted.as_deref()), now), FAINT),
-            Self::Starts => expected_start(entry).map_or(("-".into(), FAINT), |it| (it, GOOD)),
+            Self::Starts => {
+                expected_start(entry).map_or_else(|| ("-".into(), FAINT), |it| (it, GOOD))
+            }
             // A lost job may have ended long before that was noticed.
             Self::Time if job.state == JobStatus::Lost => (String::new(), FAINT),
             Self::Time => (between(started, ended.or(now)), FAINT),

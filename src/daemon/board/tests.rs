@@ -89,7 +89,7 @@ fn a_member_replaces_what_a_home_says_only_when_that_is_silent() {
 #[test]
 fn others_do_not_learn_why_a_job_has_failed() {
     let mut board = board();
-    let reason = Some(JobReason::Ended(Outcome::failed("/home/ada/secret is missing")));
+    let reason = Some(JobReason::Ended(Outcome::failed("/home/ada/secret is missing".into())));
     tell(&mut board, 1, &[JobSnapshot { reason, ..numbered(1, JobStatus::Failed) }]);
     assert!(!serde_json::to_string(&only(&mut board)).unwrap().contains("secret"));
     let owner = Access { may_access: &|_, owner, _| owner == "ada", is_admin: false };

@@ -146,7 +146,7 @@ impl Folder {
             if (count > series.files_max || bytes > series.bytes_max)
                 && fs::remove_file(file).is_ok()
             {
-                removed_until.get_or_insert(start.0.saturating_add(series.period));
+                removed_until = removed_until.max(Some(start.0.saturating_add(series.period)));
             }
         }
         if let Some(until) = removed_until {
