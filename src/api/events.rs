@@ -20,6 +20,26 @@ pub struct EventsQuery {
     /// Whether to wait up to 20 s if there is no event.
     #[serde(default)]
     pub wait: bool,
+    /// Only events of the job with this id.
+    pub job: Option<String>,
+    /// Only events of this user's jobs.
+    pub owner: Option<String>,
+}
+
+impl EventsQuery {
+    /// Whether the events of a job are wanted.
+    pub fn includes_job(&self, id: &str, owner: &str) -> bool {
+        self.job.as_ref().is_none_or(|it| it == id)
+            && self.owner.as_ref().is_none_or(|it| it == owner)
+    }
+
+    /// Whether an event is wanted.
+    pub fn includes(&self, event: &Event) -> bool {
+        match event.what.job() {
+            Some(job) => self.includes_job(&job.id, &job.owner),
+            None => self.job.is_none() && self.owner.is_none(),
+        }
+    }
 }
 
 /// `GET /v1/events`: at most 1,000 events, the oldest first.
@@ -86,6 +106,18 @@ pub enum What {
     /// An event that only a newer version knows.
     #[serde(other)]
     Unknown,
+}
+
+impl What {
+    /// The job that it is about.
+    pub fn job(&self) -> Option<&EventJob> {
+        match self {
+            Self::JobEnded { job } | Self::JobStarted { job } | Self::JobSubmitted { job } => {
+                Some(job)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// What every member may know about the job of an event.

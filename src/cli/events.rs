@@ -57,26 +57,22 @@ enum Kind {
     Controller,
 }
 
-/// The type of an event, and its job. `None` if only a newer version knows it.
-fn classify(what: &What) -> Option<(Kind, Option<&EventJob>)> {
+/// The type of an event. `None` if only a newer version knows it.
+fn kind(what: &What) -> Option<Kind> {
     Some(match what {
-        What::JobSubmitted { job } => (Kind::JobSubmitted, Some(job)),
-        What::JobStarted { job } => (Kind::JobStarted, Some(job)),
-        What::JobEnded { job } => (Kind::JobEnded, Some(job)),
-        What::NodeState { .. } => (Kind::NodeState, None),
-        What::GpuHealth { .. } => (Kind::GpuHealth, None),
-        What::Controller { .. } => (Kind::Controller, None),
+        What::JobSubmitted { .. } => Kind::JobSubmitted,
+        What::JobStarted { .. } => Kind::JobStarted,
+        What::JobEnded { .. } => Kind::JobEnded,
+        What::NodeState { .. } => Kind::NodeState,
+        What::GpuHealth { .. } => Kind::GpuHealth,
+        What::Controller { .. } => Kind::Controller,
         What::Unknown => return None,
     })
 }
 
 impl Args {
-    /// Whether an event passes the filters. `job` has to be a whole id by now.
-    fn includes(&self, event: &Event) -> bool {
-        let Some((kind, job)) = classify(&event.what) else { return false };
-        (self.kinds.is_empty() || self.kinds.contains(&kind))
-            && self.user.as_ref().is_none_or(|user| job.is_some_and(|job| job.owner == *user))
-            && self.job.as_ref().is_none_or(|id| job.is_some_and(|job| job.id == *id))
+    fn has_type_of(&self, event: &Event) -> bool {
+        kind(&event.what).is_some_and(|kind| self.kinds.is_empty() || self.kinds.contains(&kind))
     }
 }
 
@@ -100,7 +96,12 @@ pub(crate) async fn run(
     if let Some(user) = &args.user {
         check_user(user, args.follow, client, printer).await?;
     }
-    let mut query = EventsQuery { cursor: args.cursor.clone(), wait: false };
+    let mut query = EventsQuery {
+        cursor: args.cursor.clone(),
+        wait: false,
+        job: args.job.clone(),
+        owner: args.user.clone(),
+    };
     let mut printed = VecDeque::new();
     loop {
         let answer = match query.wait {
@@ -108,7 +109,8 @@ pub(crate) async fn run(
             false => client.events(&query).await,
         };
         let Events { mut events, cursor } = match answer {
-            Err(ClientError::Api(error)) if error.code == CURSOR_EXPIRED && args.follow => {
+            // With the user's own cursor, the latest events would repeat what was handled before.
+            Err(ClientError::Api(error)) if error.code == CURSOR_EXPIRED && query.wait => {
                 printer.message("some events may be missing: the daemon no longer has them");
                 query.cursor = None;
                 continue;
@@ -116,14 +118,14 @@ pub(crate) async fn run(
             answer => answer?,
         };
         let is_last = !args.follow && (events.is_empty() || query.cursor.is_none());
-        events.retain(|event| args.includes(event) && !printed.contains(event));
+        events.retain(|event| args.has_type_of(event) && !printed.contains(event));
         let is_closed = logs::write(stdout(), lines(&events, &cursor, printer.json)?.as_bytes())?;
         if is_last || is_closed {
             return Ok(Exit::Done);
         }
         printed.extend(events);
         printed.drain(..printed.len().saturating_sub(REMEMBERED_MAX));
-        query = EventsQuery { cursor: Some(cursor), wait: args.follow };
+        query = EventsQuery { cursor: Some(cursor), wait: args.follow, ..query };
     }
 }
 

@@ -28,6 +28,10 @@ const AT_ONCE: usize = 8;
 const MOSTLY_IDLE: f64 = 0.5;
 
 const HOUR_SECS: f64 = 3_600.0;
+const DAY_MILLIS: u64 = 86_400_000;
+
+/// Days before the end of a period in which changes of the clocks are looked for.
+const CLOCK_CHANGES_WITHIN: u64 = 800;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -108,10 +112,12 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         since: Some(format!("{since:.3}")),
         until: args.until.map(|until| format!("{until:.3}")),
         owner: args.user.clone(),
-        utc_offset_secs: when::local(end).offset().seconds(),
         ..UsageQuery::default()
     };
-    let usage = client.usage(&query).await?;
+    let usage = match args.by {
+        By::Day => by_day(client, query, since, end).await?,
+        _ => client.usage(&query).await?,
+    };
     if !usage.silent.is_empty() {
         let nodes = usage.silent.iter().map(|node| format!("{} {}", node.name, node.why));
         printer.message(&format!("some GPU time may be missing: {}", messages::list(nodes)));
@@ -124,6 +130,61 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         (true, None) => format!("no job had GPUs from {since} to {end}"),
         (true, Some(user)) => format!("no job of `{user}` had GPUs from {since} to {end}"),
     })
+}
+
+/// Asks once for each part of the period between two changes of daylight saving time: the nodes
+/// know only one offset from UTC.
+async fn by_day(
+    client: &Client,
+    query: UsageQuery,
+    since: WallTime,
+    end: WallTime,
+) -> Result<Usage, Failure> {
+    let offset = |at: u64| when::local(WallTime(at)).offset().seconds();
+    let starts = starts_of_offsets(since.0, end.0, offset);
+    let text = |at: &u64| format!("{:.3}", WallTime(*at));
+    let mut all = Usage { since: text(&since.0), ..Usage::default() };
+    for (index, start) in starts.iter().enumerate() {
+        let next = starts.get(index + 1);
+        let part = UsageQuery {
+            since: Some(text(start)),
+            until: next.map(text).or_else(|| query.until.clone()),
+            utc_offset_secs: offset(next.map_or(end.0, |next| next - 1)),
+            ..query.clone()
+        };
+        let Usage { until, rows, mut silent, .. } = client.usage(&part).await?;
+        for row in rows {
+            match all.rows.last_mut().filter(|last| last.key == row.key) {
+                Some(last) => last.add(&row),
+                None => all.rows.push(row),
+            }
+        }
+        silent.retain(|node| !all.silent.contains(node));
+        all.silent.extend(silent);
+        all.until = until;
+    }
+    Ok(all)
+}
+
+/// `since`, and the later times up to `end` at which the offset from UTC changes.
+fn starts_of_offsets(since: u64, end: u64, offset: impl Fn(u64) -> i32) -> Vec<u64> {
+    let mut starts = vec![since];
+    let first = since.max(end.saturating_sub(CLOCK_CHANGES_WITHIN * DAY_MILLIS));
+    for mut before in (first..end).step_by(DAY_MILLIS as usize) {
+        let mut after = end.min(before + DAY_MILLIS);
+        if offset(before) == offset(after) {
+            continue;
+        }
+        while after - before > 1 {
+            let middle = before.midpoint(after);
+            match offset(middle) == offset(before) {
+                true => before = middle,
+                false => after = middle,
+            }
+        }
+        starts.push(after);
+    }
+    starts
 }
 
 fn table(usage: &Usage, by: By, printer: &Printer) -> String {
@@ -213,11 +274,33 @@ pub(super) fn span(secs: u64) -> String {
 /// One line on how well the job with this id has used its GPUs. `None` if nothing was measured, or
 /// the daemon cannot say.
 pub(super) async fn summary(client: &Client, job: &str) -> Option<String> {
-    let query = UsageQuery { by: UsageBy::Job, job: Some(job.into()), ..UsageQuery::default() };
-    let usage = client.usage(&query).await.ok()?;
+    summary_of(client, UsageQuery { job: Some(job.into()), ..UsageQuery::default() }).await
+}
+
+/// The same for a known job. Without its time and node, a daemon that is not its home would have
+/// all nodes read their whole history.
+async fn summary_of_ended(client: &Client, job: &JobView) -> Option<String> {
+    let submitted: WallTime = job.submitted.as_ref()?.parse().ok()?;
+    let has_one_node = job.array.is_none() && job.gang.is_none() && job.earlier.is_empty();
+    let query = UsageQuery {
+        job: Some(job.id.clone()),
+        // The clock of its node may be behind that of its home.
+        since: Some(WallTime(submitted.0.saturating_sub(DAY_MILLIS)).to_string()),
+        node: job.node.clone().filter(|_| has_one_node),
+        ..UsageQuery::default()
+    };
+    summary_of(client, query).await
+}
+
+async fn summary_of(client: &Client, query: UsageQuery) -> Option<String> {
+    let usage = client.usage(&UsageQuery { by: UsageBy::Job, ..query }).await.ok()?;
     let mut sum = UsageRow::default();
     usage.rows.iter().for_each(|row| sum.add(row));
-    describe(&sum)
+    let line = describe(&sum)?;
+    Some(match messages::list(usage.silent.iter().map(|node| &node.name)) {
+        names if names.is_empty() => line,
+        names => format!("{line}; without the figures of {names}"),
+    })
 }
 
 fn describe(row: &UsageRow) -> Option<String> {
@@ -241,7 +324,7 @@ pub(super) async fn tell(client: &Client, jobs: &[JobView], printer: &Printer) {
         return;
     }
     let ask = async |job: &JobView| {
-        let told = summary(client, &job.id).await?;
+        let told = summary_of_ended(client, job).await?;
         Some(format!("GPU use of job {}: {told}", job.id))
     };
     let print = async {
@@ -260,7 +343,7 @@ pub(super) async fn of_long_job(client: &Client, job: &JobView) -> Option<String
     if !deserves_summary(job) {
         return None;
     }
-    timeout(SUMMARY_WITHIN, summary(client, &job.id)).await.ok()?
+    timeout(SUMMARY_WITHIN, summary_of_ended(client, job)).await.ok()?
 }
 
 fn deserves_summary(job: &JobView) -> bool {
@@ -269,14 +352,25 @@ fn deserves_summary(job: &JobView) -> bool {
     let has_gpus = job.gpus_needed > 0 || !job.gpu_uuids.is_empty();
     // Nodes record the use of an array's tasks, each of which runs several elements.
     let is_whole = !job.id.contains('.');
+    // The load of a shared GPU is that of all its jobs.
+    let is_alone = job.gpu_share_bytes.is_none();
     has_gpus
         && is_whole
+        && is_alone
         && ran.is_some_and(|(start, end)| end.0 >= start.0 + SUMMARY_FROM_SECS * 1_000)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_period_is_split_where_the_clocks_change() {
+        let summer = 3 * DAY_MILLIS + 7..200 * DAY_MILLIS;
+        let offset = |at| if summer.contains(&at) { 7_200 } else { 3_600 };
+        assert_eq!(starts_of_offsets(5, 300 * DAY_MILLIS, offset), [5, summer.start, summer.end]);
+        assert_eq!(starts_of_offsets(5, DAY_MILLIS, offset), [5]);
+    }
 
     #[test]
     fn a_summary_needs_measurements_and_names_idle_gpus() {

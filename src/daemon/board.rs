@@ -18,7 +18,7 @@ pub(super) use self::jobs::HOME_BYTES_MAX;
 use self::jobs::{JobTable, LEASES};
 pub use self::listed::{Access, HomeJobs, ListedJob};
 use self::pages::Row;
-use crate::api::events::{Event, Events};
+use crate::api::events::{Event, Events, EventsQuery};
 use crate::api::mesh::{GpuJob, MeshGpu, MeshNode, MeshView, SilentNode};
 use crate::api::{ApiError, GpuStatus, JobStatus, messages};
 use crate::core::node::snapshot::{NodeSnapshot, NodeStatus, Snapshot};
@@ -52,6 +52,10 @@ struct Contact {
     load: Vec<GpuFigures>,
     load_at: Option<WallTime>,
     has_load_failed: bool,
+    /// Whether it has answered or failed since the load is wanted.
+    is_load_current: bool,
+    /// Whether some of its jobs are left out for lack of room.
+    is_cut: bool,
     jobs_at: Option<WallTime>,
     /// Why its jobs are old or missing.
     jobs_problem: Option<String>,
@@ -129,9 +133,7 @@ impl Board {
             true => self.jobs.replace(home, news.jobs, &mut events),
             false => self.jobs.update(home, news.jobs, &news.forgotten, &mut events),
         };
-        if !fits {
-            contact.jobs_problem = Some("has more jobs than can be listed".into());
-        }
+        contact.is_cut = !fits || contact.is_cut && !news.is_whole;
         let began = format!("{:.3}", self.began);
         events.retain(|event| !is_first || event.at >= began);
         events.sort_by(|one, other| one.at.cmp(&other.at));
@@ -154,6 +156,7 @@ impl Board {
     pub fn on_load(&mut self, node: NodeId, load: Option<Vec<GpuFigures>>, at: WallTime) {
         let contact = self.contacts.entry(node).or_default();
         let mut is_new = contact.has_load_failed != load.is_none();
+        is_new |= !std::mem::replace(&mut contact.is_load_current, true);
         contact.has_load_failed = load.is_none();
         if let Some(load) = load {
             is_new |= contact.load != load;
@@ -161,6 +164,11 @@ impl Board {
             contact.load_at = Some(at);
         }
         self.version += u64::from(is_new);
+    }
+
+    /// The load is wanted again after a pause, so what the nodes have told before is old.
+    pub(crate) fn expect_load(&mut self) {
+        self.contacts.values_mut().for_each(|contact| contact.is_load_current = false);
     }
 
     fn jobs_changed(&mut self) {
@@ -174,9 +182,8 @@ impl Board {
     pub(crate) fn is_complete(&self, with_load: bool) -> bool {
         self.snapshot.nodes.iter().filter(|(_, node)| node.state.is_alive()).all(|(id, node)| {
             self.contacts.get(id).is_some_and(|contact| {
-                let has_load = contact.load_at.is_some() || contact.has_load_failed;
                 (contact.jobs_at.is_some() || contact.jobs_problem.is_some())
-                    && (has_load || !with_load || node.gpus().is_empty())
+                    && (contact.is_load_current || !with_load || node.gpus().is_empty())
             })
         })
     }
@@ -222,7 +229,8 @@ impl Board {
         }
     }
 
-    /// The homes whose jobs are old or missing. A closed laptop is none, unless it keeps a job.
+    /// The homes whose jobs are old or missing. A closed laptop is listed only if it is the home of
+    /// a job.
     fn silent(&self, at: WallTime) -> Vec<SilentNode> {
         let silent = |node: &NodeSnapshot| {
             let report = node.report();
@@ -234,6 +242,7 @@ impl Board {
             let why = match contact {
                 _ if !node.state.is_alive() => SILENT,
                 Some(Contact { jobs_problem: Some(why), .. }) => why,
+                Some(Contact { is_cut: true, .. }) => "has more jobs than can be listed",
                 Some(Contact { jobs_at: Some(_), .. }) => return None,
                 _ => "has not answered yet",
             };
@@ -251,10 +260,10 @@ impl Board {
     ///
     /// # Errors
     /// If the cursor is not one, or its events are gone.
-    pub fn events(&self, cursor: Option<&str>) -> Result<Events, ApiError> {
-        match cursor {
-            Some(cursor) => self.events.after(cursor),
-            None => Ok(self.events.latest(self.jobs.shown().map(|job| &job.view))),
+    pub fn events(&self, query: &EventsQuery) -> Result<Events, ApiError> {
+        match &query.cursor {
+            Some(cursor) => self.events.after(cursor, query),
+            None => Ok(self.events.latest(self.jobs.shown().map(|job| &job.view), query)),
         }
     }
 }

@@ -113,7 +113,7 @@ impl Executor {
                 let view = View { task, wanted, follow, latest, to, element, secret };
                 self.view(caller, view, ends).await
             }
-            ToExecutor::Figures => match self.launcher.gpus.look(true).await {
+            ToExecutor::Figures => match self.launcher.gpus.recent().await {
                 Some(figures) => end_with(ends, &ToHome::Figures(figures)).await,
                 // A GPU driver that does not answer is no reason to wait.
                 None => Ok(()),

@@ -140,7 +140,6 @@ impl Gpus {
     /// The current load with details or, if the driver is slow, the latest one. `None` before the
     /// first reading and while the driver hangs.
     pub(super) async fn recent(&self) -> Option<Vec<GpuFigures>> {
-        self.latest.borrow().began?;
         let current = self.look(true).await;
         current.or_else(|| {
             let latest = self.latest.borrow();

@@ -47,7 +47,7 @@ const PRUNE_EVERY: Duration = Duration::from_mins(30);
 /// What is asked of one node's history. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Question {
+pub(super) struct NodeQuery {
     pub(super) since: WallTime,
     pub(super) until: WallTime,
     pub(super) job: Option<JobId>,
@@ -59,7 +59,7 @@ pub(super) struct Question {
     pub(super) utc_offset_secs: i32,
 }
 
-impl Question {
+impl NodeQuery {
     fn includes(&self, slice: &Slice) -> bool {
         self.job.is_none_or(|job| job == slice.job)
             && self.owner.as_ref().is_none_or(|owner| *owner == slice.owner)
@@ -116,7 +116,7 @@ impl History {
         let mut waited = SAMPLE_IDLE_EVERY;
         loop {
             if waited >= SAMPLE_IDLE_EVERY || self.0.recorder.lock().has_tasks() {
-                let figures = self.0.gpus.look(true).await.unwrap_or_default();
+                let figures = self.0.gpus.recent().await.unwrap_or_default();
                 let cards = self.cards();
                 if self.0.recorder.lock().sample(cards, &figures, clock::wall()) {
                     self.0.news.notify_one();
@@ -164,18 +164,18 @@ impl History {
     }
 
     /// The load of the GPUs and their tenures. The caller adds the node's id and name.
-    pub(super) async fn curves(&self, question: Question) -> Result<NodeHistory, ApiError> {
+    pub(super) async fn curves(&self, question: NodeQuery) -> Result<NodeHistory, ApiError> {
         self.read(move |past| curves::read(past, &question)).await
     }
 
     /// The sums of this node.
-    pub(super) async fn usage(&self, question: Question) -> Result<NodeUsage, ApiError> {
+    pub(super) async fn usage(&self, question: NodeQuery) -> Result<NodeUsage, ApiError> {
         self.read(move |past| usage::read(past, &question)).await
     }
 
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Past<'_>) -> io::Result<T> + Send + 'static,
+        read: impl FnOnce(&HistoryReader<'_>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ApiError> {
         let (shared, cards) = (Arc::clone(&self.0), self.cards());
         let work = move || {
@@ -183,7 +183,7 @@ impl History {
             // which counts once, instead of never.
             let now = clock::wall();
             let (unwritten, running) = shared.recorder.lock().in_memory(now);
-            read(&Past { folder: &shared.folder, now, unwritten, running, cards })
+            read(&HistoryReader { folder: &shared.folder, now, unwritten, running, cards })
         };
         self.0.reader.run(work).await.map_err(|error| {
             tracing::warn!(%error, "cannot read the history of the GPUs");
@@ -193,8 +193,8 @@ impl History {
 }
 
 impl Shared {
-    /// Appends what the recorder has collected, and returns whether that had usage. What cannot be
-    /// written stays in the recorder.
+    /// Appends what the recorder has collected, and returns whether that had usage. Slices that
+    /// cannot be written stay in the recorder; samples are dropped.
     fn write(&self) -> io::Result<bool> {
         let pending = self.recorder.lock().pending();
         self.folder.append(&USAGE, &pending.slices, clock::wall())?;
@@ -207,7 +207,7 @@ impl Shared {
 }
 
 /// All that a question is answered from.
-struct Past<'a> {
+struct HistoryReader<'a> {
     folder: &'a Folder,
     now: WallTime,
     unwritten: Vec<Slice>,
@@ -217,10 +217,10 @@ struct Past<'a> {
     cards: Vec<Card>,
 }
 
-impl Past<'_> {
+impl HistoryReader<'_> {
     /// Passes on each slice that a question may be about, those of one task in their order. The
     /// second argument says whether the task still has its GPUs.
-    fn slices(&self, question: &Question, mut each: impl FnMut(&Slice, bool)) -> io::Result<()> {
+    fn slices(&self, question: &NodeQuery, mut each: impl FnMut(&Slice, bool)) -> io::Result<()> {
         let mut pass = |mut slice: Slice, is_running| {
             if question.includes(&slice) {
                 slice.complete(&self.cards);

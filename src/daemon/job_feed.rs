@@ -31,7 +31,7 @@ const COMPARED_EVERY: Duration = Duration::from_secs(5);
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// Most jobs in one answer.
-const PAGE_MAX: usize = 500;
+pub(super) const PAGE_MAX: usize = 500;
 
 /// Most ids that are collected in [`ChangedJobs`], and most forgotten jobs that are remembered.
 const IDS_MAX: usize = 4_096;

@@ -31,7 +31,7 @@ const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
 /// Why a member has not answered, as the rest of a sentence that begins with its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Silence {
+pub(super) enum MemberError {
     #[error("runs an earlier version of gpuvine")]
     Earlier,
     #[error("cannot read its history: see its log")]
@@ -50,7 +50,7 @@ pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
     node: NodeId,
     (path, query): (&str, &impl Serialize),
     within: Duration,
-) -> Result<T, Silence> {
+) -> Result<T, MemberError> {
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
     let request = Request::get(format!("{path}?{query}")).header(HOST, "gpuvine");
     let answer = async {
@@ -64,17 +64,17 @@ pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
         Some((head.status, Limited::new(body, ANSWER_MAX).collect().await.ok()?.to_bytes()))
     };
     let (status, body) =
-        timeout(within, answer).await.ok().flatten().ok_or(Silence::Unreachable)?;
+        timeout(within, answer).await.ok().flatten().ok_or(MemberError::Unreachable)?;
     if status == StatusCode::OK {
         let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice(&body).ok());
-        return parsed.await.ok().flatten().ok_or(Silence::Unreadable);
+        return parsed.await.ok().flatten().ok_or(MemberError::Unreadable);
     }
-    let error: ErrorBody = serde_json::from_slice(&body).map_err(|_| Silence::Unreadable)?;
+    let error: ErrorBody = serde_json::from_slice(&body).map_err(|_| MemberError::Unreadable)?;
     Err(match error.error.code.as_str() {
         // An earlier version checks the user before it looks for the path.
-        "no_such_path" | "not_allowed" => Silence::Earlier,
-        MAY_NOT_SEE => Silence::Refused,
-        super::history::UNREADABLE => Silence::Failed,
-        _ => Silence::Unreachable,
+        "no_such_path" | "not_allowed" => MemberError::Earlier,
+        MAY_NOT_SEE => MemberError::Refused,
+        super::history::UNREADABLE => MemberError::Failed,
+        _ => MemberError::Unreachable,
     })
 }

@@ -10,7 +10,6 @@ mod node;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
-use anyhow::{Context as _, Result};
 use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
@@ -43,23 +42,41 @@ const REQUEST_MAX: usize = 16 * 1024;
 /// The least time between two collections, and the wait after `accept` has failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Time between two attempts to get the address.
+const BIND_AGAIN: Duration = Duration::from_secs(5);
+
 /// Asks the collecting task for the metrics as text.
 type Scrapes = mpsc::Sender<oneshot::Sender<Bytes>>;
 
-/// Starts to serve, if the operator wants that. Returns the URL.
-///
-/// # Errors
-/// If the address is in use, or not one of this machine.
-pub(super) async fn start(at: Metrics, inbox: &Inbox, gpus: &Gpus) -> Result<Option<String>> {
-    let Metrics::At(address) = at else { return Ok(None) };
-    let listener = TcpListener::bind(address).await.with_context(|| {
-        format!("cannot serve metrics on {address}; choose another address with --metrics")
-    })?;
-    let address = listener.local_addr()?;
+/// Starts to serve, if the operator wants that. Returns the URL, and a warning if the address is in
+/// use or not up yet. The node must offer its GPUs all the same, so it only keeps trying.
+pub(super) async fn start(
+    at: Metrics,
+    inbox: &Inbox,
+    gpus: &Gpus,
+) -> (Option<String>, Option<String>) {
+    let Metrics::At(wanted) = at else { return (None, None) };
+    let mut bound = TcpListener::bind(wanted).await;
+    let address = bound.as_ref().ok().and_then(|it| it.local_addr().ok()).unwrap_or(wanted);
+    let warning = bound.as_ref().err().map(|error| {
+        format!(
+            "at its start, this node could not serve metrics on {wanted}: {error}; it keeps trying, \
+             or choose another address with --metrics"
+        )
+    });
+    warning.iter().for_each(|warning| tracing::warn!("{warning}"));
     let (scrapes, waiting) = mpsc::channel(CONNECTIONS_MAX);
     tokio::spawn(collect(waiting, inbox.clone(), gpus.clone()));
-    tokio::spawn(accept(listener, scrapes));
-    Ok(Some(format!("http://{address}/metrics")))
+    tokio::spawn(async move {
+        loop {
+            if let Ok(listener) = bound {
+                return accept(listener, scrapes).await;
+            }
+            sleep(BIND_AGAIN).await;
+            bound = TcpListener::bind(wanted).await;
+        }
+    });
+    (Some(format!("http://{address}/metrics")), warning)
 }
 
 async fn collect(mut waiting: mpsc::Receiver<oneshot::Sender<Bytes>>, inbox: Inbox, gpus: Gpus) {

@@ -16,7 +16,7 @@ use super::board::{Board, HOME_BYTES_MAX, HomeJobs, ListedJob};
 use super::inbox::{Inbox, Request};
 use super::job_feed::{self, FeedCursor, FeedPage, JobFeed};
 use super::links::Streams;
-use super::members_api::{self, Silence};
+use super::members_api::{self, MemberError};
 use crate::clock;
 use crate::core::node::Input;
 use crate::core::node::snapshot::Snapshot;
@@ -93,11 +93,16 @@ impl Watched {
         let now = clock::now();
         let mut began = self.began;
         if with_load {
+            // Locked first, so that no answer to the new questions is taken for an old one.
+            let mut board = self.board.lock().await;
             self.load_wanted.send_modify(|wanted| {
                 let recent = wanted.filter(|(_, last)| now.since(*last) < LOAD_FOLLOWED_FOR);
                 began = recent.map_or(now, |(first, _)| first);
                 *wanted = Some((began, now));
             });
+            if began == now {
+                board.expect_load();
+            }
         }
         let mut versions = self.versions();
         let complete = async {
@@ -197,7 +202,7 @@ impl Observer {
                     // With its old cursor, a home that is back would answer only after a change.
                     cursor = FeedCursor::default();
                     watched.with(move |board| board.on_jobs_failed(home, &why.to_string())).await;
-                    if why == Silence::Unreachable { RETRY } else { RETRY_REFUSED }
+                    if why == MemberError::Unreachable { RETRY } else { RETRY_REFUSED }
                 }
             };
             sleep(pause).await;
@@ -210,7 +215,7 @@ impl Observer {
         &self,
         home: NodeId,
         mut cursor: FeedCursor,
-    ) -> Result<(FeedCursor, HomeJobs, bool), Silence> {
+    ) -> Result<(FeedCursor, HomeJobs, bool), MemberError> {
         let mut whole: Option<BTreeMap<_, _>> = None;
         let mut bytes = 0;
         loop {
@@ -239,9 +244,9 @@ impl Observer {
         &self,
         home: NodeId,
         cursor: FeedCursor,
-    ) -> Result<FeedPage<Arc<ListedJob>>, Silence> {
+    ) -> Result<FeedPage<Arc<ListedJob>>, MemberError> {
         if home == self.streams.me {
-            return self.feed.read(cursor).await.ok_or(Silence::Unreachable);
+            return self.feed.read(cursor).await.ok_or(MemberError::Unreachable);
         }
         let waits = cursor != FeedCursor::default();
         let within = ANSWER_WITHIN + if waits { job_feed::WAIT_MAX } else { Duration::ZERO };
@@ -249,8 +254,11 @@ impl Observer {
         let page: FeedPage<Box<RawValue>> =
             members_api::get((&self.streams, &self.inbox), home, request, within).await?;
         let FeedPage { cursor, is_first, has_more, jobs, forgotten } = page;
+        if jobs.len() > job_feed::PAGE_MAX {
+            return Err(MemberError::Unreadable);
+        }
         let parse = move || jobs.iter().filter_map(|json| ListedJob::parse(json.get())).collect();
-        let jobs = tokio::task::spawn_blocking(parse).await.map_err(|_| Silence::Unreadable)?;
+        let jobs = tokio::task::spawn_blocking(parse).await.map_err(|_| MemberError::Unreadable)?;
         Ok(FeedPage { cursor, is_first, has_more, jobs, forgotten })
     }
 

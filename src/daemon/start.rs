@@ -116,7 +116,8 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (changes_in, changes) = watch::channel(1);
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
     let streams = Streams { me, own: Arc::clone(&member.own), net, executor, links };
-    let metrics = metrics::start(config.metrics, &inbox, &launcher.gpus).await?;
+    let (metrics, warning) = metrics::start(config.metrics, &inbox, &launcher.gpus).await;
+    member.loaded.notes.extend(warning);
     let listener = listen(&config)?;
     let mesh = member.mesh.to_string();
     let node = node(&config, &member, &name, isolation)?;

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::api::events::EventsQuery;
 use crate::api::mesh::JobsQuery;
 use crate::core::node::snapshot::NodeStatus;
 use crate::core::node::snapshot::testing::mesh;
@@ -36,6 +37,6 @@ pub(super) fn run(input: &[u8]) -> bool {
     let access = Access { may_access: &|_, _, _| true, is_admin: false };
     assert_eq!(board.jobs(&JobsQuery::default(), &access, now).unwrap().total, 1);
     board.job(&name, &access, now).unwrap();
-    board.events(None).unwrap();
+    board.events(&EventsQuery::default()).unwrap();
     true
 }

@@ -96,7 +96,7 @@ async fn a_node_that_may_not_submit_is_not_told_the_queue() {
 async fn events_until_ended(client: &Client, mut cursor: String, jobs: usize) -> Vec<String> {
     let mut seen: Vec<String> = Vec::new();
     while seen.iter().filter(|event| event.ends_with("ended")).count() < jobs {
-        let query = EventsQuery { cursor: Some(cursor), wait: true };
+        let query = EventsQuery { cursor: Some(cursor), wait: true, ..EventsQuery::default() };
         let answer = client.events(&query).await.unwrap();
         assert!(!answer.events.is_empty(), "no more events after {seen:?}");
         seen.extend(answer.events.into_iter().filter_map(|event| match event.what {
@@ -203,7 +203,7 @@ async fn a_wrong_parameter_is_named() {
         ("soon", "bad_cursor: `soon` is not a cursor"),
         ("1-0", "cursor_expired: the events after cursor `1-0` are gone"),
     ] {
-        let query = EventsQuery { cursor: text(cursor), wait: false };
+        let query = EventsQuery { cursor: text(cursor), ..EventsQuery::default() };
         let error = told(client.events(&query).await.unwrap_err());
         assert!(error.starts_with(start), "{error}");
     }

@@ -302,14 +302,21 @@ async fn metrics_are_off_by_default_and_a_wrong_address_is_named() {
     let alpha = &mut mesh.nodes[0];
     assert_eq!(alpha.client().status().await.unwrap().metrics, None);
     alpha.leave().await.unwrap();
-    let taken = Server::start().await.address.to_string();
-    for (address, told) in [
-        ("9400", "`9400` is not an IP address with a port".to_owned()),
-        (&taken, format!("cannot serve metrics on {taken}")),
-    ] {
-        let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--metrics", address];
-        let output = gpuvine(alpha, &[&up[..], &LAPTOP].concat(), b"").await;
-        let said = text(&output.stderr);
-        assert!(code(&output) != 0 && said.contains(&told), "{said}");
-    }
+    let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--metrics", "9400"];
+    let output = gpuvine(alpha, &[&up[..], &LAPTOP].concat(), b"").await;
+    let said = text(&output.stderr);
+    assert!(
+        code(&output) != 0 && said.contains("`9400` is not an IP address with a port"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
+async fn a_node_starts_although_its_address_for_metrics_is_in_use() {
+    let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let taken = other.local_addr().unwrap().to_string();
+    let mut mesh = Mesh::empty().unwrap();
+    mesh.add(&program(), "alpha", &["--gpus", "none", "--metrics", &taken]).await.unwrap();
+    let notes = mesh.nodes[0].client().status().await.unwrap().notes.concat();
+    assert!(notes.contains(&format!("could not serve metrics on {taken}")), "{notes}");
 }

@@ -151,7 +151,7 @@ pub(super) fn scrollbar(
 pub(super) fn silence(state: &State, node: &MeshNode) -> Option<String> {
     let why = match node.state {
         NodeStatus::Down => "does not answer",
-        _ if node.is_silent => "does not tell its load",
+        _ if node.is_silent => "no load data",
         _ => return None,
     };
     let since_answer = clock::now().since(state.mesh_at).as_secs();

@@ -2,8 +2,8 @@
 //!
 //! Every user of the machine can connect, and every site in the user's browser can send requests.
 //! So all but the page's own files need a secret key. The link has it in its fragment, which
-//! browsers do not send. The page stores it for its origin and sends it in `Authorization`. A cookie
-//! would also go to all other ports of localhost, including those that lead into jobs.
+//! browsers do not send. The page stores it for its origin and sends it in `Authorization`. A
+//! cookie would also go to all other ports of localhost, including those that lead into jobs.
 
 use std::future::IntoFuture as _;
 use std::io::{self, ErrorKind};

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, What};
+use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, EventsQuery, What};
 use crate::api::{ApiError, JobStatus, JobView, messages};
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::model::report::GpuHealth;
@@ -41,7 +41,7 @@ impl EventLog {
         format!("{}-{}", self.epoch, self.dropped + self.events.len())
     }
 
-    pub(super) fn after(&self, cursor: &str) -> Result<Events, ApiError> {
+    pub(super) fn after(&self, cursor: &str, query: &EventsQuery) -> Result<Events, ApiError> {
         let shown = shorten(printable(cursor), 60);
         let parse = |(epoch, number): (&str, &str)| epoch.parse().ok().zip(number.parse().ok());
         let Some((epoch, number)): Option<(u64, usize)> = cursor.split_once('-').and_then(parse)
@@ -58,24 +58,34 @@ impl EventLog {
             let message = format!("cursor `{shown}` is after the last event: {}", self.cursor());
             return Err(ApiError::new("bad_cursor", message));
         }
-        let events = self.events.range(number - self.dropped..).take(ANSWER_MAX);
-        let events: Vec<Event> = events.cloned().collect();
-        Ok(Events { cursor: format!("{epoch}-{}", number + events.len()), events })
+        let mut events = Vec::new();
+        let mut next = number;
+        for event in self.events.range(number - self.dropped..) {
+            if events.len() == ANSWER_MAX {
+                break;
+            }
+            events.extend(query.includes(event).then(|| event.clone()));
+            next += 1;
+        }
+        Ok(Events { cursor: format!("{epoch}-{next}"), events })
     }
 
     /// The latest events, also those of jobs from before anybody has watched.
-    pub(super) fn latest<'a>(&self, jobs: impl Iterator<Item = &'a JobView>) -> Events {
-        let is_of_mesh = |event: &&Event| {
-            use What::{JobEnded, JobStarted, JobSubmitted};
-            !matches!(event.what, JobEnded { .. } | JobStarted { .. } | JobSubmitted { .. })
-        };
+    pub(super) fn latest<'a>(
+        &self,
+        jobs: impl Iterator<Item = &'a JobView>,
+        query: &EventsQuery,
+    ) -> Events {
+        let is_of_mesh = |event: &&Event| event.what.job().is_none() && query.includes(event);
         let mut events: Vec<Event> = self.events.iter().filter(is_of_mesh).cloned().collect();
-        let mut jobs: Vec<&JobView> = jobs.filter(|job| job.submitted.is_some()).collect();
+        let mut jobs: Vec<&JobView> = jobs
+            .filter(|job| job.submitted.is_some() && query.includes_job(&job.id, &job.owner))
+            .collect();
         jobs.sort_by_key(|job| {
             job.ended.as_ref().or(job.started.as_ref()).or(job.submitted.as_ref())
         });
         for job in &jobs[jobs.len().saturating_sub(ANSWER_MAX)..] {
-            Told::default().catch_up(job, &mut events);
+            EmittedEvents::default().catch_up(job, &mut events);
         }
         events.sort_by(|one, other| one.at.cmp(&other.at));
         events.drain(..events.len().saturating_sub(ANSWER_MAX));
@@ -85,14 +95,14 @@ impl EventLog {
 
 /// Which events of a job there have been.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct EmittedEvents {
     is_submitted: bool,
     /// The last attempt that has started.
     started: Option<u64>,
     is_ended: bool,
 }
 
-impl Told {
+impl EmittedEvents {
     /// Adds the events of a job that are new.
     pub(super) fn catch_up(&mut self, job: &JobView, events: &mut Vec<Event>) {
         // The clocks of the home and of the node that runs the job may differ.

@@ -4,16 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::events::Told;
+use super::events::EmittedEvents;
 use super::listed::ListedJob;
+use crate::api::JobStatus;
 use crate::api::events::Event;
 use crate::model::id::{JobId, NodeId};
 
 /// The source of the jobs that are known from the leases in reports.
 pub(super) const LEASES: NodeId = NodeId([0; 32]);
 
-/// Most bytes of JSON that are kept of the jobs of one other home, and of all: about 100,000 and
-/// 400,000 jobs.
+/// Most bytes that are kept of the jobs of one other home, and of all: about 50,000 and 200,000
+/// jobs.
 pub(crate) const HOME_BYTES_MAX: usize = 96 * 1024 * 1024;
 const ALL_BYTES_MAX: usize = 4 * HOME_BYTES_MAX;
 
@@ -35,7 +36,7 @@ struct Source {
 #[derive(Debug, Default)]
 struct Claims {
     claims: Vec<(NodeId, Arc<ListedJob>)>,
-    told: Told,
+    emitted: EmittedEvents,
 }
 
 impl JobTable {
@@ -112,20 +113,21 @@ impl JobTable {
     }
 
     /// Puts the best claim to a job first, and adds the events that it implies. Among equal claims
-    /// the shown one stays, so that no member can replace what a living home says.
+    /// the shown one stays.
     fn choose(&mut self, id: JobId, events: &mut Vec<Event>) {
-        let Some(Claims { claims, told }) = self.jobs.get_mut(&id) else { return };
+        let Some(Claims { claims, emitted }) = self.jobs.get_mut(&id) else { return };
         claims.sort_by_key(|(source, job)| {
             let is_silent = self.sources.get(source).is_some_and(|source| source.is_silent);
             let is_doubtful = is_silent || job.is_copy;
             // An end is final, and a lease may outlast it for a moment.
             let may_be_old = is_doubtful && !job.view.state.is_ended();
-            (is_doubtful, may_be_old, *source == LEASES, is_silent)
+            let lags_behind_lease = may_be_old && job.view.state == JobStatus::Waiting;
+            (is_doubtful, may_be_old, lags_behind_lease, *source == LEASES, is_silent)
         });
         match claims.first() {
             // Leases do not tell when a job was submitted, nor how it ends.
             Some((LEASES, _)) => {}
-            Some((_, job)) => told.catch_up(&job.view, events),
+            Some((_, job)) => emitted.catch_up(&job.view, events),
             None => _ = self.jobs.remove(&id),
         }
     }
@@ -135,9 +137,16 @@ impl JobTable {
         self.jobs.values().filter_map(|job| job.claims.first()).map(|(_, job)| job)
     }
 
-    /// All claims to a job, the shown one first.
+    /// The shown claim to a job, and that of this node. No other may say what a user sees of it.
     pub(super) fn claims(&self, id: JobId) -> impl Iterator<Item = &Arc<ListedJob>> {
-        self.jobs.get(&id).into_iter().flat_map(|job| &job.claims).map(|(_, job)| job)
+        let all = self.jobs.get(&id).into_iter().flat_map(|job| &job.claims).enumerate();
+        all.filter(|(at, (_, job))| *at == 0 || job.realm.is_some()).map(|(_, (_, job))| job)
+    }
+
+    /// Whether the shown claim to a job is from a node that does not answer.
+    pub(super) fn is_stale(&self, id: JobId) -> bool {
+        let source = self.jobs.get(&id).and_then(|job| self.sources.get(&job.claims.first()?.0));
+        source.is_some_and(|source| source.is_silent)
     }
 
     /// Whether a node is the home of a job that has not ended.

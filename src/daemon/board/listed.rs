@@ -38,11 +38,12 @@ pub struct ListedJob {
     /// Whether `view` has what only its owner may see. Between nodes: whether the user of the node
     /// that has asked is its owner.
     #[serde(default)]
-    pub(crate) is_open: bool,
+    pub(crate) has_private_fields: bool,
     /// Set for the jobs of this node, whose users have different rights.
     #[serde(skip)]
     pub(crate) realm: Option<Realm>,
-    /// The length of its JSON if another node has sent it, to limit the memory for that node.
+    /// Its memory if another node has sent it, estimated from the length and the values of its
+    /// JSON.
     #[serde(skip)]
     pub(crate) bytes: usize,
 }
@@ -72,7 +73,7 @@ impl ListedJob {
             need: Need { data: Vec::new(), ..job.need.clone() },
             time_limit_secs,
             is_copy: job.is_copy,
-            is_open: true,
+            has_private_fields: true,
             realm: Some(job.realm),
             bytes: 0,
         })
@@ -87,19 +88,20 @@ impl ListedJob {
         let texts = texts.into_iter().flatten().chain([&view.name, &view.owner]);
         let longest = texts.map(String::len).max().unwrap_or(0);
         let is_valid = view.id == job.id.to_string() && longest <= TEXT_MAX;
-        is_valid.then(|| Arc::new(Self { bytes: json.len(), ..job }))
+        let bytes = json.len() + json.matches(',').count() * size_of::<String>();
+        is_valid.then(|| Arc::new(Self { bytes, ..job }))
     }
 
     /// A job of which only the leases are known.
     pub(super) fn of_lease(job: &JobSnapshot) -> Arc<Self> {
         let job = Arc::unwrap_or_clone(Self::of(job, None));
-        Arc::new(Self { is_copy: true, is_open: false, realm: None, ..job })
+        Arc::new(Self { is_copy: true, has_private_fields: false, realm: None, ..job })
     }
 
     /// Whether a user may see all of it.
     pub(crate) fn is_open_to(&self, access: &Access<'_>) -> bool {
         let is_allowed = |realm| (access.may_access)(self.id, &self.view.owner, realm);
-        self.is_open && self.realm.is_none_or(is_allowed)
+        self.has_private_fields && self.realm.is_none_or(is_allowed)
     }
 
     /// The job for everybody. Commands and the reasons of failures may name files and secrets.
@@ -110,7 +112,7 @@ impl ListedJob {
             view.cause.clone_from(&self.view.cause);
             view.reason = self.view.reason.clone().filter(|_| is_plain);
         }
-        Self { view, need: self.need.clone(), is_open: false, ..*self }
+        Self { view, need: self.need.clone(), has_private_fields: false, ..*self }
     }
 }
 

@@ -231,14 +231,17 @@ impl Board {
         let mut rows: Vec<Row> = self.jobs.shown().map(row).collect();
         rows.sort_unstable_by_key(|row| row.key);
         let nodes = self.snapshot.nodes.values().filter(|node| node.state == NodeStatus::Serving);
-        let queue = rows.iter().filter(|row| ahead(&row.job.view).is_some()).map(|row| Queued {
+        // The controller drops the requests of a home that is gone.
+        let is_queued =
+            |row: &Row| ahead(&row.job.view).is_some() && !self.jobs.is_stale(row.job.id);
+        let queue = rows.iter().filter(|row| is_queued(row)).map(|row| Queued {
             need: &row.job.need,
             nodes: row.job.view.gang.as_ref().map_or(1, |gang| gang.nodes),
             runs: row.job.view.array.as_ref().map_or(1, |array| array.waiting),
             time_limit_secs: row.job.time_limit_secs,
         });
         let mut starts = expected_starts(nodes.map(|node| node.report()), queue, at).into_iter();
-        let queue = rows.iter_mut().filter(|row| ahead(&row.job.view).is_some());
+        let queue = rows.iter_mut().filter(|row| is_queued(row));
         for (position, row) in (1..).zip(queue) {
             row.position = Some(position);
             row.expected_start = starts.next().flatten();

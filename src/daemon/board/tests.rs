@@ -9,7 +9,7 @@ use crate::api::{JobReason, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::node::snapshot::testing::{job, mesh};
 use crate::model::id::JobId;
-use crate::model::report::testing::node;
+use crate::model::report::testing::{gpu as gpu_of, node};
 use crate::model::task::{Outcome, TaskId};
 
 const NOW: WallTime = WallTime(1_000_000);
@@ -41,6 +41,10 @@ fn list(board: &mut Board, query: &JobsQuery) -> JobPage {
     board.jobs(query, &NOBODY, NOW).unwrap()
 }
 
+fn after(cursor: &str) -> EventsQuery {
+    EventsQuery { cursor: Some(cursor.into()), ..EventsQuery::default() }
+}
+
 fn only(board: &mut Board) -> JobView {
     let [job] = &list(board, &JobsQuery::default()).jobs[..] else { panic!() };
     job.job.clone()
@@ -67,7 +71,7 @@ fn pages_have_each_job_once_although_others_end_meanwhile() {
 }
 
 #[test]
-fn a_member_replaces_what_a_home_says_only_when_that_is_silent() {
+fn the_job_of_a_silent_home_is_shown_as_its_next_home_says() {
     let mut board = board();
     let cursor = list(&mut board, &JobsQuery::default()).cursor;
     tell(&mut board, 2, &[numbered(1, JobStatus::Running)]);
@@ -75,7 +79,7 @@ fn a_member_replaces_what_a_home_says_only_when_that_is_silent() {
     assert_eq!(only(&mut board).state, JobStatus::Running);
     board.on_jobs_failed(node(2), SILENT);
     assert_eq!(only(&mut board).state, JobStatus::Failed);
-    let events = board.events(Some(&cursor)).unwrap().events;
+    let events = board.events(&after(&cursor)).unwrap().events;
     let kinds: Vec<&What> = events.iter().map(|event| &event.what).collect();
     assert!(
         matches!(
@@ -103,14 +107,17 @@ fn a_reader_that_falls_behind_is_told_to_list_again() {
     let cursor = list(&mut board, &JobsQuery::default()).cursor;
     let jobs: Vec<_> = (0..10_001).map(|number| numbered(number, JobStatus::Failed)).collect();
     tell(&mut board, 2, &jobs);
-    assert_eq!(board.events(Some(&cursor)).unwrap_err().code, "cursor_expired");
+    assert_eq!(board.events(&after(&cursor)).unwrap_err().code, "cursor_expired");
     let cursor = list(&mut board, &JobsQuery::default()).cursor;
-    assert_eq!(board.events(Some(&cursor)).unwrap().events, []);
-    assert_eq!(board.events(None).unwrap().events.len(), 1_000);
+    assert_eq!(board.events(&after(&cursor)).unwrap().events, []);
+    assert_eq!(board.events(&EventsQuery::default()).unwrap().events.len(), 1_000);
+    let of_oldest =
+        EventsQuery { job: Some(JobId::from_bits(0).to_string()), ..Default::default() };
+    assert_eq!(board.events(&of_oldest).unwrap().events.len(), 3);
 }
 
 #[test]
-fn one_home_cannot_fill_the_memory() {
+fn the_jobs_of_one_home_are_limited() {
     let mut board = board();
     let large = |number| {
         let job = Arc::unwrap_or_clone(ListedJob::of(&numbered(number, JobStatus::Waiting), None));
@@ -118,7 +125,33 @@ fn one_home_cannot_fill_the_memory() {
     };
     let jobs = (0..9).map(large).collect();
     board.on_jobs(node(2), HomeJobs { jobs, ..HomeJobs::default() }, NOW);
+    tell(&mut board, 2, &[]);
     let page = list(&mut board, &JobsQuery::default());
     assert_eq!(page.total, 4);
     assert!(page.silent.iter().any(|node| node.why == "has more jobs than can be listed"));
+}
+
+#[test]
+fn a_waiting_job_of_a_silent_home_leaves_the_queue() {
+    let mut board = board();
+    let queued = |number, ahead| JobSnapshot {
+        reason: Some(JobReason::Behind { ahead }),
+        ..numbered(number, JobStatus::Waiting)
+    };
+    tell(&mut board, 2, &[queued(1, 0)]);
+    tell(&mut board, 3, &[queued(2, 1)]);
+    board.on_jobs_failed(node(2), SILENT);
+    let jobs = list(&mut board, &JobsQuery::default()).jobs;
+    assert_eq!(jobs.iter().map(|job| job.position).collect::<Vec<_>>(), [None, Some(1)]);
+}
+
+#[test]
+fn load_from_before_a_pause_is_awaited_again() {
+    let snapshot = mesh(vec![(NodeStatus::Serving, vec![gpu_of("a", "A100", 80)])]);
+    let mut board = Board::new("mesh".into(), snapshot, NOW);
+    tell(&mut board, 1, &[]);
+    board.on_load(node(1), Some(Vec::new()), NOW);
+    assert!(board.is_complete(true));
+    board.expect_load();
+    assert!(!board.is_complete(true) && board.is_complete(false));
 }

@@ -52,7 +52,10 @@ impl EventLoop {
             jobs::Effect::Changed(job) => self.on_job_changed(job),
             jobs::Effect::CloseStream(job) => {
                 self.homes.remove(&job);
-                self.notifier.stop(job);
+                // A stream is also closed for each new attempt, while this node stays the home.
+                if self.node.due_notification(job).is_none() {
+                    self.notifier.stop(job);
+                }
             }
             // The core handles these.
             jobs::Effect::AskEnd { .. }
@@ -127,6 +130,10 @@ impl EventLoop {
     fn waited_ms(&self, task: &JobRecord) -> Option<u64> {
         let jobs = self.node.jobs();
         let job = jobs.find(jobs.stored_with(task.spec.id))?;
+        // The record does not say when it was released, or when the jobs before it have ended.
+        if job.earlier.is_empty() && (job.spec.start.held || !job.spec.start.after.is_empty()) {
+            return None;
+        }
         let since = job.earlier.last().map_or(job.spec.submitted, |earlier| earlier.at);
         let since = since.max(job.spec.start.begin.unwrap_or_default());
         Some(clock::wall().0.saturating_sub(since.0))

@@ -6,7 +6,7 @@ use std::io;
 
 use super::recorder::{COARSE_STEP, Card, Load, Mean, Sample, Slice};
 use super::series::{COARSE, FINE};
-use super::{Past, Question};
+use super::{HistoryReader, NodeQuery};
 use crate::api::history::{Curves, NodeHistory, Tenure};
 use crate::model::id::GpuUuid;
 use crate::model::task::TaskId;
@@ -18,11 +18,11 @@ const COLLECTED_MAX: usize = 20_000;
 /// Fine samples that are further apart than these milliseconds have a gap between them.
 const FINE_GAP: u64 = 60_000;
 
-pub(super) fn read(past: &Past<'_>, question: &Question) -> io::Result<NodeHistory> {
+pub(super) fn read(history: &HistoryReader<'_>, question: &NodeQuery) -> io::Result<NodeHistory> {
     // The last slice of each task, and whether it runs.
     let mut tasks: BTreeMap<TaskId, (Slice, bool)> = BTreeMap::new();
     let mut tenures_omitted = 0;
-    past.slices(question, |slice, is_running| {
+    history.slices(question, |slice, is_running| {
         let is_later = |(known, _): &(Slice, bool)| slice.until >= known.until;
         if slice.since <= question.until
             && slice.until >= question.since
@@ -36,7 +36,9 @@ pub(super) fn read(past: &Past<'_>, question: &Question) -> io::Result<NodeHisto
     })?;
     let curves = match question.points {
         0 => Vec::new(),
-        _ => curves(past, question, &tasks.values().map(|(slice, _)| slice).collect::<Vec<_>>())?,
+        _ => {
+            curves(history, question, &tasks.values().map(|(slice, _)| slice).collect::<Vec<_>>())?
+        }
     };
     tenures_omitted += keep_longest(&mut tasks, question.tenures);
     let mut tenures: Vec<Tenure> = tasks.into_values().map(tenure).collect();
@@ -75,11 +77,15 @@ struct Point {
     reach: u64,
 }
 
-fn curves(past: &Past<'_>, question: &Question, tasks: &[&Slice]) -> io::Result<Vec<Curves>> {
+fn curves(
+    history: &HistoryReader<'_>,
+    question: &NodeQuery,
+    tasks: &[&Slice],
+) -> io::Result<Vec<Curves>> {
     // For a job: the times in which it had each GPU.
     let mut spans: BTreeMap<&GpuUuid, Vec<(WallTime, WallTime)>> = BTreeMap::new();
-    let mut cards: Vec<&Card> = past.cards.iter().filter(|_| question.job.is_none()).collect();
-    let (mut since, mut until) = (question.since, question.until.min(past.now));
+    let mut cards: Vec<&Card> = history.cards.iter().filter(|_| question.job.is_none()).collect();
+    let (mut since, mut until) = (question.since, question.until.min(history.now));
     if question.job.is_some() {
         for slice in tasks {
             for gpu in &slice.gpus {
@@ -105,11 +111,11 @@ fn curves(past: &Past<'_>, question: &Question, tasks: &[&Slice]) -> io::Result<
         }
     };
     let mut fine_since = WallTime(u64::MAX);
-    past.folder.read(&FINE, since..=until, |sample: Sample| {
+    history.folder.read(&FINE, since..=until, |sample: Sample| {
         fine_since = fine_since.min(sample.at);
         add(sample, FINE_GAP);
     })?;
-    past.folder.read(&COARSE, since..=until.min(fine_since), |sample: Sample| {
+    history.folder.read(&COARSE, since..=until.min(fine_since), |sample: Sample| {
         if sample.at < fine_since {
             add(sample, 2 * COARSE_STEP);
         }

@@ -228,7 +228,9 @@ impl Recorder {
             let millis = sample.at.0.saturating_sub(before.max(slice.since).0).min(MEASURED_MAX);
             for gpu in &mut slice.gpus {
                 let Some([percent, mib, ..]) = sample.gpus.get(&gpu.card.uuid) else { continue };
-                let used = mib.map(|mib| u64::from(mib) << 20);
+                // The memory of a shared GPU is also used by other tasks.
+                let used =
+                    mib.filter(|_| slice.share_bytes.is_none()).map(|mib| u64::from(mib) << 20);
                 gpu.memory_peak_bytes = gpu.memory_peak_bytes.max(used);
                 if let Some(percent) = percent {
                     gpu.measured_ms += millis;

@@ -79,14 +79,20 @@ impl Machine {
         }
     }
 
-    fn past(&self, now: u64) -> Past<'_> {
+    fn past(&self, now: u64) -> HistoryReader<'_> {
         let (unwritten, running) = self.recorder.in_memory(WallTime(now));
-        Past { folder: &self.folder, now: WallTime(now), unwritten, running, cards: cards() }
+        HistoryReader {
+            folder: &self.folder,
+            now: WallTime(now),
+            unwritten,
+            running,
+            cards: cards(),
+        }
     }
 
     fn usage(&self, by: UsageBy, since: u64, now: u64) -> Vec<UsageRow> {
         let (since, until) = (WallTime(since), WallTime(now));
-        let question = Question { by, since, until, ..Question::default() };
+        let question = NodeQuery { by, since, until, ..NodeQuery::default() };
         usage::read(&self.past(now), &question).unwrap().rows
     }
 }
@@ -149,7 +155,7 @@ fn old_load_is_coarse_and_a_pause_is_a_gap() {
     let now = WallTime(START + 4 * HOUR - 5_000);
     [FINE, COARSE].iter().for_each(|series| node.folder.prune(series, now));
     let question =
-        Question { since: WallTime(START), until: now, points: 240, ..Default::default() };
+        NodeQuery { since: WallTime(START), until: now, points: 240, ..Default::default() };
     let curves = &curves::read(&node.past(now.0), &question).unwrap().curves[0];
     let early = curves.at.iter().filter(|at| **at < (START + HOUR) / 1_000).count();
     assert!(early == 12 && curves.at.len() > 130 && curves.at.is_sorted(), "{:?}", curves.at);
@@ -165,7 +171,7 @@ fn a_report_says_that_records_were_removed() {
     }
     node.folder.prune(&USAGE, WallTime(402 * DAY));
     let removed = |day: u64| {
-        let question = Question { since: WallTime(day * DAY), ..Question::default() };
+        let question = NodeQuery { since: WallTime(day * DAY), ..NodeQuery::default() };
         usage::read(&node.past(START), &question).unwrap().removed_until
     };
     assert_eq!([removed(1), removed(2)], [Some(WallTime(2 * DAY)), None]);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::recorder::{GpuUse, Slice};
 use super::series::{DAY, USAGE};
-use super::{Past, Question};
+use super::{HistoryReader, NodeQuery};
 use crate::api::history::{UsageBy, UsageRow};
 use crate::model::card::card_memory;
 use crate::model::task::TaskId;
@@ -28,10 +28,10 @@ pub(crate) struct NodeUsage {
     pub(crate) removed_until: Option<WallTime>,
 }
 
-pub(super) fn read(past: &Past<'_>, question: &Question) -> io::Result<NodeUsage> {
-    let latest = WallTime(past.now.0.saturating_add(DAY));
+pub(super) fn read(history: &HistoryReader<'_>, question: &NodeQuery) -> io::Result<NodeUsage> {
+    let latest = WallTime(history.now.0.saturating_add(DAY));
     let mut sums = Sums { question, latest, rows: BTreeMap::new(), counted: BTreeMap::new() };
-    past.slices(question, |slice, _| sums.add(slice))?;
+    history.slices(question, |slice, _| sums.add(slice))?;
     let mut rows: Vec<UsageRow> = sums.rows.into_values().collect();
     rows.sort_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
     if rows.len() > ROWS_MAX {
@@ -39,12 +39,12 @@ pub(super) fn read(past: &Past<'_>, question: &Question) -> io::Result<NodeUsage
         rows.drain(ROWS_MAX..).for_each(|row| others.add(&row));
         rows.push(others);
     }
-    let removed_until = past.folder.removed_until(&USAGE).filter(|at| *at > question.since);
+    let removed_until = history.folder.removed_until(&USAGE).filter(|at| *at > question.since);
     Ok(NodeUsage { rows, removed_until })
 }
 
 struct Sums<'a> {
-    question: &'a Question,
+    question: &'a NodeQuery,
     /// No slice counts beyond this time, so that a damaged one cannot add thousands of days.
     latest: WallTime,
     rows: BTreeMap<String, UsageRow>,
@@ -54,7 +54,7 @@ struct Sums<'a> {
 
 impl Sums<'_> {
     fn add(&mut self, slice: &Slice) {
-        let Question { since, until, .. } = *self.question;
+        let NodeQuery { since, until, .. } = *self.question;
         let before = self.counted.get(&slice.task).copied();
         self.counted.insert(slice.task, slice.until.max(before.unwrap_or_default()));
         if before.is_none() && (since..until).contains(&slice.since) {

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::board::{Access, Board, ListedJob};
 use crate::daemon::job_feed::{FeedCursor, FeedPage};
-use crate::daemon::members_api::MAY_NOT_SEE;
+use crate::daemon::members_api::{JOBS, MAY_NOT_SEE};
 use crate::daemon::observer::Watched;
 use crate::daemon::parameters::Checked;
 use crate::model::time::Duration;
@@ -30,7 +30,7 @@ const SEARCH_WITHIN: Duration = Duration::from_secs(3);
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 const EVENT_WITHIN: Duration = Duration::from_secs(20);
 
-/// Requests that one other node may have open about jobs and history. One that it has given up
+/// Requests that one other node may have open on each route. One that it has given up
 /// stays open until it is answered.
 const OF_MEMBER_MAX: usize = 16;
 
@@ -60,13 +60,13 @@ impl Api {
     }
 
     /// Checks that another node may see the jobs of this one. The place limits its requests.
-    pub(super) fn admit_member(&self, peer: &Peer) -> Result<Place, ApiError> {
+    pub(super) fn admit_member(&self, peer: &Peer, route: &str) -> Result<Place, ApiError> {
         let node = peer.node.ok_or_else(no_such_path)?;
         let rights = self.streams.net.rights(node).unwrap_or(Rights::NONE);
         Principal::Peer(node, rights)
             .check(Action::SeeJobs)
             .map_err(|denied| ApiError::new(MAY_NOT_SEE, messages::denied(denied)))?;
-        self.viewers.part(&node.to_string(), OF_MEMBER_MAX).try_take().ok_or_else(|| {
+        self.viewers.part(&format!("{node}{route}"), OF_MEMBER_MAX).try_take().ok_or_else(|| {
             let message = format!("this node has {OF_MEMBER_MAX} open requests already");
             ApiError::new("too_many_requests", message)
         })
@@ -123,13 +123,14 @@ pub(super) async fn job(
 
 pub(super) async fn events(
     State(api): State<Api>,
-    Checked(EventsQuery { mut cursor, wait }): Checked<EventsQuery>,
+    Checked(mut query): Checked<EventsQuery>,
 ) -> Result<Json<Events>, ApiError> {
     let watched = api.board(false, SEARCH_WITHIN).await?;
     let mut versions = watched.versions();
-    let until = clock::now() + if wait { EVENT_WITHIN } else { Duration::ZERO };
+    let until = clock::now() + if query.wait { EVENT_WITHIN } else { Duration::ZERO };
     loop {
-        let answer = watched.with(move |board| board.events(cursor.as_deref())).await;
+        let asked = query.clone();
+        let answer = watched.with(move |board| board.events(&asked)).await;
         let answer = answer.ok_or_else(stopping)??;
         let left = until.since(clock::now());
         if !answer.events.is_empty()
@@ -138,7 +139,7 @@ pub(super) async fn events(
         {
             return Ok(Json(answer));
         }
-        cursor = Some(answer.cursor);
+        query.cursor = Some(answer.cursor);
     }
 }
 
@@ -149,7 +150,7 @@ pub(super) async fn jobs_for_member(
     ConnectInfo(peer): ConnectInfo<Peer>,
     Checked(cursor): Checked<FeedCursor>,
 ) -> Result<Json<FeedPage<ListedJob>>, ApiError> {
-    let _place = api.admit_member(&peer)?;
+    let _place = api.admit_member(&peer, JOBS)?;
     let page = api.observer.feed().read(cursor).await.ok_or_else(stopping)?;
     let FeedPage { cursor, is_first, has_more, jobs, forgotten } = page;
     let user = peer.user.as_owner();

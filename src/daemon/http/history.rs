@@ -17,9 +17,9 @@ use crate::api::mesh::SilentNode;
 use crate::api::{ApiError, JobView, NodeRef};
 use crate::clock;
 use crate::daemon::board::{Access, Board};
-use crate::daemon::history::{NodeUsage, Question};
+use crate::daemon::history::{NodeQuery, NodeUsage};
 use crate::daemon::inbox::Request;
-use crate::daemon::members_api::{self, Silence};
+use crate::daemon::members_api::{self, MemberError};
 use crate::daemon::parameters::{Checked, bad, time};
 use crate::daemon::views;
 use crate::model::id::{JobId, split_element};
@@ -69,7 +69,7 @@ impl Api {
         &self,
         peer: &Peer,
         scope: Scope<'_>,
-    ) -> Result<(Question, Vec<Asked>), ApiError> {
+    ) -> Result<(NodeQuery, Vec<Asked>), ApiError> {
         let parse = |text: &str| {
             let id = split_element(text).map_or(text, |(array, _)| array).parse::<JobId>();
             id.map_err(|_| bad("job", text, "use the whole id of a job"))
@@ -113,7 +113,7 @@ impl Api {
         let expected = expected.map(|node| Asked { node: node.clone(), gpus: 0, is_alive: false });
         // Up to the present on each node, whose clock may be ahead.
         let until = if scope.until.is_some() { until } else { WallTime(until.0 + HOUR) };
-        let question = Question { since, until, job: id, ..Question::default() };
+        let question = NodeQuery { since, until, job: id, ..NodeQuery::default() };
         Ok((question, nodes.chain(expected).collect()))
     }
 
@@ -134,7 +134,7 @@ impl Api {
     async fn ask_nodes<T: DeserializeOwned + Send + 'static>(
         &self,
         nodes: Vec<Asked>,
-        (path, question, within): (&'static str, &Question, Duration),
+        (path, question, within): (&'static str, &NodeQuery, Duration),
         own: impl Future<Output = Result<T, ApiError>>,
         mut each: impl FnMut(&NodeRef, T),
     ) -> Vec<SilentNode> {
@@ -147,14 +147,14 @@ impl Api {
                 let left = until.since(clock::now()).max(within / 4);
                 let answer = match own {
                     Some(own) => {
-                        let answer = timeout(left, own).await.ok();
-                        answer.and_then(Result::ok).ok_or(Silence::Failed)
+                        let answer = timeout(left, own).await.or(Err(MemberError::Unreachable));
+                        answer.and_then(|read| read.or(Err(MemberError::Failed)))
                     }
                     None if is_alive => {
                         let from = (&self.streams, &self.inbox);
                         members_api::get(from, node.id, (path, question), left).await
                     }
-                    None => Err(Silence::Unreachable),
+                    None => Err(MemberError::Unreachable),
                 };
                 (node, answer)
             }
@@ -246,14 +246,14 @@ pub(super) async fn usage(
         default_span: 30 * 24 * HOUR,
     };
     let (question, nodes) = api.plan(&peer, scope).await?;
-    let question = Question { by, utc_offset_secs, owner: query.owner.clone(), ..question };
+    let question = NodeQuery { by, utc_offset_secs, owner: query.owner.clone(), ..question };
     let mut rows: BTreeMap<String, UsageRow> = BTreeMap::new();
     let mut incomplete = Vec::new();
     let add = |node: &NodeRef, answer: NodeUsage| {
         let mut why = answer.removed_until.map(|at| format!("has removed its records before {at}"));
         for mut row in answer.rows {
             if !is_possible(&row) {
-                why = Some(Silence::Unreadable.to_string());
+                why = Some(MemberError::Unreadable.to_string());
                 continue;
             }
             if by == UsageBy::Node {
@@ -284,9 +284,9 @@ pub(super) async fn usage(
 pub(super) async fn history_for_member(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    Checked(mut question): Checked<Question>,
+    Checked(mut question): Checked<NodeQuery>,
 ) -> Result<Json<NodeHistory>, ApiError> {
-    let _place = api.admit_member(&peer)?;
+    let _place = api.admit_member(&peer, members_api::HISTORY)?;
     question.points = question.points.min(POINTS_MAX);
     question.tenures = question.tenures.min(TENURES_MAX);
     api.history().curves(question).await.map(Json)
@@ -295,8 +295,8 @@ pub(super) async fn history_for_member(
 pub(super) async fn usage_for_member(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
-    Checked(question): Checked<Question>,
+    Checked(question): Checked<NodeQuery>,
 ) -> Result<Json<NodeUsage>, ApiError> {
-    let _place = api.admit_member(&peer)?;
+    let _place = api.admit_member(&peer, members_api::USAGE)?;
     api.history().usage(question).await.map(Json)
 }

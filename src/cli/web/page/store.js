@@ -17,7 +17,7 @@ const ANSWER_WITHIN = 15_000;
 /** @type {Mesh | undefined} */
 let mesh;
 
-/** Counts the lost connections. A restarted daemon counts its versions from the start again. */
+/** Counts the lost connections. The versions of a restarted daemon do not continue the old ones. */
 let losses = 0;
 
 const changes = new EventTarget();
