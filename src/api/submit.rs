@@ -57,6 +57,7 @@ pub struct Submit {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub typed: Vec<String>,
     /// Environment variables: names and values in base64.
+    #[schema(value_type = Vec<Vec<String>>)]
     pub env: Vec<(String, String)>,
     /// Working directory on the node, in base64.
     pub chdir: Option<String>,

@@ -30,13 +30,18 @@ use crate::model::time::WallTime;
 /// Why the part of a node is missing in an answer.
 pub(crate) const SILENT: &str = "does not answer";
 
+/// Of a home that answers late, as after a restart of this node, the events from so long before the
+/// board are news. Older ones would make scripts act again on jobs of long ago.
+const RECENT_MILLIS: u64 = 10 * 60_000;
+
 /// What is known of the mesh.
 #[derive(Debug)]
 pub struct Board {
     mesh: String,
     snapshot: Snapshot,
-    /// Events before this time are not news.
     began: WallTime,
+    /// Whether a client has got a cursor, and so learns of further homes only through events.
+    has_cursors: bool,
     version: u64,
     jobs_version: u64,
     contacts: BTreeMap<NodeId, Contact>,
@@ -68,6 +73,7 @@ impl Board {
             mesh,
             snapshot: snapshot.clone(),
             began: at,
+            has_cursors: false,
             // A client of an earlier board must not take its version for the present one.
             version: at.0,
             jobs_version: at.0,
@@ -134,8 +140,9 @@ impl Board {
             false => self.jobs.update(home, news.jobs, &news.forgotten, &mut events),
         };
         contact.is_cut = !fits || contact.is_cut && !news.is_whole;
-        let began = format!("{:.3}", self.began);
-        events.retain(|event| !is_first || event.at >= began);
+        let recent = if self.has_cursors { RECENT_MILLIS } else { 0 };
+        let since = format!("{:.3}", WallTime(self.began.0.saturating_sub(recent)));
+        events.retain(|event| !is_first || event.at >= since);
         events.sort_by(|one, other| one.at.cmp(&other.at));
         self.events.extend(events);
         self.jobs_changed();
@@ -260,7 +267,8 @@ impl Board {
     ///
     /// # Errors
     /// If the cursor is not one, or its events are gone.
-    pub fn events(&self, query: &EventsQuery) -> Result<Events, ApiError> {
+    pub fn events(&mut self, query: &EventsQuery) -> Result<Events, ApiError> {
+        self.has_cursors = true;
         match &query.cursor {
             Some(cursor) => self.events.after(cursor, query),
             None => Ok(self.events.latest(self.jobs.shown().map(|job| &job.view), query)),

@@ -154,7 +154,9 @@ pub(super) fn of_mesh(old: &Snapshot, new: &Snapshot, at: WallTime) -> Vec<Event
 }
 
 fn of_gpus<'a>(old: &'a NodeSnapshot, new: &'a NodeSnapshot) -> impl Iterator<Item = What> + 'a {
-    new.gpus().iter().filter_map(|gpu| {
+    // A restarted daemon lists its leased GPUs as unusable until it has read them.
+    let is_known = !old.report().gpus_unknown && !new.report().gpus_unknown;
+    new.gpus().iter().filter(move |_| is_known).filter_map(|gpu| {
         let works = gpu.health == GpuHealth::Usable;
         let worked = old.report().gpu(&gpu.uuid)?.health == GpuHealth::Usable;
         (works != worked).then(|| What::GpuHealth {

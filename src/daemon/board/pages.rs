@@ -143,6 +143,7 @@ impl Board {
         if !(1..=PAGE_MAX).contains(&limit) {
             return Err(bad("limit", &limit.to_string(), "a page has 1 to 1000 jobs"));
         }
+        self.has_cursors = true;
         self.order(at);
         let rows = self.rows.iter().flatten().filter(|row| filter.includes(&row.job.view));
         let rows: Vec<&Row> = rows.collect();
@@ -239,12 +240,17 @@ impl Board {
             nodes: row.job.view.gang.as_ref().map_or(1, |gang| gang.nodes),
             runs: row.job.view.array.as_ref().map_or(1, |array| array.waiting),
             time_limit_secs: row.job.time_limit_secs,
+            reserved: match &row.job.view.cause {
+                Some(JobReason::Busy { reserved: Some(node), .. }) => Some(node.id),
+                _ => None,
+            },
         });
         let mut starts = expected_starts(nodes.map(|node| node.report()), queue, at).into_iter();
         let queue = rows.iter_mut().filter(|row| is_queued(row));
         for (position, row) in (1..).zip(queue) {
             row.position = Some(position);
-            row.expected_start = starts.next().flatten();
+            // The controller keeps free GPUs from it, for a reason that the estimate does not know.
+            row.expected_start = starts.next().flatten().filter(|start| *start > at);
         }
         self.rows = Some(rows);
     }

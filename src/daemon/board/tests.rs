@@ -155,3 +155,18 @@ fn load_from_before_a_pause_is_awaited_again() {
     board.expect_load();
     assert!(!board.is_complete(true) && board.is_complete(false));
 }
+
+/// A daemon that has just started does not know the other homes yet.
+#[test]
+fn the_recent_events_of_a_home_that_answers_late_are_news() {
+    let mut board = board();
+    let cursor = board.events(&EventsQuery::default()).unwrap().cursor;
+    let at = |number, millis| {
+        let at = Some(WallTime(millis));
+        JobSnapshot { submitted: at, started: at, ended: at, ..numbered(number, JobStatus::Failed) }
+    };
+    tell(&mut board, 2, &[at(1, 0), at(2, NOW.0 - 5_000)]);
+    let events = board.events(&after(&cursor)).unwrap().events;
+    let ids: Vec<&str> = events.iter().map(|event| &*event.what.job().unwrap().id).collect();
+    assert_eq!(ids, [JobId::from_bits(2).to_string().as_str(); 3]);
+}

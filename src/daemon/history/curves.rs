@@ -116,7 +116,8 @@ fn curves(
         add(sample, FINE_GAP);
     })?;
     history.folder.read(&COARSE, since..=until.min(fine_since), |sample: Sample| {
-        if sample.at < fine_since {
+        // A coarse sample stands in the middle of its time, all of which has to be before that.
+        if sample.at.0.saturating_add(COARSE_STEP / 2) <= fine_since.0 {
             add(sample, 2 * COARSE_STEP);
         }
     })?;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{is_wanted_node, usable};
+use crate::model::id::NodeId;
 use crate::model::report::{Gpu, NodeState, Report};
 use crate::model::request::Need;
 use crate::model::time::WallTime;
@@ -27,11 +28,13 @@ pub(crate) struct Queued<'a> {
     /// How often it runs: the waiting elements of an array.
     pub(crate) runs: u32,
     pub(crate) time_limit_secs: Option<u64>,
+    /// The node on which the controller keeps GPUs for it.
+    pub(crate) reserved: Option<NodeId>,
 }
 
 /// The GPUs of one node that match a need, as indexes into [`Plan::free_at`], and how many of them
-/// the need takes.
-type Candidate = (Vec<usize>, usize);
+/// the need takes, and that node.
+type Candidate = (Vec<usize>, usize, NodeId);
 
 struct Plan<'a> {
     fleet: Vec<&'a Report>,
@@ -77,15 +80,15 @@ impl<'a> Plan<'a> {
     fn place(&mut self, job: Queued<'a>) -> Option<WallTime> {
         let Self { fleet, free_at, candidates } = self;
         let candidates = candidates.entry(job.need).or_insert_with(|| find(fleet, job.need));
-        for (gpus, _) in candidates.iter_mut() {
+        for (gpus, ..) in candidates.iter_mut() {
             gpus.sort_unstable_by_key(|gpu| free_at[*gpu]);
         }
-        let ready = |(gpus, wanted): &Candidate| free_at[gpus[wanted - 1]];
-        candidates.sort_by_key(ready);
+        let ready = |(gpus, wanted, _): &Candidate| free_at[gpus[wanted - 1]];
+        candidates.sort_by_key(|candidate| (ready(candidate), Some(candidate.2) != job.reserved));
         let chosen = candidates.get(..job.nodes.max(1) as usize)?;
         let start = ready(chosen.last()?);
         let millis = job.time_limit_secs.map_or(u64::MAX, |secs| secs.saturating_mul(1_000));
-        for gpu in chosen.iter().flat_map(|(gpus, wanted)| &gpus[..*wanted]) {
+        for gpu in chosen.iter().flat_map(|(gpus, wanted, _)| &gpus[..*wanted]) {
             free_at[*gpu] = WallTime(start.0.saturating_add(millis));
         }
         (start != UNKNOWN).then_some(start)
@@ -100,7 +103,11 @@ fn find(fleet: &[&Report], need: &Need) -> Vec<Candidate> {
         let (gpus, wanted) = usable(need, report);
         if is_wanted_node(need, report) && (1..=gpus.len()).contains(&wanted) {
             let index = |gpu: &&Gpu| report.gpus.iter().position(|it| std::ptr::eq(it, *gpu));
-            found.push((gpus.iter().filter_map(index).map(|at| first + at).collect(), wanted));
+            found.push((
+                gpus.iter().filter_map(index).map(|at| first + at).collect(),
+                wanted,
+                report.node,
+            ));
         }
         first += report.gpus.len();
     }
@@ -127,7 +134,7 @@ mod tests {
         let needs: Vec<Need> =
             jobs.iter().map(|job| Need { gpus: job.0, ..Need::default() }).collect();
         let queue = jobs.iter().zip(&needs).map(|(&(_, nodes, runs, time_limit_secs), need)| {
-            Queued { need, nodes, runs, time_limit_secs }
+            Queued { need, nodes, runs, time_limit_secs, reserved: None }
         });
         let starts = expected_starts(fleet.iter(), queue, WallTime(5_000));
         starts.into_iter().map(|start| start.map(WallTime::secs)).collect()
