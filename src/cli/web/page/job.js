@@ -15,6 +15,7 @@ import {
   isActive,
   nodeAddress,
   problem,
+  reasonOf,
   statePill,
   user,
 } from "./parts.js";
@@ -94,7 +95,7 @@ function panels(latest, signal) {
     );
     const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
     const side = h("div.stack", {}, about, job.may_access && [files(job), ports(job)]);
-    const reason = job.reason && h("p.lead", { key: "reason" }, job.reason);
+    const reason = job.reason && h("p.lead", { key: "reason" }, reasonOf(job, now));
     return [heading, reason, curves(), h("div.columns", { key: "columns" }, main, side), dialog];
   };
 }
@@ -114,11 +115,10 @@ function details(job, words, now) {
     rank > 0 && ", ",
     h("a.link", { href: nodeAddress(name) }, name),
   ]);
-  const command =
-    words
-      .slice(words.indexOf("--") + 1)
-      .map(quoted)
-      .join(" ") || job.command;
+  const typed = words
+    .slice(words.indexOf("--") + 1)
+    .map((word) => [h("span", {}, quoted(word)), " "]);
+  const command = typed.length > 0 ? typed : job.command;
   const { array } = job;
   const elements =
     array &&

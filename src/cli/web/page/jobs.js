@@ -7,7 +7,7 @@ import { h, render } from "./dom.js";
 import { between, count, measure, userClass } from "./format.js";
 import { openJob } from "./job.js";
 import { choice, chosen, gpusWanted, jobAddress, missing, nodeAddress } from "./parts.js";
-import { problem, statePill, table, user } from "./parts.js";
+import { problem, reasonOf, statePill, table, user } from "./parts.js";
 import { expectedStart } from "./queue.js";
 import { follow, setParams, watch } from "./store.js";
 
@@ -87,7 +87,7 @@ function timeOf({ submitted, started, ended, state }, now) {
 function detailOf(job, now) {
   const left = job.ends_by && `at most ${between(now, job.ends_by)} more`;
   const ran = job.started && job.ended && `ran ${between(job.started, job.ended)}`;
-  const text = [job.reason, ran || left].filter(Boolean).join("; ");
+  const text = [reasonOf(job, now), ran || left].filter(Boolean).join("; ");
   return [expectedStart(job, now), " ", h("span.muted", { title: text }, text)];
 }
 

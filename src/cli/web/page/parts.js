@@ -4,7 +4,7 @@
 /** @import { ApiError } from "./api.js" */
 /** @import { Child } from "./dom.js" */
 import { h } from "./dom.js";
-import { count, duration, shortModel, userClass } from "./format.js";
+import { clock, count, duration, shortModel, userClass } from "./format.js";
 import { setParams } from "./store.js";
 
 /** Most nodes that a notice names. */
@@ -39,6 +39,16 @@ export const user = (name) => h("span.user", { class: userClass(name) }, name);
 
 /** @param {Job} job */
 export const isActive = (job) => ["waiting", "starting", "running"].includes(job.state);
+
+/**
+ * Why a job waits or how it has ended, with local times in the place of the daemon's UTC.
+ * @param {Job} job
+ * @param {number} now
+ */
+export function reasonOf({ reason }, now) {
+  const local = (/** @type {string} */ time) => (Date.parse(time) ? clock(time, now) : time);
+  return reason?.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, local);
+}
 
 /** @param {Job} job */
 export function gpusWanted(job) {

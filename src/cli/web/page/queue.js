@@ -5,7 +5,7 @@
 import { api } from "./api.js";
 import { h } from "./dom.js";
 import { between, clock, number } from "./format.js";
-import { card, gpusWanted, jobAddress, missing, problem, user } from "./parts.js";
+import { card, gpusWanted, jobAddress, missing, problem, reasonOf, user } from "./parts.js";
 import { follow } from "./store.js";
 
 const SHOWN_MAX = 20;
@@ -41,13 +41,14 @@ export function expectedStart({ expected_start: start }, now) {
  */
 function entry(job, now) {
   const waited = job.submitted && ` · waited ${between(job.submitted, now)}`;
+  const reason = reasonOf(job, now);
   const link = h(
     "a",
     { href: jobAddress(job.id), "data-item": true },
     h("span.place", {}, job.position ?? "·"),
     h("span.title", {}, h("b.clip", {}, job.name), expectedStart(job, now)),
     h("span.small.clip", {}, user(job.owner), ` · ${gpusWanted(job)}`, h("span.muted", {}, waited)),
-    job.reason && h("span.reason.small.muted", { title: job.reason }, job.reason),
+    reason && h("span.reason.small.muted", { title: reason }, reason),
   );
   return h("li", { key: job.id }, link);
 }
