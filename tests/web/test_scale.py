@@ -5,6 +5,7 @@
 
 import json
 import random
+import re
 from urllib.parse import parse_qs, urlsplit
 
 from lab import PATIENCE
@@ -78,8 +79,8 @@ def test_a_large_mesh_is_shown_whole_and_its_jobs_are_listed_once(shared, page):
         jobs = [{**job, "id": str(at), "position": at + 1} for at in range(limits[-1])]
         route.fulfill(json={"jobs": jobs, "total": 7700, "next": "x", "silent": []})
 
-    page.route(lambda url: urlsplit(url).path == "/v1/mesh", answer_mesh)
-    page.route(lambda url: urlsplit(url).path == "/v1/mesh/jobs", answer_jobs)
+    page.route(re.compile(r"/v1/mesh(\?|$)"), answer_mesh)
+    page.route(re.compile(r"/v1/mesh/jobs\?"), answer_jobs)
     page.add_init_script(OBSERVER)
     tools = page.context.new_cdp_session(page)
     tools.send("Performance.enable", {"timeDomain": "threadTicks"})
