@@ -1,5 +1,6 @@
 """Takes pictures of each view of the page, wide and narrow, light and dark, and of `gpuvine top`."""
 
+import contextlib
 import itertools
 import shlex
 from pathlib import Path
@@ -27,13 +28,14 @@ VIEWS = {
 }
 
 # The size of the terminal.
-COLUMNS, ROWS = 150, 46
+COLUMNS, ROWS = 150, 43
 
 SHOW_TERMINAL = """async ([text, columns, rows]) => {
   const screen = new (await import("/terminal.js")).Screen(columns, rows);
   screen.element.style.cssText =
     "width: max-content; height: auto; border-radius: 0; white-space: pre; font-size: 14px; line-height: 16px";
   document.querySelector("main").replaceChildren(screen.element);
+  document.body.style.background = getComputedStyle(screen.element).backgroundColor;
   await screen.write(text);
 }"""
 
@@ -87,7 +89,12 @@ def publish(name: str) -> None:
 
 def main() -> None:
     ALL.mkdir(parents=True, exist_ok=True)
-    with open_scene() as lab, open_browser() as browser:
+    with (
+        (ALL / "daemons.log").open("w") as log,
+        contextlib.redirect_stdout(log),
+        open_scene() as lab,
+        open_browser() as browser,
+    ):
         link = lab.web("atlas")
         take_page(browser, link)
         take_top(browser, link, lab)

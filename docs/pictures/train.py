@@ -5,7 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-STEPS = 12
+STEPS = 7
 
 Path("checkpoints").mkdir()
 Path("config.yaml").write_text("model: llama-3-8b\nlearning_rate: 2.0e-5\n")
@@ -14,7 +14,7 @@ end = time.monotonic() + float(sys.argv[1].removeprefix("--seconds="))
 for step in range(1_000_000):
     epoch, done = step // STEPS + 1, step % STEPS + 1
     loss = 0.6 + 1.9 * math.exp(-step / 70)
-    bar = f"\x1b[35m{'━' * 3 * done}\x1b[90m{'━' * 3 * (STEPS - done)}\x1b[0m"
+    bar = f"\x1b[35m{'━' * 5 * done}\x1b[90m{'━' * 5 * (STEPS - done)}\x1b[0m"
     print(f"\repoch {epoch:2} {bar} {done / STEPS:4.0%}  loss {loss:.3f}", end="", flush=True)
     if done == STEPS:
         print(f"  \x1b[32mvalidation {loss * 1.06:.3f}\x1b[0m", flush=True)
