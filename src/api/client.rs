@@ -227,7 +227,9 @@ impl Client {
     /// See [`Client::status`].
     pub async fn submit(&self, submit: &Submit) -> Result<JobView, ClientError> {
         let body = serde_json::to_vec(submit).map_err(lost)?;
-        self.exchange(Method::POST, &submit_path(submit), body.into()).await
+        self.exchange(Method::POST, &submit_path(submit), body.into())
+            .await
+            .map_err(mesh::name_old_daemon)
     }
 
     /// Makes a job of a process that already uses GPUs of this machine. If `name` is empty, it gets
@@ -343,7 +345,9 @@ impl Client {
     /// See [`Client::status`].
     pub async fn run(&self, submit: &Submit) -> Result<Attached, ClientError> {
         let body = serde_json::to_vec(submit).map_err(lost)?;
-        self.upgrade(Method::POST, &submit_path(submit), body.into()).await
+        self.upgrade(Method::POST, &submit_path(submit), body.into())
+            .await
+            .map_err(mesh::name_old_daemon)
     }
 
     /// Attaches to a job again. Output continues at `next`; with `tail` it begins with so many last

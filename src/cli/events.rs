@@ -12,7 +12,7 @@ use super::{logs, usage, when};
 use crate::api::client::{Client, ClientError};
 use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, EventsQuery, What};
 use crate::api::mesh::JobsQuery;
-use crate::api::{ApiError, JobStatus};
+use crate::api::{ApiError, JobStatus, messages};
 use crate::clock;
 use crate::model::text::{printable, printable_json};
 use crate::model::time::{Duration, WallTime};
@@ -93,6 +93,12 @@ pub(crate) async fn run(
     if let Some(job) = &mut args.job {
         *job = client.mesh_job(job).await?.job.id;
     }
+    let silent =
+        client.mesh_jobs(&JobsQuery { limit: Some(1), ..JobsQuery::default() }).await?.silent;
+    if !silent.is_empty() {
+        let nodes = silent.iter().map(|node| format!("{} {}", node.name, node.why));
+        printer.message(&format!("events of some jobs may be missing: {}", messages::list(nodes)));
+    }
     if let Some(user) = &args.user {
         check_user(user, args.follow, client, printer).await?;
     }
@@ -140,7 +146,7 @@ async fn check_user(
     if client.mesh_jobs(&query).await?.total > 0 {
         return Ok(());
     }
-    let told = format!("no job of a user `{user}` is known; `gpuvine usage` lists the users");
+    let told = format!("no job of a user `{user}` is known; `gpuvine top` shows the known jobs");
     if !follow {
         return Err(ApiError::new("no_such_user", told).into());
     }

@@ -13,6 +13,7 @@ mod usage;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,9 @@ const SAMPLE_IDLE_EVERY: Duration = Duration::from_secs(25);
 /// Time between two flushes of the usage to the disk, and between two removals of old files.
 const FLUSH_EVERY: Duration = Duration::from_secs(60);
 const PRUNE_EVERY: Duration = Duration::from_mins(30);
+
+/// Time between two attempts to write to a disk that has failed.
+const RETRY_EVERY: Duration = Duration::from_secs(1);
 
 /// What is asked of one node's history. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -76,6 +80,7 @@ struct Shared {
     gpus: Gpus,
     /// Told when a task has begun or ended.
     news: Notify,
+    cannot_write: AtomicBool,
     /// One thread each, so that a long question does not delay the records.
     writer: Lane,
     reader: Lane,
@@ -89,6 +94,7 @@ impl History {
             recorder: Mutex::default(),
             gpus,
             news: Notify::new(),
+            cannot_write: AtomicBool::default(),
             writer: Lane::new(1),
             reader: Lane::new(2),
         }));
@@ -100,7 +106,7 @@ impl History {
     /// A task has GPUs: it has started, or was found after a restart. Idempotent.
     pub(super) fn begin(&self, lease: &LeaseRecord, waited_ms: Option<u64>) {
         if !lease.gpus.is_empty() {
-            self.0.recorder.lock().begin(lease, waited_ms);
+            self.0.recorder.lock().begin(lease, waited_ms, clock::wall());
             self.0.news.notify_one();
         }
     }
@@ -108,6 +114,13 @@ impl History {
     /// A task has given its GPUs back.
     pub(super) fn end(&self, task: TaskId, at: WallTime) {
         if self.0.recorder.lock().end(task, at) {
+            self.0.news.notify_one();
+        }
+    }
+
+    /// A task is gone without an outcome.
+    pub(super) fn lose(&self, task: TaskId, at: WallTime) {
+        if self.0.recorder.lock().lose(task, at) {
             self.0.news.notify_one();
         }
     }
@@ -134,9 +147,10 @@ impl History {
 
     async fn keep_writing(self) {
         let (mut flush_at, mut prune_at) = (None, clock::now());
-        let mut has_failed = false;
         loop {
-            let _ = timeout(FLUSH_EVERY, self.0.news.notified()).await;
+            let has_failed = self.0.cannot_write.load(Ordering::Relaxed);
+            let pause = if has_failed { RETRY_EVERY } else { FLUSH_EVERY };
+            let _ = timeout(pause, self.0.news.notified()).await;
             let now = clock::now();
             let flushes = flush_at.take_if(|at| *at <= now).is_some();
             let prunes = prune_at <= now;
@@ -156,10 +170,10 @@ impl History {
             if written.as_ref().is_ok_and(|has_usage| *has_usage) {
                 flush_at.get_or_insert(now + FLUSH_EVERY);
             }
-            if let (Err(error), false) = (&written, has_failed) {
+            let had_failed = self.0.cannot_write.swap(written.is_err(), Ordering::Relaxed);
+            if let (Err(error), false) = (&written, had_failed) {
                 tracing::warn!(%error, "cannot write the history of the GPUs; retrying");
             }
-            has_failed = written.is_err();
         }
     }
 
@@ -170,7 +184,8 @@ impl History {
 
     /// The sums of this node.
     pub(super) async fn usage(&self, question: NodeQuery) -> Result<NodeUsage, ApiError> {
-        self.read(move |past| usage::read(past, &question)).await
+        let usage = self.read(move |past| usage::read(past, &question)).await?;
+        Ok(NodeUsage { cannot_write: self.0.cannot_write.load(Ordering::Relaxed), ..usage })
     }
 
     async fn read<T: Send + 'static>(
@@ -219,8 +234,13 @@ struct HistoryReader<'a> {
 
 impl HistoryReader<'_> {
     /// Passes on each slice that a question may be about, those of one task in their order. The
-    /// second argument says whether the task still has its GPUs.
-    fn slices(&self, question: &NodeQuery, mut each: impl FnMut(&Slice, bool)) -> io::Result<()> {
+    /// second argument says whether the task still has its GPUs. Returns the number of damaged
+    /// lines.
+    fn slices(
+        &self,
+        question: &NodeQuery,
+        mut each: impl FnMut(&Slice, bool),
+    ) -> io::Result<usize> {
         let mut pass = |mut slice: Slice, is_running| {
             if question.includes(&slice) {
                 slice.complete(&self.cards);
@@ -229,9 +249,9 @@ impl HistoryReader<'_> {
         };
         // A slice is written after its end, which is days later if the daemon was down.
         let all_later = question.since..=WallTime(u64::MAX);
-        self.folder.read(&USAGE, all_later, |slice| pass(slice, false))?;
+        let damaged = self.folder.read(&USAGE, all_later, |slice| pass(slice, false))?;
         self.unwritten.iter().for_each(|slice| pass(slice.clone(), false));
         self.running.iter().for_each(|slice| pass(slice.clone(), true));
-        Ok(())
+        Ok(damaged)
     }
 }

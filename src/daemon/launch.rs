@@ -324,7 +324,10 @@ impl Launcher {
                     Event::CommandEnded => inbox.ledger(Input::CommandEnded { task }).await,
                     Event::Stuck(why) => inbox.ledger(Input::Stuck { task, why }).await,
                     Event::Gone(outcome, at) => {
-                        launcher.history.end(task, at);
+                        match outcome.is_lost() {
+                            true => launcher.history.lose(task, at),
+                            false => launcher.history.end(task, at),
+                        }
                         let outcome = launcher.explain(&local_task, outcome).await;
                         launcher.ports.release(task);
                         // The GPU first: the home may want it for its next job.
@@ -397,7 +400,7 @@ impl Launcher {
             return;
         }
         self.files.forget(task).await;
-        self.history.end(task, clock::wall());
+        self.history.lose(task, clock::wall());
         self.ports.release(task);
         self.table.abandon(task);
         self.inbox.ledger(Input::Gone { task }).await;

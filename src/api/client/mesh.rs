@@ -6,10 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Bytes, Client, ClientError, escape, lost};
-use crate::api::ApiError;
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
+use crate::api::{ApiError, NO_SUCH_JOB};
 
 impl Client {
     /// All nodes and GPUs. With the `version` of the last answer, this waits for a change.
@@ -27,6 +27,9 @@ impl Client {
     /// One job of any home, by its id or the start of it, its number or its name.
     #[doc(hidden)]
     pub async fn mesh_job(&self, job: &str) -> Result<MeshJob, ClientError> {
+        if job.is_empty() {
+            return Err(ApiError::new(NO_SUCH_JOB, "the name of the job is empty").into());
+        }
         self.get(&format!("/v1/mesh/jobs/{}", escape(job))).await.map_err(name_old_daemon)
     }
 
@@ -63,10 +66,13 @@ impl Client {
     }
 }
 
-/// A daemon keeps running when its program is replaced, so it may lack the routes of this one.
-fn name_old_daemon(error: ClientError) -> ClientError {
+/// A daemon keeps running when its program is replaced, so it may lack routes and options.
+pub(super) fn name_old_daemon(error: ClientError) -> ClientError {
+    let is_old = |error: &ApiError| {
+        error.code == "no_such_path" || error.message.contains("unknown field `notify`")
+    };
     match error {
-        ClientError::Api(error) if error.code == "no_such_path" => {
+        ClientError::Api(error) if is_old(&error) => {
             let message = "the daemon runs an earlier version of gpuvine".into();
             ApiError { message, ..error }.hint("restart it: gpuvine start --restart").into()
         }

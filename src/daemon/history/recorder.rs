@@ -16,10 +16,13 @@ use crate::model::time::WallTime;
 /// Milliseconds of one coarse sample.
 pub(super) const COARSE_STEP: u64 = 5 * 60_000;
 
-/// A slice is as long as its task has run before, within these milliseconds. If the machine is
-/// lost, so is the task's last slice.
+/// A slice is an eighth of the time that its task has run before, within these milliseconds. If the
+/// machine is lost, so is the task's last slice.
 const SLICE_MIN: u64 = 5_000;
 const SLICE_MAX: u64 = 10 * 60_000;
+
+/// After a restart, the daemon knows within these milliseconds that a task has died before.
+const FOUND_DEAD_WITHIN: u64 = 10_000;
 
 /// Most milliseconds that one sample stands for. Nobody knows what a GPU did while its driver hung.
 const MEASURED_MAX: u64 = 15_000;
@@ -66,6 +69,9 @@ pub(super) struct Slice {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) share_bytes: Option<u64>,
     pub(super) gpus: Vec<GpuUse>,
+    /// From when on the task is known to have lived to see this daemon.
+    #[serde(skip)]
+    alive_from: WallTime,
 }
 
 /// What one GPU did in one slice.
@@ -145,7 +151,7 @@ impl Recorder {
         !self.running.is_empty()
     }
 
-    pub(super) fn begin(&mut self, lease: &LeaseRecord, waited_ms: Option<u64>) {
+    pub(super) fn begin(&mut self, lease: &LeaseRecord, waited_ms: Option<u64>, now: WallTime) {
         if self.running.contains_key(&lease.task) {
             return;
         }
@@ -162,6 +168,7 @@ impl Recorder {
             until: lease.since,
             waited_ms,
             share_bytes: lease.share_bytes,
+            alive_from: WallTime(now.0.saturating_add(FOUND_DEAD_WITHIN)),
             gpus: lease.gpus.iter().map(|(uuid, _)| gpu(uuid)).collect(),
         };
         self.running.insert(lease.task, slice);
@@ -172,6 +179,13 @@ impl Recorder {
     pub(super) fn end(&mut self, task: TaskId, at: WallTime) -> bool {
         self.cut(task, at);
         self.running.remove(&task).is_some()
+    }
+
+    /// The same for a task that has ended without an outcome. If that is noticed right after a
+    /// restart, it has died at an unknown time, and counts until its last slice.
+    pub(super) fn lose(&mut self, task: TaskId, at: WallTime) -> bool {
+        let has_lived = self.running.get(&task).is_some_and(|slice| slice.alive_from <= at);
+        self.end(task, if has_lived { at } else { WallTime(0) })
     }
 
     /// Ends the present slice of a task.
@@ -238,8 +252,9 @@ impl Recorder {
                     gpu.busy_ms += millis * u64::from(*percent) / 100;
                 }
             }
-            let length = (slice.until.0 - slice.since.0).clamp(SLICE_MIN, SLICE_MAX);
-            due.extend((sample.at.0 >= slice.until.0.saturating_add(length)).then_some(slice.task));
+            let length = ((slice.until.0 - slice.since.0) / 8).clamp(SLICE_MIN, SLICE_MAX);
+            let due_at = WallTime(slice.until.0.saturating_add(length)).max(slice.alive_from);
+            due.extend((sample.at >= due_at).then_some(slice.task));
         }
         due.into_iter().for_each(|task| self.cut(task, sample.at));
     }

@@ -1,4 +1,4 @@
-//! The files of the history: lines of JSON, in one file for each hour or day.
+//! The files of the history: lines of JSON with a checksum, in one file for each hour or day.
 //!
 //! Appending takes microseconds and survives `kill -9`, a damaged line costs only itself, and old
 //! records are removed by removing files. All calls may block.
@@ -19,6 +19,8 @@ pub(super) const DAY: u64 = 24 * HOUR;
 
 /// Bytes of a line. That of a task with 128 GPUs has about 30 kB.
 const LINE_MAX: u64 = 256 * 1024;
+
+const CHECKSUM_DIGITS: usize = 8;
 
 /// One kind of records.
 #[derive(Debug)]
@@ -70,7 +72,8 @@ impl Folder {
         for record in records {
             // The line break comes first, so that it ends a line that a crash has cut off.
             lines.push(b'\n');
-            serde_json::to_writer(&mut lines, record)?;
+            let json = serde_json::to_vec(record)?;
+            lines.extend([checksum(&json).as_bytes(), b" ", &json].concat());
         }
         let open = || OpenOptions::new().create(true).append(true).open(self.file(series, at));
         let mut file = match open() {
@@ -107,17 +110,19 @@ impl Folder {
         Ok(starts)
     }
 
-    /// Passes on the records of the files that cover these times. Skips lines that are damaged.
+    /// Passes on the records of the files that cover these times. Returns how many lines it has
+    /// skipped because they are damaged.
     pub(super) fn read<T: DeserializeOwned>(
         &self,
         series: &Series,
         times: RangeInclusive<WallTime>,
         mut each: impl FnMut(T),
-    ) -> io::Result<()> {
+    ) -> io::Result<usize> {
         let covers = |start: &WallTime| {
             start <= times.end() && start.0.saturating_add(series.period) > times.start().0
         };
         let mut line = Vec::new();
+        let mut damaged = 0;
         for start in self.starts(series)?.into_iter().filter(covers) {
             let mut file = match File::open(self.file(series, start)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -126,11 +131,15 @@ impl Folder {
             while file.by_ref().take(LINE_MAX).read_until(b'\n', &mut line)? > 0 {
                 // After a loss of power, zeros can follow the last line that was written whole.
                 let end = line.iter().position(|byte| *byte == 0).unwrap_or(line.len());
-                serde_json::from_slice(&line[..end]).into_iter().for_each(&mut each);
+                let text = line[..end].trim_ascii();
+                match parse(text) {
+                    Some(record) => each(record),
+                    None => damaged += usize::from(!text.is_empty()),
+                }
                 line.clear();
             }
         }
-        Ok(())
+        Ok(damaged)
     }
 
     /// Removes the oldest files beyond the limits. It counts files, not days, so a clock that jumps
@@ -158,4 +167,13 @@ impl Folder {
     pub(super) fn removed_until(&self, series: &Series) -> Option<WallTime> {
         fs::read_to_string(self.marker(series)).ok()?.trim().parse().ok().map(WallTime)
     }
+}
+
+fn checksum(json: &[u8]) -> String {
+    blake3::hash(json).to_hex()[..CHECKSUM_DIGITS].to_owned()
+}
+
+fn parse<T: DeserializeOwned>(line: &[u8]) -> Option<T> {
+    let (sum, json) = (line.get(..CHECKSUM_DIGITS)?, line.get(CHECKSUM_DIGITS + 1..)?);
+    (sum == checksum(json).as_bytes()).then(|| serde_json::from_slice(json).ok())?
 }

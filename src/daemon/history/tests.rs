@@ -101,12 +101,12 @@ impl Machine {
 fn a_task_counts_once_and_whole_across_restarts() {
     let mut node = Machine::new();
     let task = lease(1, START);
-    node.recorder.begin(&task, Some(30_000));
+    node.recorder.begin(&task, Some(30_000), WallTime(START));
     node.run(START, START + HOUR / 2);
     // It ends while the daemon is down, and two starts find it before its home knows.
     for day in [2, 3] {
         node.recorder = Recorder::default();
-        node.recorder.begin(&task, None);
+        node.recorder.begin(&task, None, WallTime(START));
         node.recorder.end(task.task, WallTime(START + 3 * HOUR));
         node.write(START + day * DAY);
     }
@@ -126,7 +126,11 @@ fn a_task_counts_once_and_whole_across_restarts() {
 #[test]
 fn a_share_counts_by_its_memory_and_a_running_task_until_now() {
     let mut node = Machine::new();
-    node.recorder.begin(&LeaseRecord { share_bytes: Some(20 << 30), ..lease(1, START) }, None);
+    node.recorder.begin(
+        &LeaseRecord { share_bytes: Some(20 << 30), ..lease(1, START) },
+        None,
+        WallTime(START),
+    );
     let [row] = &node.usage(UsageBy::Job, 0, START + 100_000)[..] else { panic!() };
     assert_eq!((row.gpu_secs, row.idle_share()), (50.0, None));
 }
@@ -139,12 +143,18 @@ fn a_damaged_line_costs_only_itself() {
         [&b"\n{\"task\":{\"jo"[..], &[0; 600_000], b"\n\xff\xfe\r\n"].iter().enumerate()
     {
         let task = lease(job as u64, START);
-        node.recorder.begin(&task, None);
+        node.recorder.begin(&task, None, WallTime(START));
         node.recorder.end(task.task, WallTime(START + 10_000));
         node.write(START);
         std::fs::File::options().append(true).open(&file).unwrap().write_all(damage).unwrap();
     }
     assert_eq!(node.usage(UsageBy::User, 0, START + HOUR)[0].gpu_secs, 60.0);
+    let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();
+    let changed = text.replacen(&(START + 10_000).to_string(), &(START + 90_000).to_string(), 1);
+    std::fs::write(&file, changed).unwrap();
+    let all = NodeQuery { until: WallTime(START + HOUR), ..NodeQuery::default() };
+    let usage = usage::read(&node.past(START + HOUR), &all).unwrap();
+    assert_eq!((usage.rows[0].gpu_secs, usage.damaged), (40.0, 3));
 }
 
 #[test]
@@ -175,4 +185,17 @@ fn a_report_says_that_records_were_removed() {
         usage::read(&node.past(START), &question).unwrap().removed_until
     };
     assert_eq!([removed(1), removed(2)], [Some(WallTime(2 * DAY)), None]);
+}
+
+#[test]
+fn a_task_that_has_died_with_its_daemon_does_not_count_until_the_restart() {
+    let mut node = Machine::new();
+    let task = lease(1, START);
+    node.recorder.begin(&task, None, WallTime(START));
+    node.run(START, START + 30_000);
+    node.recorder = Recorder::default();
+    node.recorder.begin(&task, None, WallTime(START + DAY));
+    node.run(START + DAY, START + DAY + 5_000);
+    node.recorder.lose(task.task, WallTime(START + DAY + 6_000));
+    assert_eq!(node.usage(UsageBy::User, 0, START + 2 * DAY)[0].gpu_secs, 60.0);
 }

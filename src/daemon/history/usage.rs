@@ -26,12 +26,30 @@ pub(crate) struct NodeUsage {
     /// Set if the node has removed records of the period: those before this time.
     #[serde(default)]
     pub(crate) removed_until: Option<WallTime>,
+    /// Lines of the period that cannot be read.
+    #[serde(default)]
+    pub(crate) damaged: usize,
+    #[serde(default)]
+    pub(crate) cannot_write: bool,
+}
+
+impl NodeUsage {
+    /// Why the rows may be incomplete, as the rest of a sentence that begins with the node's name.
+    pub(crate) fn problem(&self) -> Option<String> {
+        if self.cannot_write {
+            return Some("cannot write its history, and loses it at a restart: see its log".into());
+        }
+        if self.damaged > 0 {
+            return Some(format!("has damaged records ({})", self.damaged));
+        }
+        self.removed_until.map(|at| format!("has removed its records before {at}"))
+    }
 }
 
 pub(super) fn read(history: &HistoryReader<'_>, question: &NodeQuery) -> io::Result<NodeUsage> {
     let latest = WallTime(history.now.0.saturating_add(DAY));
     let mut sums = Sums { question, latest, rows: BTreeMap::new(), counted: BTreeMap::new() };
-    history.slices(question, |slice, _| sums.add(slice))?;
+    let damaged = history.slices(question, |slice, _| sums.add(slice))?;
     let mut rows: Vec<UsageRow> = sums.rows.into_values().collect();
     rows.sort_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
     if rows.len() > ROWS_MAX {
@@ -40,7 +58,7 @@ pub(super) fn read(history: &HistoryReader<'_>, question: &NodeQuery) -> io::Res
         rows.push(others);
     }
     let removed_until = history.folder.removed_until(&USAGE).filter(|at| *at > question.since);
-    Ok(NodeUsage { rows, removed_until })
+    Ok(NodeUsage { rows, removed_until, damaged, cannot_write: false })
 }
 
 struct Sums<'a> {

@@ -250,7 +250,7 @@ pub(super) async fn usage(
     let mut rows: BTreeMap<String, UsageRow> = BTreeMap::new();
     let mut incomplete = Vec::new();
     let add = |node: &NodeRef, answer: NodeUsage| {
-        let mut why = answer.removed_until.map(|at| format!("has removed its records before {at}"));
+        let mut why = answer.problem();
         for mut row in answer.rows {
             if !is_possible(&row) {
                 why = Some(MemberError::Unreadable.to_string());
