@@ -17,6 +17,16 @@ const MODES: &str = "#{alternate_on} #{cursor_flag} #{wrap_flag}";
 
 const PROMPT: &str = "prompt>";
 
+/// Writes as tqdm does: two bars on stderr, which it clears for each line on stdout. The same
+/// script is in `tests/web/test_logs.py`.
+const NESTED_BARS: &str = r"seq -f 'warning %g.' 30 >&2
+for n in 1 2; do
+  printf '\r          \r\n\r         \r\033[A' >&2
+  echo epoch $n loss
+  printf '\repochs %s/2\n\rsteps %s/9\033[A' $n $n >&2
+done
+echo DONE";
+
 /// A tmux server of its own, with one shell in which the user types `gpuvine top`.
 struct Tmux {
     socket: PathBuf,
@@ -233,6 +243,77 @@ async fn a_job_is_opened_read_entered_and_cancelled() {
     tmux.sees(&["llama  cancelled", "LOG: end of the output"]).await;
     tmux.types("s");
     tmux.sees_line(&["no shell", "only running jobs"]).await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    submit(alpha, "bars", &[], NESTED_BARS).await;
+    is_in_state(alpha, "bars", JobStatus::Succeeded).await;
+    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    tmux.sees(&["ENDED 1"]).await;
+    // No GPU matches, so the focus goes to the list that has the job.
+    tmux.types("/bars\r");
+    tmux.sees(&["l log"]).await;
+    tmux.types("l");
+    let screen = tmux.sees(&["end of the output", "e enlarge stderr"]).await;
+    let lines = screen.lines().map(|line| line.trim_matches([' ', '─']));
+    let lines: Vec<_> = lines.skip_while(|line| !line.starts_with("LOG")).skip(1).collect();
+    assert_eq!(lines[..4], ["epoch 1 loss", "epoch 2 loss", "DONE", ""], "{screen}");
+    let bars = ["warning 30.", "epochs 2/2", "steps 2/9"];
+    assert!(lines.contains(&"stderr") && lines.windows(3).any(|it| it == bars), "{screen}");
+    assert!(!screen.contains("warning 5.") && !screen.contains("1/"), "{screen}");
+    tmux.types("e");
+    tmux.sees(&["DONE", "warning 5.", "steps 2/9", "e enlarge stdout"]).await;
+    for (columns, lines) in [(1, 1), (7, 4), (30, 5), (120, 40)] {
+        tmux.resize(columns, lines);
+        tmux.types("e");
+    }
+    tmux.types("q");
+    tmux.presses("Escape");
+    tmux.sees(&["/80G", "v fold"]).await;
+    // The queue and the running jobs are empty.
+    tmux.presses("Tab");
+    tmux.sees(&["▌bars"]).await;
+    tmux.presses("BTab");
+    tmux.sees(&["v fold"]).await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn each_rank_and_each_element_has_its_own_log() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    submit(alpha, "pair", &["-N", "2"], "echo is-$SLURM_NODEID").await;
+    submit(alpha, "sweep", &["--array", "3,7"], "echo is-$SLURM_ARRAY_TASK_ID >&2").await;
+    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    for (name, kind, [first, second]) in [("pair", "rank", [0, 1]), ("sweep", "element", [3, 7])] {
+        is_in_state(alpha, name, JobStatus::Succeeded).await;
+        // Ctrl-U clears the filter.
+        tmux.types(&format!("/\x15{name}\r"));
+        tmux.sees(&["ENDED 1", &format!("▌{name}")]).await;
+        tmux.types("l");
+        for index in [first, second, first] {
+            let (title, line) = (format!("LOG of {kind} {index}"), format!("is-{index}"));
+            let screen = tmux.sees(&[&title, &line, "end of the output"]).await;
+            assert_eq!(screen.matches("is-").count(), 1, "{screen}");
+            tmux.presses("Tab");
+        }
+        tmux.types("q");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_time_in_a_reason_is_local() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    submit(&mesh.nodes[0], "later", &["--begin", "2099-01-01T23:00:00Z"], "true").await;
+    let Some(tmux) = Tmux::open(&mesh, "TZ=JST-9").await else { return };
+    tmux.sees(&["before 2099-01-02 08:00"]).await;
+    tmux.types("\t\r");
+    tmux.sees_line(&["why", "before 2099-01-02 08:00"]).await;
     mesh.stop().await.unwrap();
 }
 

@@ -9,14 +9,14 @@ use super::canvas::{
 };
 use super::curves;
 use super::gpus::{self, Columns, GpuLine};
-use super::jobs::{expected_start, state_style};
-use super::log::Log;
+use super::jobs::{expected_start, reason, state_style};
 use super::state::{JobDetail, Page, State};
 use crate::api::mesh::{MeshGpu, MeshJob, MeshNode};
 use crate::api::{JobStatus, messages};
 use crate::cli::jobs;
 use crate::cli::usage::span;
 use crate::clock;
+use crate::model::stream::Output;
 
 /// The column of the names of facts.
 const NAME: usize = 9;
@@ -30,6 +30,9 @@ const CURVES_MAX: usize = 14;
 
 /// Lines that the log keeps before charts get any.
 const LOG_MIN: usize = 5;
+
+/// The small pane of a log gets a third of the lines, but at least so many with its header.
+const SMALL_MIN: usize = 3;
 
 /// A name, its value, and the style of that.
 type Fact = (&'static str, String, Style);
@@ -65,7 +68,7 @@ pub(super) fn job(buffer: &mut Buffer, mut area: Rect, state: &mut State) {
         }
     }
     if let Page::Job(detail) = &mut state.page {
-        draw_log(buffer, area, &mut detail.log);
+        draw_log(buffer, area, detail);
     }
 }
 
@@ -81,11 +84,12 @@ fn job_facts(detail: &JobDetail) -> Vec<Fact> {
         (nodes, _) if nodes.is_empty() => format!("needs {}", jobs::gpus(job)),
         (nodes, _) if job.gang.is_some() => format!("{} on {nodes}", jobs::gpus(job)),
         (nodes, []) => format!("none, on {nodes}"),
+        (nodes, [gpu]) => format!("GPU {gpu} on {nodes}"),
         (nodes, gpus) => format!("{} on {nodes}", messages::list(gpus)),
     };
     let is_idle = detail.usage.as_ref().is_some_and(|line| line.starts_with("mostly idle"));
     let facts = [
-        ("why", job.reason.clone().filter(|_| job.state != JobStatus::Succeeded), PLAIN),
+        ("why", reason(job), PLAIN),
         ("time", Some(times(found)), PLAIN),
         ("GPUs", Some(place), PLAIN),
         ("GPU use", detail.usage.clone(), if is_idle { WARNING } else { PLAIN }),
@@ -163,16 +167,49 @@ fn draw_gpus(
     take_top(area, usize::from(area.height > 20));
 }
 
-fn draw_log(buffer: &mut Buffer, mut area: Rect, log: &mut Log) {
-    take_left(&mut area, 1);
-    let header = take_top(&mut area, 1);
-    log.draw(buffer, area);
-    let title = match (log.scrolled(), log.note.as_ref().filter(|_| !log.is_empty())) {
-        (0, None) => "LOG".into(),
-        (0, Some(note)) => format!("LOG: {note}"),
-        (lines, _) => format!("LOG: {} below; G follows", count(lines, "line")),
+/// For example `LOG of rank 1 on beta (2 of 4)`.
+fn log_title(detail: &JobDetail) -> String {
+    let of_task = || {
+        let (job, tasks) = (detail.view()?, detail.tasks()?);
+        let index = tasks.get(detail.task)?;
+        let task = match job.gang.as_ref().map(|gang| gang.tasks.get(index as usize)) {
+            Some(Some(task)) => format!("rank {index} on {}", task.node_name),
+            Some(None) => format!("rank {index}"),
+            None => format!("element {index}"),
+        };
+        Some(format!("LOG of {task} ({} of {})", detail.task + 1, tasks.len()))
     };
-    Pen::new(buffer, header, 0).label(&title, usize::from(area.width).saturating_sub(1), BOLD);
+    of_task().unwrap_or_else(|| "LOG".into())
+}
+
+/// Draws stdout above stderr. A stream without output has no pane.
+fn draw_log(buffer: &mut Buffer, mut area: Rect, detail: &mut JobDetail) {
+    let mut title = log_title(detail);
+    let log = &mut detail.log;
+    take_left(&mut area, 1);
+    let (header, columns) = (take_top(&mut area, 1), usize::from(area.width).saturating_sub(1));
+    let (large, small) = log.panes();
+    let mut large_area = area;
+    if let Some(small) = small {
+        let height = usize::from(area.height);
+        let most = (height / 3).max(SMALL_MIN).min(height.saturating_sub(1));
+        let lines = (log.stream(small).rows_needed(area.width) + 1).min(most);
+        let is_below = small == Output::Stderr;
+        let mut lower = area;
+        let upper = if is_below { height - lines } else { lines.saturating_sub(1) };
+        let upper = take_top(&mut lower, upper);
+        Pen::new(buffer, take_top(&mut lower, 1), 0).label("stderr", columns, BOLD);
+        large_area = if is_below { upper } else { lower };
+        log.stream(small).draw_small(buffer, if is_below { lower } else { upper });
+        title += ", stdout";
+    }
+    log.stream(large).draw(buffer, large_area);
+    match (log.stream(large).scrolled(), log.note.as_ref().filter(|_| !log.is_empty())) {
+        (0, None) => {}
+        (0, Some(note)) => title = format!("{title}: {note}"),
+        (lines, _) => title = format!("{title}: {} below; G follows", count(lines, "line")),
+    }
+    Pen::new(buffer, header, 0).label(&title, columns, BOLD);
     if log.is_empty() {
         let told = log.note.as_deref().unwrap_or("no output yet");
         for (line, text) in wrap(told, usize::from(area.width)).iter().enumerate() {

@@ -10,13 +10,12 @@ use futures::{SinkExt as _, StreamExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::log::TAIL;
+use super::log::{TAIL, tasks};
 use super::state::{Subject, Update};
 use crate::api::attach::Frame;
 use crate::api::client::{Client, ClientError, OutputReader, RESTARTS_WITHIN, Wanted};
 use crate::api::mesh::MeshView;
-use crate::api::{JobView, messages};
-use crate::cli::ranks::Ranks;
+use crate::api::messages;
 use crate::cli::{cancel, usage};
 use crate::clock;
 use crate::model::stream::{Latest, Output};
@@ -145,8 +144,9 @@ impl Feed {
                 };
                 self.send(Update::Cancelled(id, result)).await;
             }
-            Subject::Log(id) => {
-                while let Err(error) = self.log(&id).await {
+            Subject::Log(id, task) => {
+                self.send(Update::LogStart).await;
+                while let Err(error) = self.log(&id, task).await {
                     let mut told = vec![error.to_string()];
                     if let ClientError::Api(error) = &error {
                         told.extend(error.hints.iter().cloned());
@@ -194,8 +194,8 @@ impl Feed {
         }
     }
 
-    /// Follows the output of a job to its end.
-    async fn log(&mut self, id: &str) -> Result<(), ClientError> {
+    /// Follows the output of a job to its end, or that of its task at this position.
+    async fn log(&mut self, id: &str, task: u32) -> Result<(), ClientError> {
         let found = self.client.mesh_job(id).await?;
         if !found.may_access {
             let told = format!("only {} can read the output of this job", found.job.owner);
@@ -205,19 +205,19 @@ impl Feed {
         let client = self.client.clone().retry_for(RESTARTS_WITHIN);
         let latest = Latest::new(Some(TAIL), None);
         let wanted = Wanted { follow: true, latest, ..Wanted::default() };
-        let mut reader = OutputReader::open(&client, id, wanted.clone()).await?;
+        let index = tasks(&found.job).and_then(|tasks| tasks.get(task));
+        let id = index.map_or_else(|| id.to_owned(), |index| format!("{id}.{index}"));
+        let mut reader = OutputReader::open(&client, &id, wanted).await?;
         self.send(Update::LogStart).await;
-        if reader.job().gang.is_some() {
-            let job = reader.job().clone();
-            drop(reader);
-            self.log_of_ranks(&job, &wanted).await;
-            return Ok(());
-        }
         let mut missing = None;
         loop {
             match reader.next().await? {
-                Frame::Stdout(bytes) | Frame::Stderr(bytes) => self.send(Update::Log(bytes)).await,
-                Frame::Gap(gap) => self.remark(&messages::gap(&gap)).await,
+                Frame::Stdout(bytes) => self.send(Update::Log(Output::Stdout, bytes)).await,
+                Frame::Stderr(bytes) => self.send(Update::Log(Output::Stderr, bytes)).await,
+                Frame::Gap(gap) => {
+                    let line = format!("\ngpuvine: {}\n", messages::gap(&gap));
+                    self.send(Update::Log(gap.output, line.into())).await;
+                }
                 Frame::OutputUnavailable(why) => missing = Some(format!("incomplete: {why}")),
                 Frame::Ended(_) => {
                     let told = missing.unwrap_or_else(|| END.into());
@@ -227,40 +227,6 @@ impl Feed {
                 _ => {}
             }
         }
-    }
-
-    /// Follows all tasks of a job over several nodes. Each line begins with its rank.
-    async fn log_of_ranks(&mut self, job: &JobView, wanted: &Wanted) {
-        let mut ranks = Ranks::default();
-        ranks.lines.has_labels = true;
-        for rank in 0..job.gang.as_ref().map_or(0, |gang| gang.nodes) {
-            ranks.read(&self.client, &job.id, rank, wanted.clone());
-        }
-        while let Some((rank, frame)) = ranks.next().await {
-            let lines = match frame {
-                Frame::Stdout(bytes) => ranks.lines.push(rank, Output::Stdout, &bytes),
-                Frame::Stderr(bytes) => ranks.lines.push(rank, Output::Stderr, &bytes),
-                Frame::Gap(gap) => {
-                    self.remark(&format!("node {rank}: {}", messages::gap(&gap))).await;
-                    continue;
-                }
-                Frame::OutputUnavailable(why) => {
-                    self.remark(&format!("node {rank}: its output is incomplete: {why}")).await;
-                    continue;
-                }
-                _ => continue,
-            };
-            self.send(Update::Log(lines)).await;
-        }
-        while let Some((_, line)) = ranks.lines.rest() {
-            self.send(Update::Log(line)).await;
-        }
-        self.send(Update::LogEnd(END.into())).await;
-    }
-
-    /// Adds a line of gpuvine's own to the log.
-    async fn remark(&mut self, text: &str) {
-        self.send(Update::Log(format!("\ngpuvine: {text}\n").into())).await;
     }
 }
 

@@ -1,7 +1,6 @@
 //! What the keys do.
 
 use super::keys::Key;
-use super::log::Log;
 use super::state::{JobDetail, Mode, Page, Pane, State, Target};
 use crate::cli::exit::Exit;
 use crate::cli::terminal;
@@ -112,6 +111,11 @@ fn on_job_key(detail: &mut JobDetail, key: Key) -> bool {
     match (key, movement(key, page)) {
         (_, Some(lines)) => detail.log.scroll(lines),
         (Key::Char('l'), _) => detail.is_log_only = !detail.is_log_only,
+        (Key::Char('e'), _) => detail.log.is_swapped = !detail.log.is_swapped,
+        (Key::Tab | Key::BackTab, _) => {
+            let all = detail.tasks().map_or(1, |tasks| tasks.len().max(1));
+            detail.task = (detail.task + if key == Key::Tab { 1 } else { all - 1 }) % all;
+        }
         (Key::Enter, _) => (detail.is_log_only, detail.is_opened) = (false, true),
         _ if !is_back(key) => {}
         _ if detail.is_log_only && detail.is_opened => detail.is_log_only = false,
@@ -129,15 +133,9 @@ fn on_overview_key(state: &mut State, key: Key, job: Option<Target>) -> Option<A
         (Key::Char('q'), ..) => return Some(Action::Quit(Exit::Done)),
         (Key::Char('/'), ..) => state.mode = Mode::Filter,
         (Key::Escape, ..) if !state.filter.is_empty() => on_filter_key(state, key),
-        (Key::Tab, ..) => state.focus = Pane::ALL[(focus + 1) % Pane::ALL.len()],
-        (Key::BackTab, ..) => {
-            state.focus = Pane::ALL[focus.checked_sub(1).unwrap_or(Pane::ALL.len() - 1)];
-        }
+        (Key::Tab | Key::BackTab, ..) => state.move_focus(key == Key::Tab),
         (Key::Enter | Key::Char('l'), Some(target), _) => {
-            let is_opened = key == Key::Enter;
-            let (log, is_log_only) = (Log::default(), !is_opened);
-            let detail = JobDetail { target, job: None, usage: None, log, is_log_only, is_opened };
-            state.page = Page::Job(Box::new(detail));
+            state.page = Page::Job(Box::new(JobDetail::new(target, key == Key::Enter)));
         }
         (Key::Enter, None, Some((id, _))) => state.page = Page::Node(id),
         (Key::Char(' '), _, Some((id, _)))
@@ -158,6 +156,7 @@ fn on_overview_key(state: &mut State, key: Key, job: Option<Target>) -> Option<A
             let cursor = &mut state.cursors[focus];
             let lines = movement(key, cursor.visible)?;
             cursor.selected = cursor.selected.saturating_add_signed(lines).min(last);
+            state.chosen = state.focus;
         }
     }
     None

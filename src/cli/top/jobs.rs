@@ -9,10 +9,10 @@ use super::canvas::{
 };
 use super::gpus::scrollbar;
 use super::state::{Pane, State};
-use crate::api::JobStatus;
 use crate::api::mesh::{JobPage, MeshJob};
-use crate::cli::jobs;
+use crate::api::{JobStatus, JobView};
 use crate::cli::usage::span;
+use crate::cli::{jobs, when};
 use crate::clock;
 
 /// In a narrower queue, the reason of a job has a line of its own.
@@ -195,12 +195,27 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, state: &mut State, pane:
     scrollbar(buffer, area, &visible, len);
 }
 
+/// Why a job waits or has failed, with local times in the place of the daemon's UTC.
+pub(super) fn reason(job: &JobView) -> Option<String> {
+    let reason = job.reason.as_deref().filter(|_| job.state != JobStatus::Succeeded)?;
+    let words = reason.split(' ').map(|word| local_time(word).unwrap_or_else(|| word.into()));
+    Some(words.collect::<Vec<_>>().join(" "))
+}
+
+/// Converts a word that begins with a time in UTC. The date of today is left out.
+fn local_time(word: &str) -> Option<String> {
+    let (time, rest) = word.split_at(word.find('Z')? + 1);
+    let time = when::local(time.parse().ok()?);
+    let is_today = time.date() == when::local(clock::wall()).date();
+    let date = if is_today { String::new() } else { format!("{} ", time.date()) };
+    Some(format!("{date}{:02}:{:02}{rest}", time.hour(), time.minute()))
+}
+
 /// Why a job waits or has failed, or what is unusual about it.
 fn remark(entry: &MeshJob) -> String {
     let job = &entry.job;
-    let reason = job.reason.as_deref().filter(|_| job.state != JobStatus::Succeeded);
-    match reason.filter(|reason| *reason != job.state.to_string()) {
-        Some(reason) => reason.strip_prefix("waits: ").unwrap_or(reason).into(),
+    match reason(job).filter(|reason| *reason != job.state.to_string()) {
+        Some(reason) => reason.strip_prefix("waits: ").unwrap_or(&reason).into(),
         None if job.array.is_some() && !job.state.is_ended() => jobs::state(job),
         None => String::new(),
     }

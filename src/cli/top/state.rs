@@ -7,12 +7,14 @@ use bytes::Bytes;
 use ratatui::style::{Color, Style};
 
 use super::canvas::{PLAIN, USERS};
-use super::log::Log;
+use super::log::{self, Log};
 use super::rows::{self, Row, Totals};
 use crate::api::history::{History, HistoryQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshNode, MeshView};
 use crate::api::{JobView, messages};
 use crate::clock;
+use crate::model::array::Indexes;
+use crate::model::stream::Output;
 use crate::model::time::{Duration, Instant};
 
 /// Most jobs in a list: one page of the API. A filter finds the others.
@@ -91,9 +93,28 @@ pub(super) struct JobDetail {
     pub(super) job: Option<Result<MeshJob, String>>,
     pub(super) usage: Option<String>,
     pub(super) log: Log,
+    /// Whose log it is: a position in [`Self::tasks`].
+    pub(super) task: u32,
     /// Whether the log fills the page, and whether the user came to it from the rest of the page.
     pub(super) is_log_only: bool,
     pub(super) is_opened: bool,
+}
+
+impl JobDetail {
+    /// `is_opened` is false for a page that shows only the log.
+    pub(super) fn new(target: Target, is_opened: bool) -> Self {
+        let (log, is_log_only) = (Log::default(), !is_opened);
+        Self { target, job: None, usage: None, log, task: 0, is_log_only, is_opened }
+    }
+
+    pub(super) fn view(&self) -> Option<&JobView> {
+        Some(&self.job.as_ref()?.as_ref().ok()?.job)
+    }
+
+    /// The ranks or elements of the job, if it has any.
+    pub(super) fn tasks(&self) -> Option<Indexes> {
+        log::tasks(self.view()?)
+    }
 }
 
 /// What fills the screen.
@@ -124,7 +145,8 @@ pub(super) enum Subject {
     Job(String),
     Usage(String),
     Cancel(String),
-    Log(String),
+    /// Also has [`JobDetail::task`].
+    Log(String, u32),
 }
 
 /// An answer about a [`Subject`]. Errors are text for the user.
@@ -136,7 +158,7 @@ pub(super) enum Update {
     Usage(String),
     Cancelled(String, Result<JobView, String>),
     LogStart,
-    Log(Bytes),
+    Log(Output, Bytes),
     LogEnd(String),
 }
 
@@ -153,6 +175,8 @@ pub(super) struct State {
     history: Option<(HistoryQuery, Result<History, String>)>,
     pub(super) cursors: [Cursor; 4],
     pub(super) focus: Pane,
+    /// The list that the user has last used. It has the focus unless it is empty.
+    pub(super) chosen: Pane,
     pub(super) page: Page,
     pub(super) mode: Mode,
     pub(super) filter: String,
@@ -180,6 +204,7 @@ impl State {
             history: None,
             cursors: Default::default(),
             focus: Pane::Gpus,
+            chosen: Pane::Gpus,
             page: Page::Overview,
             mode: Mode::Normal,
             filter,
@@ -279,7 +304,7 @@ impl State {
                 if !detail.is_log_only {
                     subjects.extend([history, Subject::Usage(id())]);
                 }
-                subjects.push(Subject::Log(id()));
+                subjects.push(Subject::Log(id(), detail.task));
             }
         }
         subjects
@@ -300,8 +325,8 @@ impl State {
             }
             (Update::Job(job), Page::Job(detail)) => detail.job = Some(job),
             (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),
-            (Update::LogStart, Page::Job(detail)) => detail.log = Log::default(),
-            (Update::Log(bytes), Page::Job(detail)) => detail.log.push(&bytes),
+            (Update::LogStart, Page::Job(detail)) => detail.log.clear(),
+            (Update::Log(to, bytes), Page::Job(detail)) => detail.log.stream(to).push(&bytes),
             (Update::LogEnd(why), Page::Job(detail)) => detail.log.note = Some(why),
             // The user has left the job's page.
             _ => {}
@@ -331,6 +356,23 @@ impl State {
         jobs.iter().for_each(|it| give_color(&mut self.colors, &it.job.owner));
         self.cursors[pane as usize] = cursor;
         self.lists[pane as usize] = Some(list);
+        self.place_focus();
+    }
+
+    fn place_focus(&mut self) {
+        let mut panes = [self.chosen].into_iter().chain(Pane::ALL);
+        self.focus = panes.find(|pane| self.len(*pane) > 0).unwrap_or(self.chosen);
+    }
+
+    /// Moves the focus to the next list that has a row, or to the previous one.
+    pub(super) fn move_focus(&mut self, is_forward: bool) {
+        let mut panes = Pane::ALL;
+        panes.rotate_left(self.focus as usize + usize::from(is_forward));
+        if !is_forward {
+            panes.reverse();
+        }
+        self.chosen = panes.into_iter().find(|pane| self.len(*pane) > 0).unwrap_or(self.chosen);
+        self.place_focus();
     }
 
     pub(super) fn selected_row(&self) -> Option<Row> {
@@ -339,6 +381,7 @@ impl State {
 
     fn list_rows(&mut self) {
         self.rows = rows::list(&self.mesh, &self.filter, |node| self.is_node_folded(node));
+        self.place_focus();
     }
 
     /// Lists the GPUs again after nodes were folded or unfolded. The selection stays in its node.

@@ -11,19 +11,21 @@ use super::{detail, gpus, jobs, overview};
 use crate::api::messages;
 use crate::cli::usage::span;
 use crate::clock;
+use crate::model::stream::Output;
 
 /// From these heights, the top has a bar of the users, and then an empty line.
 const USERS_FROM: u16 = 18;
 const SPACIOUS_FROM: u16 = 30;
 
-const HELP: [(&str, &str); 17] = [
+const HELP: [(&str, &str); 18] = [
     ("↑ ↓ j k", "select, or scroll a log"),
     ("pgup pgdn", "the same by a page"),
     ("g G", "to the start, or the end"),
-    ("tab", "next list"),
+    ("tab", "next list, rank or element"),
     ("/", "filter: user, job, node, model"),
     ("enter", "open the job or node"),
     ("l", "log of the job"),
+    ("e", "enlarge stderr, or stdout"),
     ("s", "shell in the job"),
     ("c", "cancel the job; asks first"),
     ("space", "fold or unfold the node"),
@@ -189,6 +191,15 @@ fn page_hints(pen: &mut Pen<'_>, state: &State) {
         Page::Job(detail) if detail.is_log_only => keys.extend([("esc", "back"), ("↑↓", "scroll")]),
         Page::Job(_) => keys.extend([("esc", "back"), ("l", "whole log")]),
         Page::Node(_) => keys.push(("esc", "back")),
+    }
+    if let Page::Job(detail) = &state.page {
+        keys.extend(detail.log.panes().1.map(|small| match small {
+            Output::Stdout => ("e", "enlarge stdout"),
+            Output::Stderr => ("e", "enlarge stderr"),
+        }));
+        keys.extend(detail.view().and_then(|job| job.gang.as_ref()).map(|_| ("tab", "next rank")));
+        let array = detail.view().and_then(|job| job.array.as_ref());
+        keys.extend(array.map(|_| ("tab", "next element")));
     }
     if state.target().is_some() {
         keys.extend([("s", "shell"), ("c", "cancel")]);
