@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from mesh import MACHINE, Mesh, until
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import expect, sync_playwright
 
 # Seconds that any step may take.
 PATIENCE = 60
@@ -72,3 +72,9 @@ def open_browser():
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
         yield browser
         browser.close()
+
+
+def open_job(page, link, job):
+    page.goto(link)
+    expect(page.locator(".summary")).to_be_visible()
+    page.goto(f"{link.split('#')[0]}#/jobs/{job}")

@@ -5,7 +5,7 @@ import re
 import socket
 import sys
 
-from lab import PATIENCE
+from lab import PATIENCE, open_job
 from mesh import until
 from playwright.sync_api import expect
 
@@ -21,12 +21,6 @@ MARKUP = "<img/src=x/onerror=document.title='run'><b>bold</b>"
 
 def tab(page, name):
     page.get_by_role("navigation").get_by_role("link", name=name).click()
-
-
-def open_job(page, link, job):
-    page.goto(link)
-    expect(page.locator(".summary")).to_be_visible()
-    page.goto(f"{link.split('#')[0]}#/jobs/{job}")
 
 
 def test_a_job_is_followed_and_cancelled_although_the_controller_dies(lab, page):
@@ -113,8 +107,12 @@ def test_markup_in_a_name_a_log_and_a_file_stays_text(shared, page):
     stays_text(page.locator("td"), name)
     with page.expect_download() as download:
         page.get_by_role("button", name="Download CSV").click()
-    rows = csv.DictReader(download.value.path().read_text().splitlines())
+    lines = download.value.path().read_text().splitlines()
+    rows = csv.DictReader(lines)
     assert [row["name"] for row in rows if row["job"] == job] == [f"'{name}"]
+    printed = shared.on("desk", "usage", "--by", "job", "--csv").output().splitlines()
+    assert lines[0] == printed[0]
+    assert [it for it in lines if job in it] == [it for it in printed if job in it]
 
 
 def test_a_port_of_a_job_is_forwarded_and_cannot_read_the_key(shared, page):
@@ -145,6 +143,39 @@ def test_a_job_of_another_user_has_no_log_and_no_cancel_button(shared, page):
     expect(page.locator("main")).to_contain_text("You may not read the log")
     expect(page.get_by_role("button", name="Cancel job")).to_have_count(0)
     shared.on("server", "cancel", "--now", job).output()
+
+
+def test_an_admin_gets_the_log_of_another_user_but_no_files_and_ports(shared, page):
+    job = shared.submit("desk", "bobs", "", "sh", "-c", "echo hello; sleep 600")
+    open_job(page, shared.web("server"), job)
+    expect(page.locator(".screen")).to_have_text("hello")
+    expect(page.locator("main")).to_contain_text("Only bob can open the files")
+    expect(page.get_by_role("region", name=re.compile("Files|Ports"))).to_have_count(0)
+    shared.on("desk", "cancel", "--now", job).output()
+
+
+def test_the_details_count_gpus_and_cancelled_elements_and_show_notifications(lab, page):
+    lab.join("server", "ada", "--gpus", "sim:1xA100-80G")
+    link, details = lab.web("server"), page.get_by_role("region", name="Details")
+    array = lab.submit("server", "unwanted", "--array 0-4 --hold", "true")
+    lab.on("server", "cancel", array).output()
+    open_job(page, link, array)
+    expect(details).to_contain_text("5 cancelled")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{closed.getsockname()[1]}/"
+        open_job(page, link, lab.submit("server", "told", f"--notify {url}", "true"))
+        expect(details).to_contain_text("1 × A100 (index 0)")
+        expect(details).to_contain_text(re.compile(r"start: not sent after \d.*end: not sent yet"))
+
+
+def test_the_list_names_all_nodes_of_a_job(lab, page):
+    for node in ("left", "right"):
+        lab.join(node, "ada", "--gpus", "sim:1xA100-80G")
+    lab.submit("left", "pair", "-N 2", "sleep", "600")
+    page.goto(lab.web("left"))
+    tab(page, "Jobs")
+    expect(page.locator("tbody tr")).to_contain_text(re.compile("left, right|right, left"))
 
 
 def test_a_long_log_keeps_its_last_lines_in_order(shared, page):

@@ -17,10 +17,12 @@ use crate::api::client::{Client, ClientError, OutputReader, Wanted};
 use crate::api::messages;
 use crate::cli::exit::Failure;
 use crate::cli::web::worker::Worker;
-use crate::model::stream::{Latest, Offsets};
+use crate::model::stream::{Latest, Offsets, Output};
 
 /// Pieces that wait for the browser. After that, the job's node waits.
 const PIECES_MAX: usize = 4;
+
+const LEFT_OUT: &str = "earlier output is left out; see `gpuvine logs`";
 
 /// Where to start: with the last lines, or at the `next` of a piece.
 #[derive(Debug, Deserialize)]
@@ -34,7 +36,8 @@ pub(super) struct Start {
     stderr: u64,
 }
 
-/// Sends `base64` or `note` with `next`, and last `ended` or `error`.
+/// Sends `base64` or `note` with `next`, and last `ended` or `error`. A piece that belongs to one
+/// stream names it in `stream`.
 pub(super) async fn follow(
     State(worker): State<Worker>,
     Path(job): Path<String>,
@@ -72,26 +75,40 @@ async fn send(
     let mut reader = OutputReader::open(client, job, wanted).await?;
     loop {
         let frame = reader.next().await?;
-        let before = next;
+        let mut before = next;
         next.advance(&frame);
-        let piece = match &frame {
-            Frame::Stdout(bytes) | Frame::Stderr(bytes) => {
-                json!({ "base64": BASE64.encode(bytes), "next": next })
-            }
-            Frame::Gap(gap) => json!({ "note": messages::gap(gap), "next": next }),
+        let of = |output: Output, key: &str, value: String| {
+            let stream = output.name();
+            json!({ "stream": stream, key: value, "next": next })
+        };
+        let pieces = match &frame {
+            Frame::Stdout(bytes) => vec![of(Output::Stdout, "base64", BASE64.encode(bytes))],
+            Frame::Stderr(bytes) => vec![of(Output::Stderr, "base64", BASE64.encode(bytes))],
+            Frame::Gap(gap) => vec![of(gap.output, "note", messages::gap(gap))],
             Frame::OutputStart(_) if next.next != Offsets::default() && next != before => {
-                json!({ "note": "earlier output is left out; see `gpuvine logs`", "next": next })
+                let mut start = next.next;
+                if next.attempt != before.attempt {
+                    before.next = Offsets::default();
+                }
+                let is_cut = |output: &Output| *start.of(*output) > *before.next.of(*output);
+                let note = |output| of(output, "note", LEFT_OUT.into());
+                Output::ALL.into_iter().filter(is_cut).map(note).collect()
             }
             Frame::OutputStart(_) if next.attempt != before.attempt => {
-                json!({ "note": format!("attempt {}", next.attempt), "next": next })
+                vec![json!({ "note": format!("attempt {}", next.attempt), "next": next })]
             }
             Frame::OutputUnavailable(why) => {
-                json!({ "note": format!("the output is incomplete: {why}") })
+                vec![json!({ "note": format!("the output is incomplete: {why}") })]
             }
-            Frame::Ended(_) => json!({ "ended": true }),
+            Frame::Ended(_) => vec![json!({ "ended": true })],
             _ => continue,
         };
-        if to.send(piece).await.is_err() || matches!(frame, Frame::Ended(_)) {
+        for piece in pieces {
+            if to.send(piece).await.is_err() {
+                return Ok(());
+            }
+        }
+        if matches!(frame, Frame::Ended(_)) {
             return Ok(());
         }
     }

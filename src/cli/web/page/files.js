@@ -27,7 +27,7 @@ const SHOWN_MAX = 500;
 const PICTURES = { gif: "gif", jpeg: "jpeg", jpg: "jpeg", png: "png", webp: "webp" };
 
 /**
- * Returns the function that draws the card.
+ * Returns the function that draws the card, and one that says whether the user lacks the right.
  * @param {AbortSignal} signal
  */
 export function filesCard(signal) {
@@ -35,7 +35,8 @@ export function filesCard(signal) {
   dialog.ariaLabel = "File";
   /** @type {Job | undefined} */
   let job;
-  const hasFiles = () => job?.started && !job.files_removed && taskOf(job);
+  let wasRefused = false;
+  const hasFiles = () => !wasRefused && job?.started && !job.files_removed && taskOf(job);
   const listing = follow(
     signal,
     ({ params, now }) => [
@@ -50,7 +51,8 @@ export function filesCard(signal) {
       return { ...(await api(jobPath(task, "files"), { query: { path }, signal })), task, path };
     },
   );
-  return (/** @type {Job} */ latest) => {
+  /** @type {(latest: Job) => ReturnType<typeof card> | false} */
+  const draw = (latest) => {
     job = latest;
     if (!job.started) return false;
     if (job.files_removed) return card("Files", false, h("p.empty", {}, job.files_removed));
@@ -74,6 +76,11 @@ export function filesCard(signal) {
     const list = h("ul.files", {}, up, rows, last && h("li.muted", {}, last));
     return card("Files", h("code.muted.clip", {}, path), problem(error), list, dialog);
   };
+  const isRefused = () => {
+    wasRefused ||= listing.error?.code === "not_yours";
+    return wasRefused;
+  };
+  return { draw, isRefused };
 }
 
 /**

@@ -1,7 +1,8 @@
 // One job: its facts, curves, log, files and ports, and the button that cancels it.
 
-/** @import { Job } from "./types.js" */
+/** @import { Delivery, Job } from "./types.js" */
 /** @import { ApiError } from "./api.js" */
+/** @import { Child } from "./dom.js" */
 import { api, jobPath, toApiError } from "./api.js";
 import { followCurves } from "./curves.js";
 import { element, h, render } from "./dom.js";
@@ -13,7 +14,7 @@ import {
   facts,
   gpusWanted,
   isActive,
-  nodeAddress,
+  nodeLinks,
   problem,
   reasonOf,
   statePill,
@@ -70,6 +71,12 @@ function panels(latest, signal) {
       latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
   );
   const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
+  // An admin may read the log of another user's job, but not its files or ports.
+  /** @type {(job: Job) => Child} */
+  const inside = (job) =>
+    files.isRefused()
+      ? h("p.card.empty", {}, `Only ${job.owner} can open the files and ports of this job.`)
+      : [files.draw(job), ports(job)];
   return (/** @type {Job} */ job, /** @type {number} */ now) => {
     latest = job;
     const onclick = () => askToCancel(dialog, job);
@@ -94,7 +101,7 @@ function panels(latest, signal) {
       h("div.padded", {}, details(job, line.value?.words ?? [], now)),
     );
     const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
-    const side = h("div.stack", {}, about, job.may_access && [files(job), ports(job)]);
+    const side = h("div.stack", {}, about, job.may_access && inside(job));
     const reason = job.reason && h("p.lead", { key: "reason" }, reasonOf(job, now));
     return [heading, reason, curves(), h("div.columns", { key: "columns" }, main, side), dialog];
   };
@@ -109,12 +116,6 @@ function details(job, words, now) {
   const at = (/** @type {string | null} */ time) => time && clock(time, now);
   const ahead = (/** @type {string | null} */ time) =>
     time && `${at(time)}, in ${between(now, time)}`;
-  const nodes =
-    job.gang?.tasks.map((task) => task.node_name) ?? (job.node_name ? [job.node_name] : []);
-  const links = nodes.map((name, rank) => [
-    rank > 0 && ", ",
-    h("a.link", { href: nodeAddress(name) }, name),
-  ]);
   const typed = words
     .slice(words.indexOf("--") + 1)
     .map((word) => [h("span", {}, quoted(word)), " "]);
@@ -122,13 +123,13 @@ function details(job, words, now) {
   const { array } = job;
   const elements =
     array &&
-    /** @type {const} */ (["waiting", "running", "succeeded", "failed"])
+    /** @type {const} */ (["waiting", "running", "succeeded", "failed", "cancelled"])
       .map((state) => `${array[state]} ${state}`)
       .join(", ");
   return facts([
     ["Id", h("code", {}, job.id)],
     ["Command", command && h("code.command", {}, command)],
-    ["Node", links.length > 0 && links],
+    ["Node", nodeLinks(job, "a.link")],
     ["GPUs", job.gang ? gpusWanted(job) : gpusOf(job)],
     ["Elements", elements],
     ["In the queue", job.position && `place ${job.position}`],
@@ -144,7 +145,19 @@ function details(job, words, now) {
     ["Ended", at(job.ended)],
     ["Exit code", job.exit_code],
     ["Attempt", job.attempt > 1 && job.attempt],
+    ["Notifications", job.notify && [`to ${job.notify.host}`, job.notify.deliveries.map(delivery)]],
   ]);
+}
+
+/** @param {Delivery} delivery In the words of `gpuvine show`. */
+function delivery({ event, state, tries, error }) {
+  const after = `after ${tries} ${tries === 1 ? "try" : "tries"}`;
+  const progress = {
+    failed: `given up ${after}: ${error}`,
+    pending: tries ? `not sent ${after}, retrying: ${error}` : "not sent yet",
+    sent: tries === 1 ? "sent" : `sent ${after}`,
+  };
+  return h("div", {}, `${event}: ${progress[state]}`);
 }
 
 /** @param {Job} job Its GPUs, which the daemon lists as `index (model)`, with each model once. */
@@ -155,7 +168,10 @@ function gpusOf(job) {
     const [, index = gpu, model = ""] = /^(\S+) \((.*)\)$/.exec(gpu) ?? [];
     byModel.set(model, [...(byModel.get(model) ?? []), index]);
   }
-  const lists = [...byModel].map(([model, all]) => `${all.join(", ")} (${shortModel(model)})`);
+  const lists = [...byModel].map(([model, all]) => {
+    const indexes = `${all.length === 1 ? "index" : "indexes"} ${all.join(", ")}`;
+    return `${all.length} × ${shortModel(model)} (${indexes})`;
+  });
   return lists.join(", ") || gpusWanted(job);
 }
 

@@ -6,12 +6,15 @@ import { api } from "./api.js";
 import { h, render } from "./dom.js";
 import { between, count, measure, userClass } from "./format.js";
 import { openJob } from "./job.js";
-import { choice, chosen, gpusWanted, jobAddress, missing, nodeAddress } from "./parts.js";
+import { choice, chosen, gpusWanted, jobAddress, missing, nodeLinks } from "./parts.js";
 import { problem, reasonOf, statePill, table, user } from "./parts.js";
 import { expectedStart } from "./queue.js";
 import { follow, setParams, watch } from "./store.js";
 
 const PAGE_SIZE = 100;
+
+/** Most nodes of a job that its row names. */
+const NODES_MAX = 3;
 
 /** @type {Record<string, { title: string, states?: string }>} */
 const STATES = {
@@ -117,7 +120,6 @@ function columns(state) {
     const bar = h("span.bar", { vars: { share: mean / 100 } });
     return h("span.load", { class: userClass(job.owner) }, bar, measure(mean, "%"));
   };
-  const node = (/** @type {string} */ name) => h("a", { href: nodeAddress(name) }, name);
   return [
     [
       "Job",
@@ -128,7 +130,7 @@ function columns(state) {
     ["State", "", (job) => statePill(job.state)],
     ["GPUs", "optional", gpusWanted],
     ["Utilization", "optional", load],
-    ["Node", "optional", (job) => job.node_name && node(job.node_name)],
+    ["Node", "optional", (job) => nodeLinks(job, "a", NODES_MAX)],
     ["Time", "number", (job) => timeOf(job, now)],
     ["Details", "optional wide", (job) => detailOf(job, now)],
   ];

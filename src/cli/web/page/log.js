@@ -1,4 +1,7 @@
 // The live log of a job.
+//
+// Each stream has a terminal of its own. The order between the two is not stored, so on a shared
+// one, the cursor movements of progress bars would overwrite the wrong lines.
 
 /** @import { Job } from "./types.js" */
 import { ApiError, jobPath, request, toApiError } from "./api.js";
@@ -11,7 +14,7 @@ const TAIL = 2000;
 
 /**
  * @typedef {import("./terminal.js").Screen} Screen
- * @typedef {{ screen?: Screen, error?: ApiError, hasEnded?: boolean }} Log
+ * @typedef {{ screens?: Record<string, Screen>, error?: ApiError, hasEnded?: boolean }} Log
  */
 
 /**
@@ -38,7 +41,7 @@ export function logCard(signal) {
       open = { task, log: {}, stop: new AbortController() };
       void followLog(task, open.log, AbortSignal.any([signal, open.stop.signal]));
     }
-    const { screen, error, hasEnded } = open.log;
+    const { screens, error, hasEnded } = open.log;
     const isLive = job.state === "running" && !hasEnded && !error;
     const aside = [
       isLive && h("span.pill.good", {}, "live"),
@@ -49,8 +52,25 @@ export function logCard(signal) {
       {},
       mayHaveOutput ? "Loading…" : "The log begins when the job starts.",
     );
-    return card("Log", aside, problem(error), screen?.element ?? none);
+    return card("Log", aside, problem(error), screens ? panes(screens) : none);
   };
+}
+
+/** @param {Record<string, Screen>} screens A stream without output has no pane. */
+function panes({ stdout, stderr }) {
+  if (stderr.isEmpty || stdout.isEmpty) {
+    return h("div.screens", {}, (stderr.isEmpty ? stdout : stderr).element);
+  }
+  const isSwapped = address().params.get("large") === "stderr";
+  const onclick = () => setParams({ large: isSwapped ? "" : "stderr" });
+  const button = h("button.plain", { onclick }, `Enlarge ${isSwapped ? "stdout" : "stderr"}`);
+  return h(
+    "div.screens",
+    { class: isSwapped ? "small-stdout" : "small-stderr" },
+    stdout.element,
+    h("div.divider", {}, h("span", {}, "↑ stdout · ↓ stderr"), button),
+    stderr.element,
+  );
 }
 
 /**
@@ -74,10 +94,12 @@ function taskField(job, task) {
  */
 async function followLog(task, log, signal) {
   // The board does not need the terminal, so it is loaded only here.
-  const screen = new (await import("./terminal.js")).Screen();
-  screen.element.ariaLabel = "Output of the job";
-  screen.element.role = "region";
-  log.screen = screen;
+  const { Screen } = await import("./terminal.js");
+  const screens = { stdout: new Screen(), stderr: new Screen() };
+  for (const [name, { element }] of Object.entries(screens)) {
+    Object.assign(element, { ariaLabel: name, role: "region" });
+  }
+  log.screens = screens;
   notify();
   /** @type {Record<string, number>} */
   let query = { tail: TAIL };
@@ -91,9 +113,7 @@ async function followLog(task, log, signal) {
           log.error = undefined;
           notify();
         }
-        if (piece.base64)
-          await screen.write(Uint8Array.from(atob(piece.base64), (it) => it.charCodeAt(0)));
-        if (piece.note) await screen.note(piece.note);
+        await show(screens, piece);
         query = piece.next ?? query;
         log.hasEnded = piece.ended;
       }
@@ -102,6 +122,21 @@ async function followLog(task, log, signal) {
     }
     notify();
     await pause(RETRY);
+  }
+}
+
+/**
+ * A note about both streams goes to each that has output.
+ * @param {Record<string, Screen>} screens
+ * @param {{ stream?: string, base64?: string, note?: string }} piece
+ */
+async function show(screens, { stream, base64, note }) {
+  const used = Object.values(screens).filter((screen) => !screen.isEmpty);
+  const ofBoth = used.length > 0 ? used : [screens.stdout];
+  for (const screen of stream ? [screens[stream]] : ofBoth) {
+    if (base64) await screen.write(Uint8Array.from(atob(base64), (it) => it.charCodeAt(0)));
+    if (note) await screen.note(note);
+    if (!used.includes(screen)) notify();
   }
 }
 

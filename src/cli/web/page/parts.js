@@ -56,6 +56,21 @@ export function gpusWanted(job) {
   return job.gang ? `${job.gang.nodes} × ${gpus}` : gpus;
 }
 
+/**
+ * Links to the nodes of a job.
+ * @param {Job} job
+ * @param {string} selector
+ * @param {number} most The others are only counted.
+ */
+export function nodeLinks(job, selector, most = Infinity) {
+  const names = job.gang?.tasks.map((task) => task.node_name) ?? [job.node_name ?? ""];
+  if (!names[0]) return false;
+  const links = names
+    .slice(0, most)
+    .flatMap((name, rank) => [rank > 0 && ", ", h(selector, { href: nodeAddress(name) }, name)]);
+  return names.length > most ? [...links, ` +${names.length - most}`] : links;
+}
+
 /** @param {MeshNode} node Its GPUs by model: `8 × H100`. */
 export function models(node) {
   const names = node.gpus.map((gpu) => shortModel(gpu.model));

@@ -108,12 +108,16 @@ export class Screen {
   #marker;
   #terminal;
   #frame = 0;
+  /** The height of the element when it was last scrolled; 0 while it is not in the document. */
+  #height = 0;
+  isEmpty = true;
   element = Object.assign(document.createElement("div"), { className: "screen", tabIndex: 0 });
 
   constructor(cols = 200, rows = 50) {
     const options = { convertEol: true, allowProposedApi: true, scrollback: LINES_MAX };
     this.#terminal = new Terminal({ ...options, cols, rows, logLevel: "off" });
     this.element.append(this.#past, this.#live);
+    new ResizeObserver(() => this.#scroll(this.#isAtEnd())).observe(this.element);
   }
 
   /**
@@ -121,6 +125,7 @@ export class Screen {
    * @param {string | Uint8Array} output
    */
   async write(output) {
+    this.isEmpty = false;
     await new Promise((resolve) => this.#terminal.write(output, () => resolve(undefined)));
     if (!this.#frame) this.#frame = requestAnimationFrame(() => this.#draw());
   }
@@ -131,10 +136,21 @@ export class Screen {
     return this.write(`${start}\x1b[0;90m[${text.replace(/\p{Cc}/gu, " ")}]\x1b[0m\n`);
   }
 
+  #isAtEnd() {
+    const { scrollHeight, scrollTop, clientHeight } = this.element;
+    const height = Math.max(this.#height, clientHeight);
+    return this.#height === 0 || scrollHeight - scrollTop - height < 24;
+  }
+
+  /** @param {boolean} follows */
+  #scroll(follows) {
+    if (follows) this.element.scrollTop = this.element.scrollHeight;
+    this.#height = this.element.clientHeight;
+  }
+
   #draw() {
     this.#frame = 0;
-    const { element } = this;
-    const follows = element.scrollHeight - element.scrollTop - element.clientHeight < 24;
+    const follows = this.#isAtEnd();
     const buffer = this.#terminal.buffer.active;
     const from = buffer.type === "normal" ? (this.#marker?.line ?? -1) : -1;
     if (from < 0) this.#past.replaceChildren();
@@ -149,7 +165,7 @@ export class Screen {
     this.#marker?.dispose();
     this.#marker = this.#terminal.registerMarker(top - buffer.baseY - buffer.cursorY);
     this.#updateLive(rowsOf(buffer, top, buffer.length));
-    if (follows) element.scrollTop = element.scrollHeight;
+    this.#scroll(follows);
   }
 
   /** @param {HTMLElement[]} rows Unchanged rows are kept, so that a selection in them stays. */

@@ -59,12 +59,27 @@ export interface Job {
   exit_code: number | null;
   home: string;
   files_removed: string | null;
-  array?: { spec: string; waiting: number; running: number; succeeded: number; failed: number };
+  array?: {
+    spec: string;
+    waiting: number;
+    running: number;
+    succeeded: number;
+    failed: number;
+    cancelled: number;
+  };
   gang?: { nodes: number; tasks: { node_name: string }[] };
+  notify?: { host: string; deliveries: Delivery[] };
   may_access: boolean;
   position: number | null;
   expected_start: string | null;
   time_limit_secs: number | null;
+}
+
+export interface Delivery {
+  event: string;
+  state: "failed" | "pending" | "sent";
+  tries: number;
+  error?: string;
 }
 
 export interface SilentNode {

@@ -125,12 +125,12 @@ function results(by, rows) {
     [
       "Mean wait",
       "optional number",
-      (row) => (row.waits ? duration(row.wait_secs / row.waits) : UNKNOWN),
+      (row) => (row.waits ? duration(Math.floor(row.wait_secs / row.waits)) : UNKNOWN),
     ],
     [
       "Longest wait",
       "optional number",
-      (row) => (row.waits ? duration(row.wait_max_secs) : UNKNOWN),
+      (row) => (row.waits ? duration(Math.floor(row.wait_max_secs)) : UNKNOWN),
     ],
   ];
   const rest =
@@ -152,33 +152,32 @@ function results(by, rows) {
 }
 
 /**
- * A field of a CSV file. Users choose names, and a spreadsheet would run one that looks like a
- * formula, so such a name gets an apostrophe.
- * @param {string | number | null} value
+ * A name in a CSV file. A spreadsheet would run one that looks like a formula, also after `;`, so
+ * such a part gets an apostrophe.
+ * @param {string | null} name
  */
-function field(value) {
-  if (typeof value !== "string") return value === null ? "" : String(Number(value.toFixed(4)));
-  return `"${value.replace(/^(?=\s*[=+\-@]|[\t\r])/, "'").replaceAll('"', '""')}"`;
+function field(name) {
+  const text = (name ?? "").replace(/\p{Cc}/gu, "\ufffd").replace(/(^|;)(?=[ "]*[=+\-@])/g, "$1'");
+  return /[",]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
 }
 
 /**
+ * The same columns and formats as `gpuvine usage --csv`.
  * @param {string} by
  * @param {UsageRow[]} rows
  */
 function csv(by, rows) {
   const records = rows.map((row) => ({
-    [by]: row.key,
-    ...(by === "job" ? { name: row.name, user: row.owner } : {}),
-    gpu_hours: row.gpu_secs / 3600,
-    idle_share: ratio(row.idle_secs, row.measured_secs),
-    utilization: ratio(row.busy_secs, row.measured_secs),
-    tasks: row.starts,
-    mean_wait_secs: ratio(row.wait_secs, row.waits),
-    longest_wait_secs: row.waits ? row.wait_max_secs : null,
+    [by]: field(row.key),
+    ...(by === "job" ? { name: field(row.name), user: field(row.owner) } : {}),
+    gpu_hours: (row.gpu_secs / 3600).toFixed(6),
+    idle_share: ratio(row.idle_secs, row.measured_secs)?.toFixed(3),
+    utilization: ratio(row.busy_secs, row.measured_secs)?.toFixed(3),
+    memory_peak_bytes: row.memory_peak_bytes,
+    starts: row.starts,
+    mean_wait_secs: ratio(row.wait_secs, row.waits)?.toFixed(3),
+    max_wait_secs: row.waits ? row.wait_max_secs.toFixed(3) : null,
   }));
-  const lines = [
-    Object.keys(records[0]),
-    ...records.map((it) => Object.values(it).map((value) => field(value ?? null))),
-  ];
-  return lines.map((line) => `${line.join(",")}\r\n`).join("");
+  const lines = [Object.keys(records[0]), ...records.map((record) => Object.values(record))];
+  return lines.map((line) => `${line.join(",")}\n`).join("");
 }
