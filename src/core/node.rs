@@ -9,6 +9,7 @@ mod following;
 mod holders;
 mod home;
 mod mesh_snapshot;
+mod notifying;
 mod offers;
 mod records;
 mod route;

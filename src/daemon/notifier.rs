@@ -34,6 +34,10 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(
 /// A notification is given up after so many tries, which take about a day.
 const TRIES_MAX: u32 = 150;
 
+/// How often the result of the last try is repeated. A home that takes its job back continues with
+/// the record of the other home, which may lack that result.
+const REPEAT_EVERY: Duration = Duration::from_secs(10);
+
 /// Most requests at once, and most of one user, whose receiver may be slow.
 const REQUESTS_MAX: u32 = 16;
 const USER_REQUESTS_MAX: usize = 2;
@@ -59,8 +63,7 @@ impl Notifier {
     /// Begins to send what is due for a job that has changed.
     pub(super) fn on_changed(&mut self, job: JobId, node: &Node) {
         let Some((record, due)) = node.due_notification(job) else {
-            let is_done = |it: &JobRecord| it.state.is_ended() && !it.owes_notification();
-            if node.jobs().find(job).is_some_and(is_done) {
+            if !node.keeps_notifying(job) {
                 self.stop(job);
             }
             return;
@@ -80,7 +83,7 @@ impl Notifier {
         self.sending.insert(job, (event, AbortOnDropHandle::new(tokio::spawn(sender.run(due)))));
     }
 
-    /// Stops sending for a job whose record was replaced or removed.
+    /// Stops sending for a job whose record was removed.
     pub(super) fn stop(&mut self, job: JobId) {
         self.sending.remove(&job);
     }
@@ -116,7 +119,7 @@ struct Sender {
 
 impl Sender {
     async fn run(self, Notification { event, mut tries, .. }: Notification) {
-        loop {
+        let last = loop {
             let failure = self.try_once().await.err();
             let backoff = RETRY.wait(tries);
             tries = tries.saturating_add(1);
@@ -129,9 +132,14 @@ impl Sender {
             };
             self.count(event, state);
             let tried = Notification { event, state, tries, error: failure.map(|it| it.why) };
+            let Some(wait) = wait else { break tried };
             self.inbox.job(jobs::Input::Notified(self.job, tried)).await;
-            let Some(wait) = wait else { return };
             clock::sleep_until(Some(clock::now() + wait.min(RETRY.longest()))).await;
+        };
+        // `Notifier::on_changed` ends this when the record has the result.
+        loop {
+            self.inbox.job(jobs::Input::Notified(self.job, last.clone())).await;
+            clock::sleep_until(Some(clock::now() + REPEAT_EVERY)).await;
         }
     }
 

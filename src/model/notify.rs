@@ -110,6 +110,17 @@ impl Notify {
         let shown = Notifications { host: host.to_owned(), format, on, deliveries: Vec::new() };
         Ok(Self { url: Some(url), shown })
     }
+
+    /// Whether the URL is still in it.
+    pub fn has_url(&self) -> bool {
+        self.url.is_some()
+    }
+
+    /// The events that were sent or given up.
+    pub fn done(&self) -> impl Iterator<Item = NotifyEvent> {
+        let all = self.shown.deliveries.iter();
+        all.filter(|it| it.state != NotificationStatus::Pending).map(|it| it.event)
+    }
 }
 
 /// A URL with `http` or `https`, which may follow a format: `ntfy+https://example.org/topic`.

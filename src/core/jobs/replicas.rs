@@ -188,7 +188,6 @@ impl Replicas {
     }
 
     /// Whether no other node is known to be the home of a job, or may have become it.
-    #[cfg(feature = "daemon")]
     pub(crate) fn is_home(&self, job: JobId) -> bool {
         match self.entries.get(&job) {
             Some(entry) => entry.role == Role::Home,
@@ -251,7 +250,12 @@ impl Replicas {
                 return;
             }
             JobEffect::Confirm(record) => {
-                self.read_register(record.clone(), now, out);
+                let mut record = record.clone();
+                if let Some(latest) = self.held.latest(job).filter(|_| record.state.is_ended()) {
+                    // The jobs only know its first holders, and most of those may be gone.
+                    record.holders.clone_from(&latest.holders);
+                }
+                self.read_register(record, now, out);
                 return;
             }
             JobEffect::Changed(_) | JobEffect::Offer { .. } | JobEffect::Store(_) => {}
@@ -449,6 +453,10 @@ impl Replicas {
             let is_own = replica.home == me && !replica.ended && !replica.is_handed_over();
             let own = record(replica).filter(|_| is_own);
             out.extend(own.map(|record| Effect::Tell(JobInput::Recall(record))));
+            if replica.home == me && replica.owes_notification {
+                // The same for an end, which may not be on a majority. This node asks itself.
+                self.doubted.insert(job, now);
+            }
         }
         self.held.recall(me, job, register);
         self.look_later(now);

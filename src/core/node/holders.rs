@@ -130,7 +130,8 @@ impl Node {
 
     /// Whether a node sends the notifications of a job, if it has any. Any member can make a node
     /// the home, so that node calls a member's URL only if it would also run the member's tasks.
-    pub(crate) fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
+    #[doc(hidden)]
+    pub fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
         spec.notify.is_none()
             || spec.origin.unwrap_or(self.me) == report.node
             || report.notifies

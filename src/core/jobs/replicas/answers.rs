@@ -156,7 +156,8 @@ impl Replicas {
                 || latest.home == me
                 || latest.origin == me
                 || self.gone.contains_key(&latest.home)
-                || (entry.relieves == Some(latest.home) && !latest.ended);
+                || entry.relieves == Some(latest.home)
+                    && (!latest.ended || self.held.has_url(me, job));
             let Some(mut record) = record(&latest).filter(|it| may_be_home && it.spec.id == job)
             else {
                 self.held.learn(me, job, latest);
@@ -166,6 +167,11 @@ impl Replicas {
             };
             if latest.is_handed_over() && latest.home != me && latest.home != latest.origin {
                 entry.former.push(latest.home);
+            }
+            let was_holder = latest.origin != me && !latest.holders.nodes.contains(&me);
+            if was_holder && latest.ended && record.spec.notify.is_some() {
+                // Otherwise it keeps the URL, and tells the submitter an old record.
+                entry.former.push(me);
             }
             record.epoch = latest.epoch.saturating_add((latest.home != me).into());
             entry.role = Role::Elect;

@@ -22,6 +22,8 @@ pub(super) struct Entry {
     pub(super) next: Option<(Box<JobRecord>, Vec<JobEffect>)>,
     /// Nodes that do not hold the job any more, and may not know that.
     pub(super) former: Vec<NodeId>,
+    /// Those that were told so with a record that has the URL for notifications.
+    pub(super) former_with_url: Vec<NodeId>,
     /// A home that this node replaces although it is up: it has handed the job over, or does not
     /// know it because of an old disk.
     pub(super) relieves: Option<NodeId>,
@@ -53,6 +55,7 @@ impl Entry {
             current: Vec::new(),
             next: None,
             former: Vec::new(),
+            former_with_url: Vec::new(),
             relieves: None,
             tries: 0,
             lost_rounds: 0,

@@ -3,6 +3,9 @@
 //! When a node is up again, the holders of its jobs ask whether it knows them, one after the other.
 //! If it does not, the first of them becomes the home. Jobs that have ended stay with their home:
 //! it gets their records again, the latest first, until it knows one.
+//!
+//! A holder also replaces a home that does nothing more for an ended job, if its own record still
+//! has the URL for notifications. It sends what is left, and its write removes the URL.
 
 use super::held::is_small;
 use super::{Effect, JobInput, REPLACE_AFTER, Register, Replicas, Role, TAKE_OVER_MAX, record};
@@ -23,8 +26,9 @@ impl Replicas {
     pub(super) fn doubt(&mut self, home: NodeId, now: Instant) {
         let me = self.first.node;
         let at = |(job, replica)| (job, now + REPLACE_AFTER * (turn(me, replica) - 1));
-        let doubted: Vec<_> =
-            self.jobs_of(home).chain(self.ended_of(home).next()).map(at).collect();
+        let with_url = self.ended_of(home).filter(|(job, _)| self.held.has_url(me, *job));
+        let ended = self.ended_of(home).take(1).chain(with_url);
+        let doubted: Vec<_> = self.jobs_of(home).chain(ended).map(at).collect();
         self.doubted.extend(doubted);
     }
 
@@ -83,6 +87,9 @@ impl Replicas {
         }
         self.doubted.remove(&job);
         let Message::Promise { ballot, accepted } = message else { return };
+        let is_forgotten = accepted.is_none() && !replica.ended;
+        let relieves = is_forgotten || self.held.has_url(self.first.node, job);
+        let record = relieves.then(|| record(replica)).flatten();
         match accepted {
             None if replica.ended => {
                 let accepted = Some((*ballot, replica.clone()));
@@ -101,13 +108,12 @@ impl Replicas {
                     self.held.learn(self.first.node, job, latest.clone());
                 }
             }
-            None => {
-                let Some(record) = record(replica) else { return };
-                self.read_register(record, now, out);
-                if let Some(entry) = self.entries.get_mut(&job) {
-                    entry.relieves = Some(from);
-                }
-            }
+            None => {}
+        }
+        let Some(record) = record else { return };
+        self.read_register(record, now, out);
+        if let Some(entry) = self.entries.get_mut(&job) {
+            entry.relieves = Some(from);
         }
     }
 

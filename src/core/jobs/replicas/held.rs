@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{HOLDERS, RECORD_MAX};
+use super::{HOLDERS, RECORD_MAX, record};
 use crate::core::jobs::array::{family, family_of};
 use crate::core::jobs::register::Register;
 use crate::model::data::DATA_MAX;
@@ -112,6 +112,14 @@ impl Held {
     pub(super) fn in_need_of_home(&self) -> impl Iterator<Item = (JobId, &Replica)> {
         let replicas = self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)));
         replicas.filter(|(_, replica)| !replica.ended || replica.owes_notification)
+    }
+
+    /// Whether this node is a holder of a job, and has the URL for its notifications on disk.
+    pub(super) fn has_url(&self, me: NodeId, job: JobId) -> bool {
+        let stored = self.get(job).and_then(Register::replica);
+        let stored = stored.filter(|it| !it.ended || it.owes_notification);
+        self.latest(job).is_some_and(|it| it.holders.nodes.contains(&me))
+            && stored.and_then(record).is_some_and(|it| it.spec.notify.is_some())
     }
 
     /// The jobs that have ended, the latest first.

@@ -94,9 +94,11 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) -> bool {
         let me = self.first.node;
-        let Some(entry) = self.entries.get(&job).filter(|it| !it.record.state.is_ended()) else {
-            return false;
+        // An ended job has no mandate, so a laptop might take it back from its always-on holders.
+        let is_open = |it: &&Entry| {
+            !it.record.state.is_ended() || it.record.owes_notification() && !it.is_handed_over(me)
         };
+        let Some(entry) = self.entries.get(&job).filter(is_open) else { return false };
         // They may have died while this node was down.
         for node in entry.record.holders.nodes.iter().filter(|node| **node != me) {
             if !self.up.contains(node) {
@@ -158,10 +160,18 @@ impl Replicas {
     }
 
     /// Tells nodes that no longer hold a job, if they are up. They may remove its record then.
+    /// They also get the write that removes the URL for notifications.
     pub(super) fn tell_former(&mut self, job: JobId, out: &mut Outbox<Effect>) {
         let is_settled = |entry: &&mut Entry| entry.record.holders.before.is_empty();
         let Some(entry) = self.entries.get_mut(&job).filter(is_settled) else { return };
+        let has_url = entry.record.spec.notify.as_ref().is_some_and(|it| it.has_url());
+        if !has_url {
+            entry.former.append(&mut entry.former_with_url);
+        }
         for node in entry.former.extract_if(.., |node| !self.gone.contains_key(node)) {
+            if has_url && !entry.former_with_url.contains(&node) {
+                entry.former_with_url.push(node);
+            }
             out.extend(entry.writer.message(node).map(|it| Effect::Send(node, job, it)));
         }
     }

@@ -4,8 +4,6 @@
 use super::JobStatus;
 use crate::core::jobs::{JobRecord, JobState};
 use crate::core::node::Node;
-use crate::model::id::JobId;
-use crate::model::notify::Notification;
 use crate::model::time::WallTime;
 
 /// What metrics need of a job. Much cheaper than a snapshot.
@@ -34,20 +32,6 @@ impl Node {
                 has_pending_notification: record.due_notification().is_some(),
             }
         })
-    }
-
-    /// The notification that this node has to send for a job. An end is only told when it is
-    /// stored: until then, another home may decide on another one.
-    pub(crate) fn due_notification(&self, job: JobId) -> Option<(&JobRecord, Notification)> {
-        let record = self.jobs.find(job)?;
-        let due = record.due_notification()?;
-        let is_certain = !record.state.is_ended() || self.jobs.end_of(job).flatten().is_some();
-        (is_certain && self.is_home_of(record)).then_some((record, due))
-    }
-
-    fn is_home_of(&self, record: &JobRecord) -> bool {
-        let job = record.spec.id;
-        record.copy_of.is_none() && self.jobs.is_confirmed(job) && self.replicas.is_home(job)
     }
 
     fn status_of_job(&self, record: &JobRecord) -> JobStatus {
