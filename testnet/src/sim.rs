@@ -69,7 +69,7 @@ mod tests {
     }
 
     /// Seeds that broke a rule: number of jobs, faults, and what went wrong.
-    const FOUND: [(u64, Option<usize>, &str, &str); 10] = [
+    const FOUND: [(u64, Option<usize>, &str, &str); 13] = [
         (
             1_225_002_055,
             None,
@@ -135,6 +135,26 @@ mod tests {
             "kill,power,suspend,split,oneway,isolate,reset,slow,lossy,drift,slowdisk,gpuloss,\
              nostart,stubborn,leave,cancel,torn,vanish,prune",
             "a node that became a home again stored an end that the new record did not know",
+        ),
+        (
+            251,
+            None,
+            "kill,power,freeze,suspend,slow,lossy,gossiploss,nostart,torn,liar,sleep,notify",
+            "a job on several nodes waited again while its start was sent, and sent it twice",
+        ),
+        (
+            710_000_201,
+            None,
+            "kill,freeze,suspend,oneway,isolate,slow,drift,slowdisk,gpuloss,nostart,stubborn,cancel,\
+             olddisk,torn,sleep,notify",
+            "a former holder became the home of an ended job, and told the laptop an old record",
+        ),
+        (
+            710_000_237,
+            None,
+            "kill,power,split,oneway,isolate,reset,slow,lossy,gossiploss,drift,slowdisk,gpuloss,\
+             nostart,leave,torn,vanish,prune,liar,notify",
+            "a restarted home asked the first holders of an ended job, which had vanished",
         ),
     ];
 

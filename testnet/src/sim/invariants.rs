@@ -10,6 +10,7 @@ mod grant_used_once;
 mod jobs_survive;
 mod no_belief_kills;
 mod no_second_run;
+mod notifications_are_true;
 mod one_attempt_per_job;
 mod one_lease_per_gpu;
 mod outcome_recorded_once;
@@ -28,6 +29,7 @@ use gpuvine::core::node::Node;
 use gpuvine::model::array::Batch;
 use gpuvine::model::grant::Grant;
 use gpuvine::model::id::{JobId, NodeId};
+use gpuvine::model::notify::NotifyEvent;
 use gpuvine::model::report::Gpu;
 use gpuvine::model::request::Need;
 use gpuvine::model::stream::Output;
@@ -71,6 +73,8 @@ pub(crate) enum Fact<'a> {
     Lost { task: TaskId },
     /// A home offers a batch of an array to a node.
     Cut { job: JobId, batch: &'a Batch },
+    /// A notification arrives from this start of a daemon, which is the job's home in `epoch`.
+    Notified { machine: usize, life: u32, epoch: u64, job: JobId, event: NotifyEvent },
     /// The disk of a machine was replaced by an older image.
     OldDisk { machine: usize },
     /// A machine lost power and all writes that were not synced.
@@ -131,6 +135,7 @@ impl Checks {
             // If both are broken, report this one.
             ("one_attempt_per_job", Box::new(one_attempt_per_job::Rule::default())),
             ("no_second_run", Box::new(no_second_run::Rule::default())),
+            ("notifications_are_true", Box::new(notifications_are_true::Rule::default())),
             ("one_lease_per_gpu", Box::new(one_lease_per_gpu::Rule::default())),
             ("outcome_recorded_once", Box::new(outcome_recorded_once::Rule::default())),
             ("queue_keeps_order", Box::new(queue_keeps_order::Rule::default())),

@@ -1,5 +1,5 @@
 //! After the last fault the mesh must recover within a time limit: one controller, equal
-//! directories, all jobs ended, and no GPU leased without a task.
+//! directories, all jobs ended and notified, and no GPU leased without a task.
 
 use gpuvine::core::jobs::{After, JobRecord, JobState};
 use gpuvine::core::node::Node;
@@ -33,7 +33,8 @@ impl World {
     /// Returns the first reason why the mesh has not recovered yet.
     pub(crate) fn unrest(&self) -> Result<(), String> {
         self.agreement()?;
-        self.jobs_at_rest()
+        self.jobs_at_rest()?;
+        self.notifications_at_rest()
     }
 
     /// Checks that all nodes are there, and have the same controller and the same directory.

@@ -14,6 +14,7 @@ use gpuvine::model::array::{Batch, ElementEnd};
 use gpuvine::model::contact::ContactLimit;
 use gpuvine::model::exit_status::ExitStatus;
 use gpuvine::model::id::{GpuUuid, JobId, NodeId};
+use gpuvine::model::notify::NotifyEvent;
 use gpuvine::model::replica::TaskHome;
 use gpuvine::model::report::Gpu;
 use gpuvine::model::request::Need;
@@ -26,6 +27,7 @@ use super::disk::Disk;
 use super::network::LinkId;
 use super::streams::{INPUT, StreamId};
 use super::world::Event;
+use super::world::notifier::Sender;
 
 /// A task on its machine: its processes, and then its folder, which a restarted daemon finds.
 #[derive(Clone, Debug)]
@@ -178,6 +180,8 @@ pub(crate) struct Temper {
     pub(crate) keep_going: bool,
     /// Whether all of them start again after a node was lost.
     pub(crate) leaves_lost_nodes: bool,
+    /// The events of which its user wants notifications.
+    pub(crate) notify_on: &'static [NotifyEvent],
 }
 
 impl Temper {
@@ -228,6 +232,8 @@ pub(crate) struct Memory {
     pub(crate) local: BTreeMap<TaskId, LocalTask>,
     /// Tasks that wait for their home's permission to start, and whether the start will fail.
     pub(crate) asking: BTreeMap<TaskId, (LeaseRecord, bool)>,
+    /// The notifications that are being sent, at most one of each job.
+    pub(crate) senders: BTreeMap<JobId, Sender>,
 }
 
 /// A task that a stream can follow.

@@ -66,6 +66,8 @@ pub(crate) enum Fault {
     /// Machines without GPUs are laptops. They are closed at any time, and in the end all for a
     /// night.
     Sleep,
+    /// Jobs have notifications, and their receiver is slow, fails or refuses them at times.
+    Notify,
 }
 
 impl Fault {
@@ -82,6 +84,7 @@ impl Fault {
                 | Self::Cancel
                 | Self::Torn
                 | Self::Prune
+                | Self::Notify
         )
     }
 
@@ -219,6 +222,7 @@ impl Options {
         if rng.random_bool(0.5) {
             drawn.insert(Fault::Sleep);
         }
+        drawn.extend((!seed.is_multiple_of(4)).then_some(Fault::Notify));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
         let mesh = wishes.mesh.or_else(|| draw_mesh(&mut rng).filter(|_| is_open));

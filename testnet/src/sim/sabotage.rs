@@ -58,13 +58,19 @@ pub(crate) enum Sabotage {
     LatestStream,
     /// Laptops say that they are always on.
     LaptopsStayOn,
+    /// A failure is notified as an ordinary end.
+    HideFailures,
+    /// Homes are not told what became of their notifications.
+    ForgetNotified,
+    /// A notification is given up when a stream of its job is closed, and sent anew.
+    StopNotifying,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::sim::options::Wishes;
-    use crate::sim::scenarios::{self, field};
+    use crate::sim::scenarios::{self, field, notifications};
     use crate::sim::sweep::attempt;
 
     /// How many seeds to try until one shows the bug.
@@ -228,6 +234,21 @@ mod tests {
     #[test]
     fn a_working_stream_that_is_given_up_is_seen() {
         caught(Sabotage::LatestStream, "streams_are_exact", "reset,slow");
+    }
+
+    #[test]
+    fn a_failure_that_is_not_told_is_seen() {
+        caught(Sabotage::HideFailures, "notifications_are_true", "notify");
+    }
+
+    #[test]
+    fn a_notification_that_arrives_twice_is_seen() {
+        caught_in(notifications::RESTARTS, Sabotage::StopNotifying, "notifications_are_true");
+    }
+
+    #[test]
+    fn a_notification_that_never_arrives_is_seen() {
+        caught(Sabotage::ForgetNotified, "comes_to_rest", "notify");
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! Runs the fixed scenarios, which are in `field.rs` and `regressions.rs`.
+//! Runs the fixed scenarios, which are in `field.rs`, `regressions.rs` and `notifications.rs`.
 
 pub(crate) mod field;
+pub(crate) mod notifications;
 mod regressions;
 mod story;
 
@@ -13,7 +14,7 @@ pub(crate) type Scenario = (&'static str, &'static [usize], fn(&mut Story));
 
 /// All scenarios.
 pub(crate) fn all() -> impl Iterator<Item = &'static Scenario> {
-    field::ALL.iter().chain(regressions::ALL)
+    field::ALL.iter().chain(regressions::ALL).chain(notifications::ALL)
 }
 
 /// Runs a scenario, then ends all faults and checks that the mesh recovers.

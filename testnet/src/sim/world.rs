@@ -12,13 +12,14 @@ pub(super) mod folders;
 mod home;
 mod links;
 mod night;
+pub(super) mod notifier;
 mod power;
 mod processes;
 mod users;
 pub(crate) mod watched;
 
 use std::any::type_name_of_val;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gpuvine::core::node::{Input, Node};
 use gpuvine::model::array::Batch;
@@ -79,6 +80,12 @@ pub(crate) struct World {
     /// `rng` decides what happens around the core, `chance` what fails.
     pub(crate) rng: ChaCha12Rng,
     pub(crate) chance: ChaCha12Rng,
+    /// Decides what the receiver of notifications does.
+    receiver: ChaCha12Rng,
+    /// While set, no notification arrives.
+    pub(crate) receiver_is_down: bool,
+    /// The jobs of which a notification has arrived, and whether it was that of the start.
+    pub(crate) notified: BTreeSet<(JobId, bool)>,
     pub(crate) checks: Checks,
     pub(crate) trace: Trace,
     pub(crate) sabotage: Option<Sabotage>,
@@ -111,6 +118,9 @@ impl World {
             batches: BTreeMap::new(),
             rng: options.rng(2),
             chance: options.rng(3),
+            receiver: options.rng(7),
+            receiver_is_down: false,
+            notified: BTreeSet::new(),
             checks: Checks::new(),
             trace: Trace::new(keep_trace),
             sabotage: None,

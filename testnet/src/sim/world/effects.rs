@@ -105,8 +105,8 @@ impl World {
                 self.connect(machine, task, node, first);
             }
             jobs::Effect::Changed(job) => self.on_job_changed(machine, job),
-            jobs::Effect::CloseStream(job) => self.close_homes(machine, job),
-            jobs::Effect::Forget(job) => self.store(machine, Write::Forget(job)),
+            jobs::Effect::CloseStream(job) => self.close_stream_of(machine, job),
+            jobs::Effect::Forget(job) => self.forget_job(machine, job),
             jobs::Effect::HomeConfirmed { task, at } => self.confirm_home(machine, task, at),
             jobs::Effect::Offer { .. } if self.is_idle_on_purpose() => {}
             jobs::Effect::Offer { task, grant } => {
@@ -165,12 +165,25 @@ impl World {
         }
     }
 
+    fn close_stream_of(&mut self, machine: usize, job: JobId) {
+        self.close_homes(machine, job);
+        if self.sabotage == Some(Sabotage::StopNotifying) {
+            self.stop_notifying(machine, job);
+        }
+    }
+
+    fn forget_job(&mut self, machine: usize, job: JobId) {
+        self.stop_notifying(machine, job);
+        self.store(machine, Write::Forget(job));
+    }
+
     /// For a sabotage: homes present no grants after the mesh has recovered.
     fn is_idle_on_purpose(&self) -> bool {
         self.sabotage == Some(Sabotage::NoOffers) && !self.probes.is_empty()
     }
 
     fn on_job_changed(&mut self, machine: usize, job: JobId) {
+        self.send_notification(machine, job);
         let node = self.machines[machine].node.as_ref();
         let Some(record) = node.and_then(|node| node.jobs().find(job)) else { return };
         let state = match &record.state {

@@ -1,9 +1,9 @@
-//! Rule 8 of the design: an accepted job ends while only always-on nodes are up.
+//! Rule 8 of the design: an accepted job ends and notifies while only always-on nodes are up.
 //!
 //! After the mesh has recovered, users submit detached jobs and close all laptops at once. A server
 //! may be restarted. When the laptops are opened, each has to learn how its jobs have ended.
 
-use gpuvine::core::jobs::{JobRecord, JobState};
+use gpuvine::core::jobs::JobRecord;
 use gpuvine::model::id::JobId;
 use gpuvine::model::time::Duration;
 use rand::RngExt as _;
@@ -45,6 +45,12 @@ impl World {
         if !self.wait_for_all(&jobs, self.options.calm, "has not ended", has_ended) {
             return;
         }
+        let is_notified = |world: &Self, (_, job): Submitted| {
+            world.end_on_servers(job).is_some_and(|it| world.missing_notification(it).is_none())
+        };
+        if !self.wait_for_all(&jobs, self.options.calm, "lacks a notification", is_notified) {
+            return;
+        }
         if self.chance.random_ratio(1, LONG_NIGHTS) {
             let hours = self.chance.random_range(2..=8);
             self.run(Duration::from_hours(hours));
@@ -53,7 +59,7 @@ impl World {
         laptops.iter().for_each(|laptop| self.thaw(*laptop));
         let is_known = |world: &Self, (machine, job): Submitted| {
             let state = world.record(machine, job).map(|record| &record.state);
-            state.is_some() && state == world.end_on_servers(job)
+            state.is_some() && state == world.end_on_servers(job).map(|record| &record.state)
         };
         if self.wait_for_all(&jobs, KNOWN_WITHIN, "has an end that its submitter lacks", is_known) {
             self.settle();
@@ -102,11 +108,11 @@ impl World {
     }
 
     /// How a job has ended, if an always-on machine has stored that.
-    fn end_on_servers(&self, job: JobId) -> Option<&JobState> {
+    fn end_on_servers(&self, job: JobId) -> Option<&JobRecord> {
         let servers = (0..self.options.gpus.len()).filter(|it| self.options.stays_on(*it));
         let mut records =
             servers.filter_map(|server| self.machines[server].disk.image.jobs.get(&job));
-        records.find(|record| record.state.is_ended()).map(|record| &record.state)
+        records.find(|record| record.state.is_ended())
     }
 
     /// Lets time pass until something is true of all jobs. Returns false if a rule is broken.

@@ -11,6 +11,7 @@ use gpuvine::model::task::{TaskSpec, TimeLimit};
 use gpuvine::model::time::{Duration, WallTime};
 use rand::RngExt as _;
 
+use super::notifier::notify;
 use super::watched::Label;
 use super::{Scope, World};
 use crate::sim::invariants::Fact;
@@ -103,7 +104,7 @@ impl World {
                 let wait = wait + Duration::from_millis(rng.random_range(0..20_000));
                 self.schedule(after + wait, at, move |world| world.hold(machine, job, false));
             }
-            let temper = ranked(job, temper);
+            let temper = self.notifying(job, ranked(job, temper));
             let need = shared(job, need);
             self.schedule(after, at, move |world| world.submit(machine, job, need, temper));
             if self.options.faults.has(Fault::Cancel) && temper.elements > 2 {
@@ -242,7 +243,7 @@ impl World {
                 member: None,
             }),
             priority,
-            notify: None,
+            notify: notify(temper.notify_on),
         }
     }
 
@@ -256,7 +257,7 @@ impl World {
         let temper = Temper { detached: true, after, ..self.draw_temper() };
         // Several tasks without GPUs may need more nodes than there are servers.
         let temper = if need.gpus == 0 { temper } else { ranked(job, temper) };
-        self.submit(machine, job, shared(job, need), temper);
+        self.submit(machine, job, shared(job, need), self.notifying(job, temper));
         job
     }
 
