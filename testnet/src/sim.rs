@@ -69,7 +69,7 @@ mod tests {
     }
 
     /// Seeds that broke a rule: number of jobs, faults, and what went wrong.
-    const FOUND: [(u64, Option<usize>, &str, &str); 13] = [
+    const FOUND: [(u64, Option<usize>, &str, &str); 14] = [
         (
             1_225_002_055,
             None,
@@ -155,6 +155,12 @@ mod tests {
             "kill,power,split,oneway,isolate,reset,slow,lossy,gossiploss,drift,slowdisk,gpuloss,\
              nostart,leave,torn,vanish,prune,liar,notify",
             "a restarted home asked the first holders of an ended job, which had vanished",
+        ),
+        (
+            720_000_162,
+            None,
+            "power,slow,olddisk,liar,sleep,notify",
+            "a holder kept the URL of a job, because it did not know the last home",
         ),
     ];
 
