@@ -50,13 +50,7 @@ impl EventLoop {
                 self.connect(task, node, first, None);
             }
             jobs::Effect::Changed(job) => self.on_job_changed(job),
-            jobs::Effect::CloseStream(job) => {
-                self.homes.remove(&job);
-                // A stream is also closed for each new attempt, while this node stays the home.
-                if self.node.due_notification(job).is_none() {
-                    self.notifier.stop(job);
-                }
-            }
+            jobs::Effect::CloseStream(job) => drop(self.homes.remove(&job)),
             // The core handles these.
             jobs::Effect::AskEnd { .. }
             | jobs::Effect::Confirm(_)
