@@ -39,11 +39,11 @@ def ask(lab, node, path, body=None):
     return answer
 
 
-def submit(lab, node, name, **fields):
+def submit(lab, home, name, **fields):
     args = [base64.b64encode(word).decode() for word in (b"sleep", b"86400")]
     job = {"name": name, "gpus": 8, "args": args, "env": [], "stdin": False, "detached": True}
     job |= {"time_limit": {"secs": 86400}, "key": int.from_bytes(os.urandom(6), "big"), **fields}
-    return until(f"{name} is accepted", lambda: ask(lab, node, "/v1/jobs", job).get("id"))
+    return until(f"{name} is accepted", lambda: ask(lab, home, "/v1/jobs", job).get("id"))
 
 
 def daemon(lab, node):
@@ -119,17 +119,18 @@ def changes(lab, shows, letters):
     return millis
 
 
-def fill(lab, nodes, jobs):
-    lab.join("n000", "ada", "--gpus", "sim:8xA100-80G", "--priority", "9")
+def fill(lab, nodes, gpus, jobs):
+    each = gpus // nodes
+    lab.join("n000", "ada", "--gpus", f"sim:{each}xA100-80G", "--priority", "9")
     ticket = lab.on("n000", "invite", "--user", "bob", "--uses", str(nodes)).output().strip()
     for number in range(1, nodes):
-        lab.up(f"n{number:03}", "--gpus", "sim:8xA100-80G", "--join", ticket)
+        lab.up(f"n{number:03}", "--gpus", f"sim:{each}xA100-80G", "--join", ticket)
         calm(95)
         if number % 20 == 0:
             say(f"{number} nodes have joined")
-    until("all are alive", lambda: ask(lab, "n000", "/v1/status")["gpus_free"] == 8 * nodes)
+    until("all are alive", lambda: ask(lab, "n000", "/v1/status")["gpus_free"] == each * nodes)
     for number, node in enumerate(lab.daemons):
-        submit(lab, node, f"train-{number}", node=node)
+        submit(lab, node, f"train-{number}", node=node, gpus=each)
         calm(95)
         if number % 20 == 0:
             say(f"{number} jobs run")
@@ -209,6 +210,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("what", choices=["large", "idle"])
     parser.add_argument("--nodes", type=int, default=300)
+    parser.add_argument("--gpus", type=int, default=2400)
     parser.add_argument("--jobs", type=int, default=10_000)
     options = parser.parse_args()
     with open_lab() as lab:
@@ -216,7 +218,7 @@ def main():
             if options.what == "idle":
                 idle(lab)
             else:
-                fill(lab, options.nodes, options.jobs)
+                fill(lab, options.nodes, options.gpus, options.jobs)
                 measure_top(lab, options.jobs)
                 measure_page(lab)
         finally:
