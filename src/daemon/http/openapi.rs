@@ -142,6 +142,7 @@ mod tests {
         let is_local = |path: &&str| !path.ends_with("{*rest}") && *path != "/v1/dial-back";
         let mut paths: Vec<&str> = paths.filter(is_local).collect();
         paths.sort_unstable();
+        paths.dedup();
         let described = document["paths"].as_object().unwrap().keys();
         let mut described: Vec<&str> = described.map(String::as_str).collect();
         described.sort_unstable();
