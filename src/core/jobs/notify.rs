@@ -34,18 +34,14 @@ impl JobRecord {
             Some(before) => *before = tried,
             None => deliveries.push(tried),
         }
-        self.forget_what_is_done();
+        self.forget_unused_url();
         true
     }
 
-    /// Removes the URL, which is a secret, and the mandate when the job has ended and nothing is
-    /// left to send. Until then, the mandate proves to a new holder whose URL it may have to call.
-    pub(super) fn forget_what_is_done(&mut self) {
-        if !self.state.is_ended() || self.due_notification().is_some() {
-            return;
-        }
-        self.mandate = None;
-        if let Some(notify) = &mut self.spec.notify {
+    /// Removes the URL, which is a secret, when nothing is left to send.
+    pub(super) fn forget_unused_url(&mut self) {
+        let is_done = self.state.is_ended() && self.due_notification().is_none();
+        if is_done && let Some(notify) = &mut self.spec.notify {
             notify.url = None;
         }
     }

@@ -129,7 +129,8 @@ impl Node {
     }
 
     /// Whether a node sends the notifications of a job, if it has any. Any member can make a node
-    /// the home, so that node calls a member's URL only if it would also run the member's tasks.
+    /// the home, so that node calls a URL only if it would also run the tasks of the record's
+    /// owner.
     #[doc(hidden)]
     pub fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
         spec.notify.is_none()

@@ -46,8 +46,7 @@ impl Node {
             mandate.signer() == replica.origin && mandate.value().job == job
         });
         let is_known = self.replicas.replica(job).is_some_and(|it| it.secret == replica.secret);
-        let is_done = record.state.is_ended() && !record.owes_notification();
-        let has_ended = is_done && self.may_run_tasks(from);
+        let has_ended = record.state.is_ended() && self.may_run_tasks(from);
         rights.may_speak_for(from, record.spec.submitter(), &record.spec.owner)
             && self.is_origin_true(from, job, replica, &record)
             && (is_mandated || is_known || has_ended || is_same_user())

@@ -50,7 +50,8 @@ impl Jobs {
         self.unended.remove(&entry.record.spec, self.me);
         // Its arguments and environment may contain secrets.
         entry.record.spec.task = None;
-        entry.record.forget_what_is_done();
+        entry.record.mandate = None;
+        entry.record.forget_unused_url();
         entry.refused = Vec::new();
         out.push(Effect::Store(Box::new(entry.record.clone())));
         out.push(Effect::Changed(job));

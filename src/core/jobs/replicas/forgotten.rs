@@ -103,12 +103,10 @@ impl Replicas {
             }
             // It knows that the job has ended.
             Some(_) if replica.ended => {}
-            Some((_, latest)) => {
-                if latest.secret == replica.secret && is_small(latest) {
-                    self.held.learn(self.first.node, job, latest.clone());
-                }
+            Some((_, latest)) if latest.secret == replica.secret && is_small(latest) => {
+                self.held.learn(self.first.node, job, latest.clone());
             }
-            None => {}
+            _ => {}
         }
         let Some(record) = record else { return };
         self.read_register(record, now, out);
