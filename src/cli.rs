@@ -328,7 +328,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Upgrade(args) => wait(upgrade::run(args, &globals.client()?, printer)),
         Command::Usage(args) => wait(usage::run(args, &globals.client()?, printer)),
         Command::Wait(args) => wait(wait::run(args, &globals.client()?, printer)),
-        Command::Web(args) => wait(web::run(args, globals, &globals.client()?, printer)),
+        Command::Web(args) => wait(web::run(args, &globals.client()?, printer)),
         Command::Why(args) => wait(why::run(args, &globals.client()?, printer)),
     }
 }

@@ -46,3 +46,15 @@ pub mod timers;
 pub mod transfer;
 #[doc(hidden)]
 pub mod user_rule;
+
+/// Displays the variants of enums as they are serialized, so that tables and JSON agree.
+macro_rules! display_as_serialized {
+    ($($name:ident)*) => {$(
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                serde::Serialize::serialize(self, f)
+            }
+        }
+    )*};
+}
+pub(crate) use display_as_serialized;

@@ -1,6 +1,7 @@
 //! The whole mesh in one answer: its nodes with their GPUs, and the jobs of all homes.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -175,4 +176,11 @@ pub struct SilentNode {
     pub why: String,
     /// The age of what is shown of it; `None` if nothing is.
     pub age_secs: Option<u64>,
+}
+
+/// For example `gpu7 does not answer`.
+impl fmt::Display for SilentNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.name, self.why)
+    }
 }

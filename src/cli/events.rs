@@ -96,7 +96,7 @@ pub(crate) async fn run(
     let silent =
         client.mesh_jobs(&JobsQuery { limit: Some(1), ..JobsQuery::default() }).await?.silent;
     if !silent.is_empty() {
-        let nodes = silent.iter().map(|node| format!("{} {}", node.name, node.why));
+        let nodes = silent.iter().map(ToString::to_string);
         printer.message(&format!("events of some jobs may be missing: {}", messages::list(nodes)));
     }
     if let Some(user) = &args.user {

@@ -107,7 +107,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         _ => client.usage(&query).await?,
     };
     if !usage.silent.is_empty() {
-        let nodes = usage.silent.iter().map(|node| format!("{} {}", node.name, node.why));
+        let nodes = usage.silent.iter().map(ToString::to_string);
         printer.message(&format!("some GPU time may be missing: {}", messages::list(nodes)));
     }
     if args.csv {

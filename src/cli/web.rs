@@ -15,7 +15,6 @@ use serde_json::json;
 
 pub use self::assets::Extension;
 pub use self::server::Server;
-use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::ApiError;
@@ -32,12 +31,7 @@ pub(crate) struct Args {
     port: Option<u16>,
 }
 
-pub(crate) async fn run(
-    args: Args,
-    _: &Globals,
-    client: &Client,
-    printer: &Printer,
-) -> Result<Exit, Failure> {
+pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     // Without a daemon the page would be empty, so that is reported here.
     client.status().await?;
     let port = args.port.unwrap_or(0);

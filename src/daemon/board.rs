@@ -71,7 +71,7 @@ impl Board {
     pub fn new(mesh: String, snapshot: Snapshot, at: WallTime) -> Self {
         let mut board = Self {
             mesh,
-            snapshot: snapshot.clone(),
+            snapshot,
             began: at,
             has_cursors: false,
             // A client of an earlier board must not take its version for the present one.
@@ -82,7 +82,7 @@ impl Board {
             rows: None,
             events: EventLog::new(at.0),
         };
-        board.on_snapshot(snapshot, at);
+        board.list_leases();
         board
     }
 
@@ -98,8 +98,7 @@ impl Board {
         };
         let (old, new) = (&self.snapshot, &snapshot);
         let controller = |of: &Snapshot| of.controller.as_ref().map(|claim| claim.signer());
-        if self.version != self.began.0
-            && old.nodes.keys().eq(new.nodes.keys())
+        if old.nodes.keys().eq(new.nodes.keys())
             && old.nodes.values().zip(new.nodes.values()).all(is_same)
             && controller(old) == controller(new)
         {
@@ -118,6 +117,11 @@ impl Board {
                 Some(_) => {}
             }
         }
+        self.list_leases();
+    }
+
+    /// Lists the jobs that have leases, so that they show even if their homes do not answer.
+    fn list_leases(&mut self) {
         let running = self.snapshot.jobs_of_others();
         let running = running.iter().map(ListedJob::of_lease).collect();
         self.jobs.replace(LEASES, running, &mut Vec::new());

@@ -81,7 +81,7 @@ struct Shared {
     /// Told when a task has begun or ended.
     news: Notify,
     cannot_write: AtomicBool,
-    /// One thread each, so that a long question does not delay the records.
+    /// Separate threads, so that a long question does not delay the records.
     writer: Lane,
     reader: Lane,
 }

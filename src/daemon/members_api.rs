@@ -1,9 +1,11 @@
 //! Asks the API of another member in the name of this node, not of one of its users.
 
+use anyhow::Result;
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper::header::HOST;
+use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
@@ -44,6 +46,23 @@ pub(super) enum MemberError {
     Unreachable,
 }
 
+/// Sends one request on a stream of its own. Fails if the answer has more than `answer_max` bytes.
+pub(super) async fn send(
+    streams: &Streams,
+    node: NodeId,
+    request: Builder,
+    body: Bytes,
+    answer_max: usize,
+) -> Result<(StatusCode, Bytes)> {
+    let request = request.header(HOST, "gpuvine").body(Full::new(body))?;
+    let stream = streams.open_api(node).await?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    let body = Limited::new(body, answer_max).collect().await;
+    Ok((head.status, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
+}
+
 /// Gets JSON from a member.
 pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
     (streams, inbox): (&Streams, &Inbox),
@@ -52,16 +71,11 @@ pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
     within: Duration,
 ) -> Result<T, MemberError> {
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
-    let request = Request::get(format!("{path}?{query}")).header(HOST, "gpuvine");
+    let request = Request::get(format!("{path}?{query}"));
     let answer = async {
         // In a large mesh there may be no link yet; the stream waits for one.
         inbox.input(Input::RequestLink(node)).await;
-        let stream = streams.open_api(node).await.ok()?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let request = request.body(Empty::<Bytes>::new()).ok()?;
-        let (head, body) = sender.send_request(request).await.ok()?.into_parts();
-        Some((head.status, Limited::new(body, ANSWER_MAX).collect().await.ok()?.to_bytes()))
+        send(streams, node, request, Bytes::new(), ANSWER_MAX).await.ok()
     };
     let (status, body) =
         timeout(within, answer).await.ok().flatten().ok_or(MemberError::Unreachable)?;

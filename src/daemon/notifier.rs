@@ -1,7 +1,8 @@
 //! Sends the notifications that the core says are due, and tells it the result of each try.
 //!
-//! What was sent is in the job's record, not here. So a notification is sent twice only if a home
-//! ends, or is replaced, between the receiver's answer and the write of that record.
+//! What was sent is in the job's record, not here. So a notification is sent twice if a home ends,
+//! or is replaced, between the receiver's answer and the write of that record. It is also sent
+//! again if the receiver's answer is lost or late.
 
 mod message;
 mod post;

@@ -12,6 +12,7 @@ use crate::core::node::snapshot::{
     Snapshot,
 };
 use crate::model::array::Indexes;
+use crate::model::command_line::CommandLine;
 use crate::model::exit_status::ExitStatus;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::report::{Gpu, LeaseView, NO_SENIORITY};
@@ -30,6 +31,17 @@ const LISTED_MAX: usize = 10;
 pub(super) fn ambiguous(text: &str, jobs: &[JobId]) -> ApiError {
     let ids: Vec<String> = jobs.iter().take(LISTED_MAX).map(JobId::to_string).collect();
     ApiError::new(AMBIGUOUS_JOB, format!("`{text}` matches several jobs: {}", ids.join(", ")))
+}
+
+/// The command of a job. It may contain secrets, so [`job`] leaves it out.
+pub(super) fn command(job: &JobSnapshot) -> Option<String> {
+    job.command_line.as_ref().map(CommandLine::command).filter(|command| !command.is_empty())
+}
+
+/// The names of the nodes of a job's latest attempt.
+pub(super) fn node_names(job: &JobView) -> impl Iterator<Item = &str> {
+    let tasks = job.gang.iter().flat_map(|gang| &gang.tasks).map(|task| &task.node_name);
+    job.node_name.iter().chain(tasks).map(String::as_str)
 }
 
 /// A time with milliseconds.

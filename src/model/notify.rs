@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::display_as_serialized;
+
 /// Most bytes of a URL.
 const URL_MAX: usize = 1_024;
 
@@ -45,17 +47,6 @@ pub enum NotificationStatus {
     Pending,
     /// The receiver has accepted it.
     Sent,
-}
-
-/// Displays a value as it is serialized.
-macro_rules! display_as_serialized {
-    ($($name:ident)*) => {$(
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.serialize(f)
-            }
-        }
-    )*};
 }
 
 display_as_serialized!(NotificationStatus NotifyEvent NotifyFormat);

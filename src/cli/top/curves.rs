@@ -79,7 +79,7 @@ pub(super) fn draw(buffer: &mut Buffer, mut area: Rect, history: Option<&Result<
         let told = match (history, silent) {
             (None, _) => "loading".into(),
             (Some(Err(why)), _) => why.clone(),
-            (_, Some(node)) => format!("{} {}", node.name, node.why),
+            (_, Some(node)) => node.to_string(),
             _ => "nothing was measured yet".into(),
         };
         let columns = usize::from(area.width).saturating_sub(2);

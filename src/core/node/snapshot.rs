@@ -13,7 +13,6 @@ mod own;
 mod reason;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +25,7 @@ use super::Node;
 use crate::core::jobs::{JobRecord, JobState};
 use crate::core::mesh::directory::Entry;
 use crate::core::mesh::election::Claim;
+use crate::model::display_as_serialized;
 use crate::model::id::{JobId, NodeId};
 use crate::model::report::{Gpu, GpuHealth, LeaseState, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::Signed;
@@ -160,17 +160,6 @@ pub enum GpuStatus {
     /// A state that only a newer version knows.
     #[serde(other)]
     Unknown,
-}
-
-/// Displays a state as it is serialized.
-macro_rules! display_as_serialized {
-    ($($name:ident)*) => {$(
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.serialize(f)
-            }
-        }
-    )*};
 }
 
 display_as_serialized!(GpuStatus JobStatus NodeStatus);

@@ -9,11 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::Request;
-use hyper::client::conn::http1;
-use hyper::header::HOST;
-use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
@@ -24,6 +20,7 @@ use crate::api::ApiError;
 use crate::auth::{Arrivals, Digest, Page, Pull, RECEIVED_MAX};
 use crate::clock;
 use crate::daemon::links::Streams;
+use crate::daemon::members_api;
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
@@ -184,17 +181,11 @@ impl Link {
     }
 
     async fn ask(&self, path: &str, body: &impl Serialize) -> Result<Bytes> {
-        let body = Full::new(Bytes::from(cbor::encode(body)));
-        let request = Request::post(path).header(HOST, "gpuvine").body(body)?;
-        let answer = async {
-            let stream = self.streams.open_api(self.node).await?;
-            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-            let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-            let response = sender.send_request(request).await?;
-            ensure!(response.status().is_success(), "it answers {}", response.status());
-            let body = Limited::new(response.into_body(), PAGE_MAX).collect().await;
-            Ok(body.map_err(anyhow::Error::from_boxed)?.to_bytes())
-        };
-        timeout(ANSWER_WITHIN, answer).await.context("it does not answer")?
+        let (request, body) = (Request::post(path), cbor::encode(body).into());
+        let answer = members_api::send(&self.streams, self.node, request, body, PAGE_MAX);
+        let (status, body) =
+            timeout(ANSWER_WITHIN, answer).await.context("it does not answer")??;
+        ensure!(status.is_success(), "it answers {status}");
+        Ok(body)
     }
 }

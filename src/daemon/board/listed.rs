@@ -8,7 +8,6 @@ use crate::api::{JobReason, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Realm;
 use crate::daemon::views;
-use crate::model::command_line::CommandLine;
 use crate::model::id::JobId;
 use crate::model::report::TEXT_MAX;
 use crate::model::request::Need;
@@ -65,8 +64,7 @@ impl std::fmt::Debug for Access<'_> {
 impl ListedJob {
     /// A job of the node that lists it.
     pub fn of(job: &JobSnapshot, time_limit_secs: Option<u64>) -> Arc<Self> {
-        let command = job.command_line.as_ref().map(CommandLine::command);
-        let command = command.filter(|command| !command.is_empty());
+        let command = views::command(job);
         Arc::new(Self {
             id: job.task.job,
             view: JobView { command, notify: job.notify.clone(), ..views::job(job) },

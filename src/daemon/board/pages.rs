@@ -18,6 +18,7 @@ use crate::core::node::snapshot::NodeStatus;
 use crate::core::scheduler::placement::forecast::{Queued, expected_starts};
 use crate::daemon::parameters::{self, bad};
 use crate::daemon::views;
+use crate::daemon::views::node_names;
 use crate::model::id::JobId;
 use crate::model::text::printable;
 use crate::model::time::WallTime;
@@ -83,23 +84,17 @@ impl<'a> Filter<'a> {
 
     fn includes(&self, job: &JobView) -> bool {
         let has_words = || {
-            let nodes = nodes(job).collect::<Vec<_>>().join(" ");
+            let nodes = node_names(job).collect::<Vec<_>>().join(" ");
             let text = format!("{} {} {} {nodes} {}", job.id, job.name, job.owner, job.state);
             let text = text.to_lowercase();
             self.words.iter().all(|word| text.contains(word))
         };
         (self.states.is_empty() || self.states.contains(&job.state))
             && self.query.owner.as_ref().is_none_or(|owner| *owner == job.owner)
-            && self.query.node.as_ref().is_none_or(|name| nodes(job).any(|node| node == name))
+            && self.query.node.as_ref().is_none_or(|name| node_names(job).any(|node| node == name))
             && (self.since == 0 || job.ended.is_none() || time(job.ended.as_ref()) >= self.since)
             && (self.words.is_empty() || has_words())
     }
-}
-
-/// The names of the nodes of a job's latest attempt.
-fn nodes(job: &JobView) -> impl Iterator<Item = &str> {
-    let tasks = job.gang.iter().flat_map(|gang| &gang.tasks).map(|task| &task.node_name);
-    job.node_name.iter().chain(tasks).map(String::as_str)
 }
 
 /// The states that a name stands for.
@@ -191,7 +186,7 @@ impl Board {
             [] => {
                 let message = format!("there is no job `{}` in the mesh", printable(text));
                 let silent = self.silent(at).into_iter().take(3);
-                let hints = silent.map(|node| format!("{} {}", node.name, node.why)).collect();
+                let hints = silent.map(|node| node.to_string()).collect();
                 Err(ApiError { hints, ..ApiError::new(NO_SUCH_JOB, message) })
             }
             _ => {

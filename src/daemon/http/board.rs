@@ -30,8 +30,8 @@ const SEARCH_WITHIN: Duration = Duration::from_secs(3);
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
 const EVENT_WITHIN: Duration = Duration::from_secs(20);
 
-/// Requests that one other node may have open on each route. One that it has given up
-/// stays open until it is answered.
+/// Requests that one other node may have open on each route. One that it has given up stays open
+/// until it is answered.
 const OF_MEMBER_MAX: usize = 16;
 
 impl Api {

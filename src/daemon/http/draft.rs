@@ -52,12 +52,11 @@ pub(super) fn draft(
     owner: String,
     attachment: Option<Attachment>,
 ) -> Result<Draft, ApiError> {
-    let bytes = |text: &String| decoded(text);
-    let args = submit.args.iter().map(bytes).collect::<Result<Vec<_>, _>>()?;
+    let args = submit.args.iter().map(|arg| decoded(arg)).collect::<Result<Vec<_>, _>>()?;
     if args.first().is_none_or(|program| program.is_empty()) {
         return Err(ApiError::new("no_command", "no command given"));
     }
-    let env = variables(&submit, &bytes)?;
+    let env = variables(&submit)?;
     check_size(args.iter().chain(env.iter().flat_map(|(name, value)| [name, value])))?;
     check_gpus(&submit)?;
     if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&submit.priority) {
@@ -68,8 +67,8 @@ pub(super) fn draft(
     let start = start_options(&submit, after)?;
     let gang = gang(&submit)?;
     let contact_limit = gang.as_ref().map(|_| ContactLimit::DEFAULT);
-    let (array, files) = (array(&submit)?, job_files(&submit, &bytes)?);
-    let data = job_data(&submit, &bytes)?;
+    let (array, files) = (array(&submit)?, job_files(&submit)?);
+    let data = job_data(&submit)?;
     let command_line = command_line(&submit);
     Ok(Draft {
         owner,
@@ -90,7 +89,7 @@ pub(super) fn draft(
         command: TaskSpec {
             args,
             env,
-            chdir: submit.chdir.as_ref().map(bytes).transpose()?,
+            chdir: submit.chdir.as_deref().map(decoded).transpose()?,
             stdin: submit.stdin,
             terminal: submit.terminal,
             watched: !submit.detached,
@@ -99,7 +98,7 @@ pub(super) fn draft(
             carried: None,
             files,
             data,
-            packages: submit.packages.as_ref().map(bytes).transpose()?,
+            packages: submit.packages.as_deref().map(decoded).transpose()?,
             installer: submit.installer.as_deref().map(parse_hash).transpose()?,
             image: submit.image.map(image).transpose()?,
         },
@@ -220,11 +219,8 @@ pub(super) fn carried(draft: &Draft, results: Option<&Results>) -> Option<Carrie
     Some(Carried { wanted: results.wanted.clone(), latest: None, before: None })
 }
 
-fn variables(
-    submit: &Submit,
-    bytes: &impl Fn(&String) -> Result<ByteBuf, ApiError>,
-) -> Result<Vec<(ByteBuf, ByteBuf)>, ApiError> {
-    let variable = |(name, value): &(String, String)| Ok((bytes(name)?, bytes(value)?));
+fn variables(submit: &Submit) -> Result<Vec<(ByteBuf, ByteBuf)>, ApiError> {
+    let variable = |(name, value): &(String, String)| Ok((decoded(name)?, decoded(value)?));
     let env = submit.env.iter().map(variable).collect::<Result<Vec<_>, ApiError>>()?;
     if env.iter().any(|(name, _)| name.is_empty() || name.contains(&b'=')) {
         let message = "the name of a variable may not be empty or contain `=`";
@@ -233,23 +229,17 @@ fn variables(
     Ok(env)
 }
 
-fn job_files(
-    submit: &Submit,
-    bytes: &impl Fn(&String) -> Result<ByteBuf, ApiError>,
-) -> Result<Option<JobFiles>, ApiError> {
+fn job_files(submit: &Submit) -> Result<Option<JobFiles>, ApiError> {
     let Some(files) = &submit.files else { return Ok(None) };
     if submit.chdir.is_some() {
         let message = "a job starts in a directory of the node or in a copy of its files, not both";
         return Err(ApiError::new("two_directories", message));
     }
     let manifest = parse_hash(&files.manifest)?;
-    Ok(Some(JobFiles { manifest, folder: bytes(&files.folder)? }))
+    Ok(Some(JobFiles { manifest, folder: decoded(&files.folder)? }))
 }
 
-fn job_data(
-    submit: &Submit,
-    bytes: &impl Fn(&String) -> Result<ByteBuf, ApiError>,
-) -> Result<Vec<JobData>, ApiError> {
+fn job_data(submit: &Submit) -> Result<Vec<JobData>, ApiError> {
     let refused = |message: String| Err(ApiError::new("bad_data", message));
     match submit.data.len() {
         0 => {}
@@ -268,7 +258,7 @@ fn job_data(
             let message = "an address of data names no file, or another one".to_owned();
             return Err(ApiError::new("bad_data", message));
         }
-        Ok(JobData { manifest, address, path: bytes(&data.path)? })
+        Ok(JobData { manifest, address, path: decoded(&data.path)? })
     });
     data.collect()
 }

@@ -178,8 +178,7 @@ fn silent(node: &NodeRef, why: String) -> SilentNode {
 /// The names of the nodes on which a job has run; `None` if its view does not name them all.
 fn nodes_of(job: &JobView) -> Option<BTreeSet<String>> {
     let is_known = job.array.is_none() && job.attempt <= 1;
-    let tasks = job.gang.iter().flat_map(|gang| &gang.tasks).map(|task| &task.node_name);
-    let names: BTreeSet<String> = job.node_name.iter().chain(tasks).cloned().collect();
+    let names: BTreeSet<String> = views::node_names(job).map(str::to_owned).collect();
     // A job over several nodes that is known only from leases has no node.
     Some(names).filter(|names| is_known && (!names.is_empty() || job.started.is_none()))
 }

@@ -23,7 +23,6 @@ use crate::core::policy::{Action, Realm};
 use crate::daemon::attachment::{Attachment, PIECES_MAX, UserInput};
 use crate::daemon::inbox::{CancelOnDrop, Found, Request};
 use crate::daemon::views;
-use crate::model::command_line::CommandLine;
 use crate::model::id::{JobId, NodeId, split_element};
 use crate::model::stream::{Latest, ToExecutor, ToHome};
 use crate::model::task::TaskId;
@@ -50,7 +49,7 @@ pub(super) async fn list(
     let user = peer.user_with_account().await;
     for (job, view) in jobs.iter().zip(&mut views) {
         match api.check(&user, access(job.task.job, &job.owner, job.realm)) {
-            Ok(()) => view.command = command(job),
+            Ok(()) => view.command = views::command(job),
             // They name folders, files and hosts of the job's user.
             Err(_) => (view.results, view.notify) = (None, None),
         }
@@ -66,12 +65,8 @@ pub(super) async fn list_accessible(
     let mut jobs = api.ask(|reply| Request::Jobs { all: false, reply }).await?;
     jobs.retain(|job| api.check(&peer.user, access(job.task.job, &job.owner, job.realm)).is_ok());
     let mut views = with_files(&api, &jobs).await;
-    jobs.iter().zip(&mut views).for_each(|(job, view)| view.command = command(job));
+    jobs.iter().zip(&mut views).for_each(|(job, view)| view.command = views::command(job));
     Ok(Json(views))
-}
-
-fn command(job: &JobSnapshot) -> Option<String> {
-    job.command_line.as_ref().map(CommandLine::command).filter(|command| !command.is_empty())
 }
 
 fn access(job: JobId, owner: &str, realm: Realm) -> Action<'_> {
