@@ -19,13 +19,15 @@ use tokio::time::timeout;
 
 use crate::api::client::Client;
 use crate::api::{GpuView, NodeView, Status};
+use crate::clock;
 use crate::config::{Config, Options, Paths};
 use crate::daemon::start;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, Instant};
 
-/// How long the daemon may take to answer, and then each check.
-const DAEMON_WITHIN: Duration = Duration::from_millis(1_500);
-const CHECKED_WITHIN: Duration = Duration::from_secs(8);
+/// How long the daemon may take to answer, and all checks together with that. A busy machine needs
+/// seconds, and its daemon must not be called dead.
+const DAEMON_WITHIN: Duration = Duration::from_secs(5);
+const CHECKED_WITHIN: Duration = Duration::from_millis(9_500);
 
 /// One result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -79,6 +81,7 @@ pub(crate) struct Machine {
     inviters: Vec<String>,
     /// The file with the variables of a daemon in the background, and these, if there is one.
     kept_variables: Option<(PathBuf, BTreeMap<String, String>)>,
+    began: Instant,
 }
 
 /// What the running daemon says.
@@ -92,6 +95,7 @@ pub(crate) struct Daemon {
 
 impl Machine {
     pub(crate) async fn new(paths: Paths, client: Client, inviters: Vec<String>) -> Self {
+        let began = clock::now();
         let client = client.retry_for(Duration::ZERO);
         let default = Config { paths: paths.clone(), ..Config::default() };
         let read = on_thread(move || {
@@ -106,7 +110,7 @@ impl Machine {
             None => (default, Some("the state folder does not answer".into())),
         };
         let daemon = daemon.ok().flatten();
-        Self { config, wrong_settings, client, daemon, inviters, kept_variables: None }
+        Self { config, wrong_settings, client, daemon, inviters, kept_variables: None, began }
     }
 
     /// The same machine, whose daemon has the variables in this file and not those of this shell.
@@ -134,11 +138,12 @@ impl Machine {
         }
         checks.push(("programs", system::programs));
         checks.push(("ports", network::check));
+        let left = (self.began + CHECKED_WITHIN).since(clock::now());
         let running = checks.into_iter().map(async |(name, check)| {
             let machine = Arc::clone(self);
-            let found = timeout(CHECKED_WITHIN, on_thread(move || check(&machine))).await;
+            let found = timeout(left, on_thread(move || check(&machine))).await;
             found.ok().flatten().unwrap_or_else(|| {
-                let why = format!("no answer within {} s", CHECKED_WITHIN.as_secs());
+                let why = format!("no answer within {} s", left.as_secs());
                 vec![Finding::problem(name, why).fix("sudo dmesg | tail")]
             })
         });
