@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::board::{Board, HOME_BYTES_MAX, HomeJobs, ListedJob};
 use super::inbox::{Inbox, Request};
 use super::job_feed::{self, FeedCursor, FeedPage, JobFeed};
-use super::links::Streams;
+use super::links::{Links, Streams};
 use super::members_api::{self, MemberError};
 use crate::clock;
 use crate::core::node::Input;
@@ -41,6 +41,11 @@ const PAUSE: Duration = Duration::from_millis(150);
 /// Time before a home is asked again that has not answered, and one that will not.
 const RETRY: Duration = Duration::from_secs(1);
 const RETRY_REFUSED: Duration = Duration::from_secs(60);
+
+/// Most followers that wait for their first link, and how long one can delay the next. Hundreds of
+/// handshakes at once would keep the daemon from answering the first request for seconds.
+const DIALS_MAX: usize = 16;
+const DIAL_WITHIN: Duration = Duration::from_secs(1);
 
 /// Most nodes that are followed. Each takes one of the connections that tasks need too.
 pub(super) const FOLLOWED_MAX: usize = 512;
@@ -160,6 +165,7 @@ impl Observer {
 
     async fn follow_mesh(mut self, watched: Arc<Watched>) {
         let mut followers = BTreeMap::new();
+        let dials = Arc::new(Semaphore::new(DIALS_MAX));
         let is_unwatched = |watched: &mut Arc<Watched>| {
             clock::now().since(*watched.looked_at.lock()) >= JOBS_FOLLOWED_FOR
         };
@@ -178,14 +184,27 @@ impl Observer {
             for follower in wanted {
                 followers.entry(follower).or_insert_with(|| {
                     let (this, watched) = (self.clone(), Arc::clone(&watched));
-                    AbortOnDropHandle::new(match follower.topic {
-                        Topic::Jobs => tokio::spawn(this.follow_jobs(watched, follower.node)),
-                        Topic::Load => tokio::spawn(this.follow_load(watched, follower.node)),
-                    })
+                    let following = this.follow(watched, follower, Arc::clone(&dials));
+                    AbortOnDropHandle::new(tokio::spawn(following))
                 });
             }
             sleep(PAUSE).await;
             let _ = timeout(JOBS_FOLLOWED_FOR / 10, self.changes.changed()).await;
+        }
+    }
+
+    async fn follow(self, watched: Arc<Watched>, follower: Follower, dials: Arc<Semaphore>) {
+        let Follower { node, topic, .. } = follower;
+        let mut links = self.streams.links.clone();
+        let is_linked = |links: &Links| node == self.streams.me || links.open.contains(&node);
+        if !is_linked(&links.borrow()) {
+            let _turn = dials.acquire().await;
+            self.inbox.input(Input::RequestLink(node)).await;
+            let _ = timeout(DIAL_WITHIN, links.wait_for(is_linked)).await;
+        }
+        match topic {
+            Topic::Jobs => self.follow_jobs(watched, node).await,
+            Topic::Load => self.follow_load(watched, node).await,
         }
     }
 
