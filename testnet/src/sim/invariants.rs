@@ -62,7 +62,7 @@ pub(crate) enum Fact<'a> {
     /// All processes of a task have ended.
     Gone { task: TaskId, outcome: &'a Outcome, io: ProcessIo },
     /// A holder has stored that a job has ended. The others may not know it yet.
-    Held { record: &'a JobRecord },
+    Held { machine: usize, record: &'a JobRecord },
     /// A machine has stored its part of a job's register. It may have replaced another holder.
     Holds { machine: usize, job: JobId },
     /// A home offers a task of a job on so many nodes. Each of its tasks is a job of its own.

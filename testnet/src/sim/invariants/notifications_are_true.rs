@@ -22,8 +22,10 @@ struct Job {
     chosen: &'static [NotifyEvent],
     start: Arrivals,
     end: Arrivals,
-    /// Whether a home has stored an end.
+    /// Whether a home, or a majority of the holders, has stored an end.
     has_ended: bool,
+    /// The machines whose register has an end, by the epoch of the home that has written it.
+    ended_on: BTreeMap<u64, BTreeSet<usize>>,
     /// The kind of its end, as it was told or recorded first.
     last_event: Option<NotifyEvent>,
 }
@@ -52,6 +54,22 @@ impl Job {
         for event in record.spec.notify.iter().flat_map(|notify| notify.done()) {
             self.arrivals(event).recorded_in.get_or_insert(record.epoch);
         }
+        self.on_stored(record)
+    }
+
+    /// An end on a majority cannot change, so a home may tell it before its own table has it.
+    fn on_held(&mut self, machine: usize, record: &JobRecord) -> Result<(), String> {
+        let machines = self.ended_on.entry(record.epoch).or_default();
+        machines.insert(machine);
+        let is_majority = 2 * machines.len() > record.holders.nodes.len();
+        if is_majority && record.holders.before.is_empty() {
+            self.on_stored(record)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn on_stored(&mut self, record: &JobRecord) -> Result<(), String> {
         self.has_ended |= record.state.is_ended();
         match record.state {
             JobState::Ended { .. } | JobState::Rejected { .. }
@@ -98,6 +116,10 @@ impl Invariant for Rule {
             Fact::Synced { record, .. } if record.copy_of.is_none() => {
                 let Some(known) = self.jobs.get_mut(&record.spec.id) else { return Ok(()) };
                 (record.spec.id, known.on_synced(record))
+            }
+            Fact::Held { machine, record } => {
+                let Some(known) = self.jobs.get_mut(&record.spec.id) else { return Ok(()) };
+                (record.spec.id, known.on_held(machine, record))
             }
             Fact::Notified { machine, life, epoch, job, event } => {
                 (job, self.jobs.entry(job).or_default().on_arrival(event, (machine, life, epoch)))

@@ -32,7 +32,7 @@ impl Invariant for Rule {
                 Ok(())
             }
             // It may be the next home of the jobs that wait for this one.
-            Fact::Held { record } => {
+            Fact::Held { record, .. } => {
                 self.see_end(record);
                 Ok(())
             }

@@ -259,7 +259,7 @@ impl World {
                     self.checks.see(&Fact::Holds { machine, job });
                     let replica = register.replica().filter(|replica| replica.ended);
                     if let Some(record) = replica.and_then(record) {
-                        self.checks.see(&Fact::Held { record: &record });
+                        self.checks.see(&Fact::Held { machine, record: &record });
                     }
                     self.input(machine, Input::RegisterStored(to, job, answer));
                 }
