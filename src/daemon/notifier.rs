@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::message::Message;
 use self::post::{Failure, post};
+use super::admission::AdmissionPolicy;
 use super::inbox::Inbox;
 use super::launch::Launcher;
 use super::node_counts::Tries;
@@ -51,14 +52,15 @@ const SENDER: &str = "notifications of jobs";
 pub(super) struct Notifier {
     sending: BTreeMap<JobId, (NotifyEvent, AbortOnDropHandle<()>)>,
     launcher: Arc<Launcher>,
+    members: Arc<AdmissionPolicy>,
     places: Places,
     tries: Arc<Mutex<Tries>>,
 }
 
 impl Notifier {
-    pub(super) fn new(launcher: Arc<Launcher>) -> Self {
+    pub(super) fn new(launcher: Arc<Launcher>, members: Arc<AdmissionPolicy>) -> Self {
         let places = Places::new(REQUESTS_MAX);
-        Self { sending: BTreeMap::new(), launcher, places, tries: Arc::default() }
+        Self { sending: BTreeMap::new(), launcher, members, places, tries: Arc::default() }
     }
 
     /// Begins to send what is due for a job that has changed.
@@ -75,7 +77,7 @@ impl Notifier {
         let event = due.event;
         let sender = Sender {
             job,
-            message: message(record, event, node),
+            message: self.message(record, event, node),
             inbox: self.launcher.inbox.clone(),
             launcher: Arc::clone(&self.launcher),
             places: self.places.part(&record.spec.owner, USER_REQUESTS_MAX),
@@ -92,20 +94,25 @@ impl Notifier {
     pub(super) fn tries(&self) -> Tries {
         *self.tries.lock()
     }
-}
 
-/// The request for an event, or why this node does not send it.
-fn message(record: &JobRecord, event: NotifyEvent, node: &Node) -> Result<Message, Failure> {
-    let (spec, report) = (&record.spec, node.report());
-    if !node.may_notify(report, spec) {
-        let why = format!("{} does not run the jobs of {}", report.name, spec.owner);
-        return Err(Failure::permanent(&why));
+    /// The request for an event, or why this node does not send it.
+    fn message(
+        &self,
+        record: &JobRecord,
+        event: NotifyEvent,
+        node: &Node,
+    ) -> Result<Message, Failure> {
+        let recognize = |submitter, proof: &[u8]| match self.members.recognize(submitter, proof) {
+            Ok((_, user)) => Ok(user),
+            Err(why) => Err(why.to_string()),
+        };
+        node.check_url(record, recognize).map_err(|why| Failure::permanent(&why))?;
+        let url = record.spec.notify.as_ref().and_then(|notify| notify.url.as_ref());
+        let url = url.ok_or_else(|| Failure::permanent("the job has no URL"))?;
+        let receiver = url.receiver().map_err(|why| Failure::permanent(&why.to_string()))?;
+        let job = views::job(&node.job_snapshot(record, clock::now()));
+        Ok(Message::new(&receiver, event, &job))
     }
-    let url = spec.notify.as_ref().and_then(|notify| notify.url.as_ref());
-    let url = url.ok_or_else(|| Failure::permanent("the job has no URL"))?;
-    let receiver = url.receiver().map_err(|why| Failure::permanent(&why.to_string()))?;
-    let job = views::job(&node.job_snapshot(record, clock::now()));
-    Ok(Message::new(&receiver, event, &job))
 }
 
 /// Sends one notification until it has arrived or is given up.

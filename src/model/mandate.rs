@@ -5,6 +5,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::cbor::{encode, is_default};
 use super::id::{JobId, NodeId};
+use super::notify::NotifyUrl;
 use super::signed::{Key, Signable, Signed};
 use super::task::TaskSpec;
 
@@ -35,6 +36,9 @@ pub struct Mandate {
     /// A hash of what it runs, so that a holder cannot run something else as its owner.
     #[serde(default, with = "serde_bytes")]
     command: [u8; 32],
+    /// A hash of the URL for its notifications, so that a holder cannot make a node call another.
+    #[serde(default, with = "serde_bytes", skip_serializing_if = "Option::is_none")]
+    url: Option<[u8; 32]>,
     /// The public half of a key that follows from the secret of the record. Executors see a mandate
     /// but not that secret, so they cannot use the mandate themselves.
     pub key: NodeId,
@@ -65,7 +69,17 @@ pub struct Presented {
 impl Mandate {
     /// The mandate for a job whose record has this secret.
     pub fn new(job: JobId, owner: String, command: &TaskSpec, secret: u64, proof: Vec<u8>) -> Self {
-        Self { job, owner, command: hash(command), key: key(secret).id(), proof }
+        Self { job, owner, command: hash(command), url: None, key: key(secret).id(), proof }
+    }
+
+    /// Lets the job's home call this URL.
+    pub(crate) fn with_url(self, url: Option<&NotifyUrl>, secret: u64) -> Self {
+        Self { url: url.map(|url| hash_url(url, secret)), ..self }
+    }
+
+    /// Whether the job's home may call this URL.
+    pub(crate) fn has_url(&self, url: &NotifyUrl, secret: u64) -> bool {
+        self.url == Some(hash_url(url, secret))
     }
 
     /// Whether it is for the job whose record has this secret.
@@ -104,6 +118,11 @@ fn hash(command: &TaskSpec) -> [u8; 32] {
     let carries = command.carried.is_some();
     let all = (args, env, chdir, stdin, files, data, packages, installer, image, carries);
     Sha256::digest(encode(&all)).into()
+}
+
+/// Includes the secret of the record: executors see a mandate, and must not guess the URL from it.
+fn hash_url(url: &NotifyUrl, secret: u64) -> [u8; 32] {
+    Sha256::digest(encode(&(url, secret))).into()
 }
 
 fn key(secret: u64) -> Key {

@@ -17,6 +17,11 @@ impl JobRecord {
         self.state.is_ended() && self.due_notification().is_some()
     }
 
+    /// Whether the job has ended and nothing is left to send. No node acts on such a record.
+    pub(crate) fn is_final(&self) -> bool {
+        self.state.is_ended() && self.due_notification().is_none()
+    }
+
     /// The notifications for the job's user, also those that were not tried yet.
     pub(crate) fn notifications(&self) -> Option<Notifications> {
         let mut shown = self.spec.notify.as_ref()?.shown.clone();
@@ -34,14 +39,18 @@ impl JobRecord {
             Some(before) => *before = tried,
             None => deliveries.push(tried),
         }
-        self.forget_unused_url();
+        self.forget_what_is_done();
         true
     }
 
-    /// Removes the URL, which is a secret, when nothing is left to send.
-    pub(super) fn forget_unused_url(&mut self) {
-        let is_done = self.state.is_ended() && self.due_notification().is_none();
-        if is_done && let Some(notify) = &mut self.spec.notify {
+    /// Removes the URL, which is a secret, and the mandate when the job has ended and nothing is
+    /// left to send. Until then, the mandate proves to a new holder whose URL it may have to call.
+    pub(super) fn forget_what_is_done(&mut self) {
+        if !self.is_final() {
+            return;
+        }
+        self.mandate = None;
+        if let Some(notify) = &mut self.spec.notify {
             notify.url = None;
         }
     }

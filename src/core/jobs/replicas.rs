@@ -343,7 +343,7 @@ impl Replicas {
             let waiting = std::mem::take(&mut entry.current).into_iter().chain(later).collect();
             // The jobs do not know about changes of these.
             record.holders.clone_from(&entry.record.holders);
-            if record.mandate.is_none() && !record.state.is_ended() {
+            if record.mandate.is_none() && !record.is_final() {
                 record.mandate.clone_from(&entry.record.mandate);
             }
             entry.wished_in_record = entry.wished;

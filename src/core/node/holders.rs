@@ -12,6 +12,7 @@ use crate::core::scheduler::placement::could_fill;
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Mandate;
 use crate::model::report::{NodeState, Report};
+use crate::model::task::TaskSpec;
 
 /// What decides who may hold a job.
 #[derive(Clone, Copy)]
@@ -129,10 +130,8 @@ impl Node {
     }
 
     /// Whether a node sends the notifications of a job, if it has any. Any member can make a node
-    /// the home, so that node calls a URL only if it would also run the tasks of the record's
-    /// owner.
-    #[doc(hidden)]
-    pub fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
+    /// the home, so that node calls a member's URL only if it would also run the member's tasks.
+    pub(super) fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
         spec.notify.is_none()
             || spec.origin.unwrap_or(self.me) == report.node
             || report.notifies
@@ -176,15 +175,17 @@ impl Node {
 
     /// Signs the mandate for a job that was submitted here, unless its register has one.
     pub(super) fn add_mandate(&self, record: &mut JobRecord) {
-        let JobSpec { id, origin, owner, secret, task: Some(task), .. } = &record.spec else {
-            return;
-        };
+        let JobSpec { id, origin, owner, secret, task, notify, .. } = &record.spec;
         let is_own = *origin == Some(self.me) && record.copy_of.is_none() && !record.spec.is_part();
         let has_one = self.replicas.written(*id).is_some_and(|written| written.mandate.is_some());
-        if is_own && !has_one && !record.state.is_ended() {
-            let mandate =
-                Mandate::new(*id, owner.clone(), task, *secret, self.report().proof.clone());
-            record.mandate = Some(self.key.sign(mandate));
+        if is_own && !has_one && !record.is_final() {
+            // A job that has ended has no task, and needs the mandate only for its URL.
+            let none = TaskSpec::default();
+            let task = task.as_deref().unwrap_or(&none);
+            let proof = self.report().proof.clone();
+            let url = notify.as_ref().and_then(|notify| notify.url.as_ref());
+            let mandate = Mandate::new(*id, owner.clone(), task, *secret, proof);
+            record.mandate = Some(self.key.sign(mandate.with_url(url, *secret)));
         }
     }
 }

@@ -45,11 +45,18 @@ impl Node {
         let is_mandated = record.mandate.as_ref().is_some_and(|mandate| {
             mandate.signer() == replica.origin && mandate.value().job == job
         });
-        let is_known = self.replicas.replica(job).is_some_and(|it| it.secret == replica.secret);
-        let has_ended = record.state.is_ended() && self.may_run_tasks(from);
+        let is_known = || self.open_replica(job).is_some_and(|it| it.secret == replica.secret);
+        let is_final = record.is_final() && self.may_run_tasks(from);
         rights.may_speak_for(from, record.spec.submitter(), &record.spec.owner)
             && self.is_origin_true(from, job, replica, &record)
-            && (is_mandated || is_known || has_ended || is_same_user())
+            && (is_mandated || is_final || is_known() || is_same_user())
+    }
+
+    /// The value of a job's register here, unless it is final. A final record is stored without a
+    /// mandate, so it must not vouch for a later one.
+    fn open_replica(&self, job: JobId) -> Option<&Replica> {
+        let is_open = |it: &&Replica| replicas::record(it).is_some_and(|it| !it.is_final());
+        self.replicas.replica(job).filter(is_open)
     }
 
     /// Whether a record names its submitter once, and names this node only for a job that was
@@ -64,15 +71,17 @@ impl Node {
         if record.spec.origin != Some(replica.origin) || record.spec.id != job {
             return false;
         }
-        let own = self.jobs.find(job).map(|own| (own.spec.origin, own.spec.secret));
-        let held = self.replicas.replica(job).map(|held| (Some(held.origin), held.secret));
+        if replica.origin != self.me || record.is_final() {
+            return true;
+        }
+        let own = self.jobs.find(job).filter(|own| !own.is_final());
+        let own = own.map(|own| (own.spec.origin, own.spec.secret));
+        let held = self.open_replica(job).map(|held| (Some(held.origin), held.secret));
         let is_signed = record.mandate.as_ref().is_some_and(|mandate| {
             mandate.signer() == self.me && mandate.value().is_for(job, replica.secret)
         });
-        replica.origin != self.me
-            || [own, held].contains(&Some((Some(self.me), replica.secret)))
+        [own, held].contains(&Some((Some(self.me), replica.secret)))
             || is_signed
-            || record.state.is_ended() && !record.owes_notification()
             || self.peer_rights.has_same_user(from, self.me)
     }
 

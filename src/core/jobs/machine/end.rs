@@ -50,8 +50,7 @@ impl Jobs {
         self.unended.remove(&entry.record.spec, self.me);
         // Its arguments and environment may contain secrets.
         entry.record.spec.task = None;
-        entry.record.mandate = None;
-        entry.record.forget_unused_url();
+        entry.record.forget_what_is_done();
         entry.refused = Vec::new();
         out.push(Effect::Store(Box::new(entry.record.clone())));
         out.push(Effect::Changed(job));

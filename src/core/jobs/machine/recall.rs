@@ -142,7 +142,7 @@ impl Jobs {
         let (batches, members) = (record.take_batches(), record.take_members());
         if record.state.is_ended() {
             record.spec.task = None;
-            record.mandate = None;
+            record.forget_what_is_done();
         }
         let waits = matches!(record.state, JobState::Waiting { .. });
         // Without its spec, it was never accepted.

@@ -224,8 +224,7 @@ impl Replicas {
         let is_over = self.entries.get(&job).is_some_and(|entry| {
             let has_all = entry.writer.holders().all().all(|it| entry.writer.message(it).is_none());
             entry.role == Role::Home
-                && entry.record.state.is_ended()
-                && !entry.record.owes_notification()
+                && entry.record.is_final()
                 && !entry.is_busy()
                 && (has_all || entry.tries > ENDED_TRIES)
         });

@@ -94,7 +94,7 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) -> bool {
         let me = self.first.node;
-        // An ended job has no mandate, so a laptop might take it back from its always-on holders.
+        // A laptop must not take an ended job back from its always-on holders.
         let is_open = |it: &&Entry| {
             !it.record.state.is_ended() || it.record.owes_notification() && !it.is_handed_over(me)
         };

@@ -1,8 +1,10 @@
 //! Members that claim more than they may.
 
 use super::*;
+use crate::core::jobs::{JobRecord, replicas};
 use crate::core::mesh::election::{Claim, Why};
 use crate::model::mandate::Submitter;
+use crate::model::notify::{Notify, NotifyEvent};
 
 fn key(number: u8) -> Key {
     Key::from_seed(&[number + 1; 32])
@@ -189,6 +191,41 @@ fn is_stored(origin: usize, in_mesh: bool) -> bool {
 fn a_record_cannot_pass_for_a_job_of_this_node_or_of_a_user_of_the_mesh() {
     assert!(is_stored(1, false));
     assert!(!is_stored(0, false) && !is_stored(1, true));
+}
+
+fn notify(path: &str) -> Option<Box<Notify>> {
+    let url = format!("http://lab.example/{path}").parse().unwrap();
+    Notify::new(url, &[NotifyEvent::End]).ok().map(Box::new)
+}
+
+/// What a server that allows only "ada" says about the URL of an ended job that the second node
+/// has submitted for `user`. A holder has changed the record before the server became its home.
+fn url_verdict(user: &str, change: impl Fn(&mut JobRecord)) -> Result<(), String> {
+    let mut config = config(0, Some(0));
+    config.facts.allow_users = Some(vec!["ada".into()]);
+    let mut mesh = Mesh::new(&[1, 0]);
+    mesh.nodes.insert(mesh.ids[0], Node::new(config, mesh.now));
+    let (id, origin) = (JobId::from_bits(1), Some(mesh.ids[1]));
+    let spec = JobSpec { owner: "ada".into(), detached: true, secret: 5, origin, ..spec(1, 1) };
+    let spec = JobSpec { notify: notify("a"), in_mesh: true, ..spec };
+    let submit = Input::Job(jobs::Input::Submit(Box::new(spec), vec![mesh.ids[1]]));
+    effects(&mut mesh, 1, submit);
+    let mut record = mesh.nodes[&mesh.ids[1]].replicas.written(id).unwrap().clone();
+    change(&mut record);
+    let server = mesh.nodes.get_mut(&mesh.ids[0]).unwrap();
+    let store = replicas::Input::Job(id, jobs::Effect::Store(Box::new(record.clone())));
+    server.replicas.handle(store, mesh.now, &mut Outbox::new());
+    server.check_url(&record, |_, _| Ok(Some(user.into())))
+}
+
+#[test]
+fn a_home_calls_only_a_url_that_an_allowed_submitter_has_signed() {
+    assert_eq!(url_verdict("ada", |_| {}), Ok(()));
+    assert_eq!(url_verdict("bob", |_| {}), Err("n0 does not run the jobs of bob".into()));
+    let unsigned = Err("the machine that submitted the job has not signed its URL".into());
+    assert_eq!(url_verdict("ada", |record| record.spec.notify = notify("b")), unsigned);
+    assert_eq!(url_verdict("ada", |record| record.mandate = None), unsigned);
+    assert_eq!(url_verdict("ada", |record| record.spec.origin = Some(key(0).id())), unsigned);
 }
 
 #[cfg(feature = "daemon")]

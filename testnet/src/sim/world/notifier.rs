@@ -73,7 +73,8 @@ impl World {
         if here.memory.senders.get(&job).is_some_and(|it| it.event == due.event) {
             return;
         }
-        let may_send = node.may_notify(node.report(), &record.spec);
+        let user = record.spec.in_mesh.then(|| record.spec.owner.clone());
+        let may_send = node.check_url(record, |_, _| Ok(user)).is_ok();
         let (epoch, event) = (record.epoch, due.event);
         let sender = Sender { number: self.new_id(), machine, job, event, epoch };
         self.machines[machine].memory.senders.insert(job, sender);
