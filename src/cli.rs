@@ -26,13 +26,11 @@ mod limits;
 mod logs;
 mod ls;
 mod nodes;
-mod notice;
 mod output;
 mod ranks;
 mod remove;
 mod revoke;
 mod run;
-mod saved_text;
 mod secret;
 mod service;
 mod show;
@@ -40,7 +38,6 @@ mod ssh;
 mod start;
 mod status;
 mod stderr;
-mod task_files;
 mod terminal;
 #[cfg(test)]
 mod tests;
@@ -52,7 +49,6 @@ mod usage;
 mod wait;
 #[doc(hidden)]
 pub mod web;
-mod when;
 mod why;
 
 use std::ffi::OsString;
@@ -66,6 +62,8 @@ use self::args::Globals;
 use self::exit::{Exit, Failure};
 use self::output::Printer;
 use crate::api::DELIVER;
+use crate::client::job::JobOptions;
+use crate::client::{explain_numbers, progress, sources};
 
 /// Share the GPUs of many machines, without a head node
 #[derive(Debug, clap::Parser)]
@@ -204,13 +202,6 @@ const MEANINGS: [(&str, &str); 2] = [
     ("--port", "-p makes a port of the job available here; gpuvine has no partitions"),
 ];
 
-/// Says in plain words what is wrong with a number in an error of `clap`.
-fn explain_numbers(text: &str) -> String {
-    text.replace("invalid digit found in string", "it is not a number")
-        .replace("cannot parse integer from empty string", "a number is missing")
-        .replace("number too large to fit in target type", "the number is too large")
-}
-
 /// Parses a valid `gpuvine run` without the other subcommands. `clap` would copy the global options
 /// to each of them, which takes longer than the parsing.
 fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
@@ -225,6 +216,7 @@ fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
 /// Parses the command line and runs the subcommand. `arguments` start with the program's name.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    progress::WARN.get_or_init(|| stderr::message);
     let parse =
         |arguments: &[OsString]| help::grouped(Cli::command()).try_get_matches_from(arguments);
     let mut matches = parse_run(&arguments).map_or_else(|| parse(&arguments), Ok);
@@ -233,7 +225,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         && arguments.iter().any(|word| word == "submit")
         && !std::io::stdin().is_terminal()
     {
-        arguments.push(run::STDIN.into());
+        arguments.push(sources::STDIN.into());
         matches = parse(&arguments);
     }
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
@@ -264,11 +256,10 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, Failure> {
     let globals = &cli.globals;
-    let submit = |args, detach| {
-        let mut args = run::sources::complete(args, matches, printer)?;
-        run::sources::add_secrets(&mut args)?;
-        args.detach |= detach;
-        wait(run::run(args, globals, &globals.client()?, printer))
+    let submit = |args: run::Args, change: fn(&mut JobOptions)| {
+        let (mut job, view) = args.complete(printer)?;
+        change(&mut job.options);
+        wait(run::run(job, view, globals, &globals.client()?, printer))
     };
     match cli.command {
         Command::Adopt(args) => wait(adopt::run(args, &globals.client()?, printer)),
@@ -306,12 +297,12 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
         Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),
-        Command::Run(args) => submit(args, false),
+        Command::Run(args) => submit(args, |_| {}),
         Command::Secret(args) => secret::run(args, printer),
         Command::Service(args) => service::run(args, globals, printer),
         Command::Shell(args) => match args.job(matches)? {
             Some(job) => wait(exec::shell(&job, &globals.client()?)),
-            None => submit(args.new_job()?, false),
+            None => submit(args.new_job()?, |job| job.tty = true),
         },
         Command::Show(args) => wait(show::run(args, &globals.client()?, printer)),
         Command::SshConfig(args) => ssh::config(&args, globals, printer),
@@ -321,7 +312,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
             wait(start::run(args, ticket, globals, printer))
         }
         Command::Status(args) => wait(status::run(args, &globals.client()?, printer)),
-        Command::Submit(args) => submit(args, true),
+        Command::Submit(args) => submit(args, |job| job.detach = true),
         Command::Top(args) => wait(top::run(args, globals, &globals.client()?, printer)),
         Command::Undrain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Up(args) => up::run(args, globals, printer),

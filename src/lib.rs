@@ -3,7 +3,7 @@
 //! Modules, lowest first: `model` is plain data; `core` contains the state machines and does no
 //! I/O; `wire` and `auth` encode and authenticate messages; `net`, `runtime`, `gpu` and `store` do
 //! the I/O and do not import each other; `content` stores and sends the files of jobs; `daemon`
-//! connects them to the core; `cli` talks to the daemon through `api` only.
+//! connects them to the core; `client` sends jobs and files through `api`; `cli` is its front end.
 
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux runs tasks"))]
 
@@ -13,6 +13,8 @@ pub mod api;
 pub mod auth;
 #[cfg(feature = "daemon")]
 pub mod cli;
+#[cfg(feature = "daemon")]
+mod client;
 #[cfg(feature = "daemon")]
 pub mod clock;
 #[cfg(feature = "daemon")]

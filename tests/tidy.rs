@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 18] = [
+const IMPORTS: [(&str, &[&str]); 19] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -93,6 +93,7 @@ const IMPORTS: [(&str, &[&str]); 18] = [
     ("wire", &["core::mesh", "model"]),
     ("api", &["core", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
+    ("client", &["api", "clock", "config", "content", "model", "runtime", "wire"]),
     ("content", &["clock", "model", "runtime", "wire"]),
     ("gpu", &["clock", "model"]),
     ("inside", &["model", "wire"]),

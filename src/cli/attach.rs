@@ -6,12 +6,13 @@ use self::array::Follower;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::run::output_files::{OutputFiles, OutputOptions};
+use super::run::output_files::OutputFiles;
 use super::run::session::Session;
-use super::task_files::tell_left_files;
 use super::wait;
 use crate::api::client::Client;
 use crate::api::messages;
+use crate::client::job::output::OutputOptions;
+use crate::client::task_files::tell_left_files;
 use crate::signals::Signals;
 
 #[derive(Debug, clap::Args)]

@@ -2,9 +2,9 @@
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::when;
 use crate::api::admin::{ActScope, ActView};
 use crate::api::client::Client;
+use crate::client::when;
 use crate::model::time::WallTime;
 
 #[derive(Debug, clap::Args)]

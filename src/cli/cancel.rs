@@ -1,10 +1,10 @@
 //! `gpuvine cancel`
 
 use super::exit::{Exit, Failure};
-use super::notice::Notice;
 use super::output::Printer;
 use crate::api::client::{Client, ClientError};
 use crate::api::{JobReason, JobStatus, JobView, NO_SUCH_JOB};
+use crate::client::progress::Notice;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine cancel 3f9k")]

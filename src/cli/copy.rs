@@ -12,15 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde_bytes::ByteBuf;
 
 use super::exit::{Exit, Failure};
-use super::notice::Notice;
-use super::output::{Printer, size};
-use super::task_files::{LeftOut, TaskFiles};
+use super::output::Printer;
 use crate::api::ApiError;
 use crate::api::client::Client;
+use crate::client::progress::Notice;
+use crate::client::progress::size;
+use crate::client::task_files::{TaskFiles, files_of, not_copied, received};
 use crate::clock;
-use crate::content::{Destination, LEFT_OUT_MAX, Receipt, Selection, Source, literal};
+use crate::content::{Destination, Selection, Source, literal};
 use crate::model::results::Wanted;
-use crate::model::text::{printable, printable_bytes};
+use crate::model::text::printable;
 use crate::runtime::Lane;
 
 #[derive(Debug, clap::Args)]
@@ -266,35 +267,6 @@ fn split_pattern(path: &str) -> (&str, &str) {
         true => (folder, name),
         false => (literal, path[literal.len()..].trim_start_matches('/')),
     }
-}
-
-/// Names files that were not copied, and says how many they are.
-pub(super) fn not_copied(left_out: &LeftOut) -> impl Iterator<Item = String> {
-    let count = left_out.iter().filter(|(path, _)| !path.is_empty()).count();
-    // The node does not name more.
-    let least = if left_out.len() >= LEFT_OUT_MAX { "at least " } else { "" };
-    let all = (count > 1).then(|| format!("{least}{} were not copied", files_of(count)));
-    let each = left_out.iter().map(|(path, why)| match printable_bytes(path) {
-        path if path.is_empty() => printable(why),
-        path => format!("not copied: {path} ({})", printable(why)),
-    });
-    each.chain(all)
-}
-
-/// What has arrived, for the user.
-pub(super) fn received(receipt: &Receipt) -> String {
-    let received = format!("received {}, {}", files_of(receipt.files), size(receipt.bytes));
-    let deleted = format!("deleted {} as the job has", files_of(receipt.deleted));
-    match (receipt.files, receipt.deleted) {
-        (0, 0) => "nothing to copy: all files are here".into(),
-        (0, _) => deleted,
-        (_, 0) => received,
-        _ => format!("{received}, and {deleted}"),
-    }
-}
-
-pub(super) fn files_of(count: usize) -> String {
-    if count == 1 { "1 file".into() } else { format!("{count} files") }
 }
 
 #[cfg(test)]

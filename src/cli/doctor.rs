@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::args::Globals;
 use super::exit::{Exit, Failure};
-use super::notice::Notice;
 use super::output::Printer;
 use super::service::environment;
 use super::ticket::Join;
+use crate::client::progress::Notice;
 use crate::doctor::{Finding, Machine, State, jobs};
 
 #[derive(Debug, clap::Args)]

@@ -8,11 +8,12 @@ use serde::Serialize;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::{logs, usage, when};
+use super::{logs, usage};
 use crate::api::client::{Client, ClientError};
 use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, EventsQuery, What};
 use crate::api::mesh::JobsQuery;
 use crate::api::{ApiError, JobStatus, messages};
+use crate::client::when;
 use crate::clock;
 use crate::model::text::{printable, printable_json};
 use crate::model::time::{Duration, WallTime};

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::exit::{Exit, Failure};
-use super::run::sources::are_typed;
+use super::run::are_typed;
 use super::terminal::{self, RawMode, UserInput};
 use super::{logs, run, stderr};
 use crate::api::client::Client;
@@ -192,7 +192,7 @@ pub(crate) struct ShellArgs(run::Args);
 impl ShellArgs {
     /// The running job, if one was named.
     pub(super) fn job(&self, matches: &clap::ArgMatches) -> Result<Option<String>, Failure> {
-        let Some(job) = self.0.command.first() else { return Ok(None) };
+        let Some(job) = self.0.job.command.first() else { return Ok(None) };
         let job = job.to_string_lossy().into_owned();
         if are_typed(matches) {
             let told = format!("job {job} is already running: options of new jobs do not apply");
@@ -204,9 +204,8 @@ impl ShellArgs {
     /// A new job that is a shell.
     pub(super) fn new_job(mut self) -> Result<run::Args, Failure> {
         terminal::require("a new shell")?;
-        self.0.name.get_or_insert_with(|| "shell".into());
-        self.0.command = SHELL.map(OsString::from).into();
-        self.0.tty = true;
+        self.0.job.name.get_or_insert_with(|| "shell".into());
+        self.0.job.command = SHELL.map(OsString::from).into();
         Ok(self.0)
     }
 }

@@ -1,11 +1,9 @@
 //! Exit codes and errors of the command line.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
 use std::process::ExitCode;
 
-use crate::api::client::ClientError;
 use crate::api::{ApiError, JobStatus, JobView};
+use crate::client::{self, ErrorKind};
 
 /// How the program ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,12 +67,12 @@ pub(crate) struct Failure {
 impl Failure {
     /// Wrong usage.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self { exit: Exit::Usage, error: ApiError::new("usage", message) }
+        client::Error::usage(message).into()
     }
 
     /// An error with all its causes in the message.
     pub(crate) fn because(code: &str, error: impl Into<anyhow::Error>) -> Self {
-        ApiError::new(code, format!("{:#}", error.into())).into()
+        client::Error::because(code, error).into()
     }
 
     /// Adds a hint: what the user can do about it.
@@ -85,66 +83,14 @@ impl Failure {
     }
 }
 
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::Api(error) => error.into(),
-            ClientError::ConnectionFailed(_) => Self::because("connection_lost", error),
-            ClientError::Unreachable { ref socket, ref source }
-                if source.kind() == std::io::ErrorKind::PermissionDenied =>
-            {
-                let told = format!("no permission to use the daemon's socket {}", socket.display());
-                let error = ApiError::new("daemon_unreachable", told);
-                Self { exit: Exit::Unreachable, error }.hint(match group_of(socket) {
-                    _ if is_private(socket) => {
-                        "only its owner can use it: start your own daemon with `gpuvine start`, or \
-                         one for all users with `sudo gpuvine start`"
-                            .into()
-                    }
-                    Some(group) => format!(
-                        "join the group {group}: `sudo usermod -aG {group} USER`, then log in \
-                         again"
-                    ),
-                    None => "ask its owner to give your group access".into(),
-                })
-            }
-            ClientError::Unreachable { .. } => Self {
-                exit: Exit::Unreachable,
-                ..Self::because("daemon_unreachable", error)
-            }
-            .hint(
-                "start it with `gpuvine start` or `gpuvine up`, or choose another node with --dir",
-            ),
-        }
-    }
-}
-
-/// Whether a socket is that of a daemon without root, which serves only its own user.
-fn is_private(socket: &Path) -> bool {
-    socket.metadata().is_ok_and(|found| found.mode() & 0o077 == 0)
-}
-
-/// The group that can use a socket. `None` if it is the group of root.
-fn group_of(socket: &Path) -> Option<String> {
-    let gid = std::fs::metadata(socket).ok()?.gid();
-    let group = nix::unistd::Group::from_gid(gid.into()).ok()??;
-    (gid != 0).then_some(group.name)
-}
-
-impl From<ApiError> for Failure {
-    fn from(error: ApiError) -> Self {
-        Self { exit: Exit::Failed, error }
-    }
-}
-
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Self {
-        Self::because("io", error)
-    }
-}
-
-impl From<anyhow::Error> for Failure {
-    fn from(error: anyhow::Error) -> Self {
-        Self::because("failed", error)
+impl<E: Into<client::Error>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        let client::Error { kind, error } = error.into();
+        let exit = match kind {
+            ErrorKind::Failed => Exit::Failed,
+            ErrorKind::Unreachable => Exit::Unreachable,
+            ErrorKind::Usage => Exit::Usage,
+        };
+        Self { exit, error }
     }
 }

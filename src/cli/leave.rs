@@ -2,10 +2,10 @@
 
 use super::drain::tell_of_held_jobs;
 use super::exit::{Exit, Failure};
-use super::notice::Notice;
 use super::output::Printer;
 use crate::api::ApiError;
 use crate::api::client::{Client, ClientError};
+use crate::client::progress::Notice;
 use crate::model::time::Duration;
 
 /// How long the daemon may take to stop: it writes its state to disk first.

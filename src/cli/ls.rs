@@ -3,9 +3,10 @@
 use serde_json::json;
 
 use super::exit::{Exit, Failure};
-use super::output::{Printer, size};
-use super::task_files::TaskFiles;
+use super::output::Printer;
 use crate::api::client::Client;
+use crate::client::progress::size;
+use crate::client::task_files::TaskFiles;
 use crate::model::folder::{Listed, ListedKind};
 use crate::model::text::printable_bytes;
 

@@ -1,11 +1,11 @@
 //! `gpuvine nodes`
 
 use super::exit::{Exit, Failure};
-use super::notice::{Notice, TRY_AGAIN};
 use super::output::Printer;
 use crate::api::client::Client;
 use crate::api::messages::{gib, list, not_enforced};
 use crate::api::{NodeStatus, NodeView};
+use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
 use crate::model::id::NodeId;
 

@@ -1,8 +1,7 @@
 //! All printing of the command line: data to standard output, messages to standard error.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
-use bytesize::ByteSize;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
@@ -11,6 +10,7 @@ use super::exit::{Exit, Failure};
 use super::stderr;
 use super::terminal::line_end;
 use crate::api::ErrorBody;
+use crate::client::progress::Progress;
 use crate::model::text::{printable, printable_json};
 
 const BOLD: &str = "\x1b[1m";
@@ -113,9 +113,21 @@ impl Printer {
     }
 }
 
-/// A number of bytes, for people.
-pub(crate) fn size(bytes: u64) -> String {
-    ByteSize(bytes).display().si().to_string()
+impl Progress for Printer {
+    fn message(&self, text: &str) {
+        stderr::message(text);
+    }
+
+    fn can_ask(&self) -> bool {
+        io::stdin().is_terminal() && io::stderr().is_terminal() && !self.json
+    }
+
+    fn confirm(&self, question: &str) -> io::Result<bool> {
+        stderr::message(&format!("{question} [y/N]"));
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        Ok(answer.trim().eq_ignore_ascii_case("y"))
+    }
 }
 
 /// The age of a timestamp, e.g. `5m`. Timestamps in the future count as now.

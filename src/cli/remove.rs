@@ -3,10 +3,10 @@
 use super::exit::{Exit, Failure};
 use super::invite::user;
 use super::output::Printer;
-use super::when;
 use crate::api::admin::Ban;
 use crate::api::client::Client;
 use crate::api::messages;
+use crate::client::when;
 use crate::model::time::WallTime;
 
 #[derive(Debug, clap::Args)]

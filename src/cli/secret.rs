@@ -14,10 +14,10 @@ use serde_json::json;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::run::notify;
-use super::saved_text::decoded;
 use super::terminal::RawMode;
 use crate::api::ApiError;
+use crate::client::job::notify;
+use crate::client::saved_text::decoded;
 use crate::model::secret::is_ours;
 
 /// Most bytes of all secrets, with their names. The record of a detached job may take 128 KiB.

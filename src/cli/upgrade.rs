@@ -10,11 +10,12 @@ use tokio::time::{sleep, timeout};
 
 use self::file::NewProgram;
 use super::exit::{Exit, Failure};
-use super::notice::{Notice, TRY_AGAIN};
-use super::output::{Printer, size};
+use super::output::Printer;
 use crate::api::client::{Client, ClientError};
 use crate::api::maintenance::ProgramView;
 use crate::api::{ApiError, NodeStatus, NodeView, messages};
+use crate::client::progress::size;
+use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::model::time::Duration;
 
 /// Bytes in one request. Another node has to answer it within 10 s.

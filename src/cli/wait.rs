@@ -4,10 +4,10 @@ use futures::future::join_all;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::task_files::tell_left_files;
 use super::usage;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{DeliveryState, JobStatus, JobView, NO_ANSWER, NO_SUCH_JOB, messages};
+use crate::client::task_files::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
 use crate::model::time::Duration;

@@ -5,7 +5,7 @@ use serde::de::IntoDeserializer as _;
 use serde::de::value::Error;
 
 use crate::api::{JobReason, JobStatus, JobView};
-use crate::cli::when;
+use crate::client::when;
 use crate::model::time::WallTime;
 
 /// Names of states in Slurm.

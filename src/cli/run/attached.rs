@@ -1,20 +1,19 @@
 //! Submits a job that its user watches, and follows it to its end.
 
-use std::path::PathBuf;
-
 use tokio::time::timeout;
 
-use super::output_files::{OutputFiles, OutputOptions};
-use super::results::Arriving;
+use super::output_files::OutputFiles;
 use super::session::Session;
-use super::{revision, set_variable};
 use crate::api::client::Client;
-use crate::api::{Results, Submit};
 use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::Ports;
 use crate::cli::output::Printer;
-use crate::cli::task_files::tell_left_files;
+use crate::client::job::output::OutputOptions;
+use crate::client::project::revision;
+use crate::client::results::Arriving;
+use crate::client::submit::{Ready, set_variable};
+use crate::client::task_files::tell_left_files;
 use crate::runtime::TELL_WRITTEN;
 use crate::signals::Signals;
 
@@ -22,8 +21,6 @@ use crate::signals::Signals;
 pub(super) struct Attached {
     pub(super) files: OutputOptions,
     pub(super) ports: Vec<Ports>,
-    pub(super) results: Option<Results>,
-    pub(super) repository: Option<PathBuf>,
     pub(super) quiet: bool,
     pub(super) has_labels: bool,
 }
@@ -32,12 +29,12 @@ impl Attached {
     /// Submits the job, and follows it to its end.
     pub(super) async fn run(
         self,
-        mut submit: Submit,
+        Ready { mut submit, results, repository }: Ready,
         globals: &Globals,
         client: &Client,
         printer: &Printer,
     ) -> Result<Exit, Failure> {
-        let Self { files, ports, results, repository, quiet, has_labels } = self;
+        let Self { files, ports, quiet, has_labels } = self;
         let names_files = results.is_none() && !quiet;
         // The node's message does not belong into a file, and several nodes would repeat it.
         let asks_node = names_files && (files.is_some() || submit.nodes.is_some());

@@ -3,8 +3,6 @@
 //!
 //! If the daemon runs as root, the program becomes the user before it does anything else.
 
-mod elements;
-
 use std::fs::File;
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -12,12 +10,12 @@ use std::path::PathBuf;
 use nix::unistd::{Gid, Uid, User, setgid, setuid};
 use rustix::fs::Mode;
 
-use super::results::{Arriving, Received};
 use crate::api::ApiError;
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
-use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
+use crate::client::progress::Notice;
+use crate::client::results::{Arriving, Received, elements};
 use crate::model::results::{Delivery, Results};
 
 /// The exit code if files were left out.
@@ -142,7 +140,7 @@ async fn deliver(
     } else {
         journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
         if args.early {
-            return arriving.fetch(&job, &home).await.map(|_| End::NotYet);
+            return Ok(arriving.fetch(&job, &home).await.map(|_| End::NotYet)?);
         }
         arriving.receive(&job, &home, &mut notice).await?
     };

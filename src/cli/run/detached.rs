@@ -1,64 +1,21 @@
-//! Submits a detached job, and tells its user what happens next.
-
-use std::path::Path;
+//! Follows a detached job in the background, and tells its user what happens next.
 
 use humantime::format_duration;
 
-use super::output_files::OutputOptions;
-use super::session;
+use super::output_files;
 use crate::api::client::Client;
-use crate::api::{ApiError, JobStatus, JobView, Submit, messages};
+use crate::api::{JobView, Submit};
 use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
 use crate::cli::forward::{self, Ports};
-use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
+use crate::client::job::output::OutputOptions;
 use crate::model::text::printable;
 use crate::model::time::Duration;
 
-/// Submits a detached job, and tells its home the commit of this repository.
-pub(super) async fn submit(
-    submit: &Submit,
-    repository: Option<&Path>,
-    client: &Client,
-    printer: &Printer,
-    quiet: bool,
-) -> Result<JobView, Failure> {
-    let accepted = accepted(submit, client, printer, quiet);
-    let (job, revision) = tokio::join!(accepted, super::revision::find(repository));
-    let job = job?;
-    if let Some(revision) = revision {
-        // An earlier daemon does not know this request.
-        let _ = client.keep_revision(&job.id, &revision).await;
-    }
-    Ok(job)
-}
-
-async fn accepted(
-    submit: &Submit,
-    client: &Client,
-    printer: &Printer,
-    quiet: bool,
-) -> Result<JobView, Failure> {
-    let notice = Notice::new(printer, quiet);
-    let send = async |client: &Client| client.submit(submit).await;
-    let accepted = session::when_ready(notice, async || client.until_answered(send).await);
-    let what = match submit.data.is_empty() {
-        true => "copying the files to another node, so that the job no longer needs this machine",
-        false => "copying the files and the data to another node",
-    };
-    let mut notice = Notice::new(printer, quiet || submit.files.is_none());
-    let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
-    if job.state == JobStatus::Rejected {
-        let told = messages::with_reason(&messages::job_state(&job), &job);
-        return Err(ApiError::new("rejected", told).into());
-    }
-    Ok(job)
-}
-
 /// Starts what writes the output of a job to files, and forwards its ports. If that fails, the job
 /// is accepted nevertheless.
-pub(super) fn follow(
+pub(in crate::cli) fn follow(
     job: &str,
     files: &OutputOptions,
     ports: &[Ports],
@@ -67,7 +24,7 @@ pub(super) fn follow(
     printer: &Printer,
 ) -> Result<(), Failure> {
     if files.is_some()
-        && let Err(failure) = files.follow(job, globals, client)
+        && let Err(failure) = output_files::follow(files, job, globals, client)
     {
         let hint = format!("to write its output: gpuvine attach --output FILE {job}");
         printer.error(&failure.hint(hint));
@@ -83,7 +40,12 @@ pub(super) fn follow(
 
 /// Tells the user that a detached job was accepted, and when it starts. `first` is the first index
 /// of an array.
-pub(super) fn tell_accepted(submit: &Submit, job: &JobView, first: Option<u32>, printer: &Printer) {
+pub(in crate::cli) fn tell_accepted(
+    submit: &Submit,
+    job: &JobView,
+    first: Option<u32>,
+    printer: &Printer,
+) {
     let limit = submit.time_limit.map(|limit| Duration::from_secs(limit.secs));
     let limit = limit.map(|limit| format!("; time limit {}", format_duration(limit)));
     let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));

@@ -3,6 +3,7 @@
 mod news;
 mod ranks;
 mod reconnect;
+mod results;
 
 use std::io::{ErrorKind, IsTerminal as _};
 use std::path::PathBuf;
@@ -15,21 +16,23 @@ use tokio::sync::watch;
 
 use self::ranks::next_frame;
 pub(in crate::cli) use self::reconnect::{FOLLOW_AGAIN, FOLLOWED_FOR};
+use self::results::receive;
 use super::input::{Input, send, stdin};
 use super::interrupts::{Interrupts, Request};
 use super::output_files::OutputFiles;
 use super::printing::{Printing, Target};
-use super::results::Arriving;
 use crate::api::attach::{self, Frame, Position};
-use crate::api::client::{Attached, Client, ClientError};
-use crate::api::{ApiError, JobReason, JobStatus, JobView, NOT_READY, Submit, messages};
+use crate::api::client::{Attached, Client};
+use crate::api::{ApiError, JobReason, JobStatus, JobView, Submit, messages};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::{Ports, forward};
-use crate::cli::notice::{self, Notice};
 use crate::cli::output::Printer;
 use crate::cli::ranks::Ranks;
 use crate::cli::terminal::{RawMode, UserInput};
 use crate::cli::usage;
+use crate::client::progress::Notice;
+use crate::client::results::Arriving;
+use crate::client::submit::when_ready;
 use crate::clock;
 use crate::core::jobs::input::Limits;
 use crate::model::stream::Output;
@@ -168,7 +171,7 @@ impl<'a> Session<'a> {
         };
         match self.job.take().filter(|job| job.node.is_some()) {
             Some(job) => tokio::select! {
-                exit = results.get(&job, exit, &client, self.printer, self.quiet) => Ok(exit),
+                exit = receive(results, &job, exit, &client, self.printer, self.quiet) => Ok(exit),
                 signal = self.signals.next() => Err(interrupted(signal)),
             },
             None => Ok(exit),
@@ -426,24 +429,6 @@ impl<'a> Session<'a> {
         match Exit::of(job) {
             exit if exit != Exit::Task(0) && self.interrupts.has_ctrl_c() => Exit::Interrupted,
             exit => exit,
-        }
-    }
-}
-
-/// Submits a job. Retries while the daemon answers [`NOT_READY`], which it does for a few seconds
-/// after its start.
-pub(in crate::cli) async fn when_ready<T>(
-    mut notice: Notice<'_>,
-    submit: impl AsyncFn() -> Result<T, ClientError>,
-) -> Result<T, ClientError> {
-    loop {
-        let accepted = || "waiting for the nodes that store the job".into();
-        match notice.during(accepted, submit()).await {
-            Err(ClientError::Api(error)) if error.code == NOT_READY => {
-                let again = clock::sleep_until(Some(clock::now() + notice::TRY_AGAIN));
-                notice.during(|| format!("waiting: {}", error.message), again).await;
-            }
-            done => return done,
         }
     }
 }

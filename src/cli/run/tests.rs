@@ -1,7 +1,15 @@
 //! Tests of the arguments of `gpuvine run`.
 
-use super::*;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+
 use clap::Parser as _;
+use data_encoding::BASE64;
+
+use super::*;
+use crate::api::{ExpectedEnd, Submit, SubmitAfter};
+use crate::client::job::awaited;
+use crate::model::machine_need::MachineNeed;
 
 #[derive(clap::Parser)]
 struct Line {
@@ -9,15 +17,23 @@ struct Line {
     args: Args,
 }
 
+fn submit(job: Job) -> Result<Submit, Failure> {
+    Ok(job.request()?)
+}
+
+fn plain(args: Args) -> Job {
+    Job { options: args.job, ..Job::default() }
+}
+
 fn submission(line: &[&str]) -> Result<Submit, Failure> {
-    submit(Line::try_parse_from([&["run"], line].concat()).unwrap().args)
+    submit(plain(Line::try_parse_from([&["run"], line].concat()).unwrap().args))
 }
 
 #[test]
 fn bytes_that_are_no_text_go_to_the_daemon_as_they_are() {
     let odd = OsString::from_vec(vec![b'a', 0xff]);
     let line = [OsString::from("run"), "--".into(), "/bin/cat".into(), odd.clone()];
-    let submit = submit(Line::try_parse_from(line).unwrap().args).unwrap();
+    let submit = submit(plain(Line::try_parse_from(line).unwrap().args)).unwrap();
     assert_eq!(BASE64.decode(submit.args[1].as_bytes()).unwrap(), odd.into_vec());
     assert_eq!((submit.name.as_str(), submit.gpus), ("cat", 1));
 }
@@ -95,8 +111,8 @@ fn gpus_can_be_asked_for_in_the_ways_of_other_systems() {
 fn options_of_slurm_work_on_the_command_line() {
     let line = ["--job-name", "b", "-w", "n1", "-C", "rack=a", "-n4", "-N2", "-A", "lab"];
     let Line { args } = Line::try_parse_from([&["run"], &line[..], &["true"]].concat()).unwrap();
-    assert_eq!(args.only_in_slurm.ignored, ["lab"]);
-    let submit = submit(args).unwrap();
+    assert_eq!(args.job.only_in_slurm, ["lab"]);
+    let submit = submit(plain(args)).unwrap();
     assert_eq!((submit.name.as_str(), submit.node.as_deref()), ("b", Some("n1")));
     assert_eq!(submit.filter.unwrap().to_string(), "rack = a");
     let text = BASE64.decode(submit.args[4].as_bytes()).unwrap();
@@ -108,7 +124,7 @@ fn options_of_slurm_work_on_the_command_line() {
 }
 
 /// The arguments of a run whose script has these options for Slurm.
-fn with_script(options: &str, line: &[&str]) -> Result<Args, Failure> {
+fn with_script(options: &str, line: &[&str]) -> Result<Job, Failure> {
     let folder = tempfile::tempdir().unwrap();
     let script = folder.path().join("job.sh");
     std::fs::write(&script, format!("#!/bin/sh\n#SBATCH {options}\n")).unwrap();
@@ -167,12 +183,12 @@ fn mpirun_on_several_nodes_starts_processes_on_all_of_them() {
     assert!(submitted().env != submit.env && !args.iter().any(|arg| arg.contains(&key)));
 
     // Before the fix, it started one process for each GPU.
-    let two = super::submit(complete(&["-N2", "-n2", "mpirun", "x"]).unwrap()).unwrap();
+    let two = self::submit(complete(&["-N2", "-n2", "mpirun", "x"]).unwrap()).unwrap();
     assert_eq!(text(&two.env[0].1), "1");
     let refused = submission(&["-n8", "--ntasks-per-node=4", "x"]).unwrap_err().error;
     assert_eq!(refused.message, "8 processes, 4 on each node, need several nodes");
 
-    let on_one = super::submit(complete(&["-N1", "mpirun", "./hello"]).unwrap()).unwrap();
+    let on_one = self::submit(complete(&["-N1", "mpirun", "./hello"]).unwrap()).unwrap();
     assert_eq!(on_one.args.iter().map(text).collect::<Vec<_>>(), ["mpirun", "./hello"]);
 }
 
@@ -180,14 +196,15 @@ fn mpirun_on_several_nodes_starts_processes_on_all_of_them() {
 #[test]
 fn numbers_for_the_whole_job_are_divided_among_its_nodes() {
     let asked = |options: &str, line: &[&str]| {
-        let args = with_script(options, line)?;
+        let args = with_script(options, line)?.options;
         let processes = args.ntasks_per_node.map_or(1, |it| it.number(0));
-        Ok::<_, Failure>((args.nodes.unwrap_or(1), args.gpus.count, processes))
+        Ok::<_, Failure>((args.nodes.unwrap_or(1), args.gpus.unwrap().count, processes))
     };
     for (options, line, expected) in [
         ("--nodes=2 --gpus=a100:4 --ntasks=6", &[][..], (2, 2, 3)),
         ("-N 2 --gpus-per-node=4 --ntasks-per-node=4 -n 8", &[], (2, 4, 4)),
         ("--ntasks=8 --ntasks-per-node=4", &[], (2, 0, 4)),
+        ("-n 3 --ntasks-per-node=2", &[], (2, 0, 2)),
         ("--nodes=2 -G 4", &["-N1"], (1, 4, 1)),
         ("-G 4", &["-N4", "--gpus=2"], (4, 2, 1)),
     ] {
@@ -208,13 +225,11 @@ fn another_job_can_have_to_end_in_three_ways() {
 }
 
 /// Parses a command line as `gpuvine run` does, with all files that it names.
-fn complete(line: &[&str]) -> Result<Args, Failure> {
-    use clap::{CommandFactory as _, FromArgMatches as _};
-    let matches = Line::command().try_get_matches_from([&["run"], line].concat()).unwrap();
-    let args = Line::from_arg_matches(&matches).unwrap().args;
+fn complete(line: &[&str]) -> Result<Job, Failure> {
+    let args = Line::try_parse_from([&["run"], line].concat()).unwrap().args;
     let color = super::super::args::Color::Never;
     let globals = Globals { dir: None, socket: None, json: false, verbose: 0, color };
-    sources::complete(args, &matches, &Printer::new(&globals))
+    Ok(args.complete(&Printer::new(&globals))?.0)
 }
 
 #[test]
@@ -228,25 +243,25 @@ fn options_come_from_the_line_then_the_job_file_then_the_script() {
                 [env]\nA = 'b c'\nN = 3\n";
     std::fs::write(&file, format!("command = ['{script}', 'x']\n{keys}")).unwrap();
 
-    let args = complete(&["--file", &file, "--gpus", "3", "-e", "A=d"]).unwrap();
-    assert_eq!((args.gpus.count, args.time, args.name.as_deref()), (3, Some(120), Some("script")));
-    assert!(args.quiet && !args.detach && args.files.is_some());
+    let args = complete(&["--file", &file, "--gpus", "3", "-e", "A=d"]).unwrap().options;
+    assert_eq!(args.gpus.unwrap().count, 3);
+    assert_eq!((args.time, args.name.as_deref()), (Some(120), Some("script")));
+    assert!(!args.detach && args.files.is_some());
     assert_eq!(args.after.len(), 2);
     assert!(args.env.ends_with(&["A=b c", "N=3", "A=d"].map(OsString::from)));
     // `sh -c RUN train.sh CONTENT x`
     assert_eq!(args.command[3..], ["train.sh", text, "x"]);
 
-    let args = complete(&["--file", &file, "--", "env", "--gpus"]).unwrap();
+    let args = complete(&["--file", &file, "--", "env", "--gpus"]).unwrap().options;
     assert_eq!(
-        (args.gpus.count, args.name, args.command),
+        (args.gpus.unwrap().count, args.name, args.command),
         (2, None, ["env", "--gpus"].map(OsString::from).into())
     );
-    let args = complete(&[&script, "-t", "5"]).unwrap();
+    let args = complete(&[&script, "-t", "5"]).unwrap().options;
     assert_eq!((args.time, args.command[5..].len()), (Some(60), 2));
 }
 
-/// Before the fix, the error named neither `--signal` nor its line, and `--time` in a script was
-/// too late for `--signal` on the command line.
+/// As in Slurm, a script may name a signal that it never gets.
 #[test]
 fn a_signal_needs_a_time_limit_from_anywhere() {
     let folder = tempfile::tempdir().unwrap();
@@ -256,8 +271,7 @@ fn a_signal_needs_a_time_limit_from_anywhere() {
         complete(&[line, &[&script]].concat()).and_then(submit)
     };
     let message = |refused: Result<Submit, Failure>| refused.unwrap_err().error.message;
-    let expected = format!("{script} line 2: --signal needs --time");
-    assert_eq!(message(complete("--signal=USR1@90", &[])), expected);
+    assert_eq!(complete("--signal=USR1@90", &[]).unwrap().time_limit, None);
     assert_eq!(message(complete("-n 1", &["--signal=USR1"])), "--signal needs --time");
     assert!(complete("--signal=USR1@90", &["-t5"]).unwrap().time_limit.is_some());
     assert!(complete("-t 5", &["--signal=USR1"]).unwrap().time_limit.is_some());
@@ -271,12 +285,21 @@ fn a_relative_folder_in_a_script_is_one_of_the_project() {
     let read = |folder: &str, line: &[&str]| {
         std::fs::write(&script, format!("#!/bin/sh\n#SBATCH --chdir={folder}\n")).unwrap();
         let args = complete(&[line, &[&script]].concat()).unwrap();
-        (args.start_in.to_str().unwrap().to_owned(), args.chdir)
+        (args.start_in.to_str().unwrap().to_owned(), args.options.chdir)
     };
     assert_eq!(read("src", &[]), ("src".into(), None));
     assert_eq!(read("src", &["--project", "."]), ("src".into(), None));
     assert_eq!(read("src", &["--no-upload"]), (String::new(), Some("src".into())));
     assert_eq!(read("/data", &[]), (String::new(), Some("/data".into())));
+}
+
+#[test]
+fn options_of_different_sources_may_need_or_contradict_each_other() {
+    let told = |options, line| with_script(options, line).unwrap_err().error.message;
+    let expected = "--share cannot be used with --exclusive: leave out one";
+    assert_eq!(told("--exclusive", &["--share"]), expected);
+    assert_eq!(told("-t 5", &["--keep-going"]), "--keep-going needs --nodes");
+    assert!(with_script("-N 2", &["--keep-going", "--label"]).is_ok());
 }
 
 #[test]

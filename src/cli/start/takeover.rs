@@ -11,9 +11,9 @@ use nix::unistd::{Group, Uid, User};
 
 use crate::cli::exit::Failure;
 use crate::cli::leave;
-use crate::cli::notice::Notice;
 use crate::cli::output::Printer;
 use crate::cli::service::{call, others_can_run};
+use crate::client::progress::Notice;
 use crate::config::Paths;
 
 /// Where the program is put if it is in a home.

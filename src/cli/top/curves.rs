@@ -8,7 +8,7 @@ use super::canvas::{
     BAD, BOLD, FAINT, LEVELS, LOAD, MEMORY, Pen, WARNING, take_left, take_top, width,
 };
 use crate::api::history::{Curves, History};
-use crate::cli::when;
+use crate::client::when;
 use crate::model::time::WallTime;
 
 /// Narrowest chart.

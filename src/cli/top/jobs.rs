@@ -11,8 +11,9 @@ use super::gpus::scrollbar;
 use super::state::{Pane, State};
 use crate::api::mesh::{JobPage, MeshJob};
 use crate::api::{JobStatus, JobView};
+use crate::cli::jobs;
 use crate::cli::usage::span;
-use crate::cli::{jobs, when};
+use crate::client::when;
 use crate::clock;
 
 /// In a narrower queue, the reason of a job has a line of its own.

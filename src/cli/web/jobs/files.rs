@@ -13,13 +13,13 @@ use tokio_util::io::ReaderStream;
 
 use crate::api::ApiError;
 use crate::api::client::Client;
-use crate::cli::copy::{Staging, not_copied};
+use crate::cli::copy::Staging;
 use crate::cli::exit::Failure;
 use crate::cli::ls::as_json;
-use crate::cli::output::size;
-use crate::cli::task_files::TaskFiles;
 use crate::cli::web::answer::Refusal;
 use crate::cli::web::worker::Worker;
+use crate::client::progress::size;
+use crate::client::task_files::{TaskFiles, not_copied};
 use crate::content::{Destination, Selection};
 use crate::model::folder::ListedKind;
 use crate::model::results::Wanted;

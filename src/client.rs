@@ -1,0 +1,24 @@
+//! Describes a job, sends it with its files, and gets its results. All front ends share this.
+//!
+//! It runs as the user, and never prints or exits: it returns an [`Error`], and tells a
+//! [`Progress`](progress::Progress) what it does. Each module imports only those above it:
+//!
+//! - `job`: the options of a job, and the request that they mean.
+//! - `slurm`: Slurm's options as the same options.
+//! - `project`, `task_files`, `results`: files on their way to a job, and back.
+//! - `sources`: merges the options of a script, a job file and a command line.
+//! - `submit`: sends all that to the daemon.
+
+mod error;
+pub(crate) mod job;
+pub(crate) mod progress;
+pub(crate) mod project;
+pub(crate) mod results;
+pub(crate) mod saved_text;
+pub(crate) mod slurm;
+pub(crate) mod sources;
+pub(crate) mod submit;
+pub(crate) mod task_files;
+pub(crate) mod when;
+
+pub(crate) use self::error::{Error, ErrorKind, explain_numbers};

@@ -1,0 +1,113 @@
+//! Errors for the user of a front end.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use crate::api::ApiError;
+use crate::api::client::ClientError;
+
+/// What went wrong, and what the user can do about it.
+#[derive(Debug)]
+pub(crate) struct Error {
+    pub(crate) kind: ErrorKind,
+    pub(crate) error: ApiError,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    Failed,
+    /// The daemon cannot be reached.
+    Unreachable,
+    /// The user has to change an option or a file.
+    Usage,
+}
+
+impl Error {
+    /// Wrong usage.
+    pub(crate) fn usage(message: impl Into<String>) -> Self {
+        Self { kind: ErrorKind::Usage, error: ApiError::new("usage", message) }
+    }
+
+    /// An error with all its causes in the message.
+    pub(crate) fn because(code: &str, error: impl Into<anyhow::Error>) -> Self {
+        ApiError::new(code, format!("{:#}", error.into())).into()
+    }
+
+    /// Adds a hint: what the user can do about it.
+    #[must_use]
+    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.error.hints.push(hint.into());
+        self
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Api(error) => error.into(),
+            ClientError::ConnectionFailed(_) => Self::because("connection_lost", error),
+            ClientError::Unreachable { ref socket, ref source }
+                if source.kind() == std::io::ErrorKind::PermissionDenied =>
+            {
+                let told = format!("no permission to use the daemon's socket {}", socket.display());
+                let error = ApiError::new("daemon_unreachable", told);
+                Self { kind: ErrorKind::Unreachable, error }.hint(match group_of(socket) {
+                    _ if is_private(socket) => {
+                        "only its owner can use it: start your own daemon with `gpuvine start`, or \
+                         one for all users with `sudo gpuvine start`"
+                            .into()
+                    }
+                    Some(group) => format!(
+                        "join the group {group}: `sudo usermod -aG {group} USER`, then log in \
+                         again"
+                    ),
+                    None => "ask its owner to give your group access".into(),
+                })
+            }
+            ClientError::Unreachable { .. } => Self {
+                kind: ErrorKind::Unreachable,
+                ..Self::because("daemon_unreachable", error)
+            }
+            .hint(
+                "start it with `gpuvine start` or `gpuvine up`, or choose another node with --dir",
+            ),
+        }
+    }
+}
+
+/// Whether a socket is that of a daemon without root, which serves only its own user.
+fn is_private(socket: &Path) -> bool {
+    socket.metadata().is_ok_and(|found| found.mode() & 0o077 == 0)
+}
+
+/// The group that can use a socket. `None` if it is the group of root.
+fn group_of(socket: &Path) -> Option<String> {
+    let gid = std::fs::metadata(socket).ok()?.gid();
+    let group = nix::unistd::Group::from_gid(gid.into()).ok()??;
+    (gid != 0).then_some(group.name)
+}
+
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Self {
+        Self { kind: ErrorKind::Failed, error }
+    }
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::because("io", error)
+    }
+}
+
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Self {
+        Self::because("failed", error)
+    }
+}
+
+/// Says in plain words what is wrong with a number in an error of `clap`.
+pub(crate) fn explain_numbers(text: &str) -> String {
+    text.replace("invalid digit found in string", "it is not a number")
+        .replace("cannot parse integer from empty string", "a number is missing")
+        .replace("number too large to fit in target type", "the number is too large")
+}

@@ -1,0 +1,277 @@
+//! One typed description of a job, whichever source or front end it comes from.
+
+mod merge;
+pub(crate) mod notify;
+pub(crate) mod output;
+pub(super) mod processes;
+mod request;
+pub(super) mod steps;
+pub(crate) mod time_limit;
+
+use std::ffi::OsString;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use bytesize::ByteSize;
+
+pub(crate) use self::merge::{Merge, merge_fields};
+use self::notify::NotifyOptions;
+use self::output::OutputOptions;
+use self::processes::{Processes, Shares};
+use self::time_limit::{duration, restart_on, warning};
+use super::{Error, when};
+use crate::api::{ExpectedEnd, SubmitAfter};
+use crate::model::array::Array;
+use crate::model::contact::ContactLimit;
+use crate::model::filter::{Capability, Filter};
+use crate::model::gang::NODES_MAX;
+use crate::model::gpu_spec::GpuSpec;
+use crate::model::memory_size;
+use crate::model::request::PRIORITY_MAX;
+use crate::model::task::Warning;
+use crate::model::time::WallTime;
+
+const PRIORITIES: RangeInclusive<i64> = -(PRIORITY_MAX as i64)..=PRIORITY_MAX as i64;
+
+/// A job whose sources are merged, and whose script is in its command.
+#[derive(Debug, Default)]
+pub(crate) struct Job {
+    pub(crate) options: JobOptions,
+    /// Where the command starts in the copy of the project, relative to the current directory.
+    pub(crate) start_in: PathBuf,
+    /// The name of the job if it is a script and has no other.
+    pub(crate) script_name: Option<String>,
+    /// The command as it was typed, if it was replaced.
+    pub(crate) typed: Vec<OsString>,
+    /// Whether the command is a script for Slurm.
+    pub(crate) is_for_slurm: bool,
+    /// Whether the command starts the processes on all nodes itself, with `srun` or `mpirun`.
+    pub(crate) starts_steps: bool,
+}
+
+// What one source says about a job. All fields are optional, so that sources can be merged. No
+// documentation: clap would show it as that of the command.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct JobOptions {
+    /// Number of GPUs, all on one node; 0 for none. With a model or a minimum memory: a100:2,
+    /// a100:80G:2. 2..8 starts with 2, or up to 8 if they are free. With --nodes, on each node
+    /// [default: 1]
+    #[arg(short = 'G', long, aliases = ["gres", "gpus-per-node"])]
+    #[arg(value_name = "[MODEL:][SIZE:]N")]
+    pub(crate) gpus: Option<GpuSpec>,
+    /// Run the command on N nodes at the same time, e.g. with torchrun
+    #[arg(short = 'N', long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
+    pub(crate) nodes: Option<u32>,
+    /// Start so many processes of the command on each node, with RANK, LOCAL_RANK and WORLD_SIZE;
+    /// `gpu` for one for each GPU
+    #[arg(long, value_name = "N|gpu")]
+    pub(crate) ntasks_per_node: Option<Processes>,
+    #[command(flatten)]
+    pub(crate) shares: Shares,
+    /// If the command fails on one of several nodes, let the others continue
+    #[arg(long)]
+    pub(crate) keep_going: bool,
+    /// GPU model, or part of its name, e.g. a100
+    #[arg(long, value_name = "MODEL")]
+    pub(crate) gpu_model: Option<String>,
+    /// Minimum memory of each GPU, e.g. 40G (GiB)
+    #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
+    pub(crate) gpu_mem: Option<u64>,
+    /// Share each GPU with other jobs, and get only --gpu-mem of it
+    #[arg(long)]
+    pub(crate) share: bool,
+    /// Minimum CUDA compute capability of each GPU, e.g. 8.0
+    #[arg(long, value_name = "VERSION")]
+    pub(crate) gpu_cap: Option<Capability>,
+    /// Condition on the GPUs and their node, e.g. 'memory >= 80G & rack = a'; see docs/jobs/gpus.md
+    #[arg(long = "where", alias = "constraint", short_alias = 'C', value_name = "CONDITION")]
+    pub(crate) filter: Option<Filter>,
+    /// Run only on this node: a name or id
+    #[arg(long, alias = "nodelist", short_alias = 'w', value_parser = one_node)]
+    #[arg(value_name = "NODE")]
+    pub(crate) node: Option<String>,
+    /// Do not run on this node: a name or id; can be repeated
+    #[arg(short = 'x', long, value_delimiter = ',', value_name = "NODE")]
+    pub(crate) exclude: Vec<String>,
+    /// Run on a node without other jobs, with all its GPUs
+    #[arg(long)]
+    pub(crate) exclusive: bool,
+    /// Keep N CPUs of the node for the job
+    #[arg(short, long, alias = "cpus-per-task", value_name = "N")]
+    pub(crate) cpus: Option<u32>,
+    /// Keep this much memory of the node for the job, e.g. 32G. The job is ended if it uses more
+    #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
+    pub(crate) mem: Option<u64>,
+    /// End the command after this time: 12h, 90m, or as in Slurm 90 (minutes), 1:30:00, 2-12:00
+    /// (days-hours:minutes); 0 for no limit
+    #[arg(short, long, value_parser = duration, value_name = "TIME")]
+    pub(crate) time: Option<u64>,
+    /// Send a signal this many seconds before the time limit, e.g. USR1@90 [default: 60 seconds];
+    /// B:USR1@90 sends it only to the command itself, not to its children
+    #[arg(long, value_parser = warning, value_name = "SIGNAL[@SECONDS]")]
+    pub(crate) signal: Option<Warning>,
+    /// Do not start before this time: +2h, 18:00, tomorrow, 2026-12-18T03:00
+    #[arg(short, long, value_parser = when::future, value_name = "WHEN")]
+    pub(crate) begin: Option<WallTime>,
+    /// Hold the job: it does not start before `gpuvine release`
+    #[arg(short = 'H', long)]
+    pub(crate) hold: bool,
+    /// Start only after another job has succeeded; any:JOB after it has ended, not:JOB after it has
+    /// failed; can be repeated
+    #[arg(long, value_parser = awaited, value_name = "[any:|not:]JOB")]
+    pub(crate) after: Vec<SubmitAfter>,
+    /// Run the command once for each index, as in Slurm: 0-99, 1,3,5 or 0-20:4; 0-99%10 runs at
+    /// most 10 at the same time. Implies -d
+    #[arg(long, value_name = "INDEXES")]
+    pub(crate) array: Option<Array>,
+    /// Start the job again if it fails, up to N times; not after its time limit; needs -d
+    #[arg(long, value_name = "N")]
+    pub(crate) retries: Option<u32>,
+    /// Start the job again if its node is lost; needs -d. The node ends the command itself after a
+    /// time without contact [default: 5m]
+    #[arg(long, value_parser = restart_on, value_name = "node-loss[:TIME]")]
+    pub(crate) restart_on: Option<ContactLimit>,
+    /// Jobs with a higher priority come first, as in Slurm; from -20 to 20 [default: 0]
+    #[arg(long, allow_negative_numbers = true, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i8).range(PRIORITIES))]
+    pub(crate) priority: Option<i8>,
+    /// Name of the job [default: the command]
+    #[arg(short = 'J', long, alias = "job-name", value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Working directory on the node; a relative path starts at the current directory here
+    /// [default: a copy of the project]
+    #[arg(short = 'D', long, value_name = "DIR")]
+    pub(crate) chdir: Option<OsString>,
+    /// Send the files in this directory [default: the git repository, or the current directory]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) project: Option<PathBuf>,
+    /// Send no files: the command starts in an empty directory
+    #[arg(long)]
+    pub(crate) no_upload: bool,
+    /// Give the job this directory, too, also if git ignores it, or a file that the node downloads;
+    /// read-only. The node keeps it for your next jobs. Can be repeated
+    #[arg(long, value_name = "DIR|URL")]
+    pub(crate) data: Vec<PathBuf>,
+    /// Share this directory or file with the job: it finds what is there, and its changes come
+    /// back; may have wildcards, can be repeated
+    #[arg(long, value_name = "PATH")]
+    pub(crate) out: Vec<String>,
+    /// Start without what is in the --out paths. Those files stay: new ones get other names
+    #[arg(long)]
+    pub(crate) fresh: bool,
+    /// Ask before sending more than this of the project [default: 200MB], and leave out larger
+    /// earlier results [default: 5GB]
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) upload_max: Option<ByteSize>,
+    /// Install the Python packages of this file on the node: uv.lock, requirements.txt,
+    /// pyproject.toml, poetry.lock, environment.yml, pixi.toml, or a script with inline metadata;
+    /// `none` uses the node's own Python [default: the one that is there]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) deps: Option<PathBuf>,
+    /// Run the command in a container, e.g. pytorch/pytorch, with your project in it
+    #[arg(long, alias = "container-image", value_name = "IMAGE")]
+    pub(crate) image: Option<String>,
+    /// Size of /dev/shm in the container, e.g. 8G (GiB)
+    #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
+    pub(crate) shm_size: Option<u64>,
+    /// Set an environment variable; without a value, copy it from here; can be repeated
+    #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
+    pub(crate) env: Vec<OsString>,
+    #[command(flatten)]
+    pub(crate) files: OutputOptions,
+    #[command(flatten)]
+    pub(crate) notifications: NotifyOptions,
+    /// Return when the job is accepted, and print its id; it continues without this command
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Run the command in a terminal, as `ssh -t` does; Ctrl-C goes to the command
+    #[arg(long, alias = "pty")]
+    pub(crate) tty: bool,
+    /// Names that only Slurm knows
+    #[arg(long = "partition", aliases = ["account", "qos"], short_alias = 'A', hide = true)]
+    #[arg(value_name = "NAME")]
+    pub(crate) only_in_slurm: Vec<String>,
+    /// The command and its arguments, or a script of the project, e.g. train.py
+    #[arg(required_unless_present = "file", trailing_var_arg = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
+}
+
+merge_fields!(JobOptions:
+    gpus nodes ntasks_per_node shares keep_going gpu_model gpu_mem share gpu_cap filter node
+    exclude exclusive cpus mem time signal begin hold after array retries restart_on priority
+    name chdir project no_upload data out fresh upload_max deps image shm_size env files
+    notifications detach tty only_in_slurm;
+    command
+);
+
+impl JobOptions {
+    /// Refuses options that contradict each other, or need another one. Call it after the merge:
+    /// they may be from different sources.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let (tty, chdir) = (("--tty", self.tty), ("--chdir", self.chdir.is_some()));
+        let project = ("--project", self.project.is_some());
+        let image = ("--image", self.image.is_some());
+        let conflicts = [
+            (("--share", self.share), ("--exclusive", self.exclusive)),
+            (project, chdir),
+            (project, ("--no-upload", self.no_upload)),
+            (("--data", !self.data.is_empty()), chdir),
+            (("--deps", self.deps.is_some()), image),
+            (tty, ("--array", self.array.is_some())),
+            (tty, ("--detach", self.detach)),
+            (tty, ("--error", self.files.error.is_some())),
+            (tty, ("--ntasks", self.shares.ntasks.is_some())),
+            (tty, ("--ntasks-per-node", self.ntasks_per_node.is_some())),
+            (tty, ("--output", self.files.output.is_some())),
+            (tty, ("--signal", self.signal.is_some())),
+        ];
+        if let Some(((one, _), (other, _))) = conflicts.iter().find(|(a, b)| a.1 && b.1) {
+            return Err(Error::usage(format!("{one} cannot be used with {other}: leave out one")));
+        }
+        let needs = [
+            (("--keep-going", self.keep_going), ("--nodes", self.nodes.is_some())),
+            (("--fresh", self.fresh), ("--out", !self.out.is_empty())),
+            (("--shm-size", self.shm_size.is_some()), image),
+        ];
+        match needs.iter().find(|(a, b)| a.1 && !b.1) {
+            Some(((one, _), (other, _))) => Err(Error::usage(format!("{one} needs {other}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn has_several_nodes(&self) -> bool {
+        self.nodes.is_some_and(|nodes| nodes > 1)
+    }
+
+    /// The least number of GPUs on each node.
+    fn gpu_count(&self) -> u32 {
+        self.gpus.as_ref().map_or(1, |gpus| gpus.count)
+    }
+}
+
+/// Parses the value of `--after`. Accepts the words of Slurm, too.
+pub(crate) fn awaited(text: &str) -> Result<SubmitAfter, String> {
+    let (end, job) = match text.split_once(':') {
+        None => (ExpectedEnd::Success, text),
+        Some(("ok" | "afterok", job)) => (ExpectedEnd::Success, job),
+        Some(("any" | "afterany", job)) => (ExpectedEnd::Any, job),
+        Some(("not" | "afternotok", job)) => (ExpectedEnd::Failure, job),
+        Some((word, _)) => return Err(format!("`{word}` is not one of any, not, ok")),
+    };
+    if job.is_empty() {
+        return Err("the name or id of a job is missing".into());
+    }
+    Ok(SubmitAfter { job: job.into(), end })
+}
+
+/// Parses the value of `--node`. In Slurm, it may be a list.
+fn one_node(text: &str) -> Result<String, String> {
+    let names: Vec<String> = text.split(',').map(|name| format!("node = {name}")).collect();
+    match names.len() {
+        1 => Ok(text.into()),
+        _ => {
+            Err(format!("only one can be named; for any of them: --where '{}'", names.join(" | ")))
+        }
+    }
+}

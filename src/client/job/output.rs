@@ -1,0 +1,187 @@
+//! `--output` and `--error`: the names of the files for the output of a job, with Slurm's patterns.
+
+use std::fs;
+use std::path::Path;
+
+use super::merge_fields;
+use crate::api::JobView;
+use crate::client::Error;
+
+/// What `%a` is in a job that is no array.
+pub(crate) const NO_INDEX: &str = "4294967294";
+
+// Which files the user wants. No documentation: clap would show it as that of the command.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(crate) struct OutputOptions {
+    /// Write the output to this file on this machine: %j is the job's number, %x its name, %u its
+    /// user, %N its node; for an array, %A is its number and %a the index
+    #[arg(short, long, value_parser = pattern, value_name = "FILE")]
+    pub(crate) output: Option<String>,
+    /// Write standard error to this file [default: the file of --output]
+    #[arg(long, value_parser = pattern, value_name = "FILE")]
+    pub(crate) error: Option<String>,
+    /// Whether the output is added to files that exist [default: truncate]
+    #[arg(long, value_enum, hide = true, value_name = "MODE")]
+    pub(crate) open_mode: Option<OpenMode>,
+}
+
+merge_fields!(OutputOptions: output error open_mode);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum OpenMode {
+    Append,
+    Truncate,
+}
+
+/// A part of the name of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Piece {
+    Text(char),
+    /// A pattern. `%4t` is filled with zeros to four characters.
+    Value {
+        letter: char,
+        width: usize,
+    },
+}
+
+impl OutputOptions {
+    /// Whether there are any.
+    pub(crate) fn is_some(&self) -> bool {
+        self.output.is_some() || self.error.is_some()
+    }
+
+    pub(crate) fn appends(&self) -> bool {
+        self.open_mode == Some(OpenMode::Append)
+    }
+
+    /// Whether each element of an array gets files of its own.
+    pub(crate) fn are_for_each_element(&self) -> bool {
+        [&self.output, &self.error].into_iter().flatten().all(|text| names_element(text))
+    }
+
+    /// Creates the folders whose names are known, so that a mistake is noticed before the job waits
+    /// and runs.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        for path in [&self.output, &self.error].into_iter().flatten().map(Path::new) {
+            let folder = path.parent().filter(|folder| !folder.to_string_lossy().contains('%'));
+            let Some(folder) = folder else { continue };
+            let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+            let is_writable = fs::create_dir_all(folder)
+                .and_then(|()| Ok(rustix::fs::access(folder, rustix::fs::Access::WRITE_OK)?));
+            is_writable.map_err(|error| {
+                let told = format!("cannot write {}: {error}", path.display());
+                Error::usage(told).hint("choose another file with --output or --error")
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks the patterns in the name of a file.
+pub(crate) fn pattern(text: &str) -> Result<String, String> {
+    match text {
+        "" => Err("the name of the file is missing".into()),
+        _ => expand(text, None).map(|_| text.to_owned()),
+    }
+}
+
+/// Whether the name of a file is another one for each element of an array.
+fn names_element(text: &str) -> bool {
+    let is_own = |piece: &Piece| matches!(piece, Piece::Value { letter: 'a' | 'j' | 'J', .. });
+    pieces(text).is_ok_and(|pieces| pieces.iter().any(is_own))
+}
+
+/// Splits the name of a file at the patterns of Slurm.
+pub(crate) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
+    let (mut pieces, mut rest) = (Vec::new(), text.chars().peekable());
+    while let Some(next) = rest.next() {
+        if next != '%' || rest.next_if_eq(&'%').is_some() {
+            pieces.push(Piece::Text(next));
+            continue;
+        }
+        let width = rest.next_if(char::is_ascii_digit).and_then(|digit| digit.to_digit(10));
+        let letter = rest.next().filter(|letter| value(*letter, None).is_some());
+        let letter = letter.ok_or_else(|| {
+            format!("`{text}`: use %j, %A, %a, %x, %u, %N, %n, %t, or %% for a percent sign")
+        })?;
+        pieces.push(Piece::Value { letter, width: width.unwrap_or(0) as usize });
+    }
+    Ok(pieces)
+}
+
+/// Replaces the patterns in the name of a file.
+pub(crate) fn expand(text: &str, job: Option<&JobView>) -> Result<String, String> {
+    let expand = |piece| match piece {
+        Piece::Text(text) => String::from(text),
+        Piece::Value { letter, width } => {
+            // A value is never a path or a hidden file.
+            let mut value = value(letter, job).unwrap_or_default().replace('/', "_");
+            if value.starts_with('.') {
+                value.replace_range(..1, "_");
+            }
+            format!("{value:0>width$}")
+        }
+    };
+    Ok(pieces(text)?.into_iter().map(expand).collect())
+}
+
+/// The value of a pattern; empty without a job.
+fn value(pattern: char, job: Option<&JobView>) -> Option<String> {
+    let of = |value: fn(&JobView) -> String| job.map(value).unwrap_or_default();
+    let index = |job: &JobView| Some(job.id.split_once('.')?.1.to_owned());
+    Some(match pattern {
+        'A' => of(|job| job.number.to_string()),
+        // Slurm writes this number for jobs that are not in an array.
+        'a' => job.map_or_else(String::new, |job| index(job).unwrap_or_else(|| NO_INDEX.into())),
+        // See `JobId::element_number`.
+        'j' | 'J' => job.map_or_else(String::new, |job| {
+            format!("{}{}", job.number, index(job).unwrap_or_default())
+        }),
+        'N' => of(|job| job.node_name.clone().unwrap_or_default()),
+        // A job is one task on one node.
+        'n' | 't' => "0".into(),
+        's' => "batch".into(),
+        'u' => of(|job| job.owner.clone()),
+        'x' => of(|job| job.name.clone()),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn job() -> JobView {
+        let jobs: Vec<JobView> =
+            serde_json::from_str(include_str!("../../cli/golden/jobs.json")).unwrap();
+        let job = jobs.into_iter().next().unwrap();
+        let (name, owner) = ("a/b".into(), "ada".into());
+        JobView { number: 812, name, owner, node_name: Some("beta".into()), ..job }
+    }
+
+    #[test]
+    fn patterns_are_those_of_slurm() {
+        let path = |text| expand(text, Some(&job())).unwrap();
+        assert_eq!(path("logs/%x-%j.out"), "logs/a_b-812.out");
+        assert_eq!(path("%u@%N.%n.%3t.%5j.100%%"), "ada@beta.0.000.00812.100%");
+        for wrong in ["", "%", "%q", "a%5"] {
+            assert!(pattern(wrong).is_err(), "{wrong}");
+        }
+        assert_eq!(pattern("%j").unwrap(), "%j");
+        assert_eq!(path("%A_%a"), "812_4294967294");
+        // Each node chooses its name.
+        let hidden = JobView { node_name: Some("..".into()), ..job() };
+        assert_eq!(expand("logs/%N/out", Some(&hidden)).unwrap(), "logs/_./out");
+    }
+
+    #[test]
+    fn each_element_of_an_array_has_its_own_name() {
+        let element = JobView { id: "3f9k00000000.7".into(), ..job() };
+        let path = |text| expand(text, Some(&element)).unwrap();
+        assert_eq!(path("logs/%x_%A_%a.out"), "logs/a_b_812_7.out");
+        assert_eq!(path("%4a %j"), "0007 8127");
+        for (text, is_own) in [("%a", true), ("x%3j", true), ("%A", false), ("%%a", false)] {
+            assert_eq!(names_element(text), is_own, "{text}");
+        }
+    }
+}

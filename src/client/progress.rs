@@ -1,0 +1,67 @@
+//! How the client tells its user what it does, and what it waits for.
+
+use std::future::Future;
+use std::io;
+use std::sync::OnceLock;
+
+use bytesize::ByteSize;
+
+use crate::clock;
+use crate::model::time::{Duration, Instant};
+
+/// How long a command waits before it says so.
+const SILENT_FOR: Duration = Duration::from_secs(1);
+
+/// Time between two attempts while something is starting.
+pub(crate) const TRY_AGAIN: Duration = Duration::from_millis(100);
+
+/// Gets the warnings of code that runs on threads of its own, such as the scan of a project.
+pub(crate) static WARN: OnceLock<fn(&str)> = OnceLock::new();
+
+/// The user of a front end.
+pub(crate) trait Progress: Sync {
+    /// Tells the user one line.
+    fn message(&self, text: &str);
+
+    /// Whether somebody can answer a question.
+    fn can_ask(&self) -> bool;
+
+    /// Asks a question, and returns whether the answer is yes.
+    fn confirm(&self, question: &str) -> io::Result<bool>;
+}
+
+/// Tells the user what a command waits for if that takes longer than a second, at most once.
+pub(crate) struct Notice<'a> {
+    /// `None` if the notice was printed or the user wants none.
+    progress: Option<&'a dyn Progress>,
+    at: Instant,
+}
+
+impl<'a> Notice<'a> {
+    pub(crate) fn new(progress: &'a dyn Progress, quiet: bool) -> Self {
+        Self { progress: (!quiet).then_some(progress), at: clock::now() + SILENT_FOR }
+    }
+
+    /// Waits for `work`. Prints `what` if the command has been waiting for a second by then.
+    pub(crate) async fn during<T>(
+        &mut self,
+        what: impl FnOnce() -> String,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let Some(progress) = self.progress else { return work.await };
+        tokio::pin!(work);
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = clock::sleep_until(Some(self.at)) => {}
+        }
+        progress.message(&what());
+        self.progress = None;
+        work.await
+    }
+}
+
+/// A number of bytes, for people.
+pub(crate) fn size(bytes: u64) -> String {
+    ByteSize(bytes).display().si().to_string()
+}

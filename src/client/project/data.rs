@@ -1,0 +1,283 @@
+//! `--data`: folders that a job only reads. They are sent like the project, but nodes keep them.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+
+use super::upload::{End, Sent, TRIES, Upload, not_sent, receipt};
+use super::{LeftOut, Project, Scan, hashed, only_places, scan_data};
+use crate::api::{Submit, SubmitData, SubmitFiles};
+use crate::client::Error;
+use crate::content::hash;
+use crate::model::cbor;
+use crate::model::data::name_at;
+use crate::model::files::{FileHash, Manifest};
+use crate::model::task::IMAGE_FOLDER;
+use crate::model::text::printable;
+
+/// A folder that a job reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::client) struct Data {
+    /// As the user has named it.
+    named: String,
+    from: Source,
+    /// Its place in the copy of the project.
+    pub(in crate::client) at: PathBuf,
+}
+
+/// Where it comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Source {
+    /// A folder of this machine.
+    Folder(PathBuf),
+    /// An address, from which nodes download one file.
+    Address(String),
+}
+
+impl Data {
+    /// A folder of this machine.
+    pub(in crate::client) const fn new(named: String, from: PathBuf, at: PathBuf) -> Self {
+        Self { named, from: Source::Folder(from), at }
+    }
+
+    /// How a submission would name it. Reads the files, but sends nothing.
+    pub(in crate::client) fn describe(&self) -> Result<SubmitData, Error> {
+        let (manifest, address) = match &self.from {
+            Source::Folder(from) => (hash(&cbor::encode(&hashed(from, scan_data(from)?)?)), None),
+            Source::Address(address) => (hash(address.as_bytes()), Some(address.clone())),
+        };
+        let path = BASE64.encode(self.at.as_os_str().as_bytes());
+        Ok(SubmitData { manifest: manifest.to_string(), address, path, named: self.named.clone() })
+    }
+}
+
+/// Finds out which folders the user means, and where they appear in the job.
+pub(in crate::client) fn find(
+    named: &[PathBuf],
+    project: Option<&Project>,
+) -> Result<Vec<Data>, Error> {
+    if named.is_empty() {
+        return Ok(Vec::new());
+    }
+    let current = std::env::current_dir()?;
+    let home = std::env::var_os("HOME").and_then(|home| Path::new(&home).canonicalize().ok());
+    let mut found: Vec<Data> = Vec::new();
+    for path in named {
+        let data = find_one(path, &current, home.as_deref(), project)?;
+        if let Some(other) = found.iter().find(|it| is_within(&it.at, &data.at)) {
+            let told = format!("--data {}: it is already there as a part of", data.named);
+            return Err(Error::usage(format!("{told} --data {}", other.named)));
+        }
+        found.push(data);
+    }
+    Ok(found)
+}
+
+fn is_within(one: &Path, other: &Path) -> bool {
+    one.starts_with(other) || other.starts_with(one)
+}
+
+fn find_one(
+    path: &Path,
+    current: &Path,
+    home: Option<&Path>,
+    project: Option<&Project>,
+) -> Result<Data, Error> {
+    let named = printable(&path.to_string_lossy());
+    let refuse = |why: &dyn std::fmt::Display| Error::usage(format!("--data {named}: {why}"));
+    if named.contains("://") {
+        // `sets.tar.gz` is found as `sets/sets.tar.gz`.
+        let place = name_at(&named).and_then(|name| name.split('.').find(|it| !it.is_empty()));
+        let Some(at) = place.map(PathBuf::from) else {
+            return Err(refuse(&"this is not the address of a file on a web server"));
+        };
+        if is_in(project, &at) {
+            let name = printable(&at.to_string_lossy());
+            return Err(refuse(&format!("the project has a `{name}` of its own")));
+        }
+        return Ok(Data { from: Source::Address(named.clone()), named, at });
+    }
+    let from = current.join(path).canonicalize().map_err(|error| refuse(&error))?;
+    let is_too_wide = |folder: &Path| {
+        home.is_some_and(|home| home.starts_with(folder))
+            || folder.join(".ssh").exists()
+            || folder == Path::new("/")
+    };
+    if !from.is_dir() {
+        let refused = refuse(&"not a directory").hint("files of your project are sent without it");
+        return Err(refused.hint(match path.parent().filter(|it| !it.as_os_str().is_empty()) {
+            Some(folder) if !from.parent().is_some_and(is_too_wide) => {
+                let folder = printable(&folder.to_string_lossy());
+                format!("to send another file, name its directory: --data {folder}")
+            }
+            _ => "to send another file, move it into a directory and name that".into(),
+        }));
+    }
+    if is_too_wide(&from) {
+        return Err(refuse(&"it contains private files: name the directory with your data"));
+    }
+    // In a project, `data` is often a link to another disk. The job finds it with the same path.
+    let is_above = path.components().any(|part| part == Component::ParentDir);
+    let place: PathBuf =
+        if is_above { from.clone() } else { current.join(path).components().collect() };
+    let inside = project.and_then(|project| place.strip_prefix(&project.root).ok());
+    if let (Some(inside), Some(project)) = (inside, project) {
+        if project.folder.starts_with(inside) {
+            return Err(refuse(&"the command starts there, and could not write anything"));
+        }
+        return Ok(Data { named, from: Source::Folder(from), at: inside.to_owned() });
+    }
+    let at = PathBuf::from(place.file_name().unwrap_or_default());
+    if is_in(project, &at) {
+        let name = printable(&at.to_string_lossy());
+        let refused = refuse(&format!("the project has a `{name}` of its own"));
+        return Err(refused.hint(format!("link to it in the project: ln -s {named} NAME")));
+    }
+    Ok(Data { named, from: Source::Folder(from), at })
+}
+
+fn is_in(project: Option<&Project>, at: &Path) -> bool {
+    project.is_some_and(|project| project.root.join(at).symlink_metadata().is_ok())
+}
+
+/// What was sent.
+type SentFolder = (FileHash, Arc<Manifest>, Vec<u32>, Vec<LeftOut>);
+
+impl Upload<'_> {
+    /// Sends the project of a new job, and what it reads. Returns what was sent of the project.
+    pub(in crate::client) async fn send_all(
+        self,
+        project: Option<&Project>,
+        data: &[Data],
+        submit: &mut Submit,
+    ) -> Result<Sent, Error> {
+        let sent = match project {
+            Some(project) => self.send(project).await?,
+            None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
+        };
+        submit.files.clone_from(&sent.files);
+        submit.data = self.send_data(data).await?;
+        Ok(sent)
+    }
+
+    /// Sends what the job reads, and tells the user where it finds that.
+    async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Error> {
+        let mut submitted = Vec::new();
+        for one @ Data { named, from, at } in data {
+            let path = BASE64.encode(at.as_os_str().as_bytes());
+            let from = match from {
+                Source::Folder(from) => from,
+                Source::Address(address) => {
+                    if !self.quiet {
+                        let at = at.join(name_at(address).unwrap_or_default());
+                        let at = printable(&at.to_string_lossy());
+                        self.progress.message(&format!("{named} is {at} in the job"));
+                    }
+                    submitted.push(one.describe()?);
+                    continue;
+                }
+            };
+            let (hash, manifest, sent, left_out) =
+                self.send_folder(from, || scan_data(from)).await?;
+            let Some(receipt) =
+                receipt(&manifest, &sent, &left_out, |_| true).filter(|_| manifest.bytes() > 0)
+            else {
+                return Err(Error::usage(format!("--data {named}: there are no files in it")));
+            };
+            if !self.quiet {
+                let at = printable(&at.to_string_lossy());
+                let told = match named.trim_end_matches('/') == at {
+                    true => format!("{at}/: {receipt}"),
+                    false if at == IMAGE_FOLDER => format!("{named}: {receipt}"),
+                    false => format!("{named} is {at}/ in the job: {receipt}"),
+                };
+                self.progress.message(&told);
+            }
+            let (manifest, named) = (hash.to_string(), named.clone());
+            submitted.push(SubmitData { manifest, address: None, path, named });
+        }
+        Ok(submitted)
+    }
+
+    /// The files of a job without a project: only the places for its data. Results need such a
+    /// folder, too, to reach the next attempt.
+    async fn send_places(self, submit: &Submit) -> Result<Option<SubmitFiles>, Error> {
+        let starts_again = submit.retries.is_some() || submit.contact_limit.is_some();
+        let carries = self.earlier.is_some() && starts_again && submit.array.is_none();
+        if self.places.is_empty() && !carries {
+            return Ok(None);
+        }
+        let (hash, ..) = self.send_folder(Path::new(""), || Ok(only_places(self.places))).await?;
+        Ok(Some(SubmitFiles { manifest: hash.to_string(), folder: String::new() }))
+    }
+
+    /// Sends all that `scan` finds in a folder, however much it is: the user has named it.
+    pub(in crate::client) async fn send_folder(
+        self,
+        root: &Path,
+        scan: impl Fn() -> Result<Scan, Error>,
+    ) -> Result<SentFolder, Error> {
+        let upload = Self { max: u64::MAX, earlier: None, ..self };
+        let mut why = not_sent("");
+        for _ in 0..TRIES {
+            let found = scan()?;
+            let left_out = found.left_out.clone();
+            let (hash, manifest, end) = upload.send_files(root, found).await?;
+            match end {
+                End::Done(sent) => return Ok((hash, manifest, sent, left_out)),
+                End::Again(error) => why = error,
+                // There is no limit.
+                End::TooMuch(_) => {}
+            }
+        }
+        Err(why.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn data_appears_where_the_project_has_it_or_at_its_top() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        for folder in ["ada/project/src", "ada/project/data/a", "disk/big", "disk/src", "disk/x"] {
+            fs::create_dir_all(root.join(folder)).unwrap();
+        }
+        symlink(root.join("disk/big"), root.join("ada/project/linked")).unwrap();
+        let project = Project { root: root.join("ada/project"), folder: "src".into() };
+        let find = |path: &str| {
+            let (current, home) = (project.root.join("src"), root.join("ada"));
+            let path = path.replace("DISK", root.join("disk").to_str().unwrap());
+            find_one(Path::new(&path), &current, Some(&home), Some(&project))
+        };
+        let at = |path: &str| find(path).unwrap().at.to_str().unwrap().to_owned();
+        assert_eq!(at("../data/a/"), "data/a");
+        assert_eq!(at("DISK/big"), "big");
+        assert_eq!(at("https://example.com/set.tar.gz?key=1"), "set");
+        let linked = project.root.join("linked");
+        assert_eq!(at(linked.to_str().unwrap()), "linked");
+        let told = |path: &str| find(path).unwrap_err().error.message;
+        for (path, why) in [
+            ("DISK/src", "the project has a `src` of its own"),
+            (".", "the command starts there"),
+            ("..", "the command starts there"),
+            ("../..", "it contains private files"),
+            ("/", "it contains private files"),
+            ("missing", "No such file"),
+            ("https://example.com/src.tar", "the project has a `src` of its own"),
+            ("s3://set/x.tar", "this is not the address of a file"),
+        ] {
+            assert!(told(path).contains(why), "{path}: {}", told(path));
+        }
+        fs::write(root.join("ada/project/data/x"), "").unwrap();
+        let hints = find("../data/x").unwrap_err().error.hints;
+        assert!(hints.iter().any(|hint| hint.ends_with("--data ../data")), "{hints:?}");
+    }
+}

@@ -1,0 +1,186 @@
+//! Keeps summaries of repositories in the user's cache, so that git starts only after a change.
+//!
+//! An entry is named by all that its summary depends on. It is written under another name, and
+//! never changes afterwards.
+
+use std::fmt::Write as _;
+use std::hash::{BuildHasher as _, RandomState};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::GitError;
+use super::folders::{GitFolders, named_in, read_small};
+use super::summary::{self, Sent};
+use crate::client::project::caches;
+use crate::model::files::{Kind, Manifest};
+use crate::model::time::Duration;
+
+/// How long git may take for one summary.
+const MADE_WITHIN: Duration = Duration::from_secs(10);
+
+/// How many entries are kept, and for how long the others are: a run may still be sending them.
+const KEPT: usize = 32;
+const KEPT_FOR: Duration = Duration::from_secs(600);
+
+/// The parts of an entry: the summary, and the list of its files.
+const SUMMARY: &str = "git";
+const LISTING: &str = "files";
+
+/// A folder that a job gets as `.git`, so that git answers there as it does here. It blocks.
+///
+/// `root` is the project and `sent` has its files. `inside` is the folder of the repository in the
+/// project: empty, except for a submodule. `None` if that is no repository, or after a warning.
+pub(in crate::client) fn summary(root: &Path, inside: &Path, sent: &Manifest) -> Option<PathBuf> {
+    let cache = caches()?.join("gpuvine-git");
+    let found = summary_in(&cache, &Sent { root, inside, manifest: sent });
+    found.inspect_err(|error| error.warn("git will not work in the job")).ok().flatten()
+}
+
+pub(super) fn summary_in(cache: &Path, sent: &Sent<'_>) -> Result<Option<PathBuf>, GitError> {
+    let Some(folders) = GitFolders::of(&sent.repository()) else { return Ok(None) };
+    let entry = std::path::absolute(cache)?.join(key(&folders, sent));
+    if !is_whole(&entry) {
+        let new = entry.with_extension(unique_name());
+        let made = make(&new, &folders, sent).and_then(|()| Ok(publish(&new, &entry)?));
+        // Left over after a failure, or if another run was faster.
+        let _ = fs::remove_dir_all(&new);
+        let _ = remove_old(cache);
+        made?;
+    }
+    Ok(Some(entry.join(SUMMARY)))
+}
+
+/// Differs between processes, also on machines that share a home directory.
+fn unique_name() -> String {
+    format!("{:x}", RandomState::new().hash_one(std::process::id()))
+}
+
+fn make(new: &Path, folders: &GitFolders, sent: &Sent<'_>) -> Result<(), GitError> {
+    let named = |error| io::Error::other(format!("cannot create {}: {error}", new.display()));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(new).map_err(named)?;
+    let to = new.join(SUMMARY);
+    let write = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async {
+            let written = tokio::time::timeout(MADE_WITHIN, summary::write(&to, folders, sent));
+            written.await.unwrap_or(Err(GitError::TooSlow))
+        })
+    };
+    // The caller's thread may belong to another runtime.
+    let written = std::thread::scope(|scope| scope.spawn(write).join());
+    written.map_err(|_| io::Error::other("the thread that asks git has failed"))??;
+    Ok(fs::write(new.join(LISTING), listing(&to)?)?)
+}
+
+fn publish(new: &Path, entry: &Path) -> io::Result<()> {
+    if entry.exists() && !is_whole(entry) {
+        let _ = fs::remove_dir_all(entry);
+    }
+    fs::rename(new, entry).or_else(|error| if is_whole(entry) { Ok(()) } else { Err(error) })
+}
+
+/// A power cut or a program that cleans caches may have emptied or removed files of an entry.
+fn is_whole(entry: &Path) -> bool {
+    let listed = fs::read_to_string(entry.join(LISTING));
+    listed.is_ok_and(|listed| listing(&entry.join(SUMMARY)).is_ok_and(|found| found == listed))
+}
+
+/// The names of all that is below a folder, and the sizes of the files.
+fn listing(folder: &Path) -> io::Result<String> {
+    let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    let mut text = String::new();
+    for entry in entries {
+        let about = match entry.file_type()?.is_dir() {
+            true => listing(&entry.path())?,
+            false => entry.metadata()?.len().to_string(),
+        };
+        let _ = write!(text, "{}({about})", entry.file_name().display());
+    }
+    Ok(text)
+}
+
+fn remove_old(cache: &Path) -> io::Result<()> {
+    let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+    let entries = fs::read_dir(cache)?.flatten();
+    let mut entries: Vec<_> = entries.filter_map(|it| Some((age(&it)?, it.path()))).collect();
+    entries.sort_unstable();
+    for (_, path) in entries.iter().skip(KEPT).filter(|(age, _)| *age > KEPT_FOR) {
+        // Another run may be removing it too.
+        let _ = fs::remove_dir_all(path);
+    }
+    Ok(())
+}
+
+/// Changes with the state of the repository, with the files that are sent, and with this program.
+fn key(GitFolders { own, common }: &GitFolders, sent: &Sent<'_>) -> String {
+    let mut key = blake3::Hasher::new();
+    let mut add = |part: &[u8]| _ = key.update(&part.len().to_le_bytes()).update(part);
+    add(env!("CARGO_PKG_VERSION").as_bytes());
+    add(sent.root.as_os_str().as_bytes());
+    add(sent.inside.as_os_str().as_bytes());
+    // On a file system that counts in seconds, the stamps may miss the second of two commits.
+    let head = own.join("HEAD");
+    let branch = named_in(&head, b"ref: ").map(|branch| common.join(branch));
+    for file in [Some(head), branch].into_iter().flatten() {
+        add(&read_small(&file).unwrap_or_default());
+    }
+    let mut watched = ["index", "reftable", "config.worktree"].map(|it| own.join(it)).to_vec();
+    let shared = ["packed-refs", "reftable", "config", "shallow", "info/exclude"];
+    watched.extend(shared.map(|name| common.join(name)));
+    watched.extend(ref_folders(common));
+    for path in watched {
+        let stamp = |it: fs::Metadata| (it.ino(), it.len(), it.ctime(), it.ctime_nsec());
+        add(format!("{:?}", path.metadata().ok().map(stamp)).as_bytes());
+    }
+    for entry in &sent.manifest.entries {
+        add(&entry.path);
+        match &entry.kind {
+            Kind::File { hash, executable, .. } => {
+                add(&hash.0);
+                add(&[u8::from(*executable)]);
+            }
+            Kind::Link(to) => add(to),
+            Kind::Folder => add(&[]),
+        }
+    }
+    key.finalize().to_hex()[..32].to_owned()
+}
+
+/// The folders with refs. Git renames a ref into its place, which changes the folder's time.
+fn ref_folders(common: &Path) -> Vec<PathBuf> {
+    let mut folders =
+        ["refs/heads", "refs/tags", "refs/remotes"].map(|it| common.join(it)).to_vec();
+    let mut next = 0;
+    while let Some(folder) = folders.get(next) {
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let inner = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        folders.extend(inner.map(|entry| entry.path()));
+        next += 1;
+    }
+    folders
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_entries_are_removed_but_none_that_a_run_may_be_sending() {
+        let cache = tempfile::tempdir().unwrap();
+        let left = |count: usize, age: Duration| {
+            for index in 0..count {
+                let entry = cache.path().join(format!("{age:?}-{index}"));
+                fs::create_dir_all(entry.join(SUMMARY)).unwrap();
+                let entry = fs::File::open(entry).unwrap();
+                entry.set_modified(entry.metadata().unwrap().modified().unwrap() - age).unwrap();
+            }
+            remove_old(cache.path()).unwrap();
+            fs::read_dir(cache.path()).unwrap().count()
+        };
+        assert_eq!(left(KEPT + 5, 2 * KEPT_FOR), KEPT);
+        assert_eq!(left(KEPT + 3, KEPT_FOR / 2), KEPT + 3);
+    }
+}

@@ -1,0 +1,217 @@
+//! The index of a summary, and the trees and file contents that git needs to compare with it.
+//!
+//! The contents of unchanged files are left out, so these files are marked "assume unchanged", and
+//! git never asks for them. A file that is not sent looks as it is in `HEAD`, and is marked too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use ignore::gitignore::Gitignore;
+
+use super::{Git, Sent};
+use crate::client::project::git::{GitError, ignore_file};
+
+/// Most bytes of the earlier contents of all changed files.
+pub(super) const CONTENTS_MAX: u64 = 16 * 1024 * 1024;
+
+/// The mode of a submodule.
+const SUBMODULE: &str = "160000";
+
+const STATUS: [&str; 6] =
+    ["status", "--porcelain", "-z", "--no-renames", "-uno", "--ignore-submodules=dirty"];
+
+/// One version of a file in a tree or in the index.
+#[derive(Clone, Copy)]
+struct Version<'a> {
+    mode: &'a str,
+    object: &'a str,
+    /// Not 0 during a conflict.
+    stage: &'a str,
+}
+
+/// What git knows about one path.
+#[derive(Default)]
+struct Tracked<'a> {
+    committed: Option<Version<'a>>,
+    staged: Vec<Version<'a>>,
+    /// The two letters of `git status`. `None` if the file is unchanged.
+    status: Option<&'a [u8]>,
+}
+
+#[derive(Default)]
+pub(super) struct Index {
+    /// The input of `git update-index --index-info`.
+    entries: Vec<u8>,
+    /// Paths that each end with a zero: those to mark, and those of `git add --intent-to-add`.
+    unchanged: Vec<u8>,
+    intended: Vec<u8>,
+    /// Trees and file contents.
+    pub(super) objects: BTreeSet<String>,
+    /// Changed files whose earlier content is too large, or missing from a partial clone.
+    pub(super) without_content: BTreeSet<Vec<u8>>,
+}
+
+impl Index {
+    pub(super) async fn read(
+        git: &Git<'_>,
+        head: Option<&str>,
+        sent: &Sent<'_>,
+    ) -> Result<Self, GitError> {
+        let tree = async {
+            let Some(head) = head else { return Ok((None, Vec::new())) };
+            let top = git.text(&["rev-parse", &format!("{head}^{{tree}}")]).await?;
+            Ok((Some(top), git.ask(&["ls-tree", "-r", "-t", "-z", head], &[]).await?))
+        };
+        let staged = git.ask(&["ls-files", "--stage", "-z"], &[]);
+        let ((top, tree), staged, status) = tokio::try_join!(tree, staged, git.ask(&STATUS, &[]))?;
+        let mut index = Self { objects: top.into_iter().collect(), ..Self::default() };
+        let mut files: BTreeMap<&[u8], Tracked<'_>> = BTreeMap::new();
+        for ([mode, kind, object], path) in records(&tree) {
+            let version = Version { mode, object, stage: "0" };
+            match kind {
+                "tree" => _ = index.objects.insert(object.to_owned()),
+                _ => files.entry(path).or_default().committed = Some(version),
+            }
+        }
+        for ([mode, object, stage], path) in records(&staged) {
+            files.entry(path).or_default().staged.push(Version { mode, object, stage });
+        }
+        for (letters, path) in
+            status.split(|byte| *byte == 0).filter_map(|it| it.split_at_checked(3))
+        {
+            files.entry(path).or_default().status = letters.get(..2);
+        }
+        let mut visible = Visible { sent, rules: BTreeMap::new() };
+        let mut contents = Vec::new();
+        for (path, file) in &files {
+            let needed = index.add(path, file, &mut visible);
+            contents.extend(needed.into_iter().map(|object| (object, *path)));
+        }
+        index.add_contents(git, &contents).await?;
+        Ok(index)
+    }
+
+    /// Adds the entries of a path, and returns the contents that `git diff` needs for it.
+    fn add<'a>(
+        &mut self,
+        path: &[u8],
+        file: &Tracked<'a>,
+        visible: &mut Visible<'_>,
+    ) -> Vec<&'a str> {
+        let status = file.status.filter(|_| visible.shows_change(path));
+        if status == Some(b" A") {
+            self.intended.extend([path, b"\0"].concat());
+            return Vec::new();
+        }
+        let versions = if status.is_some() { &file.staged } else { file.committed.as_slice() };
+        for Version { mode, object, stage } in versions {
+            self.entries
+                .extend([format!("{mode} {object} {stage}\t").as_bytes(), path, b"\0"].concat());
+        }
+        let is_marked = match versions {
+            // Git needs no content to compare a submodule.
+            [Version { mode: SUBMODULE, stage: "0", .. }] if visible.is_sent(path) => false,
+            [Version { stage: "0", .. }] => status.is_none_or(|letters| letters.ends_with(b" ")),
+            _ => false,
+        };
+        if is_marked {
+            self.unchanged.extend([path, b"\0"].concat());
+        }
+        let compared = file.committed.iter().chain(&file.staged).filter(|_| status.is_some());
+        compared.filter(|version| version.mode != SUBMODULE).map(|version| version.object).collect()
+    }
+
+    /// Adds as many of these contents of these paths as fit, the smallest first.
+    async fn add_contents(&mut self, git: &Git<'_>, all: &[(&str, &[u8])]) -> Result<(), GitError> {
+        if all.is_empty() {
+            return Ok(());
+        }
+        let objects: String = all.iter().flat_map(|(object, _)| [*object, "\n"]).collect();
+        let sizes =
+            git.ask(&["cat-file", "--batch-check=%(objectsize)"], objects.as_bytes()).await?;
+        let sizes = String::from_utf8_lossy(&sizes);
+        let sizes = sizes.lines().map(|size| size.parse().unwrap_or(u64::MAX));
+        let mut room = CONTENTS_MAX;
+        for (size, (object, path)) in sizes.zip(all).collect::<BTreeSet<_>>() {
+            match room.checked_sub(size) {
+                Some(left) => {
+                    room = left;
+                    self.objects.insert((*object).to_owned());
+                }
+                None => _ = self.without_content.insert(path.to_vec()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Declares the files without content binary: `git diff` then names them, and does not fail.
+    pub(super) fn attributes(&self) -> Vec<u8> {
+        let escape = |byte: &u8| match byte.is_ascii_alphanumeric() || *byte == b'/' {
+            true => char::from(*byte).to_string(),
+            false => format!("\\\\\\{byte:03o}"),
+        };
+        let line = |path: &Vec<u8>| {
+            format!("\"/{}\" -diff\n", path.iter().map(escape).collect::<String>())
+        };
+        self.without_content.iter().map(line).collect::<String>().into()
+    }
+
+    pub(super) async fn write(&self, git: &Git<'_>) -> Result<(), GitError> {
+        git.change(&["update-index", "-z", "--index-info"], &self.entries).await?;
+        git.change(&["update-index", "-z", "--assume-unchanged", "--stdin"], &self.unchanged)
+            .await?;
+        let intend = ["add", "-fN", "--pathspec-from-file=-", "--pathspec-file-nul"];
+        git.change(&intend, &self.intended).await
+    }
+}
+
+/// Splits what `ls-tree` and `ls-files` print: three words, a tab and a path.
+fn records(printed: &[u8]) -> impl Iterator<Item = ([&str; 3], &[u8])> {
+    printed.split(|byte| *byte == 0).filter_map(|record| {
+        let (words, path) = record.split_at(record.iter().position(|byte| *byte == b'\t')?);
+        let mut words = str::from_utf8(words).ok()?.split(' ');
+        Some(([words.next()?, words.next()?, words.next()?], path.get(1..)?))
+    })
+}
+
+/// Decides what a job may learn about the paths of the repository.
+struct Visible<'a> {
+    sent: &'a Sent<'a>,
+    /// The `.gpuvineignore` of each folder that was looked at.
+    rules: BTreeMap<PathBuf, Option<Gitignore>>,
+}
+
+impl Visible<'_> {
+    fn in_project(&self, path: &[u8]) -> PathBuf {
+        self.sent.inside.join(OsStr::from_bytes(path))
+    }
+
+    fn is_sent(&self, path: &[u8]) -> bool {
+        self.sent.manifest.find(self.in_project(path).as_os_str().as_bytes()).is_some()
+    }
+
+    /// Whether a changed file is sent, or was deleted and would have been sent.
+    fn shows_change(&mut self, path: &[u8]) -> bool {
+        let in_project = self.in_project(path);
+        let found = self.sent.root.join(&in_project).symlink_metadata();
+        match found {
+            Ok(found) if !found.is_dir() => self.is_sent(path),
+            Ok(_) if !self.is_sent(path) => false,
+            _ => !(0..).zip(in_project.ancestors()).any(|(up, it)| self.is_ignored(it, up > 0)),
+        }
+    }
+
+    /// The rule that is nearest to a path decides.
+    fn is_ignored(&mut self, path: &Path, is_folder: bool) -> bool {
+        let root = self.sent.root;
+        let decision = path.ancestors().skip(1).find_map(|folder| {
+            let rules = self.rules.entry(root.join(folder));
+            let rules = rules.or_insert_with_key(|folder| ignore_file::own(folder)).as_ref()?;
+            let found = rules.matched(root.join(path), is_folder);
+            (!found.is_none()).then(|| found.is_ignore())
+        });
+        decision.unwrap_or(false)
+    }
+}

@@ -1,0 +1,160 @@
+//! Makes the manifest of a project. Reads only files that have changed since the last time.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+
+use super::scan::{Found, Scan, Stamp, What, unless_gone};
+use crate::client::Error;
+use crate::clock;
+use crate::content::{hash, hash_file, map_parallel};
+use crate::model::files::{Entry, FileHash, Kind, Manifest};
+use crate::model::time::Duration;
+
+/// Hashes are remembered only for projects with more bytes: others are read as fast.
+const REMEMBERED_MIN: u64 = 8 * 1024 * 1024;
+
+/// A file that was changed this recently may change again without getting another time. Most file
+/// systems count in ticks of some milliseconds, and some in seconds, or in two.
+const RECENT_NANOS: i128 = SECOND / 20;
+const RECENT_NANOS_COARSE: i128 = 2 * SECOND;
+const SECOND: i128 = 1_000_000_000;
+
+/// Hashes that were not written for this long are removed.
+const FORGOTTEN_AFTER: Duration = Duration::from_hours(90 * 24);
+
+/// Names one version of a file: the hash of its path and its stamp.
+type Version = [u8; 32];
+
+/// The hashes of an earlier time. In their file, each follows its version.
+type Known = HashMap<Version, FileHash>;
+
+/// The files of a project that have changed since the last time, and their sizes. Empty if the
+/// project has no more bytes than this.
+pub(in crate::client) fn unread<'a>(root: &Path, scan: &'a Scan, min: u64) -> Vec<(&'a [u8], u64)> {
+    if scan.bytes() <= min {
+        return Vec::new();
+    }
+    let (_, known) = remembered(root, scan);
+    let files = scan.found.iter().filter_map(|found| Some((found.path.as_slice(), found.stamp()?)));
+    let unread = files.filter(|(path, stamp)| !known.contains_key(&version(path, stamp)));
+    unread.map(|(path, stamp)| (path, stamp.size)).collect()
+}
+
+/// The hashes of the last time, and where they are kept.
+fn remembered(root: &Path, scan: &Scan) -> (Option<PathBuf>, Known) {
+    let cache = cache(root).filter(|_| scan.bytes() >= REMEMBERED_MIN);
+    let bytes = cache.as_ref().and_then(|cache| fs::read(cache).ok()).unwrap_or_default();
+    let (pairs, _) = bytes.as_chunks().0.as_chunks();
+    (cache, pairs.iter().map(|[version, hash]| (*version, FileHash(*hash))).collect())
+}
+
+fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Version {
+    let (size, inode) = (size.to_le_bytes(), inode.to_le_bytes());
+    hash(&[&size, &inode, &modified.to_le_bytes()[..], &changed.to_le_bytes(), path].concat()).0
+}
+
+/// Whether the next change of a file is certain to give it another stamp.
+fn is_settled(stamp: &Stamp, now: i128) -> bool {
+    let is_coarse = stamp.changed % SECOND == 0 || stamp.modified % SECOND == 0;
+    // A write sets the time when it begins. This allows for 50 MB in a second.
+    let recent =
+        if is_coarse { RECENT_NANOS_COARSE } else { RECENT_NANOS + 20 * i128::from(stamp.size) };
+    stamp.changed.max(stamp.modified) + recent.min(RECENT_NANOS_COARSE) < now
+}
+
+/// The manifest of a project. `root` is its folder.
+pub(in crate::client) fn hashed(root: &Path, scan: Scan) -> Result<Manifest, Error> {
+    let (cache, known) = remembered(root, &scan);
+    let contents = map_parallel(&scan.found, |(), _, found| content(root, found, &known))?;
+    let (mut fresh, mut is_new) = (Vec::new(), false);
+    let mut manifest = Manifest::default();
+    for (Found { path, what, modified }, content) in scan.found.into_iter().zip(contents) {
+        let kind = match what {
+            What::Folder => Kind::Folder,
+            What::Link(to) => Kind::Link(to.into()),
+            What::File { executable, private, .. } => {
+                let Some(Content { hash, size, version, was_read }) = content else { continue };
+                fresh.extend(version.map(|version| [version, hash.0]));
+                is_new |= was_read && version.is_some();
+                Kind::File { hash, size, executable, private }
+            }
+        };
+        manifest.entries.push(Entry { path: path.into(), kind, modified });
+    }
+    if let Some(cache) = cache.filter(|_| is_new) {
+        // Only the next time takes longer if this fails.
+        let _ = remember(&cache, fresh.as_flattened().as_flattened());
+    }
+    Ok(manifest)
+}
+
+/// What is in a file.
+struct Content {
+    hash: FileHash,
+    size: u64,
+    /// Set if the hash may be remembered.
+    version: Option<Version>,
+    was_read: bool,
+}
+
+/// `None` if this is no file, or not there any more.
+fn content(root: &Path, found: &Found, known: &Known) -> Result<Option<Content>, Error> {
+    let Some(stamp) = found.stamp() else { return Ok(None) };
+    let version = version(&found.path, stamp);
+    if let Some(&hash) = known.get(&version) {
+        return Ok(Some(Content {
+            hash,
+            size: stamp.size,
+            version: Some(version),
+            was_read: false,
+        }));
+    }
+    let version = is_settled(stamp, i128::from(clock::wall().0) * 1_000_000).then_some(version);
+    let path = root.join(std::ffi::OsStr::from_bytes(&found.path));
+    let read = unless_gone(&path, File::open(&path).and_then(hash_file))?;
+    Ok(read.map(|(hash, size)| Content { hash, size, version, was_read: true }))
+}
+
+/// The folder for what can be created again.
+pub(in crate::client) fn caches() -> Option<PathBuf> {
+    let folder = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))
+}
+
+/// Where the hashes of a project are remembered.
+fn cache(root: &Path) -> Option<PathBuf> {
+    let name = hash(&root.as_os_str().to_owned().into_vec()).to_string();
+    Some(caches()?.join("gpuvine").join(&name[..16]))
+}
+
+fn remember(cache: &Path, known: &[u8]) -> io::Result<()> {
+    let Some(folder) = cache.parent() else { return Ok(()) };
+    fs::create_dir_all(folder)?;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        // Projects that nobody uses any more.
+        if entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > FORGOTTEN_AFTER) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    let new = cache.with_extension(std::process::id().to_string());
+    fs::write(&new, known)?;
+    fs::rename(new, cache)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hash_is_remembered_only_when_the_clock_of_its_file_has_moved_on() {
+        let at = |time| Stamp { size: 1, inode: 1, modified: time, changed: time };
+        assert!(!is_settled(&at(SECOND + 1), SECOND + SECOND / 100));
+        assert!(is_settled(&at(SECOND + 1), 2 * SECOND));
+        assert!(!is_settled(&at(SECOND), 2 * SECOND));
+        assert!(is_settled(&at(SECOND), 4 * SECOND));
+    }
+}

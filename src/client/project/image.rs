@@ -1,0 +1,145 @@
+//! Images that only this machine has: `gpuvine run --image` sends them with the job.
+//!
+//! They are exported in parts (as an OCI layout), so that only the changed ones are sent again.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
+
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
+
+use super::caches;
+use super::data::Data;
+use crate::client::Error;
+use crate::client::job::JobOptions;
+use crate::client::progress::Notice;
+use crate::clock;
+use crate::model::task::IMAGE_FOLDER;
+use crate::model::text::printable;
+use crate::model::time::Duration;
+
+/// Begins the names of images that are sent even if a registry seems to have them. Some versions of
+/// Docker say that of all.
+const LOCAL: &str = "local:";
+
+/// Exported images that were not used for this long are removed.
+const KEPT_FOR: Duration = Duration::from_hours(7 * 24);
+
+/// Engines that may have the image, and how each exports one ($1) to a folder ($2).
+const ENGINES: [(&str, &str); 2] = [
+    ("podman", r#"exec podman save --quiet --format oci-dir --output "$2" -- "$1""#),
+    (
+        "docker",
+        r#"mkdir "$2" && { docker save -- "$1" || touch "$2/failed"; } | tar -x -C "$2" &&
+           [ ! -e "$2/failed" ]"#,
+    ),
+];
+
+/// The image of a job as data, if only this machine has it.
+pub(in crate::client) async fn find(
+    args: &JobOptions,
+    mut notice: Notice<'_>,
+) -> Result<Option<Data>, Error> {
+    if args.chdir.is_some() && args.image.as_ref().is_some_and(|name| name.starts_with(LOCAL)) {
+        let told = Error::usage("with --chdir nothing is sent, so the node cannot get your image");
+        return Err(told.hint("leave out --chdir, or push the image to a registry"));
+    }
+    let image = args.image.clone().filter(|name| !name.starts_with('-') && args.chdir.is_none());
+    let Some(name) = image else { return Ok(None) };
+    let named = format!("image {}", printable(&name));
+    let export = tokio::task::spawn_blocking(move || export(&name));
+    let what = || format!("exporting the {named}");
+    let exported = notice.during(what, export).await;
+    let exported = exported.map_err(io::Error::other)??;
+    Ok(exported.map(|folder| Data::new(named, folder, IMAGE_FOLDER.into())))
+}
+
+/// The folder with an image that only this machine has.
+fn export(named: &str) -> Result<Option<PathBuf>, Error> {
+    let name = named.strip_prefix(LOCAL).unwrap_or(named);
+    let Some((id, script)) = ENGINES.iter().find_map(|(engine, script)| {
+        let mut inspect = Command::new(engine);
+        let format = "{{.Id}} {{range .RepoDigests}}{{.}} {{end}}";
+        inspect.args(["image", "inspect", "--format", format, name]).stderr(Stdio::null());
+        let found = inspect.output().ok().filter(|found| found.status.success())?;
+        Some((own_id(&String::from_utf8_lossy(&found.stdout), name != named)?, script))
+    }) else {
+        let told = format!("--image {}: neither podman nor Docker has it here", printable(named));
+        return if name == named { Ok(None) } else { Err(Error::usage(told)) };
+    };
+    let cannot = |why: &dyn std::fmt::Display| {
+        let told = format!("cannot export the image {}: {why}", printable(name));
+        let hint = "save it to a file of your project: --image docker-archive:FILE";
+        Error::usage(told).hint(hint)
+    };
+    let caches = caches().ok_or_else(|| cannot(&"HOME is not set"))?.join("gpuvine-images");
+    let (folder, new) = (caches.join(&id), caches.join(format!("{id}.{}", std::process::id())));
+    // Other users must not read them.
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&caches);
+    made.and_then(|()| clean(&caches)).map_err(|error| cannot(&error))?;
+    if !folder.exists() {
+        let mut export = Command::new("sh");
+        let output = export.args(["-c", script, "sh", name]).arg(&new).output()?;
+        if !output.status.success() || !new.join("index.json").exists() {
+            let said = String::from_utf8_lossy(&output.stderr);
+            let _ = fs::remove_dir_all(new);
+            return Err(cannot(&said.lines().last().unwrap_or("Docker 25 or later can do that")));
+        }
+        // Another command may have exported it meanwhile.
+        let _ = fs::rename(&new, &folder).or_else(|_| fs::remove_dir_all(&new));
+    }
+    File::open(&folder)?.set_modified(UNIX_EPOCH + Duration::from_millis(clock::wall().0))?;
+    Ok(Some(folder))
+}
+
+/// The id of an image that is in no registry, as far as this machine knows. `found` is its id, and
+/// where it was pulled from or pushed to.
+fn own_id(found: &str, is_own: bool) -> Option<String> {
+    let mut words = found.split_whitespace();
+    let id = words.next()?.trim_start_matches("sha256:");
+    let is_own = is_own || words.all(|digest| digest.starts_with("localhost/"));
+    (is_own && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| id.to_owned())
+}
+
+/// Removes what is old, and what a command has not completed.
+fn clean(caches: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(caches)? {
+        let path = entry?.path();
+        let pid = path.extension().and_then(|pid| Pid::from_raw(pid.to_str()?.parse().ok()?));
+        let is_given_up = pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
+        let used = path.metadata().and_then(|found| found.modified()).map(|used| used.elapsed());
+        if is_given_up || matches!(used, Ok(Ok(age)) if age > KEPT_FOR) {
+            fs::remove_dir_all(path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exports_that_were_given_up_are_removed() {
+        let caches = tempfile::tempdir().unwrap();
+        let mut ended = Command::new("true").spawn().unwrap();
+        ended.wait().unwrap();
+        let names =
+            ["ab12".into(), format!("cd.{}", std::process::id()), format!("ef.{}", ended.id())];
+        names.iter().for_each(|name| fs::create_dir(caches.path().join(name)).unwrap());
+        clean(caches.path()).unwrap();
+        assert_eq!(names.map(|name| caches.path().join(name).exists()), [true, true, false]);
+    }
+
+    #[test]
+    fn images_of_registries_are_not_sent() {
+        let own = |found| own_id(found, false).is_some();
+        assert!(own("sha256:ab12 \n") && own("ab12 localhost/mine@sha256:0 "));
+        assert!(!own("ab12 docker.io/library/ubuntu@sha256:0 ") && !own("ab12 ubuntu@sha256:0"));
+        assert!(!own("") && !own("../x ") && own_id("ab12 ubuntu@sha256:0", true).is_some());
+    }
+}

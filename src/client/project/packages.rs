@@ -1,0 +1,276 @@
+//! Chooses the file that lists the Python packages of a job.
+
+mod installer;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use data_encoding::BASE64;
+
+use super::Project;
+use crate::client::Error;
+use crate::client::progress::Progress;
+use crate::model::files::Manifest;
+use crate::model::folder::resolve;
+use crate::model::text::printable;
+
+/// Files that list packages. The first one that is there counts.
+const LISTS: [&str; 8] = [
+    "uv.lock",
+    "requirements.txt",
+    "poetry.lock",
+    "pixi.toml",
+    "pixi.lock",
+    "environment.yml",
+    "environment.yaml",
+    PYPROJECT,
+];
+
+const PYPROJECT: &str = "pyproject.toml";
+
+/// What commands contain that run Python.
+const SIGNS: [&str; 2] = ["python", ".py"];
+
+/// Programs of Python packages, and those that manage them.
+const PROGRAMS: [&str; 11] = [
+    "accelerate",
+    "dask",
+    "deepspeed",
+    "jupyter",
+    "pip",
+    "pip3",
+    "pixi",
+    "pytest",
+    "ray",
+    "torchrun",
+    "uv",
+];
+
+/// The value of the option for the node's own Python.
+const NONE: &str = "none";
+
+/// The first line of inline metadata (PEP 723).
+const METADATA: &str = "# /// script";
+
+/// Most bytes of a file that are read to find out whether it is a list.
+const READ_MAX: u64 = 1024 * 1024;
+
+/// The file for a job with a project, relative to the folder in which the command starts. Only
+/// files that are sent count.
+pub(in crate::client) fn of_project(
+    option: Option<&Path>,
+    project: &Project,
+    sent: &Manifest,
+    command: &[OsString],
+) -> Result<Option<PathBuf>, Error> {
+    let is_sent = |path: &Path| {
+        let path = resolve(project.folder.as_os_str().as_bytes(), path.as_os_str().as_bytes());
+        path.is_some_and(|path| sent.entries.iter().any(|entry| entry.path == path))
+    };
+    if let Some(path) = option {
+        if path == Path::new(NONE) {
+            return Ok(None);
+        }
+        if !is_sent(path) {
+            let path = printable(&path.to_string_lossy());
+            let told = Error::usage(format!("--deps {path}: not one of the files that are sent"));
+            return Err(told.hint("name a file of your project, or `--deps none`"));
+        }
+        return Ok(Some(path.to_owned()));
+    }
+    let start = project.root.join(&project.folder);
+    let script = command
+        .iter()
+        .map(Path::new)
+        .find(|word| word.extension().is_some_and(|extension| extension == "py") && is_sent(word));
+    if let Some(script) = script.filter(|script| has_metadata(&start.join(script))) {
+        return Ok(Some(script.to_owned()));
+    }
+    let mut scripts = command.iter().map(Path::new).enumerate();
+    let has_script = scripts.any(|(index, word)| {
+        (index == 0 || word.extension().is_some_and(|it| it == "sh")) && is_sent(word)
+    });
+    // From the folder of the command up to that of the project.
+    let up = |levels| (0..levels).map(|_| "..").collect::<PathBuf>();
+    let folders = (0..=project.folder.components().count()).map(up);
+    let projects = folders.clone().map(|folder| folder.join(PYPROJECT)).filter(|it| is_sent(it));
+    let projects = projects.map(|file| start.join(file));
+    let lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
+    let sent_lists = lists.clone().filter(|list| is_sent(list)).map(|list| start.join(list));
+    if !is_python(command)
+        && !has_script
+        && !is_own_program(command, projects)
+        && !is_listed(command, sent_lists)
+    {
+        return Ok(None);
+    }
+    let mut lists = lists.filter(|list| is_sent(list) && is_list(&start.join(list)));
+    let Some(nearest) = lists.next() else { return Ok(None) };
+    // A member of a uv workspace has its versions in the lock file of the workspace.
+    let has_member = |lock: &PathBuf| {
+        let folder = |list: &Path| start.join(list).parent()?.canonicalize().ok();
+        let member = || Some(folder(&nearest)?.strip_prefix(folder(lock)?).ok()?.to_owned());
+        let source = member().map(|member| format!(" = \"{}\" }}", member.display()));
+        let is_named = |source: String| {
+            std::fs::read_to_string(start.join(lock)).is_ok_and(|text| text.contains(&source))
+        };
+        nearest.ends_with(PYPROJECT) && lock.ends_with("uv.lock") && source.is_some_and(is_named)
+    };
+    Ok(Some(lists.find(has_member).unwrap_or(nearest)))
+}
+
+/// Whether a file with the name of a list is one: `pyproject.toml` may only configure tools, and
+/// other programs also have an `environment.yml`.
+fn is_list(file: &Path) -> bool {
+    let has_line = |starts: &[&str]| {
+        read(file).lines().any(|line| starts.iter().any(|it| line.trim_start().starts_with(it)))
+    };
+    if file.extension().is_some_and(|extension| extension == "yml" || extension == "yaml") {
+        return has_line(&["dependencies:"]);
+    }
+    if !file.ends_with(PYPROJECT) {
+        return true;
+    }
+    // If it is no valid TOML, the node says what is wrong with it.
+    let Ok(tables) = read(file).parse::<toml::Table>() else {
+        return has_line(&["[project]", "[tool.poetry"]);
+    };
+    let has_setup = ["setup.py", "setup.cfg"].iter().any(|it| file.with_file_name(it).exists());
+    tables.contains_key("project")
+        || tables.get("tool").is_some_and(|tools| tools.get("poetry").is_some())
+        || (tables.contains_key("build-system") && has_setup)
+}
+
+/// Whether the command is a program that one of these `pyproject.toml` files installs.
+fn is_own_program(command: &[OsString], files: impl Iterator<Item = PathBuf>) -> bool {
+    let Some(name) = command.first().and_then(|name| name.to_str()) else { return false };
+    let has_it = |tables: toml::Table| {
+        let poetry = tables.get("tool").and_then(|tools| tools.get("poetry"));
+        let mut about = tables.get("project").into_iter().chain(poetry);
+        about.any(|about| about.get("scripts").is_some_and(|all| all.get(name).is_some()))
+    };
+    let texts = files.map(|file| read(&file));
+    texts.filter(|text| text.contains("scripts")).filter_map(|text| text.parse().ok()).any(has_it)
+}
+
+/// The file for a job without a project, on the node.
+pub(in crate::client) fn on_node(
+    option: Option<&Path>,
+    has_folder: bool,
+) -> Result<Option<PathBuf>, Error> {
+    let chosen = option.filter(|path| *path != Path::new(NONE));
+    if let (Some(path), false) = (chosen, has_folder) {
+        let path = printable(&path.to_string_lossy());
+        let told = format!("--deps {path}: the file is not sent, because no project is");
+        return Err(Error::usage(told).hint("run this in the directory of your project"));
+    }
+    Ok(chosen.map(Path::to_owned))
+}
+
+/// Tells the user which file was chosen, and encodes its path.
+pub(in crate::client) fn announce(list: &Path, progress: &dyn Progress, quiet: bool) -> String {
+    if !quiet {
+        let list = list.display();
+        progress.message(&format!("Python packages: {list}; without them: --deps none"));
+    }
+    BASE64.encode(list.as_os_str().as_bytes())
+}
+
+/// Whether a command has the name of a package in one of these lists, as `snakemake` has. Programs
+/// of the system do not count: `true` is a word in many lists.
+fn is_listed(command: &[OsString], mut lists: impl Iterator<Item = PathBuf>) -> bool {
+    let Some(program) = command.first().and_then(|program| program.to_str()) else { return false };
+    let is_end = |c: char| !c.is_alphanumeric() && c != '-' && c != '_';
+    !["/bin", "/usr/bin"].iter().any(|folder| Path::new(folder).join(program).exists())
+        && lists.any(|list| read(&list).to_lowercase().split(is_end).any(|word| word == program))
+}
+
+/// Whether a command seems to run Python, also in a line for a shell.
+fn is_python(command: &[OsString]) -> bool {
+    let is_sign = |word: &OsString| {
+        let word = word.to_string_lossy();
+        SIGNS.iter().any(|sign| word.contains(sign))
+            || word.split(|c: char| !c.is_alphanumeric()).any(|word| PROGRAMS.contains(&word))
+    };
+    command.iter().any(is_sign)
+}
+
+fn has_metadata(script: &Path) -> bool {
+    read(script).lines().any(|line| line.trim_ascii_end() == METADATA)
+}
+
+/// The start of a file without a byte order mark. Empty if it cannot be read.
+pub(in crate::client) fn read(path: &Path) -> String {
+    let mut text = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(READ_MAX).read_to_end(&mut text));
+    // PowerShell writes UTF-16. Its ASCII is enough to recognize a list.
+    text.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+    String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::model::files::{Entry, FileHash, Kind};
+
+    #[test]
+    fn the_nearest_list_of_packages_that_is_sent_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let kind =
+            Kind::File { hash: FileHash([0; 32]), size: 0, executable: false, private: false };
+        let sent = |paths: &[&str]| {
+            let entry = |path: &&str| Entry::new(*path, kind.clone());
+            Manifest::from(paths.iter().map(entry).collect::<Vec<_>>())
+        };
+        let find = |option: Option<&str>, folder: &str, paths: &[&str], command: &[&str]| {
+            let project = Project { root: root.path().into(), folder: folder.into() };
+            let command: Vec<OsString> = command.iter().map(OsString::from).collect();
+            let found = of_project(option.map(Path::new), &project, &sent(paths), &command);
+            found.map(|found| found.map(|path| path.to_str().unwrap().to_owned()))
+        };
+        let found = |path: &str| Some(path.to_owned());
+        let all = ["requirements.txt", "uv.lock", "a/b/x.py", "a/b/y.py", "a/requirements.txt"];
+        let python = ["python3", "-u", "./x.py"];
+        fs::create_dir_all(root.path().join("a/b")).unwrap();
+        fs::write(root.path().join("a/b/x.py"), "import y\n").unwrap();
+        fs::write(root.path().join("a/b/y.py"), "#!/x\r\n# /// script\r\n# ///\n").unwrap();
+        assert_eq!(find(None, "a/b", &all, &python).unwrap(), found("../requirements.txt"));
+        assert_eq!(find(None, "", &all, &python).unwrap(), found("uv.lock"));
+        assert_eq!(find(None, "", &all, &["nvidia-smi"]).unwrap(), None);
+        assert_eq!(find(None, "", &all, &["sh", "-c", "torchrun x"]).unwrap(), found("uv.lock"));
+        assert_eq!(find(None, "", &all, &["sh", "-c", "exec ray x"]).unwrap(), found("uv.lock"));
+        assert_eq!(find(None, "", &all, &["./array"]).unwrap(), None);
+        fs::write(root.path().join("requirements.txt"), "Snakemake==9 # true\n").unwrap();
+        assert_eq!(find(None, "", &all[..1], &["snakemake"]).unwrap(), found("requirements.txt"));
+        assert_eq!(find(None, "", &all[..1], &["true"]).unwrap(), None);
+        assert_eq!(find(None, "", &["data/uv.lock"], &python).unwrap(), None);
+        assert_eq!(find(None, "a", &all, &["python3", "b/y.py"]).unwrap(), found("b/y.py"));
+        assert_eq!(find(Some("none"), "", &all, &python).unwrap(), None);
+        assert_eq!(
+            find(Some("../../uv.lock"), "a/b", &all, &python).unwrap(),
+            found("../../uv.lock")
+        );
+        let write = |path: &str, text: &str| fs::write(root.path().join(path), text).unwrap();
+        let nested = ["a/pyproject.toml", "a/environment.yml", "uv.lock", "a/x.sh"];
+        write("a/pyproject.toml", "[tool.ruff]\n[build-system]\n");
+        write("a/environment.yml", "gravity: 9.81\n");
+        assert_eq!(find(None, "a", &nested, &["bash", "x.sh"]).unwrap(), found("../uv.lock"));
+        write("a/pyproject.toml", "\u{feff}[project]\r\nscripts = { train = 'a:b' }\r\n");
+        assert_eq!(find(None, "a", &nested, &["train"]).unwrap(), found("pyproject.toml"));
+        assert_eq!(find(None, "a", &nested, &["true"]).unwrap(), None);
+        write("uv.lock", "source = { editable = \"a\" }\n");
+        assert_eq!(find(None, "a", &nested, &python).unwrap(), found("../uv.lock"));
+        let wide = "\u{feff}dependencies:\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        fs::write(root.path().join("a/environment.yml"), wide.collect::<Vec<_>>()).unwrap();
+        assert_eq!(find(None, "a", &nested, &python).unwrap(), found("environment.yml"));
+        for outside in ["other.txt", "../uv.lock", "/uv.lock"] {
+            let told = find(Some(outside), "", &all, &python).unwrap_err().error.message;
+            assert_eq!(told, format!("--deps {outside}: not one of the files that are sent"));
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides which files of a project are left out: those that git ignores, and those that
+//! `.gpuvineignore` names. With `!`, that file brings others back.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use ignore::Match;
+use ignore::gitignore::{Gitignore, gitconfig_excludes_path};
+
+use crate::client::project::git::{GitError, GitFolders, git, ignore_file};
+use crate::content::UNFINISHED;
+
+/// The names of the files with rules.
+pub(super) const OWN: &str = ignore_file::OWN;
+pub(super) const GIT: &str = ".gitignore";
+
+/// The rules that apply in one folder.
+#[derive(Debug)]
+pub(super) struct Rules {
+    own: Option<Gitignore>,
+    git: Option<Gitignore>,
+    /// Git ignores the whole folder, so that its files are sent only if they are tracked.
+    only_tracked: bool,
+    tracked: Rc<Tracked>,
+    above: Option<Rc<Self>>,
+}
+
+/// What happens to a file or folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Send,
+    /// A rule of git matches it, but git tracks this file, or files in this folder.
+    SendTracked,
+    /// Leave it out, for this reason.
+    LeaveOut(&'static str),
+}
+
+/// The files that git tracks. Git does not ignore them, whatever the rules say.
+#[derive(Debug)]
+struct Tracked {
+    root: PathBuf,
+    /// Relative to `root`. Git is asked only if a rule leaves something out.
+    paths: OnceCell<BTreeSet<Vec<u8>>>,
+}
+
+impl Rules {
+    /// The rules of git that are in no folder of the project.
+    pub(super) fn of_git(root: &Path) -> Rc<Self> {
+        let global = gitconfig_excludes_path().and_then(|file| ignore_file::of_git(root, &file));
+        let tracked = Rc::new(Tracked { root: root.to_owned(), paths: OnceCell::new() });
+        let rules = |git, above| {
+            let tracked = Rc::clone(&tracked);
+            Rc::new(Self { own: None, git, only_tracked: false, tracked, above })
+        };
+        let exclude = GitFolders::of(root).and_then(|it| ignore_file::of_git(root, &it.exclude()));
+        rules(exclude, Some(rules(global, None)))
+    }
+
+    /// The rules for data in this folder. Those of git do not matter.
+    pub(super) fn of_data(root: &Path) -> Rc<Self> {
+        let tracked = Rc::new(Tracked { root: root.to_owned(), paths: OnceCell::new() });
+        Rc::new(Self { own: None, git: None, only_tracked: false, tracked, above: None })
+    }
+
+    /// Adds the rules in a folder.
+    pub(super) fn in_folder(
+        above: &Rc<Self>,
+        folder: &Path,
+        has_own: bool,
+        has_git: bool,
+    ) -> Rc<Self> {
+        if !has_own && !has_git {
+            return Rc::clone(above);
+        }
+        let own = has_own.then(|| ignore_file::own(folder)).flatten();
+        let git = has_git.then(|| ignore_file::of_git(folder, &folder.join(GIT))).flatten();
+        above.below(own, git, above.only_tracked)
+    }
+
+    /// The rules in a folder of which only tracked files are sent.
+    pub(super) fn only_tracked(self: &Rc<Self>) -> Rc<Self> {
+        self.below(None, None, true)
+    }
+
+    fn below(
+        self: &Rc<Self>,
+        own: Option<Gitignore>,
+        git: Option<Gitignore>,
+        only_tracked: bool,
+    ) -> Rc<Self> {
+        let (tracked, above) = (Rc::clone(&self.tracked), Some(Rc::clone(self)));
+        Rc::new(Self { own, git, only_tracked, tracked, above })
+    }
+
+    /// Whether a file or folder is sent.
+    pub(super) fn decide(&self, path: &Path, is_folder: bool) -> Decision {
+        let decide = |rules: fn(&Self) -> Option<&Gitignore>| {
+            let all = std::iter::successors(Some(self), |rules| rules.above.as_deref());
+            let mut matches = all.filter_map(rules).map(|rules| rules.matched(path, is_folder));
+            match matches.find(|found| !found.is_none()) {
+                Some(Match::Ignore(_)) => Some(true),
+                Some(_) => Some(false),
+                None => None,
+            }
+        };
+        match decide(|rules| rules.own.as_ref()) {
+            Some(true) => return Decision::LeaveOut(OWN),
+            Some(false) => return Decision::Send,
+            None => {}
+        }
+        match path.file_name().and_then(|name| name.to_str()) {
+            Some(".git" | "__pycache__") => return Decision::LeaveOut(""),
+            Some(name) if name.as_bytes().starts_with(UNFINISHED) => return Decision::LeaveOut(""),
+            _ if is_folder && is_environment(path) => {
+                return Decision::LeaveOut("virtual environment");
+            }
+            _ if is_folder && is_state(path) => {
+                return Decision::LeaveOut("state folder of gpuvine");
+            }
+            _ => {}
+        }
+        if !self.only_tracked && decide(|rules| rules.git.as_ref()) != Some(true) {
+            Decision::Send
+        } else if self.tracked.has(path) {
+            Decision::SendTracked
+        } else {
+            Decision::LeaveOut(GIT)
+        }
+    }
+}
+
+impl Tracked {
+    /// Whether git tracks this file, or files in this folder.
+    fn has(&self, path: &Path) -> bool {
+        let Ok(path) = path.strip_prefix(&self.root) else { return false };
+        let paths = self.paths.get_or_init(|| self.ask_git().unwrap_or_default());
+        let (path, folder) = (path.as_os_str().as_bytes(), [path.as_os_str().as_bytes(), b"/"]);
+        let folder = folder.concat();
+        let first = paths.range(folder.clone()..).next();
+        paths.contains(path) || first.is_some_and(|first| first.starts_with(&folder))
+    }
+
+    /// `None` if there is no git repository, or if git cannot read it.
+    fn ask_git(&self) -> Option<BTreeSet<Vec<u8>>> {
+        let list = ["ls-files", "-z", "--cached", "--recurse-submodules"];
+        let error = match git(&self.root).args(list).output() {
+            Ok(listed) if listed.status.success() => {
+                let paths = listed.stdout.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+                return Some(paths.map(<[u8]>::to_vec).collect());
+            }
+            Ok(listed) => GitError::failed(listed.status, &listed.stderr),
+            Err(_) if GitFolders::of(&self.root).is_none() => return None,
+            Err(error) => GitError::Start(error),
+        };
+        error.warn("tracked files that match .gitignore are not sent");
+        None
+    }
+}
+
+/// Whether a folder is a Python environment: it works only on the machine where it was created.
+fn is_environment(folder: &Path) -> bool {
+    folder.join("pyvenv.cfg").exists() || folder.join("conda-meta").exists()
+}
+
+/// Whether a folder has the secret keys of a node.
+fn is_state(folder: &Path) -> bool {
+    folder.join("identity.key").exists() && folder.join("mesh").exists()
+}

@@ -1,0 +1,435 @@
+//! Lists the files of a project, and what is left out.
+
+mod accents;
+mod earlier;
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry, FileType, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+pub(in crate::client) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
+use super::rules::{Decision, GIT, OWN, Rules};
+use crate::client::Error;
+use crate::content::map_parallel;
+use crate::model::files::{ENTRIES_MAX, join, portable_link, split};
+use crate::model::folder::resolve;
+
+/// Files and folders that are looked at to find out how large those that are left out are.
+const MEASURED_MAX: usize = 20_000;
+
+/// The files of so many folders are looked at together. Each of these folders stays open until
+/// then.
+const OPEN_MAX: usize = 64;
+
+/// How the reason begins for which a link is left out.
+pub(in crate::client) const LINK_TO: &str = "link to ";
+
+/// Folders with keys. A link in a data set that somebody else has made must not send them.
+const PRIVATE: [&str; 4] = [".aws", ".config", ".gnupg", ".ssh"];
+const SYSTEM: [&str; 3] = ["/etc", "/proc", "/sys"];
+
+/// What a project consists of.
+#[derive(Debug, Default)]
+pub(in crate::client) struct Scan {
+    /// Ordered by path, as in a manifest.
+    pub(super) found: Vec<Found>,
+    pub(in crate::client) left_out: Vec<LeftOut>,
+    /// What git ignores, and was looked at because it may be an earlier result.
+    pub(super) ignored: BTreeSet<Vec<u8>>,
+    /// The folders of a project that have a `.git` which is not sent, the topmost first.
+    pub(super) repositories: Vec<Vec<u8>>,
+    /// What has become of the earlier results.
+    pub(in crate::client) results: Chosen,
+}
+
+/// One file, folder or link.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Found {
+    /// Relative to the project.
+    pub(super) path: Vec<u8>,
+    pub(super) what: What,
+    /// In nanoseconds since 1970.
+    pub(super) modified: Option<i64>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum What {
+    File { stamp: Stamp, executable: bool, private: bool },
+    Folder,
+    Link(Vec<u8>),
+}
+
+/// A file with the same stamp has the same content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) size: u64,
+    pub(super) inode: u64,
+    /// Nanoseconds since 1970.
+    pub(super) modified: i128,
+    pub(super) changed: i128,
+}
+
+/// A file or folder that is not sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::client) struct LeftOut {
+    /// Relative to the project; ends with `/` if it is a folder.
+    pub(in crate::client) path: String,
+    pub(super) at: PathBuf,
+    /// Why, for the user; empty if nobody would miss it.
+    pub(in crate::client) why: String,
+}
+
+impl Scan {
+    /// Whether there is no file.
+    pub(in crate::client) fn is_empty(&self) -> bool {
+        !self.found.iter().any(|found| found.stamp().is_some())
+    }
+
+    /// Bytes of all files.
+    pub(super) fn bytes(&self) -> u64 {
+        self.found.iter().filter_map(|found| Some(found.stamp()?.size)).sum()
+    }
+
+    /// Adds these files, with their paths in the project, if they are still there.
+    fn add_files(&mut self, files: &[(Vec<u8>, DirEntry)]) -> Result<(), Error> {
+        let found = map_parallel(files, |(), _, (path, entry)| match entry.metadata() {
+            Ok(found) => Ok(Some(Found::new(path.clone(), &found))),
+            Err(error) => unless_gone(&entry.path(), Err(error)),
+        })?;
+        self.found.extend(found.into_iter().flatten());
+        Ok(())
+    }
+
+    /// Adds an empty folder for each of these paths, and the folders that it is in.
+    fn add_places(&mut self, data: &[&Path]) {
+        let folders =
+            data.iter().copied().flat_map(Path::ancestors).map(|path| path.as_os_str().as_bytes());
+        let folders: BTreeSet<&[u8]> = folders.filter(|path| !path.is_empty()).collect();
+        self.found.retain(|found| !folders.contains(found.path.as_slice()));
+        let places = folders.into_iter().map(<[u8]>::to_vec);
+        self.found.extend(places.map(|path| Found { path, what: What::Folder, modified: None }));
+        self.found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+    }
+}
+
+impl Found {
+    /// A file or a folder.
+    fn new(path: Vec<u8>, found: &Metadata) -> Self {
+        let stamp = Stamp::of(found);
+        let executable = found.mode() & 0o100 != 0;
+        let private = found.mode() & 0o004 == 0;
+        let what =
+            if found.is_dir() { What::Folder } else { What::File { stamp, executable, private } };
+        Self { path, what, modified: stamp.modified.try_into().ok() }
+    }
+
+    /// `None` if this is no file.
+    pub(super) fn stamp(&self) -> Option<&Stamp> {
+        match &self.what {
+            What::File { stamp, .. } => Some(stamp),
+            _ => None,
+        }
+    }
+}
+
+impl Stamp {
+    fn of(found: &Metadata) -> Self {
+        let nanos = |secs: i64, nanos: i64| i128::from(secs) * 1_000_000_000 + i128::from(nanos);
+        Self {
+            size: found.len(),
+            inode: found.ino(),
+            modified: nanos(found.mtime(), found.mtime_nsec()),
+            changed: nanos(found.ctime(), found.ctime_nsec()),
+        }
+    }
+}
+
+/// Lists the files of the project in this folder, with places for this data, and with the results
+/// of earlier jobs.
+pub(in crate::client) fn scan(
+    root: &Path,
+    data: &[&Path],
+    earlier: Option<&Earlier>,
+) -> Result<Scan, Error> {
+    let mut scan = list(root, data, earlier, true)?;
+    scan.add_places(data);
+    Ok(scan)
+}
+
+/// Lists the files in a folder with data, also those that git ignores.
+pub(in crate::client) fn scan_data(root: &Path) -> Result<Scan, Error> {
+    list(root, &[], None, false)
+}
+
+/// One file of a folder.
+pub(in crate::client) fn only_file(root: &Path, name: &str) -> Result<Scan, Error> {
+    let found = Found::new(name.into(), &root.join(name).metadata()?);
+    // The same program has the same manifest on all machines.
+    Ok(Scan { found: vec![Found { modified: None, ..found }], ..Scan::default() })
+}
+
+/// A project that has only places for this data.
+pub(in crate::client) fn only_places(data: &[&Path]) -> Scan {
+    let mut scan = Scan::default();
+    scan.add_places(data);
+    scan
+}
+
+/// A search through a project, or through a folder with data.
+struct Search<'a> {
+    root: &'a Path,
+    is_project: bool,
+    /// The places of data in the project.
+    data: Vec<PathBuf>,
+    earlier: Option<&'a Earlier>,
+    scan: Scan,
+    /// The folders that were not listed yet.
+    folders: Vec<Folder>,
+    /// The files that were not looked at yet.
+    files: Vec<(Vec<u8>, DirEntry)>,
+    /// How many files and folders were looked at only because they may be earlier results.
+    results_seen: usize,
+    /// Whether a link to a folder was followed. Behind it, `..` leads somewhere else.
+    has_followed: bool,
+}
+
+/// A folder in which files are searched.
+struct Folder {
+    at: PathBuf,
+    rules: Rc<Rules>,
+    /// Why all that is in it is left out, except for data.
+    left_out: Option<&'static str>,
+}
+
+fn list(
+    root: &Path,
+    data: &[&Path],
+    earlier: Option<&Earlier>,
+    is_project: bool,
+) -> Result<Scan, Error> {
+    let rules = if is_project { Rules::of_git(root) } else { Rules::of_data(root) };
+    let mut search = Search {
+        root,
+        is_project,
+        data: data.iter().map(|data| root.join(data)).collect(),
+        earlier,
+        scan: Scan::default(),
+        folders: vec![Folder { at: root.to_owned(), rules, left_out: None }],
+        files: Vec::new(),
+        results_seen: 0,
+        has_followed: false,
+    };
+    let mut listed = 0;
+    while let Some(folder) = search.folders.pop() {
+        search.list(folder)?;
+        listed += 1;
+        if listed % OPEN_MAX == 0 {
+            search.scan.add_files(&std::mem::take(&mut search.files))?;
+        }
+        if search.scan.found.len() + search.files.len() > ENTRIES_MAX {
+            return Err(too_many(root, is_project));
+        }
+    }
+    let Search { mut scan, files, results_seen, .. } = search;
+    scan.add_files(&files)?;
+    scan.found.sort_unstable_by(|a, b| a.path.cmp(&b.path));
+    if let Some(earlier) = earlier {
+        earlier.choose(root, &mut scan, results_seen > RESULTS_MAX);
+    }
+    Ok(scan)
+}
+
+impl Search<'_> {
+    fn list(&mut self, mut folder: Folder) -> Result<(), Error> {
+        let entries = fs::read_dir(&folder.at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let Some(entries) = unless_gone(&folder.at, entries)? else { return Ok(()) };
+        let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
+        let has_git = self.is_project && has(GIT);
+        folder.rules = Rules::in_folder(&folder.rules, &folder.at, has(OWN), has_git);
+        let inside = folder.at.strip_prefix(self.root).unwrap_or(&folder.at);
+        for entry in entries {
+            let name = accents::composed(&folder.at, entry.file_name());
+            let path = join(inside.as_os_str().as_bytes(), name.as_bytes());
+            self.add(&folder, path, entry)?;
+        }
+        Ok(())
+    }
+
+    /// Adds what has this path in the project, or notes why it is left out.
+    fn add(&mut self, folder: &Folder, path: Vec<u8>, entry: DirEntry) -> Result<(), Error> {
+        let at = entry.path();
+        let Some(mut kind) = unless_gone(&at, entry.file_type())? else { return Ok(()) };
+        let has_data = self.data.iter().any(|data| data.starts_with(&at));
+        if has_data && (self.data.contains(&at) || !kind.is_dir()) {
+            return Ok(());
+        }
+        let mut rules = Rc::clone(&folder.rules);
+        match self.decide(folder, &path, &at, kind) {
+            None => return Ok(()),
+            Some(Decision::LeaveOut(why)) if has_data => {
+                self.folders.push(Folder { at, rules, left_out: Some(why) });
+                return Ok(());
+            }
+            Some(Decision::LeaveOut(why)) => {
+                if self.is_project && why.is_empty() && entry.file_name() == ".git" {
+                    self.scan.repositories.push(split(&path).0.to_vec());
+                }
+                self.leave_out(&path, at, kind, why.to_owned());
+                return Ok(());
+            }
+            Some(Decision::SendTracked) => rules = rules.only_tracked(),
+            Some(Decision::Send) => {}
+        }
+        if kind.is_symlink() {
+            let Some(to) = unless_gone(&at, fs::read_link(&at))? else { return Ok(()) };
+            // Results are collected only from real folders.
+            let is_out = self.is_project && self.follow(&path, &at).is_some_and(|it| it.is_dir());
+            if let Some(to) = self.portable(&path, &at, &to).filter(|_| !is_out) {
+                let modified =
+                    entry.metadata().ok().and_then(|it| Stamp::of(&it).modified.try_into().ok());
+                self.scan.found.push(Found { path, what: What::Link(to), modified });
+                return Ok(());
+            }
+            let Some(found) = self.follow(&path, &at) else {
+                self.leave_out(&path, at, kind, format!("{LINK_TO}{}", to.to_string_lossy()));
+                return Ok(());
+            };
+            kind = found.file_type();
+            if kind.is_file() {
+                self.scan.found.push(Found::new(path, &found));
+                return Ok(());
+            }
+            self.has_followed = true;
+        }
+        if kind.is_dir() {
+            let Some(found) = unless_gone(&at, at.metadata())? else { return Ok(()) };
+            let at = self.root.join(OsStr::from_bytes(&path));
+            self.scan.found.push(Found::new(path, &found));
+            self.folders.push(Folder { at, rules, left_out: None });
+        } else if kind.is_file() {
+            self.files.push((path, entry));
+        } else {
+            self.leave_out(&path, at, kind, "not a file".into());
+        }
+        Ok(())
+    }
+
+    /// What the rules say, except that earlier results are sent also if git ignores them. `None`
+    /// for one of too many results.
+    fn decide(
+        &mut self,
+        folder: &Folder,
+        path: &[u8],
+        at: &Path,
+        kind: FileType,
+    ) -> Option<Decision> {
+        let decision = match (folder.left_out, folder.rules.decide(at, kind.is_dir())) {
+            (_, own @ Decision::LeaveOut(OWN)) | (None, own) => own,
+            (Some(why), _) => Decision::LeaveOut(why),
+        };
+        let Some(earlier) = self.earlier else { return Some(decision) };
+        let is_ignored = decision == Decision::LeaveOut(GIT);
+        let is_wanted = is_ignored && earlier.wants(path, !kind.is_file());
+        if is_wanted || earlier.is_result(path) || self.scan.ignored.contains(split(path).0) {
+            self.results_seen += 1;
+            if self.results_seen > RESULTS_MAX {
+                return None;
+            }
+        }
+        if !is_wanted {
+            return Some(decision);
+        }
+        self.scan.ignored.insert(path.to_vec());
+        Some(Decision::SendTracked)
+    }
+
+    /// The target that a link gets in the job. `None` if it leads out of the folder that is sent.
+    fn portable(&self, path: &[u8], at: &Path, to: &Path) -> Option<Vec<u8>> {
+        let root = self.root.as_os_str().as_bytes();
+        let portable = portable_link(root, path, to.as_os_str().as_bytes())?;
+        let is_same = || {
+            let target = resolve(split(path).0, &portable).unwrap_or_default();
+            at.canonicalize().ok() == self.root.join(OsStr::from_bytes(&target)).canonicalize().ok()
+        };
+        (!self.has_followed || is_same()).then_some(portable)
+    }
+
+    /// What a link leads to, if that is sent in its place: in data, such as a snapshot in the cache
+    /// of Hugging Face, and where `--out` names the link.
+    fn follow(&self, path: &[u8], at: &Path) -> Option<Metadata> {
+        if self.is_project && !self.earlier?.names(path) {
+            return None;
+        }
+        let target = at.canonicalize().ok()?;
+        let is_above = at.parent()?.canonicalize().ok()?.starts_with(&target);
+        let is_private = target.iter().any(|name| PRIVATE.iter().any(|it| name == *it))
+            || SYSTEM.iter().any(|folder| target.starts_with(folder))
+            || PRIVATE.iter().any(|name| target.join(name).exists());
+        let found = target.metadata().ok().filter(|found| found.is_dir() || found.is_file());
+        found.filter(|_| !is_above && !is_private)
+    }
+
+    fn leave_out(&mut self, path: &[u8], at: PathBuf, kind: FileType, why: String) {
+        let end = if kind.is_dir() { "/" } else { "" };
+        let path = format!("{}{end}", String::from_utf8_lossy(path));
+        self.scan.left_out.push(LeftOut { path, at, why });
+    }
+}
+
+fn too_many(root: &Path, is_project: bool) -> Error {
+    let told = format!("{} has more than {ENTRIES_MAX} files", root.display());
+    Error::usage(told).hint(match is_project {
+        true => format!("leave some out with {OWN}, or send none with --no-upload"),
+        false => "pack them into fewer files, for example with tar".into(),
+    })
+}
+
+/// `None` if a file was removed after its folder was listed.
+pub(super) fn unless_gone<T>(path: &Path, read: io::Result<T>) -> Result<Option<T>, Error> {
+    match read {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(unreadable(path, &error)),
+    }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Error {
+    let told = format!("cannot read {}: {error}", path.display());
+    Error::usage(told).hint(format!("leave it out: add it to {OWN}"))
+}
+
+impl LeftOut {
+    /// Its size in bytes. `room` is how many files may still be looked at for this.
+    fn bytes(&self, room: &mut usize) -> u64 {
+        let (mut bytes, mut rest) = (0, vec![self.at.clone()]);
+        while let Some(at) = rest.pop() {
+            let Some(less) = room.checked_sub(1) else { break };
+            *room = less;
+            let Ok(found) = fs::symlink_metadata(&at) else { continue };
+            match found.is_dir() {
+                true => rest
+                    .extend(fs::read_dir(at).into_iter().flatten().flatten().map(|it| it.path())),
+                false if found.is_file() => bytes += found.len(),
+                false => {}
+            }
+        }
+        bytes
+    }
+
+    /// The sizes of those that somebody may miss, the largest first, and whether that is all.
+    pub(in crate::client) fn measure(all: &[Self]) -> (Vec<(u64, &Self)>, bool) {
+        let mut room = MEASURED_MAX;
+        let missed = all.iter().filter(|it| !it.why.is_empty());
+        let mut sizes: Vec<_> = missed.map(|it| (it.bytes(&mut room), it)).collect();
+        sizes.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.path.cmp(&b.1.path)));
+        (sizes, room > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests;

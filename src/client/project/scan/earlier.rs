@@ -1,0 +1,158 @@
+//! The results of earlier jobs. A job finds them in its `--out` paths, as it would on this machine,
+//! so that it can resume from a checkpoint.
+//!
+//! It gets all of them or none: with only a part, a program could mix two runs. What it does not
+//! get is protected from it ([`Results::unsent`](crate::api::Results::unsent)).
+
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use serde_bytes::ByteBuf;
+
+use super::{Found, LINK_TO, LeftOut, Scan, What};
+use crate::content::Selection;
+use crate::model::files::{join, split};
+
+/// Most bytes that are sent without `--upload-max`. Each run copies all of them on its node.
+const BYTES_MAX: u64 = 5_000_000_000;
+
+/// Most files and folders.
+pub(in crate::client) const RESULTS_MAX: usize = 100_000;
+
+/// Most bytes of the paths that are protected. The daemon stores them for a detached job.
+const UNSENT_BYTES_MAX: usize = 10_000;
+
+/// Which earlier results a job gets.
+#[derive(Debug)]
+pub(in crate::client) struct Earlier {
+    all: Selection,
+    /// Without the patterns that also mean the code, such as `.`.
+    specific: Selection,
+    /// Whether there is such a pattern.
+    pub(in crate::client) includes_code: bool,
+    /// `None` for `--fresh`.
+    pub(in crate::client) bytes_max: Option<u64>,
+}
+
+/// What has become of them.
+#[derive(Clone, Debug, Default)]
+pub(in crate::client) struct Chosen {
+    pub(in crate::client) files: BTreeSet<Vec<u8>>,
+    pub(in crate::client) bytes: u64,
+    /// Whether there are more than [`RESULTS_MAX`], so that not all were counted.
+    pub(in crate::client) are_too_many: bool,
+    pub(in crate::client) are_sent: bool,
+    /// What the job does not get of its `--out` paths.
+    pub(in crate::client) unsent: Vec<ByteBuf>,
+    /// Whether that was too much to list, so that it also has files that are sent.
+    pub(in crate::client) protects_sent: bool,
+}
+
+impl Earlier {
+    /// For a job with these patterns, which starts in the folder `start` of its project.
+    pub(in crate::client) fn new(
+        patterns: &[String],
+        start: &Path,
+        is_fresh: bool,
+        upload_max: Option<u64>,
+    ) -> Option<Self> {
+        let any_file = join(start.as_os_str().as_bytes(), b"any-file");
+        let is_specific = |pattern: &&String| {
+            Selection::new(std::slice::from_ref(pattern)).is_ok_and(|one| !one.has(&any_file))
+        };
+        let specific: Vec<String> = patterns.iter().filter(is_specific).cloned().collect();
+        Some(Self {
+            all: Selection::new(patterns).ok()?,
+            specific: Selection::new(&specific).ok()?,
+            includes_code: specific.len() < patterns.len(),
+            bytes_max: (!is_fresh).then_some(upload_max.unwrap_or(BYTES_MAX)),
+        })
+    }
+
+    /// Whether a path is in the `--out` paths.
+    fn has(&self, path: &[u8]) -> bool {
+        self.all.has(path)
+    }
+
+    /// Whether a path is a result, and not code, whatever git says about it.
+    pub(super) fn is_result(&self, path: &[u8]) -> bool {
+        self.specific.has(path)
+    }
+
+    pub(super) fn names(&self, path: &[u8]) -> bool {
+        self.all.names(path)
+    }
+
+    /// Whether to look at something that git ignores. `--out .` does not send `.env`.
+    pub(super) fn wants(&self, path: &[u8], may_be_folder: bool) -> bool {
+        let selection = if split(path).1.starts_with(b".") { &self.specific } else { &self.all };
+        selection.has(path) || may_be_folder && selection.reaches(path)
+    }
+
+    /// Removes the earlier results from a scan if they are not sent.
+    pub(super) fn choose(&self, root: &Path, scan: &mut Scan, are_too_many: bool) {
+        let is_earlier =
+            |path: &[u8]| scan.ignored.contains(path) || self.is_result(path) && !is_script(path);
+        let earlier = scan.found.iter().filter(|found| is_earlier(&found.path));
+        let sizes = earlier.filter_map(|found| Some((&found.path, found.stamp()?.size)));
+        let bytes = sizes.clone().map(|(_, size)| size).sum();
+        let files = sizes.map(|(path, _)| path.clone()).collect();
+        let are_sent = !are_too_many && self.bytes_max.is_some_and(|max| bytes <= max);
+        let stays = |found: &Found| match found.what {
+            _ if !is_earlier(&found.path) => true,
+            // A command may write `runs/log` without creating `runs`.
+            What::Folder if self.names(&found.path) => true,
+            _ => are_sent && self.has(&found.path),
+        };
+        let mut kept: BTreeSet<Vec<u8>> = BTreeSet::new();
+        let mut unsent: BTreeSet<Vec<u8>> = BTreeSet::new();
+        // A folder comes after what is in it.
+        for found in scan.found.iter().rev() {
+            if stays(found) || kept.contains(&found.path) {
+                kept.extend([found.path.clone(), split(&found.path).0.to_vec()]);
+            } else if self.has(&found.path) {
+                unsent.insert(found.path.clone());
+            }
+        }
+        scan.found.retain(|found| kept.contains(&found.path));
+        unsent.extend(scan.left_out.iter().filter_map(|it| self.protected(root, it)));
+        if are_too_many {
+            unsent.extend(self.all.literals().map(<[u8]>::to_vec));
+        }
+        let (unsent, protects_sent) = shorten(unsent);
+        scan.results = Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent };
+    }
+
+    /// The path of something that the rules leave out, if a result could replace it.
+    fn protected(&self, root: &Path, left_out: &LeftOut) -> Option<Vec<u8>> {
+        let path = left_out.at.strip_prefix(root).ok()?.as_os_str().as_bytes();
+        let is_meant = self.has(path) || left_out.path.ends_with('/') && self.all.reaches(path);
+        // Replacing a link loses no file, but results are written through one that is named.
+        let is_missed = !left_out.why.is_empty() && !left_out.why.starts_with(LINK_TO);
+        (is_meant && is_missed || self.names(path)).then(|| path.to_vec())
+    }
+}
+
+/// The topmost of these paths. If they are too many, the folders that they are in, which is said
+/// by the second value.
+fn shorten(mut paths: BTreeSet<Vec<u8>>) -> (Vec<ByteBuf>, bool) {
+    let mut has_folders = false;
+    loop {
+        let is_inside = |path: &[u8]| {
+            let mut ends = (0..path.len()).filter(|end| *end == 0 || path[*end] == b'/');
+            ends.any(|end| paths.contains(&path[..end]))
+        };
+        let topmost: Vec<&Vec<u8>> = paths.iter().filter(|path| !is_inside(path)).collect();
+        if topmost.iter().map(|path| path.len() + 1).sum::<usize>() <= UNSENT_BYTES_MAX {
+            return (topmost.into_iter().map(|path| path.clone().into()).collect(), has_folders);
+        }
+        paths = topmost.into_iter().map(|path| split(path).0.to_vec()).collect();
+        has_folders = true;
+    }
+}
+
+/// An experiment may have its code next to its results.
+fn is_script(path: &[u8]) -> bool {
+    path.ends_with(b".py") || path.ends_with(b".sh")
+}

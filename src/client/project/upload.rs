@@ -1,0 +1,370 @@
+//! Sends the project of a new job to the daemon, and tells the user what was sent.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+
+use super::{Chosen, Earlier, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
+use crate::api::client::{Client, ClientError};
+use crate::api::{ApiError, SubmitFiles};
+use crate::client::Error;
+use crate::client::progress::Notice;
+use crate::client::progress::{Progress, size};
+use crate::content::{self, Request, Serve, hash};
+use crate::model::cbor;
+use crate::model::files::{Entry, FileHash, Manifest};
+use crate::model::text::printable;
+use crate::runtime::Lane;
+use crate::wire::stream::{StreamError, split};
+
+/// How often a transfer starts again because a file has changed or the connection was lost.
+pub(in crate::client) const TRIES: usize = 5;
+
+/// How many of the largest paths are named before much is sent.
+const LARGEST: usize = 5;
+
+/// How many of the paths that are left out are named.
+const NAMED: usize = 3;
+
+/// How the files get to the daemon.
+#[derive(Clone, Copy)]
+pub(in crate::client) struct Upload<'a> {
+    pub(in crate::client) client: &'a Client,
+    pub(in crate::client) progress: &'a dyn Progress,
+    pub(in crate::client) quiet: bool,
+    /// Asks before more bytes are sent.
+    pub(in crate::client) max: u64,
+    /// The command. Files that it names should be sent.
+    pub(in crate::client) command: &'a [OsString],
+    /// Where the project has places for data, see `data.rs`.
+    pub(in crate::client) places: &'a [&'a Path],
+    /// Set if the job has `--out` paths.
+    pub(in crate::client) earlier: Option<&'a Earlier>,
+    /// The earlier results that a scan has found.
+    pub(in crate::client) results: Option<&'a Chosen>,
+}
+
+/// What a job has of its project.
+#[derive(Default)]
+pub(in crate::client) struct Sent {
+    /// `None` if there are no files.
+    pub(in crate::client) files: Option<SubmitFiles>,
+    pub(in crate::client) manifest: Arc<Manifest>,
+    pub(in crate::client) results: Chosen,
+}
+
+/// How a transfer has ended.
+pub(in crate::client) enum End {
+    /// The daemon has all files; these entries were sent.
+    Done(Vec<u32>),
+    /// These entries have more bytes than allowed.
+    TooMuch(Vec<u32>),
+    /// The project has changed, or the connection was lost.
+    Again(ApiError),
+}
+
+impl Upload<'_> {
+    /// Sends what the daemon lacks, and returns what the job has.
+    pub(in crate::client) async fn send(mut self, project: &Project) -> Result<Sent, Error> {
+        let mut why = not_sent("");
+        for _ in 0..TRIES {
+            let found = scan(&project.root, self.places, self.earlier)?;
+            let left_out = found.left_out.clone();
+            let results = found.results.clone();
+            let mut upload = Upload { results: Some(&results), ..self };
+            project.check_start(&left_out)?;
+            if found.is_empty() && self.places.is_empty() && self.earlier.is_none() {
+                self.tell(project, &Manifest::default(), &[], &left_out);
+                return Ok(Sent::default());
+            }
+            if self.progress.can_ask() {
+                // It would take minutes to read all of them first.
+                let mut unread = unread(&project.root, &found, self.max);
+                unread.retain(|(path, _)| upload.counts(path));
+                if unread.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
+                    self.confirm(&unread)?;
+                    self.max = u64::MAX;
+                    upload.max = u64::MAX;
+                }
+            }
+            let (hash, manifest, end) = upload.send_files(&project.root, found).await?;
+            match end {
+                End::Done(sent) => {
+                    upload.tell(project, &manifest, &sent, &left_out);
+                    let folder = BASE64.encode(project.folder.as_os_str().as_bytes());
+                    let files = Some(SubmitFiles { manifest: hash.to_string(), folder });
+                    return Ok(Sent { files, manifest, results });
+                }
+                End::TooMuch(wanted) => {
+                    self.confirm(&upload.counted(&manifest, &wanted))?;
+                    self.max = u64::MAX;
+                }
+                End::Again(error) => why = error,
+            }
+        }
+        Err(why.into())
+    }
+
+    /// Whether a file counts as one of the project. Earlier results and what git needs have limits
+    /// of their own.
+    fn counts(&self, path: &[u8]) -> bool {
+        !is_summary(path) && !self.results.is_some_and(|results| results.files.contains(path))
+    }
+
+    /// The paths and sizes of those of these entries that count towards the limit.
+    fn counted<'a>(&self, manifest: &'a Manifest, entries: &[u32]) -> Vec<(&'a [u8], u64)> {
+        let file = |index: &u32| {
+            let entry = manifest.entries.get(*index as usize)?;
+            Some((entry.path.as_slice(), entry.kind.content()?.1))
+        };
+        entries.iter().filter_map(file).filter(|(path, _)| self.counts(path)).collect()
+    }
+
+    /// Sends what the daemon lacks of the files in a folder, once.
+    pub(in crate::client) async fn send_files(
+        &self,
+        root: &Path,
+        found: Scan,
+    ) -> Result<(FileHash, Arc<Manifest>, End), Error> {
+        let folder = root.to_owned();
+        let read = tokio::task::spawn_blocking(move || Sources::read(folder, found));
+        let what = || format!("reading the files in {}", printable(&root.to_string_lossy()));
+        let read = Notice::new(self.progress, self.quiet).during(what, read).await;
+        let (sources, manifest) = read.map_err(std::io::Error::other)??;
+        let manifest = Arc::new(manifest);
+        manifest.check().map_err(|error| Error::usage(error.to_string()))?;
+        let bytes: Arc<[u8]> = cbor::encode(&*manifest).into();
+        let hash = hash(&bytes);
+        let serve = serve(sources, bytes, Arc::clone(&manifest));
+        let end = self.offer(&serve, hash).await?;
+        Ok((hash, manifest, end))
+    }
+
+    /// Offers the files to the daemon, and sends those that it asks for.
+    async fn offer(&self, serve: &Serve, hash: FileHash) -> Result<End, Error> {
+        let offer = async |client: &Client| client.files(hash).await;
+        let stream = self.client.until_answered(offer).await.map_err(explain)?;
+        let mut ends = split(content::stream(stream));
+        let mut sent = Vec::new();
+        let lost = |error: StreamError| End::Again(not_sent(&error.to_string()));
+        loop {
+            let mut notice = Notice::new(self.progress, self.quiet);
+            let what = || "the daemon is checking the files that it has".to_owned();
+            match notice.during(what, serve.next(&mut ends)).await {
+                Ok(Request::Contents(contents)) => {
+                    sent.clone_from(&contents.entries);
+                    let counted = self.counted(&serve.manifest, &sent);
+                    if counted.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
+                        return Ok(End::TooMuch(sent));
+                    }
+                    let bytes = contents.bytes;
+                    let what = || format!("sending {}", size(bytes));
+                    let sending = serve.send(contents, &mut ends);
+                    match Notice::new(self.progress, self.quiet).during(what, sending).await {
+                        Ok(Ok(())) => {}
+                        Ok(Err(unreadable)) => {
+                            return Ok(End::Again(changed(&unreadable.to_string())));
+                        }
+                        Err(error) => return Ok(lost(error)),
+                    }
+                }
+                Ok(Request::Changed(index)) => {
+                    let path = serve.manifest.shown(index);
+                    return Ok(End::Again(changed(&format!("`{path}` has changed meanwhile"))));
+                }
+                Ok(Request::Done) => return Ok(End::Done(sent)),
+                Ok(Request::Failed(why)) => return Err(ApiError::new("not_sent", why).into()),
+                Err(error) => return Ok(lost(error)),
+            }
+        }
+    }
+
+    /// Asks whether to send these files, which have so many bytes.
+    fn confirm(&self, files: &[(&[u8], u64)]) -> Result<(), Error> {
+        let all = size(files.iter().map(|(_, bytes)| bytes).sum());
+        let largest = largest(files);
+        let question = format!("{all} to send: {largest}; send them?");
+        if self.progress.can_ask() && self.progress.confirm(&question)? {
+            return Ok(());
+        }
+        let told = Error::usage(format!(
+            "not sent: {all} is more than the limit of {}: {largest}",
+            size(self.max)
+        ));
+        let told = told.hint("leave out what the command does not need: add it to .gpuvineignore");
+        Err(told.hint("or send it with --upload-max, for example --upload-max 10GB"))
+    }
+
+    /// Tells the user that the command names a file that was not sent.
+    fn warn(&self, root: &Path, left_out: &[LeftOut]) {
+        for word in self.command {
+            let Ok(path) = std::path::absolute(word) else { continue };
+            let Some(path) = path.strip_prefix(root).ok().filter(|_| path.exists()) else {
+                continue;
+            };
+            let cause = left_out.iter().find(|it| path.starts_with(&it.path));
+            if let Some(LeftOut { path, why, .. }) = cause.filter(|it| !it.why.is_empty()) {
+                let is_folder = root.join(path).is_dir();
+                let (word, path) = (printable(&word.to_string_lossy()), printable(path));
+                // A link that leads out of the project.
+                let advice = match (why.starts_with(LINK_TO), is_folder) {
+                    (true, true) => format!("`--data {path}` sends it"),
+                    (true, false) => "copy the file into the project".to_owned(),
+                    (false, _) => format!("`!{path}` in .gpuvineignore sends it"),
+                };
+                let why = printable(why);
+                self.progress.message(&format!("{word} was not sent ({why}); {advice}"));
+            }
+        }
+    }
+
+    /// Tells the user how many files and bytes were sent, and what not.
+    fn tell(&self, project: &Project, manifest: &Manifest, sent: &[u32], left_out: &[LeftOut]) {
+        if !self.quiet {
+            let receipt = receipt(manifest, sent, left_out, |path| self.counts(path));
+            receipt.iter().for_each(|told| self.progress.message(told));
+            self.warn(&project.root, left_out);
+        }
+    }
+}
+
+/// What was sent of the files that count, and what was left out. `None` if there was nothing.
+pub(in crate::client) fn receipt(
+    manifest: &Manifest,
+    sent: &[u32],
+    left_out: &[LeftOut],
+    counts: impl Fn(&[u8]) -> bool,
+) -> Option<String> {
+    let size_of = |entry: &Entry| Some(entry.kind.content().filter(|_| counts(&entry.path))?.1);
+    let all = manifest.entries.iter().filter_map(size_of).count();
+    let sizes = sent.iter().filter_map(|index| size_of(manifest.entries.get(*index as usize)?));
+    let bytes: u64 = sizes.clone().sum();
+    let sent = sizes.count();
+    let files = if sent == 1 { "file" } else { "files" };
+    let told = match (sent, all - sent) {
+        (0, 0) => "no files to send".to_owned(),
+        (0, 1) => "nothing to send: 1 file is unchanged".to_owned(),
+        (0, unchanged) => format!("nothing to send: {unchanged} files are unchanged"),
+        (_, 0) => format!("sent {sent} {files}, {}", size(bytes)),
+        (_, unchanged) => format!("sent {sent} {files}, {} ({unchanged} unchanged)", size(bytes)),
+    };
+    let (left, is_all) = LeftOut::measure(left_out);
+    let name =
+        |(_, it): &(u64, &LeftOut)| format!("{} ({})", printable(&it.path), printable(&it.why));
+    let (largest, rest) = left.split_at(NAMED.min(left.len()));
+    let mut settings: Vec<_> = rest.iter().filter(|(_, it)| is_setting(&it.path)).collect();
+    settings.sort_by_key(|(_, it)| !it.path.contains(".env"));
+    let mut names: Vec<String> = largest.iter().map(name).collect();
+    names.extend(settings.into_iter().take(NAMED).map(name));
+    if left.len() > names.len() {
+        names.push(format!("{} more", left.len() - names.len()));
+    }
+    if names.is_empty() {
+        return (all > 0).then_some(told);
+    }
+    let bytes = match left.iter().map(|(bytes, _)| bytes).sum::<u64>() {
+        // Links, for example.
+        0 => String::new(),
+        bytes if is_all => format!("{}: ", size(bytes)),
+        bytes => format!("at least {}: ", size(bytes)),
+    };
+    Some(format!("{told}, left out {bytes}{}", names.join(", ")))
+}
+
+/// Whether a file that is left out may have settings or keys that the command reads. Such files are
+/// small, so they would never be among the largest.
+fn is_setting(path: &str) -> bool {
+    const ENDINGS: [&str; 8] = [".cfg", ".conf", ".ini", ".json", ".py", ".toml", ".yaml", ".yml"];
+    let name = path.rsplit('/').next().unwrap_or_default();
+    name.contains(".env") || name.ends_with("rc") || ENDINGS.iter().any(|it| name.ends_with(it))
+}
+
+pub(in crate::client) fn not_sent(why: &str) -> ApiError {
+    ApiError::new("not_sent", format!("cannot send the files: {why}"))
+}
+
+/// A file was not as it was a moment ago.
+fn changed(why: &str) -> ApiError {
+    not_sent(why).hint("if it changes all the time, leave it out: add it to .gpuvineignore")
+}
+
+/// Serves the files of a project from its folder.
+fn serve(sources: Sources, bytes: Arc<[u8]>, manifest: Arc<Manifest>) -> Serve {
+    let open = move |entry: &Entry| std::fs::File::open(sources.find(&entry.path));
+    Serve { bytes, manifest, open: Arc::new(open), disk: Lane::new(1) }
+}
+
+/// The largest of these files. Those in the same folder of the project count together.
+fn largest(files: &[(&[u8], u64)]) -> String {
+    let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
+    for (path, bytes) in files {
+        let mut names = path.splitn(2, |byte| *byte == b'/');
+        let top = String::from_utf8_lossy(names.next().unwrap_or_default()).into_owned();
+        let top = if names.next().is_some() { format!("{top}/") } else { top };
+        *sizes.entry(printable(&top)).or_default() += bytes;
+    }
+    let mut sizes: Vec<_> = sizes.into_iter().collect();
+    sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    let named =
+        sizes.iter().take(LARGEST).map(|(path, bytes)| format!("{path} ({})", size(*bytes)));
+    named.collect::<Vec<_>>().join(", ")
+}
+
+fn explain(error: ClientError) -> Error {
+    match error {
+        ClientError::Api(error) if error.code == "no_such_path" => {
+            let told =
+                ApiError::new("old_daemon", "the daemon is too old to take the files of jobs");
+            told.hint("restart it after an update, or use --no-upload").into()
+        }
+        error => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::client::project::hashed;
+
+    #[test]
+    fn what_was_left_out_is_always_named() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let receipt = |sent: &[u32]| {
+            let found = scan(root, &[], None).unwrap();
+            let left_out = found.left_out.clone();
+            receipt(&hashed(root, found).unwrap(), sent, &left_out, |_| true)
+        };
+        assert_eq!(receipt(&[]), None);
+        std::os::unix::fs::symlink("/mnt/x", root.join("x")).unwrap();
+        let told = receipt(&[]).unwrap();
+        assert_eq!(told, "no files to send, left out x (link to /mnt/x)");
+        fs::write(root.join(".gitignore"), "a.log\n").unwrap();
+        fs::write(root.join("a.log"), "12345").unwrap();
+        let left = "left out 5 B: a.log (.gitignore), x (link to /mnt/x)";
+        let told = receipt(&[]).unwrap();
+        assert_eq!(told, format!("nothing to send: 1 file is unchanged, {left}"));
+        assert_eq!(receipt(&[0]).unwrap(), format!("sent 1 file, 6 B, {left}"));
+        fs::write(root.join(".gitignore"), ".env\n?/\n").unwrap();
+        fs::write(root.join(".env"), "A=1").unwrap();
+        for folder in ["a", "b", "c", "d"] {
+            fs::create_dir(root.join(folder)).unwrap();
+            fs::write(root.join(folder).join("x"), "12345").unwrap();
+        }
+        let told = receipt(&[]).unwrap();
+        assert!(told.ends_with("c/ (.gitignore), .env (.gitignore), 2 more"), "{told}");
+    }
+
+    #[test]
+    fn a_file_that_changes_all_the_time_can_be_left_out() {
+        let error = changed("`w.bin` has changed meanwhile");
+        assert!(error.hints[0].contains(".gpuvineignore"), "{error:?}");
+    }
+}

@@ -1,0 +1,412 @@
+//! `--out`: the files that a job has created or changed come back.
+
+pub(crate) mod elements;
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::future::pending;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use serde_bytes::ByteBuf;
+use tokio::sync::watch;
+
+use super::job::JobOptions;
+use super::project::upload::Upload;
+use super::project::{Chosen, Earlier, Project, RESULTS_MAX, is_summary};
+use crate::api::client::Client;
+use crate::api::{ApiError, JobStatus, JobView, Results};
+use crate::client::Error;
+use crate::client::progress::Notice;
+use crate::client::progress::{Progress, size};
+use crate::client::task_files::{LeftOut, TaskFiles, files_of, not_copied, received};
+use crate::clock;
+use crate::content::{
+    Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, file_time, is_link,
+};
+use crate::model::array::PLACES_MAX;
+use crate::model::folder::resolve;
+use crate::model::id::split_element;
+use crate::model::results::{Wanted, pause_after};
+use crate::model::text::printable;
+use crate::runtime::Lane;
+
+/// How the names of SQLite databases end.
+const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+
+/// The results of one job on their way to its user.
+pub(crate) struct Arriving {
+    results: Results,
+    destination: Destination,
+}
+
+/// What is told about results that have arrived.
+pub(crate) struct Received {
+    /// How much has arrived, and where it is.
+    pub(crate) summary: String,
+    /// The same in numbers.
+    pub(crate) receipt: Receipt,
+    /// What the user has to know in any case.
+    pub(crate) notes: Vec<String>,
+    /// Whether no file was left out.
+    pub(crate) is_all: bool,
+}
+
+/// The results that a user wants, checked before the job is submitted. `None` if there are none.
+/// `data`: where the job can only read.
+pub(super) fn wanted(
+    args: &JobOptions,
+    project: Option<&Project>,
+    data: &[&Path],
+) -> Result<Option<Results>, Error> {
+    let named = &args.out;
+    if named.is_empty() {
+        return Ok(None);
+    }
+    if args.chdir.is_some() {
+        let told = "--out: with --chdir, the files of the job stay in that directory of the node";
+        return Err(Error::usage(told).hint("leave out one of the two"));
+    }
+    if args.array.as_ref().is_some_and(|array| array.indexes.len() as usize > PLACES_MAX) {
+        let told = format!("--out: an array remembers the nodes of only {PLACES_MAX} elements");
+        return Err(Error::usage(told).hint("submit several smaller arrays"));
+    }
+    let root = match project {
+        Some(project) => project.root.clone(),
+        None => std::env::current_dir()?,
+    };
+    let folder = project.map(|project| project.folder.as_path()).unwrap_or_else(|| Path::new(""));
+    let patterns = named.iter().map(|named| pattern(named, &root, folder, data));
+    let mut patterns = patterns.collect::<Result<Vec<String>, Error>>()?;
+    let is_database = |it: &&String| DATABASES.iter().any(|ending| it.ends_with(ending));
+    let side_files = |database: &String| format!("{database}{{{}}}", SIDE_FILES.join(","));
+    let side_files: Vec<String> = patterns.iter().filter(is_database).map(side_files).collect();
+    patterns.extend(side_files);
+    Selection::new(&patterns).map_err(|error| Error::usage(format!("--out: {error}")))?;
+    if args.detach && root.to_str().is_none() {
+        let told =
+            format!("--out: {} is not valid UTF-8, so it works only without -d", root.display());
+        return Err(Error::usage(told));
+    }
+    let cannot = |error| {
+        let told = format!("--out: cannot write into {}: {error}", root.display());
+        Error::usage(told).hint("start the job in a directory that you may change")
+    };
+    let since = File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
+    let up = vec![".."; folder.components().count()].join("/");
+    let wanted = Wanted { folder: ByteBuf::from(up), patterns, changed: true, bytes_max: u64::MAX };
+    Ok(Some(Results { root, wanted, named: named.clone(), since, ..Results::default() }))
+}
+
+/// Which earlier results a job with these `--out` paths gets.
+pub(super) fn earlier(
+    args: &JobOptions,
+    project: Option<&Project>,
+    results: Option<&Results>,
+) -> Result<Option<Earlier>, Error> {
+    let Some(results) = results else { return Ok(None) };
+    let start = project.map_or_else(|| Path::new(""), |project| &project.folder);
+    let max = args.upload_max.map(|max| max.as_u64());
+    let earlier = Earlier::new(&results.wanted.patterns, start, args.fresh, max);
+    if args.fresh && project.is_some() && earlier.as_ref().is_some_and(|it| it.includes_code) {
+        let named = printable(&results.named.join(", "));
+        let told = format!("--fresh: `--out {named}` also means your code, which the job needs");
+        return Err(Error::usage(told).hint("name the results, for example --out runs"));
+    }
+    Ok(earlier)
+}
+
+/// Tells a user which results a job will not find, although it would locally.
+pub(super) fn tell_unseen(args: &JobOptions, progress: &dyn Progress) {
+    if args.out.is_empty() {
+        return;
+    }
+    let named = printable(&args.out.join(", "));
+    if !args.after.is_empty() {
+        progress.message(&format!(
+            "the job gets {named} as it is now, without the results of the jobs that it waits \
+             for; if it needs them, submit it after `gpuvine wait`"
+        ));
+    }
+    if args.array.is_some() && (args.retries.is_some() || args.restart_on.is_some()) {
+        progress.message(&format!(
+            "an element that starts again gets {named} as it is now, without its own checkpoints; \
+             if it needs them, submit one job for each index"
+        ));
+    }
+}
+
+/// Protects the earlier results that a job does not get, and tells its user about them before it
+/// starts. `chosen` is `None` if no project is sent.
+pub(super) fn note_earlier(
+    results: &mut Results,
+    earlier: &Earlier,
+    chosen: Option<&Chosen>,
+    Upload { progress, quiet, .. }: Upload<'_>,
+) {
+    const KEPT: &str = "files that are there stay, and new ones with their names get other names";
+    // Every file counts as changed then, also for a daemon that does not know `unsent`.
+    const NEVER_REPLACED: (i64, i64) = (0, 0);
+    let named = printable(&results.named.join(", "));
+    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent }) = chosen
+    else {
+        results.unsent = vec![ByteBuf::new()];
+        results.since = NEVER_REPLACED;
+        let is_here = |path: &String| results.root.join(path).symlink_metadata().is_ok();
+        if results.wanted.patterns.iter().any(is_here) {
+            progress
+                .message(&format!("the job starts without {named}, as no project is sent; {KEPT}"));
+        }
+        return;
+    };
+    results.unsent.clone_from(unsent);
+    if !are_sent && !unsent.is_empty() {
+        results.since = NEVER_REPLACED;
+    }
+    if *protects_sent && *are_sent {
+        progress.message(&format!(
+            "too many files in {named} are left out to list them, so in their directories {KEPT}; \
+             move those files away"
+        ));
+    }
+    let all = format!("{}, {}", files_of(files.len()), size(*bytes));
+    let (told, is_warning) = match earlier.bytes_max {
+        _ if files.is_empty() && !are_too_many => return,
+        _ if *are_sent => (format!("the job starts with what is in {named}: {all}"), false),
+        None => (format!("the job starts without what is in {named}; {KEPT}"), false),
+        Some(max) => {
+            let why = match are_too_many {
+                true => format!("it has more than {RESULTS_MAX} files; name a smaller directory"),
+                false => format!(
+                    "{} is more than the limit of {}; to send it, add --upload-max {}GB",
+                    size(*bytes),
+                    size(max),
+                    bytes.div_ceil(1_000_000_000),
+                ),
+            };
+            (format!("the job starts without what is in {named}: {why}; {KEPT}"), true)
+        }
+    };
+    if is_warning || !quiet {
+        progress.message(&told);
+    }
+}
+
+impl Arriving {
+    /// Fails if the folder for the results is gone.
+    pub(crate) fn new(results: Results) -> Result<Self, Error> {
+        let selection = Selection::new(&results.wanted.patterns)
+            .map_err(|error| Error::usage(format!("--out: {error}")))?;
+        let root = File::open(&results.root).map_err(|error| {
+            Error::usage(format!("cannot write results to {}: {error}", results.root.display()))
+        })?;
+        Ok(Self { destination: Destination::new(root.into(), selection), results })
+    }
+
+    /// Continues what earlier processes with this journal have begun.
+    pub(crate) fn continue_with(&self, journal: File) -> Result<(), Error> {
+        Ok(self.destination.continue_with(journal)?)
+    }
+
+    /// Gets what is new, and removes what the job has deleted. Otherwise one that keeps its last
+    /// three checkpoints would fill the disk with all of them.
+    pub(crate) async fn fetch(
+        &self,
+        job: &JobView,
+        client: &Client,
+    ) -> Result<(bool, LeftOut), Error> {
+        let attempt = job.attempt;
+        let is_early = !job.state.is_ended();
+        let has_succeeded = job.state == JobStatus::Succeeded;
+        let guard = Guard {
+            since: self.results.since,
+            unsent: self.results.unsent.as_slice().into(),
+            suffix: suffix(job),
+            attempt,
+            is_early,
+            has_failed: !is_early && !has_succeeded,
+        };
+        let destination = self.destination.clone().guard(guard);
+        let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
+        let files = TaskFiles::new(client, &job.id);
+        let missing = |(has_some, left_out): &(bool, LeftOut)| {
+            // Without new results, the node may have lost them, or the job may have failed after
+            // it had cleaned up. Elements of an array do not see what the others write.
+            let counts = has_succeeded || destination.has_got_files();
+            // The user must not end up with neither the old checkpoint nor the new one.
+            let counts = counts && (is_early || left_out.iter().all(|(_, why)| is_link(why)));
+            match *has_some && counts && job.state != JobStatus::Lost && job.batch.is_none() {
+                true => destination.deleted(attempt, has_succeeded, left_out),
+                false => BTreeSet::new(),
+            }
+        };
+        let got = files.get(&wanted, &destination).await?;
+        let mut deleted = missing(&got);
+        if is_early && !deleted.is_empty() {
+            // The job may just have been renaming them, or may have started again without them.
+            deleted = &deleted & &missing(&files.get(&wanted, &destination).await?);
+            if client.job(&job.id).await?.attempt != attempt {
+                deleted.clear();
+            }
+        }
+        if !deleted.is_empty() {
+            Lane::new(1).run(move || destination.remove_all(&deleted)).await?;
+        }
+        Ok(got)
+    }
+
+    /// Gets the results of a job that has ended.
+    pub(crate) async fn receive(
+        &self,
+        job: &JobView,
+        client: &Client,
+        notice: &mut Notice<'_>,
+    ) -> Result<Received, Error> {
+        let Results { named, .. } = &self.results;
+        let node = job.node_name.as_deref().unwrap_or("its node");
+        let what = || format!("getting the results from {node}");
+        let got = notice.during(what, Box::pin(self.fetch(job, client))).await;
+        let (has_some, mut left_out) = got.map_err(|failure| {
+            let told = format!("the results are still on {node}: {}", failure.error.message);
+            let first = named.first().map(String::as_str).unwrap_or_default();
+            // Into a new directory: `cp` would replace the files that results leave alone.
+            let new = suffix(job);
+            let from = format!("{}:{}", job.id, printable(first));
+            let hint = format!("to get them: mkdir {new} && gpuvine cp '{from}' {new}");
+            Error { error: ApiError::new("no_results", told), ..failure }.hint(hint)
+        })?;
+        let (mut receipt, named) = (self.destination.take_receipt(), printable(&named.join(", ")));
+        left_out.append(&mut receipt.refused);
+        // Nodes of earlier versions name the `.git` that the job was given.
+        let is_here = |path: &[u8]| self.results.root.join(OsStr::from_bytes(path)).exists();
+        left_out.retain(|(path, _)| !(is_summary(path) && is_here(path)));
+        let summary = match has_some {
+            true if receipt.files + receipt.deleted == 0 && !left_out.is_empty() => {
+                format!("no new files have come: {named}")
+            }
+            true => format!("{}: {named}", received(&receipt)),
+            false => format!("no results: the job has not changed anything in {named}"),
+        };
+        let suffix = format!(".{}", suffix(job));
+        let beside = receipt.beside.iter().map(|(path, why)| {
+            let yours = path.rsplit_once(&suffix).map_or(path.as_str(), |(yours, _)| yours);
+            let why = match why {
+                Kept::Changed if job.batch.is_some() => {
+                    return format!("{yours} was already there; that of {} is {path}", job.id);
+                }
+                Kept::Changed => "which has changed meanwhile",
+                Kept::Unsent => "which the job has not got",
+                Kept::Longer => "because the job seems to have ended while it wrote a new one",
+            };
+            format!("kept your {yours}, {why}; that of the job is {path}")
+        });
+        // A program such as wandb links to its own files elsewhere. No result is missing then.
+        let is_harmless = |(path, why): &(ByteBuf, String)| {
+            is_link(why)
+                && !self.results.wanted.patterns.iter().any(|it| it.as_bytes() == &path[..])
+        };
+        let is_all = left_out.iter().all(is_harmless);
+        let notes = not_copied(&left_out).chain(beside).collect();
+        Ok(Received { summary, receipt, notes, is_all })
+    }
+
+    /// Returns when the results that have arrived are on disk.
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.destination.sync().map_err(|error| {
+            let root = self.results.root.display();
+            ApiError::new("no_results", format!("cannot write results to {root}: {error}")).into()
+        })
+    }
+
+    /// Gets results while their job runs, again and again.
+    pub(crate) async fn get_meanwhile(
+        &self,
+        client: &Client,
+        mut running: watch::Receiver<Option<JobView>>,
+    ) {
+        let job = match running.wait_for(Option::is_some).await {
+            Ok(job) => job.clone(),
+            Err(_closed) => None,
+        };
+        let Some(job) = job else { return pending().await };
+        for tries in 0.. {
+            let asked = clock::now();
+            // Whatever is missing comes after the end.
+            if let Ok(job) = client.job(&job.id).await {
+                let _ = Box::pin(self.fetch(&job, client)).await;
+            }
+            let now = clock::now();
+            let pause = pause_after(tries, now.since(asked));
+            clock::sleep_until(Some(now + pause)).await;
+        }
+    }
+}
+
+/// What is added to the name of a result if that is taken.
+fn suffix(job: &JobView) -> String {
+    let index = split_element(&job.id).map(|(_, index)| format!(".{index}"));
+    format!("job-{}{}", job.number, index.unwrap_or_default())
+}
+
+/// A pattern relative to the topmost folder.
+fn pattern(named: &str, root: &Path, folder: &Path, data: &[&Path]) -> Result<String, Error> {
+    let outside = || {
+        let told = format!("--out {}: not in the directory that is sent", printable(named));
+        Error::usage(told).hint("results come back to where the job has them: use a path in it")
+    };
+    let path = match Path::new(named).strip_prefix(root) {
+        Ok(inside) => resolve(b"", inside.as_os_str().as_bytes()),
+        Err(_) => {
+            let folder = globset::escape(&folder.to_string_lossy());
+            resolve(folder.as_bytes(), named.as_bytes())
+        }
+    };
+    let path = path.and_then(|path| String::from_utf8(path).ok()).ok_or_else(outside)?;
+    let is_data = |at: &&Path| Path::new(&path).starts_with(globset::escape(&at.to_string_lossy()));
+    if data.iter().any(is_data) {
+        let named = printable(named);
+        let told = format!("--out {named}: --data names it too, and a job can only read its data");
+        let hint = "let the job write into another directory, and name that with --out";
+        return Err(Error::usage(told).hint(hint));
+    }
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_start_where_the_user_is() {
+        let pattern = |named: &str| {
+            pattern(named, Path::new("/home/ada/x"), Path::new("src[1]/in"), &[]).ok()
+        };
+        for (named, expected) in [
+            ("runs", "src[[]1[]]/in/runs"),
+            ("./runs/", "src[[]1[]]/in/runs"),
+            ("../../runs/*.pt", "runs/*.pt"),
+            ("/home/ada/x/runs", "runs"),
+            ("../..", ""),
+        ] {
+            assert_eq!(pattern(named).as_deref(), Some(expected), "{named}");
+        }
+        for named in ["../../../runs", "/etc"] {
+            assert_eq!(pattern(named), None, "{named}");
+        }
+    }
+
+    /// Before the fix, the job failed when it wrote there.
+    #[test]
+    fn data_cannot_be_a_result() {
+        let data = [Path::new("set"), Path::new("data/a[1]")];
+        let pattern = |named: &str| pattern(named, Path::new("/x"), Path::new(""), &data);
+        for named in ["set", "./set/", "set/*.pt", "data/a[[]1[]]/x"] {
+            let told = pattern(named).unwrap_err().error.message;
+            assert!(told.contains("can only read"), "{told}");
+        }
+        for named in [".", "sets", "data", "data/a"] {
+            pattern(named).unwrap();
+        }
+    }
+}

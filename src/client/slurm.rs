@@ -1,0 +1,226 @@
+//! The options of Slurm: one table for `#SBATCH` lines, `sbatch` and `srun`.
+
+pub(crate) mod getopt;
+pub(crate) mod hostlist;
+
+use std::ffi::OsString;
+use std::fmt::Display;
+use std::num::NonZeroU32;
+use std::str::FromStr;
+
+use self::getopt::Given;
+use super::job::output::{OpenMode, pattern};
+use super::job::time_limit::{duration, warning};
+use super::job::{JobOptions, awaited, merge_fields};
+use super::when;
+use crate::model::filter::{Comparison, Filter, Text};
+use crate::model::gang::NODES_MAX;
+use crate::model::gpu_spec::GpuSpec;
+use crate::model::memory_size;
+
+/// The options of both programs, and of Pyxis, their plugin for containers. See [`getopt::scan`].
+const COMMON: &str = "account:A= acctg-freq= bb= bbf= begin:b= chdir:D= cluster-constraint= \
+    clusters:M= comment= constraint:C= container= container-id= container-image= \
+    container-mount-home container-mounts= container-name= container-workdir= container-writable \
+    contiguous core-spec:S= cores-per-socket= cpu-freq= cpus-per-gpu= cpus-per-task:c= deadline= \
+    delay-boot= dependency:d= distribution:m= error:e= exclude:x= exclusive? export= extra= \
+    extra-node-info:B= gid= gpu-bind= gpu-freq= gpus:G= gpus-per-node= gpus-per-socket= \
+    gpus-per-task= gres= gres-flags= help:h hint= hold:H input:i= job-name:J= licenses:L= \
+    mail-type= mail-user= mcs-label= mem= mem-bind= mem-per-cpu= mem-per-gpu= mincpus= network= \
+    nice? no-kill:k? nodefile:F= nodelist:w= nodes:N= ntasks:n= ntasks-per-core= ntasks-per-gpu= \
+    ntasks-per-node= ntasks-per-socket= oom-kill-step? open-mode= output:o= overcommit:O \
+    oversubscribe:s partition:p= power= prefer= priority= profile= propagate? qos:q= quiet:Q \
+    reboot reservation= resv-ports? segment= signal= sockets-per-node= spread-job switches= \
+    tasks-per-node= test-only thread-spec= threads-per-core= time:t= time-min= tmp= tres-bind= \
+    tres-per-task= uid= usage use-min-nodes verbose:v version:V wckey=";
+pub(crate) const SBATCH: [&str; 2] = [
+    COMMON,
+    "array:a= batch= export-file= get-user-env? ignore-pbs kill-on-invalid-dep= no-requeue \
+     parsable requeue stepmgr wait:W wait-all-nodes= wrap=",
+];
+pub(crate) const SRUN: [&str; 2] = [
+    COMMON,
+    "cpu-bind= cpu_bind= exact jobid= kill-on-bad-exit:K? label:l mpi= multi-prog overlap \
+     preserve-env:E pty unbuffered:u wait:W=",
+];
+
+/// What one source of Slurm's options says.
+#[derive(Debug, Default)]
+pub(crate) struct SlurmOptions {
+    pub(crate) job: JobOptions,
+    /// Whether the job gets the variables that `--export` does not name. It does by default.
+    pub(crate) exports_all: Option<bool>,
+    /// Names, with commas between them.
+    pub(crate) partition: Option<String>,
+    pub(crate) wrap: Option<OsString>,
+    pub(crate) parsable: bool,
+    pub(crate) quiet: bool,
+    pub(crate) waits: bool,
+    pub(crate) has_labels: bool,
+    /// The options without which a job does the same, as they were typed.
+    pub(crate) ignored: Vec<String>,
+}
+
+merge_fields!(SlurmOptions: job exports_all partition wrap parsable quiet waits has_labels ignored);
+
+impl SlurmOptions {
+    /// The meaning of options.
+    ///
+    /// # Errors
+    /// If a value is wrong, or the job would do something else without an option.
+    pub(crate) fn new(given: &[Given]) -> Result<Self, String> {
+        let mut options = Self::default();
+        for option in given {
+            let value = option.value.to_string_lossy();
+            let is_known = options.set(option, &value).and_then(|is_known| {
+                Ok(is_known || set_resources(&mut options.job, option.name, &value)?)
+            });
+            let space = if value.is_empty() { "" } else { " " };
+            if !is_known.map_err(|why| format!("{}{space}{value}: {why}", option.typed))? {
+                options.ignored.push(option.typed.clone());
+            }
+        }
+        Ok(options)
+    }
+
+    /// Sets an option that is not about resources. Returns whether it is one.
+    fn set(&mut self, option: &Given, value: &str) -> Result<bool, String> {
+        let job = &mut self.job;
+        match option.name {
+            "array" => job.array = Some(parse(value)?),
+            "begin" => job.begin = Some(when::future(value)?),
+            "chdir" => job.chdir = Some(option.value.clone()),
+            // Pyxis separates the registry with `#`.
+            "container-image" => job.image = Some(value.replace('#', "/")),
+            "dependency" => dependency(job, value)?,
+            "error" => job.files.error = Some(pattern(value)?),
+            "export" => {
+                self.exports_all = Some(value.split(',').any(|name| name == "ALL"));
+                let named = value.split(',').filter(|name| !["ALL", "NIL", "NONE"].contains(name));
+                job.env.extend(named.map(OsString::from));
+            }
+            "hold" => job.hold = true,
+            "job-name" => job.name = Some(value.into()),
+            "label" => self.has_labels = true,
+            "open-mode" if value.starts_with('a') => job.files.open_mode = Some(OpenMode::Append),
+            "open-mode" if value.starts_with('t') => job.files.open_mode = Some(OpenMode::Truncate),
+            "open-mode" => return Err("it is neither append nor truncate".into()),
+            "output" => job.files.output = Some(pattern(value)?),
+            "parsable" => self.parsable = true,
+            "partition" => self.partition = Some(value.into()),
+            "pty" => job.tty = true,
+            "quiet" => self.quiet = true,
+            "signal" => job.signal = Some(warning(value)?),
+            "time" if ["-1", "infinite", "unlimited"].contains(&&*value.to_lowercase()) => {
+                job.time = Some(0);
+            }
+            "time" => job.time = Some(duration(value)?),
+            "wait" if value.is_empty() => self.waits = true,
+            "wrap" => self.wrap = Some(option.value.clone()),
+            "mpi" if value != "none" => return Err("use `mpirun` instead".into()),
+            "container" | "export-file" | "gid" | "gpus-per-socket" | "input" | "jobid"
+            | "multi-prog" | "nodefile" | "test-only" | "tres-per-task" | "uid" => {
+                return Err("gpuvine has no such option".into());
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+}
+
+/// Sets an option about nodes, GPUs, CPUs or memory. Returns whether it is one.
+fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, String> {
+    let shares = &mut job.shares;
+    match name {
+        // `[a]` only asks for the same feature on all nodes.
+        "constraint" => {
+            let inner = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+            require(job, parse(inner.unwrap_or(value))?);
+        }
+        "cpus-per-gpu" => shares.cpus_per_gpu = Some(count(value)?.get()),
+        "cpus-per-task" => job.cpus = Some(count(value)?.get()),
+        "exclude" => job.exclude.extend(hostlist::expand(value)?),
+        "exclusive" if value.is_empty() => job.exclusive = true,
+        "gpus" => shares.gpus_in_all = Some(parse(value)?),
+        "gpus-per-node" => job.gpus = Some(parse(value)?),
+        "gpus-per-task" => shares.gpus_per_task = Some(parse(value)?),
+        "gres" if value == "none" => job.gpus = Some(GpuSpec::default()),
+        "gres" if value.split(':').next() == Some("gpu") => job.gpus = Some(parse(value)?),
+        "gres" => return Err("a job gets GPUs and nothing else".into()),
+        "mem" => job.mem = memory(value)?,
+        "mem-per-cpu" => shares.mem_per_cpu = memory(value)?,
+        "mem-per-gpu" => shares.mem_per_gpu = memory(value)?,
+        "nodelist" => match &hostlist::expand(value)?[..] {
+            [name] => job.node = Some(name.clone()),
+            names => {
+                job.nodes = job.nodes.or(Some(node_count(&names.len().to_string())?));
+                require(job, one_of(&Text::Node, names));
+            }
+        },
+        // `2-4` are at least 2.
+        "nodes" => job.nodes = Some(node_count(value.split('-').next().unwrap_or_default())?),
+        "ntasks" => shares.ntasks_in_all = Some(count(value)?),
+        "ntasks-per-gpu" => shares.ntasks_per_gpu = Some(count(value)?),
+        "ntasks-per-node" | "tasks-per-node" => job.ntasks_per_node = Some(parse(value)?),
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// Adds a condition on the nodes of a job.
+pub(crate) fn require(job: &mut JobOptions, condition: Filter) {
+    job.filter = Filter::all(job.filter.take().into_iter().chain([condition]));
+}
+
+/// The condition that a text of a node is one of these.
+pub(crate) fn one_of(text: &Text, values: &[String]) -> Filter {
+    let is = |value: &String| Filter::Text(text.clone(), Comparison::Equal, value.clone());
+    match values {
+        [only] => is(only),
+        _ => Filter::Any(values.iter().map(is).collect()),
+    }
+}
+
+fn parse<T: FromStr<Err: Display>>(value: &str) -> Result<T, String> {
+    value.parse().map_err(|why: T::Err| why.to_string())
+}
+
+fn count(value: &str) -> Result<NonZeroU32, String> {
+    value.parse().map_err(|_| "it is not a number from 1".into())
+}
+
+fn node_count(value: &str) -> Result<u32, String> {
+    let nodes = count(value)?.get();
+    let too_many = || format!("a job has at most {NODES_MAX} nodes");
+    (nodes <= NODES_MAX).then_some(nodes).ok_or_else(too_many)
+}
+
+/// A number without a unit is in MiB. `None` for 0, which means all memory of the node.
+fn memory(value: &str) -> Result<Option<u64>, String> {
+    let unit = if value.bytes().all(|byte| byte.is_ascii_digit()) { "M" } else { "" };
+    if !value.is_empty() && value.bytes().all(|byte| byte == b'0') {
+        return Ok(None);
+    }
+    memory_size::parse(&format!("{value}{unit}")).map(Some)
+}
+
+/// Jobs that have to end first, such as `afterok:812:813,afterany:7`.
+fn dependency(job: &mut JobOptions, value: &str) -> Result<(), String> {
+    for condition in value.split(',').filter(|condition| !condition.is_empty()) {
+        let (kind, jobs) = match condition.split_once(':') {
+            Some(split) => split,
+            None if condition.bytes().all(|byte| byte.is_ascii_digit()) => ("afterany", condition),
+            None => (condition, ""),
+        };
+        if !["afterok", "afterany", "afternotok"].contains(&kind) || jobs.contains('?') {
+            return Err("only afterok, afterany and afternotok work here, without `?`".into());
+        }
+        for other in jobs.split(':') {
+            job.after.push(awaited(&format!("{kind}:{}", other.replace('_', ".")))?);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+//! Slurm's lists of nodes, such as `gpu[01-03,7],login`.
+
+/// Most names in a list.
+const NAMES_MAX: usize = 65_536;
+
+/// The names in a list.
+///
+/// # Errors
+/// If a range cannot be read, or the list is too long.
+pub(crate) fn expand(list: &str) -> Result<Vec<String>, String> {
+    let wrong = || format!("`{list}` is not a list of at most {NAMES_MAX} nodes like gpu[1-3],x");
+    let (mut names, mut open) = (Vec::new(), vec![String::new()]);
+    let mut rest = list;
+    loop {
+        let end = rest.find(['[', ',', ' ', '\n']).unwrap_or(rest.len());
+        open.iter_mut().for_each(|name| name.push_str(&rest[..end]));
+        rest = &rest[end..];
+        if let Some(inner) = rest.strip_prefix('[') {
+            let (ranges, after) = inner.split_once(']').ok_or_else(wrong)?;
+            let numbers = numbers(ranges).ok_or_else(wrong)?;
+            if names.len() + open.len() * numbers.len() > NAMES_MAX {
+                return Err(wrong());
+            }
+            let with = |name: &String| numbers.iter().map(|it| format!("{name}{it}")).collect();
+            open = open.iter().flat_map(|name| -> Vec<String> { with(name) }).collect();
+            rest = after;
+            continue;
+        }
+        names.extend(open.into_iter().filter(|name| !name.is_empty()));
+        let Some(next) = rest.get(1..) else { return Ok(names) };
+        (open, rest) = (vec![String::new()], next);
+    }
+}
+
+/// The numbers of `01-03,7`, each as wide as the first of its range.
+fn numbers(ranges: &str) -> Option<Vec<String>> {
+    let mut numbers = Vec::new();
+    for range in ranges.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let (width, first, last) = (first.len(), first.parse::<u32>().ok()?, last.parse().ok()?);
+        if last < first || numbers.len() + (last - first) as usize >= NAMES_MAX {
+            return None;
+        }
+        numbers.extend((first..=last).map(|number| format!("{number:0width$}")));
+    }
+    Some(numbers)
+}
+
+/// The shortest list with these names in this order.
+pub(crate) fn compress(names: &[impl AsRef<str>]) -> String {
+    let split = |name: &str| name.trim_end_matches(|it: char| it.is_ascii_digit()).len();
+    let names = names.iter().map(|name| name.as_ref().split_at(split(name.as_ref())));
+    let names: Vec<(&str, &str)> = names.collect();
+    let has_number = |it: &(&str, &str)| it.1.parse::<u32>().is_ok();
+    let groups = names.chunk_by(|a, b| a.0 == b.0 && has_number(a) && has_number(b));
+    let group = |group: &[(&str, &str)]| match group {
+        [(prefix, number)] => format!("{prefix}{number}"),
+        _ => {
+            let numbers: Vec<&str> = group.iter().map(|(_, number)| *number).collect();
+            format!("{}[{}]", group[0].0, ranges(&numbers))
+        }
+    };
+    groups.map(group).collect::<Vec<_>>().join(",")
+}
+
+/// `1-3,7` for these numbers.
+pub(crate) fn ranges(numbers: &[impl AsRef<str>]) -> String {
+    let follows = |a: &str, b: &str| {
+        let width = a.len();
+        a.parse::<u32>().is_ok_and(|a| format!("{:0width$}", u64::from(a) + 1) == b)
+    };
+    let runs = numbers.chunk_by(|a, b| follows(a.as_ref(), b.as_ref())).map(|run| match run {
+        [first, .., last] => format!("{}-{}", first.as_ref(), last.as_ref()),
+        _ => run[0].as_ref().to_owned(),
+    });
+    runs.collect::<Vec<_>>().join(",")
+}

@@ -1,0 +1,163 @@
+//! Merges the sources of a job's options: the `#SBATCH` lines of its script, then a job file, then
+//! the command line. Each is parsed once, and later ones win.
+
+mod interpreter;
+pub(crate) mod job_file;
+mod script;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use self::interpreter::{run_file, warning};
+pub(crate) use self::script::{STDIN, Script};
+use super::Error;
+use super::job::{Job, JobOptions, Merge as _, notify, processes, steps};
+use super::progress::Progress;
+use super::project::{NO_PROJECT, Project};
+use super::slurm::SlurmOptions;
+use crate::model::text::printable;
+
+/// Adds the options of its script to those of a job, and puts a script that no node has into the
+/// command.
+pub(crate) fn complete(
+    mut options: JobOptions,
+    progress: &dyn Progress,
+    quiet: bool,
+) -> Result<Job, Error> {
+    check_exists(&options)?;
+    let starts_steps = steps::are_started_by(&options.command, options.has_several_nodes());
+    let only_here = is_only_here(&options);
+    let project = Project::find(&options, Path::new(""))?;
+    let first = options.command.first().cloned().unwrap_or_default();
+    let is_sent = only_here && project.as_ref().is_some_and(|it| it.has(Path::new(&first)));
+    let mut job = Job { starts_steps, ..Job::default() };
+    match Script::read(&first, only_here && !is_sent)? {
+        Some(script) if script.is_for_slurm() => {
+            let mut slurm = script.options()?;
+            slurm.ignored.extend(slurm.partition.take().map(|_| "--partition".to_owned()));
+            if !quiet {
+                tell_lost(&script, &slurm, progress);
+            }
+            return for_slurm(script, slurm, options, project.is_some());
+        }
+        Some(script) => {
+            job.script_name = Some(script.name());
+            job.typed.clone_from(&options.command);
+            options.command = script.command(options.command);
+        }
+        None => {
+            if is_sent {
+                let name = Path::new(&first).file_name().unwrap_or_default();
+                job.script_name = Some(printable(&name.to_string_lossy()));
+                options.command = run_file(options.command)?;
+            } else if only_here && !quiet {
+                let name = printable(&first.to_string_lossy());
+                if project.is_none() && !options.no_upload {
+                    return Err(Error::usage(format!("{name} is not sent: {NO_PROJECT}")));
+                }
+                progress.message(&format!(
+                    "{name} is not sent to the node: only scripts are, and they begin with `#!`, \
+                     e.g. #!/bin/bash"
+                ));
+            }
+            warning(&options.command).iter().for_each(|warning| progress.message(warning));
+        }
+    }
+    options.check()?;
+    Ok(Job { options, ..job })
+}
+
+/// The job of a script for Slurm. `later` has its command, and options that come before `slurm`.
+/// Without a project, the node is expected to have the current folder, too.
+pub(crate) fn for_slurm(
+    script: Script,
+    slurm: SlurmOptions,
+    later: JobOptions,
+    has_project: bool,
+) -> Result<Job, Error> {
+    let mut options = JobOptions { name: Some(script.name()), ..JobOptions::default() };
+    if !has_project {
+        let mut folder = OsString::from("SLURM_SUBMIT_DIR=");
+        folder.push(std::env::current_dir()?);
+        options.env.push(folder);
+    }
+    if slurm.exports_all != Some(false) {
+        options.env.extend(script.named_variables().into_iter().map(OsString::from));
+    }
+    let mut from_slurm = slurm.job;
+    from_slurm.nodes = from_slurm.nodes.filter(|nodes| *nodes > 1);
+    let is_in_project = |folder: &mut OsString| has_project && Path::new(folder).is_relative();
+    let start_in = from_slurm.chdir.take_if(is_in_project).map(PathBuf::from).unwrap_or_default();
+    if later.time.or(from_slurm.time).is_none() {
+        // As in Slurm, a job without a time limit never gets the signal.
+        from_slurm.signal = None;
+    }
+    options.merge(from_slurm);
+    options.merge(later);
+    processes::divide(&mut options)?;
+    options.check()?;
+    let typed = options.command.clone();
+    options.command = script.command(options.command);
+    Ok(Job { options, start_in, typed, is_for_slurm: true, ..Job::default() })
+}
+
+/// Adds the user's secrets to the variables of a job. Those of `-e` win. The default of
+/// `--notify` is stored with them, but the job does not get it.
+pub(crate) fn add_secrets(args: &mut JobOptions, secrets: Vec<(String, OsString)>) {
+    for (name, value) in secrets {
+        if name == notify::VARIABLE {
+            args.notifications.stored = Some(value);
+            continue;
+        }
+        // `-e NAME` copies the variable from here. If there is none, it means the secret.
+        args.env.retain(|named| *named != *name || std::env::var_os(&name).is_some());
+        let has_name = |variable: &OsString| {
+            variable.as_bytes().split(|byte| *byte == b'=').next() == Some(name.as_bytes())
+        };
+        if !args.env.iter().any(has_name) {
+            let mut variable = OsString::from(format!("{name}="));
+            variable.push(value);
+            args.env.push(variable);
+        }
+    }
+}
+
+/// Tells the user what a script for Slurm does not get here.
+pub(crate) fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) {
+    let path = script.path.display();
+    if !slurm.ignored.is_empty() {
+        progress.message(&format!("{path}: ignored {}", slurm.ignored.join(", ")));
+    }
+    if slurm.exports_all != Some(false) {
+        let variables = script.named_variables();
+        let sent: String = variables.iter().map(|name| format!("{name} and ")).collect();
+        let told = format!("{path}: only {sent}what -e names is sent from your environment");
+        progress.message(&told);
+    }
+}
+
+/// Refuses a script that does not exist: no node has it either. A name without a folder may be a
+/// program of the node.
+fn check_exists(args: &JobOptions) -> Result<(), Error> {
+    let Some(path) = args.command.first().map(Path::new) else { return Ok(()) };
+    let is_here = path.components().count() > 1 || path.extension().is_some_and(|it| it == "py");
+    let is_elsewhere = args.chdir.is_some() || args.project.is_some() || args.image.is_some();
+    let starts_here = !is_elsewhere && path.is_relative();
+    if !is_here || !starts_here || args.no_upload || path.exists() {
+        return Ok(());
+    }
+    let told = format!("{} does not exist here", printable(&path.to_string_lossy()));
+    Err(Error::usage(told).hint("for a program of the node, use its whole path"))
+}
+
+/// Whether the command is a file here that a node cannot find: a job starts in a new directory.
+fn is_only_here(args: &JobOptions) -> bool {
+    let Some(path) = args.command.first().map(Path::new).filter(|_| args.chdir.is_none()) else {
+        return false;
+    };
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let mut folders = std::env::split_paths(&folders).filter(|folder| folder.is_absolute());
+    let is_program = path.components().count() == 1 && folders.any(|it| it.join(path).is_file());
+    path.is_relative() && path.is_file() && !is_program
+}

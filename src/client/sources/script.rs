@@ -1,0 +1,199 @@
+//! Scripts that are sent to the node, and their `#SBATCH` lines for Slurm.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+
+use crate::client::Error;
+use crate::client::job::Merge as _;
+use crate::client::saved_text::plain;
+use crate::client::slurm::{SBATCH, SlurmOptions, getopt};
+use crate::model::text::printable;
+
+/// The command of a job whose script comes from standard input.
+pub(crate) const STDIN: &str = "/dev/stdin";
+
+/// Longest script in bytes. It is one argument, and Linux allows 128 KiB for each.
+const SCRIPT_MAX: usize = 128 * 1024 - 1;
+
+/// Writes the script to the private folder of the task and runs it there. `$0` is its name, `$1`
+/// its content.
+const RUN: &str =
+    r#"f=$TMPDIR/$0 && printf %s "$1" >"$f" && chmod 700 "$f" && shift && exec "$f" "$@""#;
+
+/// Variables that describe the machine of the user.
+const OF_MACHINE: &str = "_ HOME HOSTNAME LANG LD_LIBRARY_PATH LD_PRELOAD LOGNAME OLDPWD PATH PWD \
+    SHELL SHLVL TMPDIR USER";
+
+/// A script that is sent to the node.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) path: PathBuf,
+    content: Vec<u8>,
+}
+
+impl Script {
+    /// A script with this content. `path` names it.
+    pub(crate) fn new(path: PathBuf, content: Vec<u8>) -> Result<Self, Error> {
+        if content.len() > SCRIPT_MAX {
+            return Err(too_long(&path));
+        }
+        Ok(Self { path, content })
+    }
+
+    /// Reads a command if it is a script on this machine, and has `#SBATCH` lines or `is_needed`.
+    pub(crate) fn read(command: &OsString, is_needed: bool) -> Result<Option<Self>, Error> {
+        let (path, is_input) = (PathBuf::from(command), command == STDIN);
+        let file = (is_input || path.is_file()).then(|| File::open(&path).ok());
+        let Some(mut file) = file.flatten() else { return Ok(None) };
+        let mut content = Vec::new();
+        // Enough for a byte order mark and two characters of UTF-16.
+        let start = file.by_ref().take(6).read_to_end(&mut content);
+        if start.is_err() || !plain(&content).starts_with(b"#!") {
+            let told = "standard input is not a script: the first line has to begin with `#!`";
+            return if is_input { Err(Error::usage(told)) } else { Ok(None) };
+        }
+        file.take(SCRIPT_MAX as u64).read_to_end(&mut content)?;
+        let is_too_long = content.len() > SCRIPT_MAX;
+        let script = Self { path, content: plain(&content) };
+        if !is_needed && !is_input && !script.is_for_slurm() {
+            return Ok(None);
+        }
+        match is_too_long {
+            true => Err(too_long(&script.path)),
+            false => Self::new(script.path, script.content).map(Some),
+        }
+    }
+
+    pub(crate) fn text(&self) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(&self.content)
+    }
+
+    /// Whether it has `#SBATCH` lines.
+    pub(super) fn is_for_slurm(&self) -> bool {
+        directives(&self.text()).next().is_some()
+    }
+
+    /// The options of its `#SBATCH` lines.
+    pub(crate) fn options(&self) -> Result<SlurmOptions, Error> {
+        let understand = |line: &str| {
+            let words = shlex::split(line).ok_or("a quote is not closed")?;
+            let words: Vec<OsString> = words.into_iter().map(OsString::from).collect();
+            match getopt::scan(&SBATCH, &words)? {
+                (given, []) => SlurmOptions::new(&given),
+                (_, [word, ..]) => Err(format!("`{}` is not an option", word.display())),
+            }
+        };
+        let mut options = SlurmOptions::default();
+        for (number, line) in directives(&self.text()) {
+            options.merge(understand(line).map_err(|why| {
+                Error::usage(format!("{} line {number}: {why}", self.path.display()))
+            })?);
+        }
+        Ok(options)
+    }
+
+    /// Its name, as a file in the private folder and as the default name of the job.
+    pub(crate) fn name(&self) -> String {
+        printable(&self.path.file_name().unwrap_or_default().to_string_lossy())
+    }
+
+    /// The variables of this environment that it names: `sbatch` gives a script all, but some would
+    /// be wrong on another machine, and others are secret.
+    pub(super) fn named_variables(&self) -> Vec<String> {
+        let script = self.text();
+        let is_part = |c: char| c == '_' || c.is_ascii_alphanumeric();
+        let words: HashSet<&str> = script.split(|c| !is_part(c)).collect();
+        let is_sent = |name: &String| {
+            let is_of_machine = OF_MACHINE.split(' ').any(|other| other == name);
+            words.contains(name.as_str()) && !is_of_machine && !name.starts_with("SLURM_")
+        };
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        let mut sent: Vec<String> = names.filter(is_sent).collect();
+        sent.sort_unstable();
+        sent
+    }
+
+    /// A command that has the script in it, because the node may not have the file. `command` is
+    /// the script and its arguments.
+    pub(crate) fn command(self, command: Vec<OsString>) -> Vec<OsString> {
+        let run = ["sh".into(), "-c".into(), RUN.into(), self.name().into()];
+        let script = OsString::from_vec(self.content);
+        run.into_iter().chain([script]).chain(command.into_iter().skip(1)).collect()
+    }
+}
+
+fn too_long(path: &std::path::Path) -> Error {
+    let told = format!("{} is longer than {SCRIPT_MAX} bytes", path.display());
+    Error::usage(told).hint("move a part of it to a file on the node")
+}
+
+/// The `#SBATCH` lines before the first command, with their numbers.
+fn directives(script: &str) -> impl Iterator<Item = (usize, &str)> {
+    let comments = (1..).zip(script.lines()).take_while(|(_, line)| {
+        let line = line.trim_start();
+        line.is_empty() || line.starts_with('#')
+    });
+    comments.filter_map(|(number, line)| {
+        let rest = line.strip_prefix("#SBATCH")?;
+        rest.starts_with(|next: char| next.is_whitespace() || next == '-').then_some((number, rest))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(script: &str) -> Result<Option<Script>, Error> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("train.sh");
+        std::fs::write(&path, script).unwrap();
+        Script::read(&path.into(), false)
+    }
+
+    #[test]
+    fn directives_end_at_the_first_command() {
+        let script = read(
+            "#!/bin/bash\n# a comment\n##SBATCH --mem=9\n\n#SBATCH--gres=gpu:a100:2 -t 90 # why\n\
+             #SBATCH -J 'my job' -A lab --exclusive\n#SBATCHING\ntrue\n#SBATCH -t 5\n",
+        );
+        let SlurmOptions { job, ignored, .. } = script.unwrap().unwrap().options().unwrap();
+        assert_eq!(job.gpus.unwrap().to_string(), "a100:2");
+        assert_eq!((job.time, job.name.as_deref()), (Some(90 * 60), Some("my job")));
+        assert_eq!((job.exclusive, job.mem, ignored), (true, None, vec!["-A".to_owned()]));
+    }
+
+    #[test]
+    fn only_scripts_with_directives_are_scripts_of_slurm() {
+        for other in ["", "#!", "#!/bin/sh\ntrue\n#SBATCH -t 5\n", "#SBATCH -t 5\n"] {
+            assert!(read(other).unwrap().is_none(), "{other}");
+        }
+        assert!(Script::read(&"/".into(), true).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_mistake_is_named_with_its_line() {
+        for (line, why) in [
+            ("-i a.txt", "line 2: -i a.txt: gpuvine has no such option"),
+            ("'-t", "line 2: a quote is not closed"),
+            ("5", "line 2: `5` is not an option"),
+        ] {
+            let script = read(&format!("#!/bin/sh\n#SBATCH {line}\n")).unwrap().unwrap();
+            let told = script.options().unwrap_err().error.message;
+            assert!(told.ends_with(why), "{told}");
+        }
+        let long = format!("#!/bin/sh\n#SBATCH -t 5\n{}", "x".repeat(SCRIPT_MAX));
+        assert!(read(&long).unwrap_err().error.message.contains("is longer than 131071 bytes"));
+    }
+
+    #[test]
+    fn a_script_gets_the_variables_that_it_names() {
+        // Cargo sets this one for tests.
+        let body = "echo $HOME ${CARGO_PKG_NAME:-none} $CARGO_PKG_NAME_2 $SURELY_NOT_SET\n";
+        let script = read(&format!("#!/bin/sh\n#SBATCH -t 5\n{body}")).unwrap().unwrap();
+        assert_eq!(script.named_variables(), ["CARGO_PKG_NAME"]);
+    }
+}

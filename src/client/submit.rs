@@ -1,0 +1,243 @@
+//! Sends a job to the daemon: checks it, sends its files, and submits it.
+
+mod interactive;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use data_encoding::BASE64;
+
+use super::job::Job;
+use super::progress::{Notice, Progress, TRY_AGAIN};
+use super::project::data::{self, Data};
+use super::project::upload::Upload;
+use super::project::{self, Earlier, Project, image, packages, revision};
+use super::{Error, results};
+use crate::api::client::{Client, ClientError};
+use crate::api::{ApiError, Explained, JobStatus, JobView, NOT_READY, Results, Submit};
+use crate::api::{SubmitFiles, messages};
+use crate::clock;
+use crate::content::hash;
+use crate::model::files::PROJECT_DIR;
+use crate::model::text::printable;
+use crate::runtime::environment::JOB_NAME;
+
+/// The default of `--upload-max` for the project.
+const UPLOAD_MAX: u64 = 200_000_000;
+
+/// The daemon and the user of a submission.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) progress: &'a dyn Progress,
+    /// Whether the user wants only warnings.
+    pub(crate) quiet: bool,
+}
+
+/// A job that is checked, but whose files are not sent yet.
+pub(crate) struct Draft {
+    submit: Submit,
+    project: Option<Project>,
+    data: Vec<Data>,
+    results: Option<Results>,
+    earlier: Option<Earlier>,
+    command: Vec<OsString>,
+    upload_max: u64,
+    deps: Option<PathBuf>,
+    /// The list of packages, if the node has it.
+    packages: Option<PathBuf>,
+    is_plain: bool,
+    is_named: bool,
+}
+
+/// A job whose files the daemon has.
+pub(crate) struct Ready {
+    pub(crate) submit: Submit,
+    /// What the user gets back, unless the job is detached: then its request says that.
+    pub(crate) results: Option<Results>,
+    /// The git repository that the project is.
+    pub(crate) repository: Option<PathBuf>,
+}
+
+impl Sender<'_> {
+    fn notice(&self) -> Notice<'_> {
+        Notice::new(self.progress, self.quiet)
+    }
+
+    /// Finds what a job needs, and refuses it if something is wrong.
+    pub(crate) async fn draft(&self, mut job: Job) -> Result<Draft, Error> {
+        job.options.detach |= job.options.array.is_some();
+        // As in Slurm, the job does not wait. It may be a mistake in the date.
+        let past = job.options.begin.take_if(|begin| *begin < clock::wall());
+        let options = &job.options;
+        if let Some(begin) = past.filter(|_| !self.quiet) {
+            let told = format!("--begin: {begin} has passed, so the job does not wait for it");
+            self.progress.message(&told);
+        }
+        if !options.only_in_slurm.is_empty() && !self.quiet {
+            let names = printable(&options.only_in_slurm.join(", "));
+            let why = "gpuvine has no partitions, accounts or QOS";
+            self.progress.message(&format!("ignored {names}: {why}"));
+        }
+        options.files.check()?;
+        let project = Project::find(options, &job.start_in)?;
+        if project.is_none() && !self.quiet {
+            project::tell_unsent(options, self.progress);
+        }
+        let mut data = data::find(&options.data, project.as_ref())?;
+        data.extend(image::find(options, self.notice()).await?);
+        let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
+        let results = results::wanted(options, project.as_ref(), &places)?;
+        if !self.quiet {
+            results::tell_unseen(options, self.progress);
+        }
+        let has_folder = project.is_some() || options.chdir.is_some();
+        let mut draft = Draft {
+            earlier: results::earlier(options, project.as_ref(), results.as_ref())?,
+            command: options.command.clone(),
+            upload_max: options.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64()),
+            deps: options.deps.clone(),
+            packages: packages::on_node(options.deps.as_deref(), has_folder)?,
+            is_plain: interactive::is_plain(&job),
+            is_named: options.name.is_some(),
+            submit: job.request()?,
+            project,
+            data,
+            results,
+        };
+        find_awaited(&mut draft.submit, self.client).await?;
+        Ok(draft)
+    }
+
+    /// Asks where a job would run, and sends no files.
+    pub(crate) async fn explain(&self, draft: Draft) -> Result<Explained, Error> {
+        let Draft { submit, data, results, .. } = draft;
+        let mut submit = Submit { results, ..submit };
+        let read = tokio::task::spawn_blocking(move || {
+            data.iter().map(Data::describe).collect::<Result<_, _>>()
+        });
+        let mut notice = Notice::new(self.progress, false);
+        let read = notice.during(|| "reading the data".into(), read).await;
+        submit.data = read.map_err(std::io::Error::other)??;
+        if !submit.data.is_empty() {
+            // Data needs a project, whose files do not matter here.
+            let manifest = hash(b"").to_string();
+            submit.files = Some(SubmitFiles { manifest, folder: String::new() });
+        }
+        Ok(self.client.explain(&submit).await?)
+    }
+
+    /// Sends the project, the data and the installer of a job.
+    pub(crate) async fn send_files(&self, draft: Draft) -> Result<Ready, Error> {
+        let Draft { mut submit, project, data, mut results, earlier, command, .. } = draft;
+        let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
+        let upload = Upload {
+            client: self.client,
+            progress: self.progress,
+            quiet: self.quiet,
+            max: draft.upload_max,
+            command: &command,
+            places: &places,
+            earlier: earlier.as_ref(),
+            results: None,
+        };
+        let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
+        if let Some((results, earlier)) = results.as_mut().zip(earlier.as_ref()) {
+            let chosen = project.as_ref().map(|_| &sent.results);
+            results::note_earlier(results, earlier, chosen, upload);
+        }
+        let mut packages = draft.packages;
+        if let Some(project) = &project {
+            if submit.files.is_some() {
+                set_variable(&mut submit, PROJECT_DIR, project.root.as_os_str().as_bytes());
+            }
+            if submit.image.is_none() {
+                let deps = draft.deps.as_deref();
+                packages = packages::of_project(deps, project, &sent.manifest, &command)?;
+            }
+        }
+        let list = project.as_ref().zip(packages.as_ref());
+        let list = list.map(|(project, list)| project.root.join(&project.folder).join(list));
+        let has_lightning = || list.is_some_and(|list| interactive::has_lightning(&list));
+        if draft.is_plain && (!draft.is_named || has_lightning()) {
+            set_variable(&mut submit, JOB_NAME, interactive::NAME);
+        }
+        submit.packages = packages.map(|list| packages::announce(&list, self.progress, self.quiet));
+        if submit.image.is_none() && submit.files.is_some() {
+            submit.installer = upload.send_installer(&submit).await;
+        }
+        if submit.detached {
+            let has_project = submit.files.is_some();
+            submit.results = results.take().map(|results| Results { has_project, ..results });
+        }
+        let repository = project.map(|it| it.root).filter(|root| root.join(".git").exists());
+        Ok(Ready { submit, results, repository })
+    }
+
+    /// Submits a detached job, and tells its home the commit of its repository.
+    pub(crate) async fn detach(&self, ready: &Ready) -> Result<JobView, Error> {
+        let repository: Option<&Path> = ready.repository.as_deref();
+        let (job, revision) =
+            tokio::join!(self.accepted(&ready.submit), revision::find(repository));
+        let job = job?;
+        if let Some(revision) = revision {
+            // An earlier daemon does not know this request.
+            let _ = self.client.keep_revision(&job.id, &revision).await;
+        }
+        Ok(job)
+    }
+
+    async fn accepted(&self, submit: &Submit) -> Result<JobView, Error> {
+        let send = async |client: &Client| client.submit(submit).await;
+        let accepted = when_ready(self.notice(), async || self.client.until_answered(send).await);
+        let what = match submit.data.is_empty() {
+            true => {
+                "copying the files to another node, so that the job no longer needs this machine"
+            }
+            false => "copying the files and the data to another node",
+        };
+        let mut notice = Notice::new(self.progress, self.quiet || submit.files.is_none());
+        let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
+        if job.state == JobStatus::Rejected {
+            let told = messages::with_reason(&messages::job_state(&job), &job);
+            return Err(ApiError::new("rejected", told).into());
+        }
+        Ok(job)
+    }
+}
+
+/// Submits a job. Retries while the daemon answers [`NOT_READY`], which it does for a few seconds
+/// after its start.
+pub(crate) async fn when_ready<T>(
+    mut notice: Notice<'_>,
+    submit: impl AsyncFn() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    loop {
+        let accepted = || "waiting for the nodes that store the job".into();
+        match notice.during(accepted, submit()).await {
+            Err(ClientError::Api(error)) if error.code == NOT_READY => {
+                let again = clock::sleep_until(Some(clock::now() + TRY_AGAIN));
+                notice.during(|| format!("waiting: {}", error.message), again).await;
+            }
+            done => return done,
+        }
+    }
+}
+
+pub(crate) fn set_variable(submit: &mut Submit, name: &str, value: &[u8]) {
+    submit.env.push((BASE64.encode(name.as_bytes()), BASE64.encode(value)));
+}
+
+/// Replaces the names of the jobs that have to end first by their ids.
+async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<(), Error> {
+    for after in &mut submit.after {
+        let (home, job) = client.until_answered(async |it| it.find(&after.job).await).await?;
+        if home.is_of_other_home() && !submit.detached {
+            let told = format!("--after {}: that job was submitted on {}", after.job, job.home);
+            return Err(Error::usage(told).hint("only detached jobs can wait for it: add -d"));
+        }
+        after.job = job.id;
+    }
+    Ok(())
+}

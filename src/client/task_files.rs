@@ -1,0 +1,226 @@
+//! Copies files between this machine and the folder of a job.
+
+use serde_bytes::ByteBuf;
+use tokio::time::timeout;
+
+use super::Error;
+use super::progress::{Progress, size};
+use crate::api::ApiError;
+use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
+use crate::clock;
+use crate::content::{
+    self, Destination, FetchError, LEFT_OUT_MAX, Receipt, Request, Serve, ask, in_time,
+};
+use crate::model::files::FileHash;
+use crate::model::folder::{FromFolder, Listed, ToFolder};
+use crate::model::results::Wanted;
+use crate::model::stream::ProtocolError;
+use crate::model::text::{printable, printable_bytes};
+use crate::model::time::Duration;
+use crate::runtime::{Lane, tell_written};
+use crate::wire::stream::{Ends, StreamError, split};
+
+/// How often a transfer starts again because a file has changed.
+const TRIES: usize = 5;
+
+/// Time before a lost connection is opened again.
+const TRY_AGAIN: Duration = Duration::from_millis(250);
+
+/// A connection that has lasted so long has brought something.
+const LONG: Duration = Duration::from_secs(10);
+
+/// How long a node may take to name what a job has written.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
+
+/// Files that cannot be sent, and why.
+pub(crate) type LeftOut = Vec<(ByteBuf, String)>;
+
+/// The files in the folder of one job.
+#[derive(Debug)]
+pub(crate) struct TaskFiles<'a> {
+    /// A client of the job's home.
+    home: &'a Client,
+    job: &'a str,
+    disk: Lane,
+}
+
+impl<'a> TaskFiles<'a> {
+    pub(crate) fn new(home: &'a Client, job: &'a str) -> Self {
+        Self { home, job, disk: Lane::new(1) }
+    }
+
+    /// What is in a folder, and whether that is not all.
+    pub(crate) async fn list(&self, path: &[u8]) -> Result<(Vec<Listed>, bool), Error> {
+        let list = async |ends: &mut Ends| {
+            ends.1.message(&ToFolder::List(path.to_vec().into())).await?;
+            match in_time(ends.0.message()).await? {
+                FromFolder::Listed { entries, is_cut } => Ok((entries, is_cut)),
+                answer => Err(refusal(answer)),
+            }
+        };
+        self.repeat(list).await
+    }
+
+    /// The first paths that the job has written. It asks once, and does not wait long: nothing
+    /// depends on the answer.
+    async fn written(&self) -> Option<Vec<ByteBuf>> {
+        let ask = async {
+            let mut ends = split(content::stream(self.home.folder(self.job).await.ok()?));
+            ends.1.message(&ToFolder::Written).await.ok()?;
+            match ends.0.message().await.ok()? {
+                FromFolder::Written(paths) => Some(paths),
+                _ => None,
+            }
+        };
+        timeout(WRITTEN_WITHIN, ask).await.ok()?
+    }
+
+    /// Gets files from the job. `None` if it has none like these.
+    pub(crate) async fn get(
+        &self,
+        wanted: &Wanted,
+        to: &Destination,
+    ) -> Result<(bool, LeftOut), Error> {
+        let get = async |ends: &mut Ends| {
+            let (manifest, left_out) = ask(wanted, ends).await?;
+            if let Some(manifest) = manifest {
+                to.fetch(manifest, ends, &self.disk).await?;
+            }
+            Ok((manifest.is_some(), left_out))
+        };
+        self.repeat(get).await
+    }
+
+    /// Gives files to the job.
+    pub(crate) async fn put(
+        &self,
+        (manifest, serve): (FileHash, &Serve),
+        to: &[u8],
+    ) -> Result<(), Error> {
+        let put = async |ends: &mut Ends| {
+            ends.1.message(&ToFolder::Put { manifest, to: to.to_vec().into() }).await?;
+            match in_time(ends.0.message()).await? {
+                FromFolder::Ready => {}
+                answer => return Err(refusal(answer)),
+            }
+            loop {
+                match serve.next(ends).await? {
+                    Request::Contents(contents) => {
+                        if let Err(error) = serve.send(contents, ends).await? {
+                            return Err(FetchError::Refused(error.to_string()));
+                        }
+                    }
+                    Request::Changed(index) => {
+                        let why =
+                            format!("`{}` has changed meanwhile", serve.manifest.shown(index));
+                        return Err(FetchError::Refused(why));
+                    }
+                    Request::Done => return Ok(()),
+                    Request::Failed(why) => return Err(FetchError::Refused(why)),
+                }
+            }
+        };
+        self.repeat(put).await
+    }
+
+    /// Connects to the node of the job. Again if the connection is lost or a file has changed.
+    async fn repeat<T>(
+        &self,
+        talk: impl AsyncFn(&mut Ends) -> Result<T, FetchError>,
+    ) -> Result<T, Error> {
+        let mut until = clock::now() + RESTARTS_WITHIN;
+        let mut tries = 1;
+        loop {
+            let asked = clock::now();
+            let error: Error = match self.home.folder(self.job).await {
+                Ok(stream) => match talk(&mut split(content::stream(stream))).await {
+                    Ok(done) => return Ok(done),
+                    Err(FetchError::Changed(_, file) | FetchError::Unreadable(file))
+                        if tries < TRIES =>
+                    {
+                        tracing::debug!(file, "a file has changed; trying again");
+                        tries += 1;
+                        continue;
+                    }
+                    Err(FetchError::Changed(_, path)) => {
+                        return Err(failed(&format!("`{path}` changes all the time")));
+                    }
+                    Err(FetchError::Stream(error)) => failed(&error.to_string()),
+                    Err(error) => return Err(failed(&error.to_string())),
+                },
+                Err(error) if error.is_temporary() => error.into(),
+                Err(error) => return Err(explain(error)),
+            };
+            // What has arrived in a long time is kept.
+            if clock::now().since(asked) >= LONG {
+                until = clock::now() + RESTARTS_WITHIN;
+            }
+            if clock::now() >= until {
+                return Err(error);
+            }
+            clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;
+        }
+    }
+}
+
+/// Names the files that a job has left on its node, if it has ended and has no `--out`.
+pub(crate) async fn tell_left_files(client: &Client, job: &str, progress: &dyn Progress) {
+    let Ok((home, job)) = client.find(job).await else { return };
+    let mut options = job.command_line.iter().flat_map(|line| &line.words);
+    let has_out = job.results.is_some() || options.any(|word| word.starts_with("--out="));
+    if has_out || !job.state.is_ended() || job.node.is_none() {
+        return;
+    }
+    let paths = TaskFiles::new(&home, &job.id).written().await.unwrap_or_default();
+    tell_written(&job.id, &paths).iter().for_each(|told| progress.message(told));
+}
+
+fn refusal(answer: FromFolder) -> FetchError {
+    match answer {
+        FromFolder::Refused { why } => FetchError::Refused(why),
+        _ => StreamError::from(ProtocolError("another answer")).into(),
+    }
+}
+
+fn failed(why: &str) -> Error {
+    ApiError::new("not_copied", printable(why)).into()
+}
+
+fn explain(error: ClientError) -> Error {
+    match error {
+        ClientError::Api(error) if error.code == "no_such_path" => {
+            let told = "the daemon of the job's home is too old to copy files of jobs";
+            ApiError::new("old_daemon", told).hint("restart it after an update").into()
+        }
+        error => error.into(),
+    }
+}
+
+/// Names files that were not copied, and says how many they are.
+pub(crate) fn not_copied(left_out: &LeftOut) -> impl Iterator<Item = String> {
+    let count = left_out.iter().filter(|(path, _)| !path.is_empty()).count();
+    // The node does not name more.
+    let least = if left_out.len() >= LEFT_OUT_MAX { "at least " } else { "" };
+    let all = (count > 1).then(|| format!("{least}{} were not copied", files_of(count)));
+    let each = left_out.iter().map(|(path, why)| match printable_bytes(path) {
+        path if path.is_empty() => printable(why),
+        path => format!("not copied: {path} ({})", printable(why)),
+    });
+    each.chain(all)
+}
+
+/// What has arrived, for the user.
+pub(crate) fn received(receipt: &Receipt) -> String {
+    let received = format!("received {}, {}", files_of(receipt.files), size(receipt.bytes));
+    let deleted = format!("deleted {} as the job has", files_of(receipt.deleted));
+    match (receipt.files, receipt.deleted) {
+        (0, 0) => "nothing to copy: all files are here".into(),
+        (0, _) => deleted,
+        (_, 0) => received,
+        _ => format!("{received}, and {deleted}"),
+    }
+}
+
+pub(crate) fn files_of(count: usize) -> String {
+    if count == 1 { "1 file".into() } else { format!("{count} files") }
+}
