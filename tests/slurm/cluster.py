@@ -1,0 +1,259 @@
+"""A private cluster of two nodes, made of Slurm or of gpuvine, that runs one case after another.
+
+`compare.py` starts this file as process 1 of new namespaces, so everything here ends with it. It
+reads a case from each line of its input and writes the raw result as a line of JSON.
+"""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+NAMESPACES = "unshare --net --mount --pid --uts --ipc --mount-proc --kill-child".split()
+ROOT = Path("/srv")
+HOME, BIN, LOGS, WORK = ROOT / "ada", ROOT / "bin", ROOT / "logs", ROOT / "work"
+UID = 4242
+AS_USER = ["setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups"]
+ENV = {
+    "PATH": f"{BIN}:/usr/bin:/bin",
+    "HOME": str(HOME),
+    "USER": "ada",
+    "LOGNAME": "ada",
+    "SHELL": "/bin/bash",
+    "LANG": "C.UTF-8",
+    "TZ": "UTC",
+}
+
+# Helpers that jobs use too. README.md describes them.
+PROGRAMS = {
+    "await": 'until [ -e "$1" ]; do sleep 0.05; done',
+    "show": 'for name; do echo "SLURM_$name=$(printenv "SLURM_$name" || echo "(unset)")"; done',
+    "gpus": 'IFS=,; set -- $CUDA_VISIBLE_DEVICES; echo "visible GPUs: $#"',
+}
+
+SLURM_CONF = """\
+ClusterName=cluster
+SlurmctldHost=n0(127.0.0.1)
+SlurmUser=root
+AuthInfo=cred_expire=5
+StateSaveLocation=/srv/slurm
+SlurmdSpoolDir=/srv/slurm/%n
+SlurmdPidFile=/run/slurmd-%n.pid
+SlurmdLogFile=/srv/logs/steps-%n
+SlurmdParameters=config_overrides
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+MpiDefault=none
+MailProg=/bin/true
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core_Memory
+DefMemPerCPU=100
+SchedulerType=sched/builtin
+SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1
+FirstJobId=10000001
+KillWait=2
+ReturnToService=2
+AccountingStorageType=accounting_storage/slurmdbd
+AccountingStorageHost=127.0.0.1
+AccountingStorageTRES=gres/gpu
+AccountingStoreFlags=job_comment
+GresTypes=gpu
+NodeName=DEFAULT CPUs=8 Sockets=1 CoresPerSocket=8 RealMemory=16000 Gres=gpu:a100:4
+NodeName=n0 NodeAddr=127.0.0.1 Port=7000
+NodeName=n1 NodeAddr=127.0.0.1 Port=7001 Features=fast
+PartitionName=all Nodes=n[0-1] Default=YES
+PartitionName=big Nodes=n1
+"""
+
+SLURMDBD_CONF = """\
+DbdHost=localhost
+SlurmUser=root
+StorageType=accounting_storage/mysql
+StorageHost=127.0.0.1
+StorageUser=root
+"""
+
+
+def write(path, text, mode=0o644):
+    Path(path).write_text(text)
+    Path(path).chmod(mode)
+
+
+def call(*command, check=True):
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    if check and done.returncode:
+        raise RuntimeError(f"{command} failed: {done.stderr}")
+    return done.stdout
+
+
+def start(log, *command):
+    with (LOGS / log).open("w") as file:
+        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+
+
+def on(node):
+    """The prefix of a command that runs with this host name."""
+    return ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', node]
+
+
+def until(what, is_true):
+    deadline = time.monotonic() + 90
+    while not is_true():
+        if time.monotonic() > deadline:
+            logs = "".join(f"--- {log.name}\n{log.read_text()[-1500:]}" for log in LOGS.iterdir())
+            raise RuntimeError(f"timed out waiting until {what}\n{logs}")
+        time.sleep(0.2)
+
+
+def isolate():
+    """Makes the folders, the user `ada` and the host names, all visible only to this cluster."""
+    for folder in (ROOT, "/run"):
+        call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", folder)
+    for folder in (HOME, BIN, LOGS, WORK):
+        folder.mkdir()
+        os.chown(folder, UID, UID)
+    files = {
+        "passwd": f"root:x:0:0::/root:/bin/bash\nada:x:{UID}:{UID}::{HOME}:/bin/bash\n",
+        "group": f"root:x:0:\nada:x:{UID}:\n",
+        "hosts": "127.0.0.1 localhost\n127.0.0.1 n0\n127.0.0.1 n1\n",
+    }
+    for name, text in files.items():
+        write(ROOT / name, text)
+        call("mount", "--bind", ROOT / name, f"/etc/{name}")
+    call("hostname", "n0")
+    call("ip", "link", "set", "lo", "up")
+    # Slurm resolves names with AI_ADDRCONFIG, which fails if 127.0.0.1 is the only address.
+    call("ip", "address", "add", "127.0.0.2/8", "dev", "lo")
+    write(HOME / ".bashrc", "export FROM_BASHRC=yes\n")
+    for name, text in PROGRAMS.items():
+        write(BIN / name, f"#!/bin/sh\n{text}\n", 0o755)
+
+
+def start_slurm():
+    call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/etc/slurm")
+    write("/etc/slurm/slurm.conf", SLURM_CONF)
+    write("/etc/slurm/slurmdbd.conf", SLURMDBD_CONF, 0o600)
+    write("/etc/slurm/gres.conf", "Name=gpu Type=a100 File=/srv/gpu[0-3]\n")
+    for index in range(4):
+        call("mknod", ROOT / f"gpu{index}", "c", "1", "3")
+    for folder in ("/run/munge", "/srv/slurm"):
+        Path(folder).mkdir()
+    write("/srv/munge.key", os.urandom(32).hex(), 0o600)
+    start("munged", "munged", "-Ff", "--key-file=/srv/munge.key", "--seed-file=/srv/munge.seed")
+    database = ["--no-defaults", "--datadir=/srv/db", "--innodb-log-file-size=8M"]
+    # Servers in different namespaces would choose the same names for their temporary files.
+    database += ["--tmpdir=/run"]
+    call("mariadb-install-db", *database, "--skip-test-db")
+    database += ["--user=root", "--skip-grant-tables", "--bind-address=127.0.0.1"]
+    start("mariadbd", "mariadbd", *database, "--socket=/run/db")
+    until("MariaDB listens", Path("/run/db").exists)
+    start("slurmdbd", "slurmdbd", "-D")
+    until("slurmdbd listens", lambda: call("ss", "-Hltn", "sport = 6819"))
+    start("slurmctld", "slurmctld", "-D")
+    until("slurmctld listens", lambda: call("ss", "-Hltn", "sport = 6817"))
+    for node in ("n0", "n1"):
+        start(node, *on(node), "slurmd", "-D", "-N", node)
+    idle = ["sinfo", "-h", "-p", "all", "-o", "%D %t"]
+    until("both nodes are idle", lambda: call(*idle, check=False) == "2 idle\n")
+
+
+def start_gpuvine(program):
+    # A copy, because the user may have no access to the folder of the build.
+    with (BIN / "gpuvine").open("wb") as copy:
+        shutil.copyfileobj(program, copy)
+    (BIN / "gpuvine").chmod(0o755)
+    ENV["GPUVINE_DIR"] = str(HOME / "n0")
+    gpuvine = [
+        *AS_USER,
+        "env",
+        "-i",
+        *(f"{name}={value}" for name, value in ENV.items()),
+        "gpuvine",
+    ]
+    labels = {"n0": ["partition=all"], "n1": ["partition=all,big", "fast=true"]}
+    call(*gpuvine, "init", "--user", "ada")
+    for count, node in enumerate(labels, 1):
+        call(*AS_USER, "mkdir", "-p", "-m", "700", HOME / node)
+        write(HOME / node / "config.toml", 'kill_grace = "2s"\n')
+        up = ["--dir", HOME / node, "--json", "up", "--name", node, "--gpus", "sim:4xA100-80G"]
+        up += ["--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns", "--always-on", "true"]
+        up += [f"--label={label}" for label in labels[node]]
+        if node != "n0":
+            up += ["--join", call(*gpuvine, "invite", "--user", "ada").strip()]
+        start(node, *on(node), *gpuvine, *up)
+        nodes = [*gpuvine, "--json", "nodes"]
+        until(f"{node} is up", lambda: len(json.loads(call(*nodes, check=False) or "[]")) == count)
+    call(*gpuvine, "slurm", "install", "--to", BIN)
+    # A login shell resets PATH. It must find the links, and never a Slurm of this machine.
+    for link in BIN.iterdir():
+        if link.name.startswith("s") and (real := Path("/usr/bin", link.name)).exists():
+            call("mount", "--bind", link, real)
+
+
+def shell(script, folder, seconds):
+    """Runs a script as the user. Output goes to files, which a stray process cannot block."""
+    files = [ROOT / "stdout", ROOT / "stderr"]
+    for file in files:
+        file.unlink(missing_ok=True)
+    with files[0].open("a") as stdout, files[1].open("a") as stderr:
+        process = subprocess.Popen(
+            [*AS_USER, "bash", "-c", script, "case"],
+            cwd=folder,
+            env=ENV,
+            stdin=subprocess.DEVNULL,
+            stdout=stdout,
+            stderr=stderr,
+            start_new_session=True,
+        )
+    try:
+        code = process.wait(seconds)
+    except subprocess.TimeoutExpired:
+        code = "never: timed out"
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    return {"exit": code, **{file.name: read(file) for file in files}}
+
+
+def read(path):
+    return path.read_bytes().decode(errors="backslashreplace")
+
+
+def run_case(name, script, seconds):
+    folder, ids = WORK / name, HOME / "ids"
+    call(*AS_USER, "mkdir", folder)
+    call(*AS_USER, "truncate", "-s", "0", ids)
+    result = shell(f". /srv/helpers.sh; {script}", folder, seconds)
+    files = [file for file in folder.rglob("*") if file.is_file() and file.suffix != ".sh"]
+    result["files"] = {str(file.relative_to(folder)): read(file) for file in files}
+    result |= {"ids": ids.read_text().split(), "folder": str(folder)}
+    if shell(". /srv/helpers.sh; clear_queue", WORK, 30)["exit"]:
+        print(f"jobs of {name} are left in the queue and may disturb others", file=sys.stderr)
+    return result
+
+
+def main():
+    if os.getpid() != 1:
+        sys.exit("this file changes mounts and needs its own namespaces; use tests/slurm/run")
+    os.umask(0o022)
+    helpers = Path(__file__).with_name("helpers.sh").read_text()
+    program = open(os.environ["GPUVINE_BIN"], "rb") if sys.argv[1] == "gpuvine" else None
+    os.environ.clear()
+    os.environ.update(PATH="/usr/sbin:/usr/bin:/sbin:/bin", TZ="UTC")
+    os.chdir("/")
+    isolate()
+    write(ROOT / "helpers.sh", helpers)
+    if program:
+        start_gpuvine(program)
+    else:
+        start_slurm()
+    for line in sys.stdin:
+        print(json.dumps(run_case(**json.loads(line))), flush=True)
+
+
+if __name__ == "__main__":
+    main()

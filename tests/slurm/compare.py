@@ -1,0 +1,173 @@
+"""Runs the cases on gpuvine or on Slurm, and compares the results with Slurm's recorded ones."""
+
+import argparse
+import difflib
+import json
+import os
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+
+import cluster
+
+HERE = Path(__file__).resolve().parent
+# Places in which a number is a job's id, although the case has not registered it.
+ID = re.compile(r"(?:batch job |job allocation |: [jJ]ob |JOB_?ID=)(\d{4,})")
+
+
+class Case(NamedTuple):
+    name: str
+    tags: list[str]
+    script: str
+
+
+def sections(path):
+    """The pairs of header and text in a file of cases or of results."""
+    parts = re.split(r"^### (.*)\n", path.read_bytes().decode(), flags=re.MULTILINE)
+    return zip(parts[1::2], parts[2::2])
+
+
+def load_cases():
+    cases = []
+    for path in sorted(HERE.glob("cases/*.cases")):
+        for header, script in sections(path):
+            name, *tags = header.split()
+            assert set(tags) <= {"[slow]", "[any-stderr]"}, f"unknown tag in {header}"
+            cases.append(Case(f"{path.stem}/{name}", tags, script))
+    assert len({case.name for case in cases}) == len(cases), "two cases have the same name"
+    return cases
+
+
+def load_goldens():
+    paths = HERE.glob("golden/*.txt")
+    return {f"{path.stem}/{name}": text for path in paths for name, text in sections(path)}
+
+
+def replace_id(text, number, token):
+    """Keeps the width of a padded column, so that the length of the id does not matter."""
+    pattern = rf"(?<!\d){number}(?!\d)"
+
+    def replace(match):
+        before, word, after = match.groups()
+        new = re.sub(pattern, token, word)
+        if len(before) > 1:
+            return new.rjust(len(before + word)) + after
+        return before + (new.ljust(len(word + after)) if len(after) > 1 else new + after)
+
+    text = re.sub(rf"( *)(?<![^\s|])({number}[^\s|]*)( *)", replace, text)
+    return re.sub(pattern, token, text)
+
+
+def render(result):
+    """The text of a result, without what changes from run to run."""
+    streams = [(name, result[name]) for name in ("stdout", "stderr") if result[name]]
+    files = [(f"file {name}", text) for name, text in sorted(result["files"].items())]
+    found = [number for _, text in streams + files for number in ID.findall(text)]
+    ids = dict.fromkeys(number for number in result["ids"] + found if number.isdigit())
+
+    def section(title, text):
+        end = "\n(no line end)\n" if text and not text.endswith("\n") else ""
+        text = f"--- {title}\n{text}{end}".replace(result["folder"], "DIR")
+        for index, number in enumerate(ids, 1):
+            text = replace_id(text, number, f"JOB{index}")
+        # Cases use the year 2099 for times that must be kept.
+        return re.sub(r"(?!2099)\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", "YYYY-MM-DDThh:mm:ss", text)
+
+    texts = [section(*it) for it in streams] + sorted(section(*it) for it in files)
+    return "".join(texts) + f"--- exit {result['exit']}\n"
+
+
+def run_all(cases, side, clusters):
+    """Each cluster runs one case at a time, so cases cannot disturb each other."""
+    waiting = iter(sorted(cases, key=lambda case: "[slow]" not in case.tags))
+    results = {}
+
+    def work(_):
+        command = [*cluster.NAMESPACES, sys.executable, "-B", cluster.__file__, side]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, text=True, **pipes) as process:
+            for case in waiting:
+                request = {"name": case.name.replace("/", "-"), "script": case.script}
+                request["seconds"] = 150 if "[slow]" in case.tags else 45
+                print(json.dumps(request), file=process.stdin, flush=True)
+                if not (answer := process.stdout.readline()):
+                    sys.exit(f"the cluster has failed before the end of {case.name}")
+                results[case.name] = render(json.loads(answer))
+
+    with ThreadPoolExecutor(clusters) as pool:
+        list(pool.map(work, range(min(clusters, len(cases)))))
+    return results
+
+
+def record(cases, results):
+    texts = {}
+    for case in cases:
+        subject, name = case.name.split("/")
+        if case.name in results:
+            texts[subject] = texts.get(subject, "") + f"### {name}\n{results[case.name]}"
+    for subject, text in texts.items():
+        (HERE / "golden" / f"{subject}.txt").write_text(text)
+
+
+def difference(case, golden, result):
+    def lines(text):
+        if "[any-stderr]" in case.tags:
+            text = re.sub(r"(?ms)^--- stderr\n.*?(?=^--- )", "--- stderr\n(any text)\n", text)
+        return text.split("\n")
+
+    diff = list(difflib.unified_diff(lines(golden), lines(result), n=0, lineterm=""))
+    return [line for line in diff[2:] if not line.startswith("@@")]
+
+
+def report(cases, goldens, results, known, limit):
+    """Prints the differences and returns whether all of them are expected."""
+    equal, passed = 0, True
+    for case in cases:
+        diff = difference(case, goldens.get(case.name, ""), results[case.name])
+        equal += not diff
+        passed &= bool(diff) == (case.name in known)
+        if diff and case.name in known:
+            print(f"{case.name}: known difference: {known[case.name]}")
+        elif diff:
+            print(f"{case.name}: differs (- recorded, + now)", *diff[:limit], sep="\n    ")
+        elif case.name in known:
+            print(f"{case.name}: equal; remove it from differences.txt")
+    print(f"{equal} of {len(cases)} equal")
+    return passed
+
+
+def main():
+    usage = "run [-j N] [-v] [record | check-slurm] [SUBJECT | SUBJECT/CASE]..."
+    parser = argparse.ArgumentParser(usage=usage, description=__doc__)
+    parser.add_argument("-j", type=int, default=4, metavar="N", help="clusters (default: 4)")
+    parser.add_argument("-v", action="store_true", help="show whole differences")
+    parser.add_argument("names", nargs="*", help=argparse.SUPPRESS)
+    options = parser.parse_intermixed_args()
+    names = options.names
+    mode = names.pop(0) if names[:1] in (["record"], ["check-slurm"]) else "gpuvine"
+    lines = (HERE / "differences.txt").read_text().splitlines()
+    known = dict(line.split(": ", 1) for line in lines if line.strip())
+    cases, goldens = load_cases(), load_goldens()
+    for name in [*names, *known]:
+        if not any(name in (case.name, case.name.split("/")[0]) for case in cases):
+            parser.error(f"no case or subject is named {name}")
+    if os.geteuid() != 0:
+        parser.error("the namespaces of the clusters need root; use sudo")
+    if mode == "gpuvine" and not os.path.isfile(os.environ.get("GPUVINE_BIN", "")):
+        parser.error("set GPUVINE_BIN to the path of the program")
+    chosen = [it for it in cases if not names or {it.name, it.name.split("/")[0]} & set(names)]
+    results = run_all(chosen, "gpuvine" if mode == "gpuvine" else "slurm", options.j)
+    if mode == "record":
+        record(cases, goldens | results)
+        print(f"{len(results)} recorded")
+    elif not report(
+        chosen, goldens, results, known if mode == "gpuvine" else {}, None if options.v else 8
+    ):
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()
