@@ -163,6 +163,10 @@ def start_slurm():
 
 
 def start_gpuvine(program):
+    # Hide a Slurm that is installed on this machine.
+    for name in "sacct salloc sbatch scancel scontrol sinfo squeue srun".split():
+        if Path("/usr/bin", name).exists():
+            call("mount", "--bind", "/dev/null", f"/usr/bin/{name}")
     # A copy, because the user may have no access to the folder of the build.
     with (BIN / "gpuvine").open("wb") as copy:
         shutil.copyfileobj(program, copy)
@@ -175,7 +179,7 @@ def start_gpuvine(program):
         *(f"{name}={value}" for name, value in ENV.items()),
         "gpuvine",
     ]
-    labels = {"n0": ["partition=all"], "n1": ["partition=all,big", "fast=true"]}
+    labels = {"n0": ["partition=all"], "n1": ["partition=big", "fast=true"]}
     call(*gpuvine, "init", "--user", "ada")
     for count, node in enumerate(labels, 1):
         call(*AS_USER, "mkdir", "-p", "-m", "700", HOME / node)
@@ -189,10 +193,6 @@ def start_gpuvine(program):
         nodes = [*gpuvine, "--json", "nodes"]
         until(f"{node} is up", lambda: len(json.loads(call(*nodes, check=False) or "[]")) == count)
     call(*gpuvine, "slurm", "install", "--to", BIN)
-    # A login shell resets PATH. It must find the links, and never a Slurm of this machine.
-    for link in BIN.iterdir():
-        if link.name.startswith("s") and (real := Path("/usr/bin", link.name)).exists():
-            call("mount", "--bind", link, real)
 
 
 def shell(script, folder, seconds):
@@ -239,6 +239,11 @@ def run_case(name, script, seconds):
 def main():
     if os.getpid() != 1:
         sys.exit("this file changes mounts and needs its own namespaces; use tests/slurm/run")
+    if child := os.fork():
+        # Process 1 must collect the orphans, or they would look alive.
+        while os.wait()[0] != child:
+            pass
+        return
     os.umask(0o022)
     helpers = Path(__file__).with_name("helpers.sh").read_text()
     program = open(os.environ["GPUVINE_BIN"], "rb") if sys.argv[1] == "gpuvine" else None

@@ -15,7 +15,7 @@ import cluster
 
 HERE = Path(__file__).resolve().parent
 # Places in which a number is a job's id, although the case has not registered it.
-ID = re.compile(r"(?:batch job |job allocation |: [jJ]ob |JOB_?ID=)(\d{4,})")
+ID = re.compile(r"(?:[jJ]ob (?:allocation )?|JOB_?ID=|StepId=)(\d{4,})")
 
 
 class Case(NamedTuple):
