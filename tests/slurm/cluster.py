@@ -7,14 +7,22 @@ reads a case from each line of its input and writes the raw result as a line of 
 import contextlib
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
 import time
 from pathlib import Path
 
-NAMESPACES = "unshare --net --mount --pid --uts --ipc --mount-proc --kill-child".split()
+NAMESPACES = [
+    "unshare",
+    "--net",
+    "--mount",
+    "--pid",
+    "--uts",
+    "--ipc",
+    "--mount-proc",
+    "--kill-child",
+]
 ROOT = Path("/srv")
 HOME, BIN, LOGS, WORK = ROOT / "ada", ROOT / "bin", ROOT / "logs", ROOT / "work"
 UID = 4242
@@ -85,7 +93,9 @@ def write(path, text, mode=0o644):
 
 
 def call(*command, check=True):
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    done = subprocess.run(
+        command, check=False, stdin=subprocess.DEVNULL, capture_output=True, text=True
+    )
     if check and done.returncode:
         raise RuntimeError(f"{command} failed: {done.stderr}")
     return done.stdout
@@ -164,12 +174,11 @@ def start_slurm():
 
 def start_gpuvine(program):
     # Hide a Slurm that is installed on this machine.
-    for name in "sacct salloc sbatch scancel scontrol sinfo squeue srun".split():
+    for name in ("sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"):
         if Path("/usr/bin", name).exists():
             call("mount", "--bind", "/dev/null", f"/usr/bin/{name}")
     # A copy, because the user may have no access to the folder of the build.
-    with (BIN / "gpuvine").open("wb") as copy:
-        shutil.copyfileobj(program, copy)
+    (BIN / "gpuvine").write_bytes(program)
     (BIN / "gpuvine").chmod(0o755)
     ENV["GPUVINE_DIR"] = str(HOME / "n0")
     gpuvine = [
@@ -181,17 +190,21 @@ def start_gpuvine(program):
     ]
     labels = {"n0": ["partition=all"], "n1": ["partition=big", "fast=true"]}
     call(*gpuvine, "init", "--user", "ada")
-    for count, node in enumerate(labels, 1):
+
+    def node_names():
+        nodes = json.loads(call(*gpuvine, "--json", "nodes", check=False) or "[]")
+        return [node["name"] for node in nodes if node["state"] == "serving"]
+
+    for node, own_labels in labels.items():
         call(*AS_USER, "mkdir", "-p", "-m", "700", HOME / node)
         write(HOME / node / "config.toml", 'kill_grace = "2s"\n')
         up = ["--dir", HOME / node, "--json", "up", "--name", node, "--gpus", "sim:4xA100-80G"]
         up += ["--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns", "--always-on", "true"]
-        up += [f"--label={label}" for label in labels[node]]
+        up += [f"--label={label}" for label in own_labels]
         if node != "n0":
             up += ["--join", call(*gpuvine, "invite", "--user", "ada").strip()]
         start(node, *on(node), *gpuvine, *up)
-        nodes = [*gpuvine, "--json", "nodes"]
-        until(f"{node} is up", lambda: len(json.loads(call(*nodes, check=False) or "[]")) == count)
+        until(f"{node} is up", lambda node=node: node in node_names())
     call(*gpuvine, "slurm", "install", "--to", BIN)
 
 
@@ -246,13 +259,13 @@ def main():
         return
     os.umask(0o022)
     helpers = Path(__file__).with_name("helpers.sh").read_text()
-    program = open(os.environ["GPUVINE_BIN"], "rb") if sys.argv[1] == "gpuvine" else None
+    program = Path(os.environ["GPUVINE_BIN"]).read_bytes() if sys.argv[1] == "gpuvine" else None
     os.environ.clear()
     os.environ.update(PATH="/usr/sbin:/usr/bin:/sbin:/bin", TZ="UTC")
     os.chdir("/")
     isolate()
     write(ROOT / "helpers.sh", helpers)
-    if program:
+    if program is not None:
         start_gpuvine(program)
     else:
         start_slurm()
