@@ -1,0 +1,30 @@
+"""Runs Python functions and commands on the GPUs of a gpuvine mesh.
+
+>>> with gpuvine.Executor(gpus=1, time="2h") as ex:
+...     losses = list(ex.map(train, [1e-3, 3e-4]))
+"""
+
+from ._errors import Error, JobError, RemoteError, RemoteTraceback, Unreachable
+from ._executor import Executor, future, submit
+from ._future import Future
+from ._options import Options
+from ._views import Gpu, Job, cancel, gpus, jobs, logs
+
+__all__ = [
+    "Error",
+    "Executor",
+    "Future",
+    "Gpu",
+    "Job",
+    "JobError",
+    "Options",
+    "RemoteError",
+    "RemoteTraceback",
+    "Unreachable",
+    "cancel",
+    "future",
+    "gpus",
+    "jobs",
+    "logs",
+    "submit",
+]

@@ -1,0 +1,114 @@
+"""Lists jobs and GPUs, reads output, and cancels jobs."""
+
+from __future__ import annotations
+
+import json
+import warnings
+from dataclasses import dataclass, field, fields
+from typing import Any, Literal
+
+from ._daemon import Daemon, View
+from ._errors import Unreachable
+
+ACTIVE = ("waiting", "starting", "running")
+
+# Kinds of frames in an attached stream: see docs/reference/api.md.
+STDOUT, STDERR, MISSING, ENDED, UNAVAILABLE = 16, 17, 18, 20, 21
+
+
+@dataclass(frozen=True)
+class Job:
+    """A job at one moment. `raw` has all its values: see docs/reference/api-values.md."""
+
+    id: str
+    name: str
+    owner: str
+    state: str
+    reason: str | None
+    node_name: str | None
+    exit_code: int | None
+    raw: dict[str, Any] = field(repr=False, compare=False)
+
+
+@dataclass(frozen=True)
+class Gpu:
+    """A GPU at one moment. `raw` has all its values: see docs/reference/api-values.md."""
+
+    node_name: str
+    index: int
+    model: str
+    memory_bytes: int
+    state: str
+    job: str | None
+    raw: dict[str, Any] = field(repr=False, compare=False)
+
+
+def jobs(*, state: str | None = None, owner: str | None = None) -> list[Job]:
+    """The jobs of the mesh, the oldest first.
+
+    `state` is `active`, `ended`, or states with commas, such as `failed,lost`.
+    """
+    daemon = Daemon.find()
+    found: dict[str, View] = {}
+    page = None
+    while True:
+        answer = daemon.get("/v1/mesh/jobs", state=state, owner=owner, limit=1000, page=page)
+        found.update((view["id"], view) for view in answer["jobs"])
+        if not (page := answer.get("next")):
+            break
+    for node in answer["silent"]:
+        warnings.warn(f"{node['name']} {node['why']}: its jobs may be missing", stacklevel=2)
+    # The list of the mesh is a moment behind: it could lack a job that was just submitted here.
+    for view in daemon.get("/v1/jobs"):
+        found[view["id"]] = {**found.get(view["id"], {}), **view}
+
+    def fits(view: View) -> bool:
+        names = {view["state"], "active" if view["state"] in ACTIVE else "ended"}
+        return owner in (None, view["owner"]) and (not state or bool(names & {*state.split(",")}))
+
+    views = sorted(filter(fits, found.values()), key=lambda view: view.get("submitted") or "")
+    return [job_of(view) for view in views]
+
+
+def gpus() -> list[Gpu]:
+    """All GPUs of the mesh."""
+    return [Gpu(**values(Gpu, view)) for view in Daemon.find().get("/v1/gpus")]
+
+
+def logs(
+    job: str, *, stream: Literal["stdout", "stderr", "both"] = "both", tail: int | None = None
+) -> str:
+    """What a job has printed until now, or the last `tail` lines of each stream."""
+    return read_logs(Daemon.find(), job, stream, tail)
+
+
+def cancel(job: str, *, now: bool = False) -> None:
+    """Cancels a job, also if it is running. `now` sends SIGKILL without a grace period."""
+    daemon = Daemon.find()
+    home, view = daemon.locate(job)
+    daemon.post(f"{home}/{view['id']}/cancel", now=str(now).lower())
+
+
+def read_logs(daemon: Daemon, job: str, stream: str, tail: int | None = None) -> str:
+    home, view = daemon.locate(job)
+    output = bytearray()
+    for kind, content in daemon.frames(f"{home}/{view['id']}/logs", stream=stream, tail=tail):
+        if kind in (STDOUT, STDERR):
+            output += content
+        elif kind == MISSING:
+            gap = json.loads(content)
+            output += f"\n[bytes {gap['from']} to {gap['to']} are missing]\n".encode()
+        elif kind == UNAVAILABLE:
+            message = f"cannot read the output of job {job}: {json.loads(content)}"
+            raise Unreachable(message, "output_incomplete")
+        elif kind == ENDED:
+            return output.decode(errors="replace")
+    raise Unreachable(f"the output of job {job} was cut off: try again", "connection_lost")
+
+
+def job_of(view: View) -> Job:
+    return Job(**values(Job, view))
+
+
+def values(kind: type[Job | Gpu], view: View) -> dict[str, Any]:
+    return {**{it.name: view.get(it.name) for it in fields(kind)}, "raw": view}
