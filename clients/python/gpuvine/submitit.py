@@ -208,8 +208,10 @@ class GpuvineExecutor(core.Executor):
         saved = os.path.relpath(utils.JobPaths(folder, uuid.uuid4().hex).submitted_pickle)
         options = {"retries": self.max_num_timeout, **options}
         options["out"] = [*as_list(options.get("out")), saved]
-        if options.get("time"):
-            options.setdefault("signal", f"B:{GpuvineJobEnvironment.USR_SIG}@{SIGNAL_DELAY}")
+        if minutes := options.get("time"):
+            # With a limit of one minute, the signal would come before the function has started.
+            delay = 30 if minutes == 1 else SIGNAL_DELAY
+            options.setdefault("signal", f"B:{GpuvineJobEnvironment.USR_SIG}@{delay}")
         return Executor(**options).submit(start, delayed, saved)
 
 

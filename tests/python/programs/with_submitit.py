@@ -62,7 +62,7 @@ def array():
 
 
 def requeue():
-    jobs = new_executor(timeout_min=5).map_array(Training(), [2, 3, 0])
+    jobs = new_executor(timeout_min=1).map_array(Training(), [2, 3, 0])
     limit = {"time": "63s", "signal": "B:USR2@60"}
     jobs.append(new_executor(gpuvine_options=limit).submit(Training(), 1, by_itself=False))
     Path("jobs.pickle").write_bytes(pickle.dumps(jobs))
