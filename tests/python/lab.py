@@ -46,16 +46,17 @@ class Lab(Mesh):
     def start_laptop(self):
         self.boot("laptop", [], ["--gpus", "none", "--always-on", "false"])
 
-    def add_server(self, name, gpus="sim:4xA100-80G", always_on="true", *options):
-        ticket = self.gpuvine("invite", "--user", "ada").output().strip()
+    def invite(self):
+        return self.gpuvine("invite", "--user", "ada").output().strip()
+
+    def add_server(self, name, gpus="sim:4xA100-80G", always_on="true"):
         (self.root / name).mkdir()
         apart = ["unshare", "--mount"]
         if os.geteuid() != 0:
             apart += ["--map-current-user", "--keep-caps"]
         hidden = [self.files, self.root / "laptop", self.root / name, PACKAGE]
         apart += ["sh", "-ec", HIDE, "sh", *hidden, "--"]
-        options = ["--gpus", gpus, "--always-on", always_on, "--join", ticket, *options]
-        self.boot(name, apart, options)
+        self.boot(name, apart, ["--gpus", gpus, "--always-on", always_on, "--join", self.invite()])
 
         def has_joined():
             return any(it["name"] == name and it["state"] == "serving" for it in self.ask("nodes"))

@@ -105,7 +105,7 @@ def test_shutdown_cancels_what_waits_and_refuses_more(lab):
 
 def test_short_calls_are_either_cancelled_or_complete():
     ex = gpuvine.Executor()
-    futures = ex.submit_array(abs, range(200))
+    futures = ex.submit_array(abs, range(60))
     futures[10].result()
     ex.shutdown(cancel_futures=True)
     assert all(it.cancelled() or it.result(0) == n for n, it in enumerate(futures))

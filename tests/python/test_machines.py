@@ -1,5 +1,6 @@
 """Daemons and nodes that restart or are lost, and jobs that use several machines."""
 
+import contextlib
 import os
 
 import gpuvine
@@ -50,13 +51,24 @@ def test_a_node_is_lost_while_the_home_continues(own_lab):
             future.result()
 
 
+def test_a_result_is_found_after_the_loss_of_its_home(own_lab):
+    own_lab.add_server("beta", "sim:2xH100-80G", always_on="false")
+    ex = gpuvine.Executor(gpus="h100:1")
+    futures = [ex.submit(abs, -1), *ex.submit_array(abs, [-2])]
+    ex.shutdown()
+    own_lab.daemons["alpha"].kill()
+    until("alpha is down", lambda: any(it["state"] == "down" for it in own_lab.ask("nodes")))
+    assert [gpuvine.future(it.job_id, patience=1).result() for it in futures] == [1, 2]
+
+
 def test_a_killed_supervisor_loses_the_job(own_lab):
     future = gpuvine.Executor().submit(gate())
     until_running(future)
     server = psutil.Process(own_lab.daemons["alpha"].popen.pid)
     for process in server.children(recursive=True):
-        if "__supervisor" in process.cmdline():
-            process.kill()
+        with contextlib.suppress(psutil.NoSuchProcess):
+            if "__supervisor" in process.cmdline():
+                process.kill()
     assert future.exception().code == "lost"
 
 
@@ -74,9 +86,8 @@ def test_a_call_on_two_nodes_and_from_another_machine(own_lab, monkeypatch):
 
     [element] = gpuvine.Executor().submit_array(print, ["hello"])
     element.result()
-    socket = own_lab.root / "desk.sock"
-    own_lab.add_server("desk", "none", "false", "--socket", socket)
-    monkeypatch.setenv("GPUVINE_SOCKET", str(socket))
+    own_lab.boot("desk", [], ["--gpus", "none", "--join", own_lab.invite()])
+    monkeypatch.setenv("GPUVINE_SOCKET", str(own_lab.root / "desk/gpuvine.sock"))
     until("the desk knows the jobs", lambda: len(gpuvine.jobs()) == 3)
     assert gpuvine.future(good.job_id).result() == ("0", "4")
     assert gpuvine.future(element.job_id).result() is None

@@ -24,7 +24,7 @@ def check_nodes(job: View, nodes: Sequence[View]) -> None:
     """Raises if a copy from this job would wait for a node that is down."""
     tasks = (job.get("gang") or {}).get("tasks", [job])
     up = {node["name"] for node in nodes if is_up(node)}
-    for name in (job["home"], *(task["node_name"] for task in tasks)):
+    for name in (task["node_name"] for task in tasks):
         if name is not None and name not in up:
             raise Unreachable(f"{name} has its result, but does not answer", "no_answer")
 
@@ -37,7 +37,7 @@ def fetch(daemon: Daemon, jobs: Sequence[View], folder: Path) -> None:
 
     def check() -> None:
         # The program itself waits for a lost node without a limit.
-        check_nodes(daemon.locate(first)[1], daemon.get("/v1/nodes"))
+        check_nodes(jobs[0], daemon.get("/v1/nodes"))
 
     for task in [f"{first}.{node}" for node in range(gang["nodes"])] if gang else [first]:
         try:

@@ -71,7 +71,7 @@ class Tracker:
         nodes = self.daemon.get("/v1/nodes")
         groups: dict[str, list[tuple[Entry, View]]] = {}
         for entry in ended:
-            view = {**(entry.ended or {}), "home": job["home"]}
+            view = entry.ended or {}
             try:
                 if self.must_fetch(view):
                     _outcomes.check_nodes(view, nodes)
