@@ -420,6 +420,11 @@ impl Replicas {
                 && let Some(message) = entry.writer.message(node)
             {
                 out.push(Effect::Send(node, *job, message));
+                if !entry.writer.is_busy() {
+                    // No timer runs while only nodes that are gone lack a write, and this message
+                    // may be lost, too.
+                    self.timers.set(*job, Some(now + REPEAT.wait(entry.tries)));
+                }
             }
         }
         left.into_iter().for_each(|job| self.tell_former(job, out));

@@ -16,9 +16,9 @@ impl Node {
         (is_certain && self.is_home_of(record)).then_some((record, due))
     }
 
-    /// Checks that this node may call the URL of a job. The owner and the URL in a record are claims
-    /// of its last home, so the job's submitter must have signed them. `recognize` checks the
-    /// submitter's credential, and returns the user that it names.
+    /// Checks that this node may call the URL of a job. The owner and the URL in a record are
+    /// claims of its last home, so the job's submitter must have signed them. `recognize` checks
+    /// the submitter's credential, and returns the user that it names.
     ///
     /// # Errors
     /// The reason for the job's user.

@@ -45,7 +45,11 @@ impl Node {
         let is_mandated = record.mandate.as_ref().is_some_and(|mandate| {
             mandate.signer() == replica.origin && mandate.value().job == job
         });
-        let is_known = || self.open_replica(job).is_some_and(|it| it.secret == replica.secret);
+        let is_known = || {
+            let held =
+                if record.is_final() { self.replicas.replica(job) } else { self.open_replica(job) };
+            held.is_some_and(|held| held.secret == replica.secret)
+        };
         let is_final = record.is_final() && self.may_run_tasks(from);
         rights.may_speak_for(from, record.spec.submitter(), &record.spec.owner)
             && self.is_origin_true(from, job, replica, &record)
