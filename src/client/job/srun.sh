@@ -43,9 +43,23 @@ while [ $# -gt 0 ]; do
                 *) refuse "$name $value: a job gets GPUs and nothing else" ;;
             esac
             ;;
-        --export) [ "$value" = ALL ] || refuse "$name $value: use \`env NAME=VALUE\` instead" ;;
-        -[Dt] | --chdir | --time) refuse "$name $value: use \`cd\` or \`timeout\` instead" ;;
-        -[eio] | --error | --input | --output) refuse "$name $value: use \`<\` and \`>\` instead" ;;
+        --export)
+            case ,$value, in *,ALL,*) ;; *) refuse "$name $value: add ALL, or use \`env -i\`" ;; esac
+            set -f && IFS=,
+            # As in Slurm, a variable that is set keeps its value.
+            for pair in $value; do
+                case $pair in *=*) printenv "${pair%%=*}" >/dev/null || export "$pair" ;; esac
+            done
+            set +f && unset IFS
+            ;;
+        -D | --chdir) cd "$value" || exit ;;
+        -t | --time) refuse "$name $value: use \`timeout\` instead" ;;
+        -i | --input) [ "$value" = none ] && exec </dev/null || refuse "$name $value: use \`<\`" ;;
+        # Variables, because the other nodes get them, too.
+        -o | --output) export SRUN_OUTPUT="$value" ;;
+        -e | --error) export SRUN_ERROR="$value" ;;
+        --open-mode) export SLURM_OPEN_MODE="$value" ;;
+        --jobid) [ "$value" = "$SLURM_JOB_ID" ] || refuse "$name $value: use \`gpuvine exec\`" ;;
         --mpi) [ "$value" = none ] || refuse "$name $value: use \`mpirun\` instead" ;;
         -[AJWcmpq] | --account | --comment | --cpu[-_]bind | --cpu-freq | --cpus-per-*) ;;
         --distribution | --gpu-bind | --gres-flags | --hint | --job-name | --mem | --mem-*) ;;
@@ -128,7 +142,18 @@ is_named() {
 }
 
 used=${SRUN_GPUS:-${TMPDIR:-/tmp}/srun-gpus}
+is_first=''
 if [ ! "$place" ]; then
+    is_first=1
+    [ "$tasks$copies$nodes$names" ] || tasks=$GPUVINE_NTASKS
+    # Each step takes the next number that is free.
+    id=0 ids=${TMPDIR:-/tmp}/.srun-steps.${SLURM_JOB_ID:-0}
+    if [ "$0" != srun ] && { [ -d "$ids" ] || mkdir -p "$ids" 2>/dev/null; }; then
+        while [ -d "$ids/$id" ] || ! mkdir "$ids/$id" 2>/dev/null; do
+            [ -d "$ids/$id" ] || break
+            id=$((id + 1))
+        done
+    fi
     copies=${copies:-${SLURM_NTASKS_PER_NODE:-1}}
     [ "$copies" = gpu ] || [ "$tasks" = gpu ] && of_gpus=1 tasks='' copies=$((all > 0 ? all : 1))
     case $copies$tasks in
@@ -160,9 +185,9 @@ if [ ! "$place" ]; then
     while grep -qis "$(printf ':%04X 0' "$port")" /proc/net/tcp /proc/net/tcp6; do
         port=$((port + 1))
     done
-    same="nodes=$nodes;each=$each;end_all=$end_all;step=$$"
+    same="nodes=$nodes;each=$each;end_all=$end_all;step=$$;id=$id"
     same="$same;port=${MASTER_PORT:-$port}"
-    index=0 before=0 place='copies=0;gpus=0;step='
+    index=0 before=0 place="copies=0;gpus=0;step=;id=$id" listed=''
     for found in $places; do
         node=${found%%:*} mine=${found##*:} found=${found#*:}
         count=${found%:*} copies=$((tasks / nodes + (index < tasks % nodes)))
@@ -171,7 +196,10 @@ if [ ! "$place" ]; then
         found="$same;index=$index;before=$before;copies=$copies;gpus=$count;mine=$mine"
         if [ "$node" = 0 ]; then place=$found; else others="$others $node:$found"; fi
         index=$((index + 1)) before=$((before + copies))
+        listed=$listed,$(printf '%s\n' "$SLURM_JOB_NODELIST" | cut -d , -f "$((node + 1))")
     done
+    # JAX and Lightning look for the first node in these.
+    [ "$0" = srun ] || export SLURM_STEP_NODELIST="${listed#,}" SLURM_NODELIST="$SLURM_JOB_NODELIST"
     place="$place;tasks=$before"
     # Without such a script, each node of the job starts its part of the same step.
     if [ ! "$SRUN_NODES$SLURM_STEP_ID" ]; then
@@ -189,7 +217,7 @@ eval "$place"
 
 # Variables of the step, and of one of its processes.
 describe() {
-    export WORLD_SIZE="$tasks" LOCAL_WORLD_SIZE="$copies" SLURM_STEP_ID=0
+    export WORLD_SIZE="$tasks" LOCAL_WORLD_SIZE="$copies"
     export SLURM_NTASKS="$tasks" SLURM_NPROCS="$tasks" SLURM_NTASKS_PER_NODE="$copies"
     export SLURM_TASKS_PER_NODE="$copies(x$nodes)" SLURM_NNODES="$nodes" SLURM_NODEID="$index"
     if [ "${SLURM_CPUS_PER_TASK:-0}" = "$SLURM_CPUS_ON_NODE" ]; then
@@ -218,9 +246,65 @@ number() {
         export CUDA_VISIBLE_DEVICES
     fi
 }
+# Replaces the patterns in the name of a file ($1) for the process with a rank ($2).
+file_name() {
+    rest=$1 file=''
+    while [ "$rest" != "${rest#*%}" ]; do
+        file=$file${rest%%\%*} rest=${rest#*%} width=1
+        case $rest in [0-9]?*) width=${rest%"${rest#?}"} rest=${rest#?} ;; esac
+        letter=${rest%"${rest#?}"} rest=${rest#?} value=''
+        case $letter in
+            A) value=${SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID} ;;
+            a) value=${SLURM_ARRAY_TASK_ID:-4294967294} ;;
+            j) value=$SLURM_JOB_ID ;;
+            n) value=$index ;;
+            s) value=$id ;;
+            t) value=$2 ;;
+            J) file=$file$SLURM_JOB_ID.$id ;;
+            N) file=$file$SLURMD_NODENAME ;;
+            u) file=$file$SLURM_JOB_USER ;;
+            x) file=$file$SLURM_JOB_NAME ;;
+            %) file=$file% ;;
+            *) file=$file%$letter ;;
+        esac
+        [ ! "$value" ] || file=$file$(printf "%0${width}d" "$value")
+    done
+    printf %s "$file$rest"
+}
+# Processes append to their files, because they may share them. So the files are emptied before:
+# those of all nodes by the first `srun`.
+empty_files() {
+    case $SLURM_OPEN_MODE in a*) return ;; esac
+    for pattern in "$SRUN_OUTPUT" "$SRUN_ERROR"; do
+        case $pattern in
+            '') count=0 ;;
+            *%[Nnt]* | *%[0-9][Nnt]*) count=$copies ;;
+            *) count=${is_first:-0} ;;
+        esac
+        while [ "$count" != 0 ]; do
+            count=$((count - 1))
+            true >"$(file_name "$pattern" $((before + count)))" || exit
+        done
+    done
+}
+# Gives the process with this local number its files and the variables of its step.
+enter_step() {
+    [ ! "$SRUN_OUTPUT" ] || exec >>"$(file_name "$SRUN_OUTPUT" $((before + $1)))"
+    [ ! "$SRUN_OUTPUT" ] || exec 2>&1
+    [ ! "$SRUN_ERROR" ] || exec 2>>"$(file_name "$SRUN_ERROR" $((before + $1)))"
+    unset SRUN_OUTPUT SRUN_ERROR GPUVINE_NTASKS
+    export SLURM_STEP_ID="$id" SLURM_STEPID="$id" SLURM_STEP_NUM_NODES="$nodes"
+    export SLURM_STEP_NUM_TASKS="$tasks" SLURM_STEP_TASKS_PER_NODE="$SLURM_TASKS_PER_NODE"
+    export SLURM_GTIDS="$(seq -s , "$before" $((before + copies - 1)))"
+    # `sbatch` and `srun` set this one. Other jobs leave it to Lightning to start its processes.
+    [ ! "$SLURM_JOB_UID" ] || export SLURM_NTASKS="$tasks" SLURM_NPROCS="$tasks"
+}
+empty_files
 # What a shell starts in the background ignores Ctrl-C. Older systems cannot change that.
 reset='env --default-signal=INT,QUIT'
 $reset true 2>/dev/null || reset=''
+# The script ignores the signal of `--signal`, which is for the steps.
+restore=${reset:+$reset${SRUN_SIGNAL:+,$SRUN_SIGNAL}}
 # Each process has a file with its number until it has ended. In the same folder are the exit code of
 # the first that fails, and `end` when all were told to end: what starts then ends at once.
 # Jobs may remove `$TMPDIR/*`. And with `:` in the place of `true`, a missing folder would end the shell.
@@ -253,10 +337,11 @@ run() {
     # The process gets signals, too. How it ends is the result.
     trap : HUP INT USR1 USR2
     trap 'true >"$folder/end"' TERM
+    [ "$1" = "${1#node}" ] && number "$1" && enter_step "$1"
+    [ ! -p "$folder/input.$1" ] || exec <"$folder/input.$1"
     file=$folder/process.$1
-    [ "$1" = "${1#node}" ] && number "$1"
     shift
-    $reset sh -c 'echo $$ >"$0"; [ -e "${0%/*}/end" ] && kill $$; exec "$@"' "$file" "$@"
+    $restore sh -c 'echo $$ >"$0"; [ -e "${0%/*}/end" ] && kill $$; exec "$@"' "$file" "$@"
     code=$?
     if [ "$code" != 0 ]; then
         (set -C && echo "$code" >"$folder/code") 2>/dev/null
@@ -291,10 +376,17 @@ pass_on() {
         [ ! -e "$folder/end" ] || send "$1" "$2"
     fi
 }
-started='' watched='' local=0 code=0
+# As in Slurm, each process on this node gets a copy of the standard input.
+copy_input() {
+    set -- $(seq -f input.%.0f 0 $((copies - 1)))
+    (cd "$folder" && mkfifo "$@") || exit
+    { (trap '' PIPE && cd "$folder" && exec tee "$@" <&3 >/dev/null 2>&1) & } 3<&0
+    copier=$!
+}
+started='' watched='' copier='' local=0 code=0
 if [ "$others$tasks" != 1 ]; then
     rm -rf "$folder" && mkdir "$folder" || exit
-    trap 'rm -rf "$folder"; kill -s KILL "$watched" 2>/dev/null' EXIT
+    trap 'rm -rf "$folder"; kill -s KILL $watched $copier 2>/dev/null' EXIT
     for name in HUP INT TERM USR1 USR2; do trap "pass_on $name" "$name"; done
     for other in $others; do
         node=${other%%:*}
@@ -313,9 +405,12 @@ elif [ "$gpus" != "$all" ] && [ "$copies" != 0 ]; then
 fi
 if [ "$others$tasks" = 1 ]; then
     [ "$lead" ] && describe && number 0
+    enter_step 0
+    [ ! "$SRUN_SIGNAL" ] || exec $restore sh -c 'exec "$@"' srun "$@"
     exec "$@"
 fi
 [ "$copies" = 0 ] || describe
+[ "$copies" = 0 ] || [ "$0" = srun ] || [ ! "$is_first" ] || [ -c /dev/stdin ] || copy_input
 while [ "$local" -lt "$copies" ]; do
     start "$local" "$@"
     local=$((local + 1))

@@ -9,7 +9,7 @@ export PATH="$b:$PATH"
 command -v python >/dev/null || ! p=$(command -v python3) || ln -sf "$p" "$b/python"
 # The job has CPUs for all processes that `srun` starts, and a script is told how many each gets.
 m=${SLURM_NNODES:-1} n=${SLURM_NTASKS_PER_NODE:-1} c=${SLURM_CPUS_PER_TASK:-0}
-t=$((n * m)) each="$n(x$m)"
+t=${GPUVINE_NTASKS:-$((n * m))} each="$n(x$m)"
 [ "$n" = 1 ] || export SLURM_NTASKS="$t" SLURM_NPROCS="$t" SLURM_TASKS_PER_NODE="${each%(x1)}"
 [ "$c" -lt "$n" ] || export SLURM_CPUS_PER_TASK=$((c / n))
 [ "$c" -lt "$n" ] || [ "$OMP_NUM_THREADS" != "$c" ] || export OMP_NUM_THREADS=$((c / n))

@@ -137,6 +137,21 @@ fn a_script_runs_once_and_starts_processes_on_all_nodes() {
 }
 
 #[test]
+fn each_process_of_a_step_can_have_its_own_file() {
+    let script = "srun true; echo old >../1_00.log
+        srun -n 3 -o ../%s_%2t.log -e ../errors sh -c 'echo $SLURM_STEP_NODELIST; echo e >&2'
+        cd .. && grep . 1_*.log errors";
+    let logs = ["00", "01", "02"].map(|rank| format!("1_{rank}.log:alpha,beta"));
+    assert_eq!(run(script), (Some(0), [logs, ["errors:e"; 3].map(String::from)].concat()));
+}
+
+#[test]
+fn each_process_on_the_first_node_gets_the_input() {
+    let script = "echo 'echo $SLURM_PROCID $A' | srun -N 1 -n 2 --export=ALL,A=b sh";
+    assert_eq!(run(script), (Some(0), vec!["0 b".to_owned(), "1 b".into()]));
+}
+
+#[test]
 fn the_first_failure_ends_the_step_on_all_nodes() {
     for rank in [0, 1] {
         // It fails when the other one can save its work.
@@ -282,7 +297,7 @@ fn srun_runs_the_command_with_any_options() {
     }
     let first = ["sh", "-c", "scontrol show hostnames a,b | head -n1 | tr -d '\\n'"];
     assert_eq!(run(&first), "a");
-    for options in ["-N2", "--nodes=2", "-nx", "-G2", "--output=F", "--nosuch=3", "--gres=a:1"] {
+    for options in ["-N2", "--nodes=2", "-nx", "-G2", "--time=1", "--nosuch=3", "--gres=a:1"] {
         assert_eq!(run(&[options, "echo"]), "", "{options:?}");
     }
 }
