@@ -220,6 +220,14 @@ pub struct JobView {
     /// The beginning of its command. In lists, only for those who may see its output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
+    /// `{"cpus": N, "memory_bytes": N}`: what is kept for it on each of its nodes.
+    #[serde(default, skip_serializing_if = "crate::model::cbor::is_default")]
+    #[schema(value_type = Object)]
+    pub machine: crate::model::machine_need::MachineNeed,
+    /// What Slurm's commands show of it.
+    #[serde(default, skip_serializing_if = "crate::model::cbor::is_default")]
+    #[schema(value_type = Object)]
+    pub details: Box<crate::model::command_line::Details>,
     /// When it was submitted.
     pub submitted: Option<String>,
     /// When its task started.

@@ -34,6 +34,7 @@ mod run;
 mod secret;
 mod service;
 mod show;
+mod slurm;
 mod ssh;
 mod start;
 mod status;
@@ -161,6 +162,8 @@ enum Command {
     Shell(exec::ShellArgs),
     /// Show all that is known of a job: its command, where it ran, and its code
     Show(show::Args),
+    /// Link sbatch, squeue and the other commands of Slurm to this program
+    Slurm(slurm::install::Args),
     /// Print or install the configuration with which `ssh JOB.gpuvine` reaches running jobs
     #[command(
         after_help = "Example:\n  gpuvine ssh-config --install\n  ssh 3f9k.gpuvine nvidia-smi"
@@ -217,6 +220,9 @@ fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
     progress::WARN.get_or_init(|| stderr::message);
+    if let Some(exit) = slurm::main(&arguments) {
+        return exit;
+    }
     let parse =
         |arguments: &[OsString]| help::grouped(Cli::command()).try_get_matches_from(arguments);
     let mut matches = parse_run(&arguments).map_or_else(|| parse(&arguments), Ok);
@@ -305,6 +311,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
             None => submit(args.new_job()?, |job| job.tty = true),
         },
         Command::Show(args) => wait(show::run(args, &globals.client()?, printer)),
+        Command::Slurm(args) => slurm::install::run(args, printer),
         Command::SshConfig(args) => ssh::config(&args, globals, printer),
         Command::SshProxy(args) => wait(ssh::proxy(args, &globals.client()?)),
         Command::Start(mut args) => {

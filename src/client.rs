@@ -7,9 +7,11 @@
 //! - `slurm`: Slurm's options as the same options.
 //! - `project`, `task_files`, `results`: files on their way to a job, and back.
 //! - `sources`: merges the options of a script, a job file and a command line.
+//! - `in_place`: a job in the directory and with the variables of its submitter.
 //! - `submit`: sends all that to the daemon.
 
 mod error;
+pub(crate) mod in_place;
 pub(crate) mod job;
 pub(crate) mod progress;
 pub(crate) mod project;

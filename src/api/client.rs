@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod explain;
 mod homes;
+pub(crate) mod in_place;
 mod maintenance;
 mod mesh;
 mod output;

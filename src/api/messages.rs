@@ -584,6 +584,7 @@ mod tests {
     #[test]
     fn an_array_that_was_rejected_says_only_why() {
         let array = ArraySnapshot {
+            positions: crate::core::node::snapshot::ElementPositions::default(),
             spec: "0-3".parse().unwrap(),
             waiting: 0,
             running: 0,

@@ -50,6 +50,15 @@ pub struct ArrayView {
     /// How many failed elements are missing in `failures`, because there are too many.
     #[serde(default)]
     pub failures_missing: u32,
+    /// The indexes of the elements that have not started, such as `2-9`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub waiting_indexes: String,
+    /// Those of the elements that a running task has. It runs short ones one after the other.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub running_indexes: String,
+    /// Those of the cancelled elements, unless there are too many.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cancelled_indexes: String,
 }
 
 /// Elements that failed in the same way.

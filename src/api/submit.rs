@@ -5,6 +5,7 @@ use utoipa::ToSchema;
 
 use super::{ExpectedEnd, NotifyEvent, NotifyUrl, Results, SubmitData};
 use crate::model::cbor::is_default;
+use crate::model::command_line::Details;
 use crate::model::contact::ContactLimit;
 use crate::model::filter::Filter;
 use crate::model::gpu_spec::GpuSpec;
@@ -127,6 +128,10 @@ pub struct Submit {
     /// Where to tell of its start and its end. Left out if unset, like `where`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notify: Option<SubmitNotify>,
+    /// What Slurm's commands show of it. Left out if unset, like `where`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schema(value_type = Object)]
+    pub details: Details,
     /// Where it is submitted. A parameter of the request: earlier daemons refuse unknown fields.
     #[serde(skip)]
     pub directory: Option<String>,

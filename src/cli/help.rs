@@ -11,7 +11,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
     ("Watch the mesh", &["top", "web", "usage", "events"]),
     ("Work with a job", &["ls", "cp", "exec", "forward", "hold", "release", "hostnames"]),
-    ("Set up", &["start", "invite", "doctor", "secret", "ssh-config", "completions"]),
+    ("Set up", &["start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"]),
     ("Look after nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave"]),
     ("Administer the mesh", &["limits", "upgrade", "revoke", "expel", "remove", "audit"]),
     ("Run the daemon by hand", &["init", "up", "service"]),

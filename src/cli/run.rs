@@ -57,14 +57,14 @@ pub(crate) struct Args {
 pub(super) struct View {
     /// Begin each line of output with the number of the node that printed it
     #[arg(short, long)]
-    label: bool,
+    pub(super) label: bool,
     /// Make a port on localhost in the job available on this machine; 9000:8888 makes it port 9000
     /// here; can be repeated
     #[arg(short, long, value_name = "[LOCAL:]PORT")]
-    port: Vec<Ports>,
+    pub(super) port: Vec<Ports>,
     /// Submit nothing: say which node and GPUs the job would get now if no others waited, and why
     #[arg(long)]
-    explain: bool,
+    pub(super) explain: bool,
     /// Do not print where the job runs
     #[arg(short, long)]
     pub(super) quiet: bool,

@@ -3,7 +3,7 @@
 mod merge;
 pub(crate) mod notify;
 pub(crate) mod output;
-pub(super) mod processes;
+pub(crate) mod processes;
 mod request;
 pub(super) mod steps;
 pub(crate) mod time_limit;
@@ -22,6 +22,7 @@ use self::time_limit::{duration, restart_on, warning};
 use super::{Error, when};
 use crate::api::{ExpectedEnd, SubmitAfter};
 use crate::model::array::Array;
+use crate::model::command_line::Details;
 use crate::model::contact::ContactLimit;
 use crate::model::filter::{Capability, Filter};
 use crate::model::gang::NODES_MAX;
@@ -34,7 +35,7 @@ use crate::model::time::WallTime;
 const PRIORITIES: RangeInclusive<i64> = -(PRIORITY_MAX as i64)..=PRIORITY_MAX as i64;
 
 /// A job whose sources are merged, and whose script is in its command.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Job {
     pub(crate) options: JobOptions,
     /// Where the command starts in the copy of the project, relative to the current directory.
@@ -47,11 +48,12 @@ pub(crate) struct Job {
     pub(crate) is_for_slurm: bool,
     /// Whether the command starts the processes on all nodes itself, with `srun` or `mpirun`.
     pub(crate) starts_steps: bool,
+    pub(crate) details: Details,
 }
 
 // What one source says about a job. All fields are optional, so that sources can be merged. No
 // documentation: clap would show it as that of the command.
-#[derive(Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct JobOptions {
     /// Number of GPUs, all on one node; 0 for none. With a model or a minimum memory: a100:2,
     /// a100:80G:2. 2..8 starts with 2, or up to 8 if they are free. With --nodes, on each node

@@ -36,7 +36,7 @@ const NOT_SYSTEM: [&str; 4] = ["/run/media", "/usr/src", "/var/scratch", "/var/t
 
 /// A folder whose files are sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Project {
+pub(crate) struct Project {
     /// The topmost folder: that of the git repository, else the current one.
     pub(super) root: PathBuf,
     /// Where the command starts, relative to `root`.
@@ -46,7 +46,7 @@ pub(super) struct Project {
 impl Project {
     /// The project to send with a job. `None` if its user wants none, or if the current folder is
     /// no project.
-    pub(super) fn find(args: &JobOptions, start_in: &Path) -> Result<Option<Self>, Error> {
+    pub(crate) fn find(args: &JobOptions, start_in: &Path) -> Result<Option<Self>, Error> {
         if args.no_upload || args.chdir.is_some() {
             return Ok(None);
         }
@@ -111,6 +111,13 @@ impl Project {
         let told = format!("{path} is not sent{why}, so the command cannot start there");
         let hint = format!("start in another directory, or add `!{path}` to .gpuvineignore");
         Err(Error::usage(told).hint(hint))
+    }
+
+    /// The way from where the command starts to a folder, if that is in the project.
+    pub(crate) fn relative(&self, folder: &Path) -> Option<OsString> {
+        let inside = folder.canonicalize().ok()?.strip_prefix(&self.root).ok()?.to_owned();
+        let up: PathBuf = self.folder.components().map(|_| "..").collect();
+        Some(Path::new(".").join(up).join(inside).into())
     }
 
     /// Whether a file is in the project, and not behind a link that leads out of it.

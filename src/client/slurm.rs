@@ -45,23 +45,18 @@ pub(crate) const SRUN: [&str; 2] = [
 ];
 
 /// What one source of Slurm's options says.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SlurmOptions {
     pub(crate) job: JobOptions,
     /// Whether the job gets the variables that `--export` does not name. It does by default.
     pub(crate) exports_all: Option<bool>,
-    /// Names, with commas between them.
-    pub(crate) partition: Option<String>,
-    pub(crate) wrap: Option<OsString>,
-    pub(crate) parsable: bool,
-    pub(crate) quiet: bool,
-    pub(crate) waits: bool,
-    pub(crate) has_labels: bool,
-    /// The options without which a job does the same, as they were typed.
-    pub(crate) ignored: Vec<String>,
+    /// All of them, in their order.
+    given: Vec<Given>,
+    /// The options without which a job does the same.
+    pub(crate) ignored: Vec<Given>,
 }
 
-merge_fields!(SlurmOptions: job exports_all partition wrap parsable quiet waits has_labels ignored);
+merge_fields!(SlurmOptions: job exports_all given ignored);
 
 impl SlurmOptions {
     /// The meaning of options.
@@ -69,7 +64,7 @@ impl SlurmOptions {
     /// # Errors
     /// If a value is wrong, or the job would do something else without an option.
     pub(crate) fn new(given: &[Given]) -> Result<Self, String> {
-        let mut options = Self::default();
+        let mut options = Self { given: given.to_vec(), ..Self::default() };
         for option in given {
             let value = option.value.to_string_lossy();
             let is_known = options.set(option, &value).and_then(|is_known| {
@@ -77,10 +72,20 @@ impl SlurmOptions {
             });
             let space = if value.is_empty() { "" } else { " " };
             if !is_known.map_err(|why| format!("{}{space}{value}: {why}", option.typed))? {
-                options.ignored.push(option.typed.clone());
+                options.ignored.push(option.clone());
             }
         }
         Ok(options)
+    }
+
+    /// The last value of an option; empty for one that takes none.
+    pub(crate) fn get(&self, name: &str) -> Option<&OsString> {
+        self.given.iter().rfind(|option| option.name == name).map(|option| &option.value)
+    }
+
+    /// The same as text; also empty if the option is missing.
+    pub(crate) fn text(&self, name: &str) -> String {
+        self.get(name).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
     /// Sets an option that is not about resources. Returns whether it is one.
@@ -101,22 +106,16 @@ impl SlurmOptions {
             }
             "hold" => job.hold = true,
             "job-name" => job.name = Some(value.into()),
-            "label" => self.has_labels = true,
             "open-mode" if value.starts_with('a') => job.files.open_mode = Some(OpenMode::Append),
             "open-mode" if value.starts_with('t') => job.files.open_mode = Some(OpenMode::Truncate),
             "open-mode" => return Err("it is neither append nor truncate".into()),
             "output" => job.files.output = Some(pattern(value)?),
-            "parsable" => self.parsable = true,
-            "partition" => self.partition = Some(value.into()),
             "pty" => job.tty = true,
-            "quiet" => self.quiet = true,
             "signal" => job.signal = Some(warning(value)?),
             "time" if ["-1", "infinite", "unlimited"].contains(&&*value.to_lowercase()) => {
                 job.time = Some(0);
             }
             "time" => job.time = Some(duration(value)?),
-            "wait" if value.is_empty() => self.waits = true,
-            "wrap" => self.wrap = Some(option.value.clone()),
             "mpi" if value != "none" => return Err("use `mpirun` instead".into()),
             "container" | "export-file" | "gid" | "gpus-per-socket" | "input" | "jobid"
             | "multi-prog" | "nodefile" | "test-only" | "tres-per-task" | "uid" => {

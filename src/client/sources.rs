@@ -10,12 +10,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use self::interpreter::{run_file, warning};
-pub(crate) use self::script::{STDIN, Script};
+pub(crate) use self::script::{FUNCTIONS, STDIN, Script};
 use super::Error;
 use super::job::{Job, JobOptions, Merge as _, notify, processes, steps};
 use super::progress::Progress;
 use super::project::{NO_PROJECT, Project};
 use super::slurm::SlurmOptions;
+use crate::model::task::Warning;
 use crate::model::text::printable;
 
 /// Adds the options of its script to those of a job, and puts a script that no node has into the
@@ -34,8 +35,7 @@ pub(crate) fn complete(
     let mut job = Job { starts_steps, ..Job::default() };
     match Script::read(&first, only_here && !is_sent)? {
         Some(script) if script.is_for_slurm() => {
-            let mut slurm = script.options()?;
-            slurm.ignored.extend(slurm.partition.take().map(|_| "--partition".to_owned()));
+            let slurm = script.options()?;
             if !quiet {
                 tell_lost(&script, &slurm, progress);
             }
@@ -93,12 +93,19 @@ pub(crate) fn for_slurm(
         // As in Slurm, a job without a time limit never gets the signal.
         from_slurm.signal = None;
     }
+    // As in Slurm, the signal is for the steps. That of `gpuvine run --signal` is for all.
+    let for_steps = from_slurm.signal.filter(|it| !it.command_only && later.signal.is_none());
     options.merge(from_slurm);
     options.merge(later);
     processes::divide(&mut options)?;
     options.check()?;
     let typed = options.command.clone();
     options.command = script.command(options.command);
+    if let Some(Warning { signal, .. }) = for_steps {
+        // `srun` lets its processes receive it again.
+        let ignore = format!("trap '' {signal}; export SRUN_SIGNAL={signal}; exec \"$@\"");
+        options.command.splice(..0, ["sh", "-c", &ignore, "sh"].map(OsString::from));
+    }
     Ok(Job { options, start_in, typed, is_for_slurm: true, ..Job::default() })
 }
 
@@ -124,10 +131,11 @@ pub(crate) fn add_secrets(args: &mut JobOptions, secrets: Vec<(String, OsString)
 }
 
 /// Tells the user what a script for Slurm does not get here.
-pub(crate) fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) {
+fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) {
     let path = script.path.display();
     if !slurm.ignored.is_empty() {
-        progress.message(&format!("{path}: ignored {}", slurm.ignored.join(", ")));
+        let ignored: Vec<&str> = slurm.ignored.iter().map(|option| option.typed.as_str()).collect();
+        progress.message(&format!("{path}: ignored {}", ignored.join(", ")));
     }
     if slurm.exports_all != Some(false) {
         let variables = script.named_variables();

@@ -206,6 +206,16 @@ impl Accounts {
         })
     }
 
+    /// The user and group id of the tasks of an owner, if that account may be a person's: one that
+    /// the operator has allowed with `owner_accounts`, or that of the daemon itself.
+    pub(crate) async fn person_of(&self, owner: &str) -> Option<(u32, u32)> {
+        if let Some(account) = self.of_owner(owner).await.ok()?.and_then(|user| user.account) {
+            return Some((account.uid, account.gid));
+        }
+        let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        self.default.account.is_none().then_some(own)
+    }
+
     /// Whether the tasks of an owner get the home directory of the account that they run as. They
     /// do if it is the owner's own account; all other owners would share it.
     pub(crate) fn is_at_home(&self, owner: &str, runs_as: &TaskUser) -> bool {

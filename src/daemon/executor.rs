@@ -7,6 +7,7 @@
 mod access;
 mod accompany;
 mod folder;
+mod in_place;
 mod owner;
 mod transfer;
 
@@ -118,6 +119,10 @@ impl Executor {
                 // A GPU driver that does not answer is no reason to wait.
                 None => Ok(()),
             },
+            ToExecutor::Sees { folder, token, owner } => {
+                let sees = self.sees(caller, &folder, token, &owner).await;
+                end_with(ends, &ToHome::Sees(sees)).await
+            }
             ToExecutor::Acknowledge
             | ToExecutor::HomeConfirmed { .. }
             | ToExecutor::StdinEof

@@ -16,6 +16,7 @@ mod folder;
 mod gpus;
 mod hangup;
 mod history;
+mod in_place;
 mod jobs;
 mod logs;
 mod maintenance;
@@ -309,6 +310,7 @@ fn router(api: Api) -> Router {
         .route("/v1/explain", post(why::explain))
         .route("/v1/files/{manifest}", post(files::receive))
         .route("/v1/gpus", get(gpus::gpus))
+        .route("/v1/in-place", post(in_place::nodes))
         .route("/v1/jobs", get(jobs::list).post(jobs::submit))
         .route("/v1/tasks/{job}/end", post(tasks::end))
         .route("/v1/jobs/{job}/revision", put(revision::put))

@@ -237,12 +237,21 @@ pub(super) fn id(job: &JobSnapshot) -> String {
     }
 }
 
+/// Adds to a job in a list what only its user may see.
+pub(super) fn add_private(job: &JobSnapshot, view: &mut JobView) {
+    view.command = command(job);
+    if let Some(line) = &job.command_line {
+        (*view.details).clone_from(&line.details);
+    }
+}
+
 fn array(array: &ArraySnapshot) -> ArrayView {
     let failure = |(status, indexes): &(ExitStatus, Indexes)| FailureView {
         indexes: indexes.to_string(),
         exit_code: (*status != ExitStatus::Lost).then(|| status.exit_code()),
         reason: messages::exit_status(*status),
     };
+    let indexes = |runs: &[(u32, u32)]| array.spec.indexes.of_runs(runs.to_vec()).to_string();
     ArrayView {
         spec: array.spec.to_string(),
         waiting: array.waiting,
@@ -252,6 +261,9 @@ fn array(array: &ArraySnapshot) -> ArrayView {
         cancelled: array.cancelled,
         failures: array.failures.iter().map(failure).collect(),
         failures_missing: array.unnamed_failures,
+        waiting_indexes: indexes(&array.positions.waiting),
+        running_indexes: indexes(&array.positions.running),
+        cancelled_indexes: indexes(&array.positions.cancelled),
     }
 }
 
@@ -311,6 +323,8 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         command_line: None,
         command: None,
         notify: None,
+        machine: job.need.machine,
+        details: job.command_line.as_ref().map(|it| it.details.public()).unwrap_or_default().into(),
         submitted: job.submitted.map(utc),
         started: job.started.map(utc),
         ends_by: job.ends_by.map(utc),

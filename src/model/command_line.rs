@@ -2,10 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::cbor::is_default;
 use super::text::shorten;
 
 /// Most bytes that are kept of the words.
 const BYTES_MAX: usize = 4_096;
+
+/// Most bytes that are kept of each text in [`Details`].
+const DETAIL_MAX: usize = 1_024;
 
 /// Most characters of a command in a list.
 const SHORT: usize = 40;
@@ -22,6 +26,69 @@ pub struct CommandLine {
     /// The id of the process, if it was running before it became a job. There are no options then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<u32>,
+    /// What Slurm's commands show of it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub details: Details,
+}
+
+/// Facts about a job that are only shown. No decision depends on them. Texts may be empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Details {
+    /// Its time limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub time_limit_secs: Option<u64>,
+    /// The number of its processes, if its user has named one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tasks: Option<u32>,
+    /// The value of `--partition`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub partition: String,
+    /// The value of `--account`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub account: String,
+    /// The value of `--comment`. Only the job's user sees this field and the following ones.
+    #[serde(skip_serializing_if = "is_default")]
+    pub comment: String,
+    /// The value of `--constraint`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub constraint: String,
+    /// The value of `--dependency`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub dependency: String,
+    /// The path of its script.
+    #[serde(skip_serializing_if = "is_default")]
+    pub script: String,
+    /// Its working directory.
+    #[serde(skip_serializing_if = "is_default")]
+    pub directory: String,
+    /// The file for its standard output, with patterns. Empty unless it is a batch job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub output: String,
+    /// The same for its standard error.
+    #[serde(skip_serializing_if = "is_default")]
+    pub error: String,
+}
+
+impl Details {
+    /// The fields that all users see.
+    pub(crate) fn public(&self) -> Self {
+        let Self { time_limit_secs, tasks, .. } = *self;
+        let (partition, account) = (self.partition.clone(), self.account.clone());
+        Self { time_limit_secs, tasks, partition, account, ..Self::default() }
+    }
+
+    /// The same with texts that are cut to a length that a record has room for.
+    pub(crate) fn shortened(mut self) -> Self {
+        let names = [&mut self.partition, &mut self.account, &mut self.comment];
+        let conditions = [&mut self.constraint, &mut self.dependency];
+        let paths = [&mut self.script, &mut self.directory, &mut self.output, &mut self.error];
+        for text in names.into_iter().chain(conditions).chain(paths) {
+            text.truncate(text.floor_char_boundary(DETAIL_MAX));
+        }
+        self
+    }
 }
 
 impl CommandLine {
@@ -39,7 +106,7 @@ impl CommandLine {
             kept.push(word);
         }
         let directory = directory.filter(|directory| directory.len() <= BYTES_MAX);
-        Self { words: kept, directory, adopted: None }
+        Self { words: kept, directory, ..Self::default() }
     }
 
     /// The command without the options, in one line, for lists.

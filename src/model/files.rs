@@ -364,6 +364,13 @@ fn shown(path: &[u8]) -> String {
     printable_bytes(&path[..path.len().min(200)])
 }
 
+/// The name of the file with which a submitter proves that a node sees its directory. A node looks
+/// only for such names, so members cannot ask it about other files.
+#[cfg(feature = "daemon")]
+pub(crate) fn proof_name(token: u64) -> String {
+    format!(".gpuvine-{token}")
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

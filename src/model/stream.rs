@@ -222,6 +222,16 @@ pub enum ToExecutor {
     },
     /// First message: how busy are the GPUs? [`ToHome::Figures`] answers.
     Figures,
+    /// First message: is there a file for this token in the folder, which belongs to the account
+    /// that a task of this owner would run as? [`ToHome::Sees`] answers.
+    Sees {
+        /// An absolute path.
+        folder: serde_bytes::ByteBuf,
+        /// See `model::files::proof_name`.
+        token: u64,
+        /// As in an offer: it counts only if the sender's membership names no user.
+        owner: String,
+    },
     /// The job still belonged to this home after [`ToHome::ConfirmHome`] was sent.
     HomeConfirmed {
         /// As in the question.
@@ -321,6 +331,8 @@ pub enum ToHome {
     },
     /// How busy the GPUs are now.
     Figures(Vec<GpuFigures>),
+    /// The answer to [`ToExecutor::Sees`].
+    Sees(bool),
     /// Output that is not kept any more: it exceeded the limits of the node, or is damaged.
     Gap {
         /// Of which output.

@@ -336,3 +336,19 @@ async fn elements_can_share_a_file() {
     assert!(!Path::new(&format!("{folder}/never")).exists());
     mesh.stop().await.unwrap();
 }
+
+#[tokio::test]
+async fn the_elements_of_a_rejected_array_do_not_wait() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    let submit = async |line: &[&str]| {
+        let id = alpha.output(&[&["submit", "--no-upload"], line].concat()).await.unwrap();
+        id.trim().to_owned()
+    };
+    let first = submit(&["--hold", "false"]).await;
+    let array = submit(&["--array", "0-2", "--after", &first, "true"]).await;
+    alpha.output(&["release", &first]).await.unwrap();
+    let ended = gpuvine(alpha, &["wait", &array, &format!("{array}.1")], b"").await;
+    assert!(text(&ended.stdout).contains(&format!("{array}.1 rejected")), "{ended:?}");
+    mesh.stop().await.unwrap();
+}

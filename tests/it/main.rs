@@ -58,6 +58,7 @@ mod secrets;
 mod service;
 mod shares;
 mod show;
+mod slurm;
 mod ssh;
 mod start;
 mod storm;

@@ -43,6 +43,7 @@ mod tests {
     #[test]
     fn the_first_failures_are_named() {
         let mut array = ArraySnapshot {
+            positions: crate::core::node::snapshot::ElementPositions::default(),
             spec: "0-99".parse().unwrap(),
             waiting: 90,
             running: 4,

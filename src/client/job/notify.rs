@@ -23,7 +23,7 @@ const EVENTS_VARIABLE: &str = "GPUVINE_NOTIFY_ON";
 const DEFAULT: &str = "default";
 const NONE: &str = "none";
 
-#[derive(Default, clap::Args)]
+#[derive(Clone, Default, clap::Args)]
 pub(crate) struct NotifyOptions {
     /// Post to this URL when the job starts and ends: Slack, ntfy, or JSON for any other host.
     /// ntfy+URL and slack+URL for your own server; `none` for no notifications [default: the

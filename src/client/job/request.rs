@@ -72,6 +72,7 @@ impl Job {
             time_limit: time_limit::limit(args.time, args.signal)?,
             priority: args.priority.unwrap_or_default(),
             notify: args.notifications.chosen()?,
+            details: self.details,
             ..Submit::default()
         })
     }

@@ -46,6 +46,17 @@ fn numbers(ranges: &str) -> Option<Vec<String>> {
     Some(numbers)
 }
 
+/// What sorts `n9` before `n10`.
+pub(crate) fn order(name: &str) -> (String, usize, String) {
+    let prefix = name.trim_end_matches(|last: char| last.is_ascii_digit());
+    (prefix.into(), name.len(), name.into())
+}
+
+pub(crate) fn sorted<T: AsRef<str>>(mut names: Vec<T>) -> Vec<T> {
+    names.sort_by_cached_key(|name| order(name.as_ref()));
+    names
+}
+
 /// The shortest list with these names in this order.
 pub(crate) fn compress(names: &[impl AsRef<str>]) -> String {
     let split = |name: &str| name.trim_end_matches(|it: char| it.is_ascii_digit()).len();

@@ -51,7 +51,8 @@ fn options_of_slurm_mean_the_same() {
     assert_eq!(after, [("1", ok), ("2.5", ok), ("3", not)]);
     let image = job("--container-image=nvcr.io#nvidia/pytorch:24.07-py3").image;
     assert_eq!(image.unwrap(), "nvcr.io/nvidia/pytorch:24.07-py3");
-    assert_eq!(options("-A lab --mail-user=a").unwrap().ignored, ["-A", "--mail-user"]);
+    let ignored = options("-A lab --mail-user=a").unwrap().ignored;
+    assert_eq!(ignored.iter().map(|it| &it.typed).collect::<Vec<_>>(), ["-A", "--mail-user"]);
 }
 
 #[test]

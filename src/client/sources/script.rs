@@ -20,16 +20,22 @@ pub(crate) const STDIN: &str = "/dev/stdin";
 const SCRIPT_MAX: usize = 128 * 1024 - 1;
 
 /// Writes the script to the private folder of the task and runs it there. `$0` is its name, `$1`
-/// its content.
-const RUN: &str =
-    r#"f=$TMPDIR/$0 && printf %s "$1" >"$f" && chmod 700 "$f" && shift && exec "$f" "$@""#;
+/// its content. `env` gives it the variables in [`FUNCTIONS`], and would take a name with `=` for
+/// another one without `nice`.
+const RUN: &str = r#"f=$TMPDIR/$0 && printf %s "$1" >"$f" && chmod 700 "$f" && shift || exit
+[ "$GPUVINE_FUNCTIONS" ] || exec "$f" "$@"
+eval "exec env -u GPUVINE_FUNCTIONS $GPUVINE_FUNCTIONS"' nice -n 0 "$f" "$@"'"#;
+
+/// Carries the functions that bash has exported, such as `module`, as quoted words. `sh` would drop
+/// them, because their names have `%`.
+pub(crate) const FUNCTIONS: &str = "GPUVINE_FUNCTIONS";
 
 /// Variables that describe the machine of the user.
 const OF_MACHINE: &str = "_ HOME HOSTNAME LANG LD_LIBRARY_PATH LD_PRELOAD LOGNAME OLDPWD PATH PWD \
     SHELL SHLVL TMPDIR USER";
 
 /// A script that is sent to the node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Script {
     pub(crate) path: PathBuf,
     content: Vec<u8>,
@@ -103,7 +109,7 @@ impl Script {
 
     /// The variables of this environment that it names: `sbatch` gives a script all, but some would
     /// be wrong on another machine, and others are secret.
-    pub(super) fn named_variables(&self) -> Vec<String> {
+    pub(crate) fn named_variables(&self) -> Vec<String> {
         let script = self.text();
         let is_part = |c: char| c == '_' || c.is_ascii_alphanumeric();
         let words: HashSet<&str> = script.split(|c| !is_part(c)).collect();
@@ -163,7 +169,7 @@ mod tests {
         let SlurmOptions { job, ignored, .. } = script.unwrap().unwrap().options().unwrap();
         assert_eq!(job.gpus.unwrap().to_string(), "a100:2");
         assert_eq!((job.time, job.name.as_deref()), (Some(90 * 60), Some("my job")));
-        assert_eq!((job.exclusive, job.mem, ignored), (true, None, vec!["-A".to_owned()]));
+        assert_eq!((job.exclusive, job.mem, ignored[0].name), (true, None, "account"));
     }
 
     #[test]

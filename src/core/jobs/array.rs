@@ -126,6 +126,16 @@ impl ArrayProgress {
         count(&self.open)
     }
 
+    /// These elements: the position of the first one of each run, and their number.
+    pub(crate) fn open_runs(&self) -> &[(u32, u32)] {
+        &self.open
+    }
+
+    /// The same for the cancelled elements, as far as there is room.
+    pub(crate) fn cancelled_runs(&self) -> &[(u32, u32)] {
+        &self.cancelled_runs
+    }
+
     /// Whether no batch has the element at this position.
     pub fn is_open(&self, position: u32) -> bool {
         self.open.iter().any(|(first, count)| (*first..first + count).contains(&position))

@@ -210,6 +210,7 @@ impl HomeStream {
             ToHome::Accessed
             | ToHome::Enough
             | ToHome::Figures(_)
+            | ToHome::Sees(_)
             | ToHome::Files { .. }
             | ToHome::Gap { .. }
             | ToHome::NoAccess(_)

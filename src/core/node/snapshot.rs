@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::array::ElementPositions;
 pub use self::array::{ArraySnapshot, ElementSnapshot, ElementsWithOutput, OutputSearch};
 pub use self::candidates::{Candidate, Candidates, Holder};
 pub use self::gang::{GangSnapshot, RankSnapshot};

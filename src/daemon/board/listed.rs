@@ -64,10 +64,11 @@ impl std::fmt::Debug for Access<'_> {
 impl ListedJob {
     /// A job of the node that lists it.
     pub fn of(job: &JobSnapshot, time_limit_secs: Option<u64>) -> Arc<Self> {
-        let command = views::command(job);
+        let mut view = JobView { notify: job.notify.clone(), ..views::job(job) };
+        views::add_private(job, &mut view);
         Arc::new(Self {
             id: job.task.job,
-            view: JobView { command, notify: job.notify.clone(), ..views::job(job) },
+            view,
             need: Need { data: Vec::new(), ..job.need.clone() },
             time_limit_secs,
             is_copy: job.is_copy,
@@ -141,6 +142,8 @@ fn public_fields(job: &JobView) -> JobView {
         detached: job.detached,
         array: job.array.clone(),
         gang: job.gang.clone(),
+        machine: job.machine,
+        details: job.details.public().into(),
         ..JobView::default()
     }
 }

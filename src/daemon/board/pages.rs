@@ -90,6 +90,7 @@ impl<'a> Filter<'a> {
             self.words.iter().all(|word| text.contains(word))
         };
         (self.states.is_empty() || self.states.contains(&job.state))
+            && self.query.except_home.as_ref() != Some(&job.home)
             && self.query.owner.as_ref().is_none_or(|owner| *owner == job.owner)
             && self.query.node.as_ref().is_none_or(|name| node_names(job).any(|node| node == name))
             && (self.since == 0 || job.ended.is_none() || time(job.ended.as_ref()) >= self.since)

@@ -69,11 +69,15 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     // `gpuvine run` itself sets those.
     let is_ours =
         |name: &String| name.starts_with("GPUVINE_") || name == PROCESSES || name == JOB_NAME;
+    // Slurm's commands send hundreds, which would leave no room for the command.
+    let env = env.filter(|_| submit.details.directory.is_empty());
     let env = env.filter(|name| !is_ours(name)).map(|name| format!("--env={name}"));
     let words = if submit.typed.is_empty() { &submit.args } else { &submit.typed };
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));
     let options = options.into_iter().flatten().chain(after).chain(results).chain(data).chain(env);
-    CommandLine::new(options.chain(command), submit.directory.clone())
+    let mut details = submit.details.clone().shortened();
+    details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
+    CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
 }
 
 /// The option `--ntasks-per-node`. `gpuvine run` replaces it by a script that gets it as its first

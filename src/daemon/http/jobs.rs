@@ -49,7 +49,7 @@ pub(super) async fn list(
     let user = peer.user_with_account().await;
     for (job, view) in jobs.iter().zip(&mut views) {
         match api.check(&user, access(job.task.job, &job.owner, job.realm)) {
-            Ok(()) => view.command = views::command(job),
+            Ok(()) => views::add_private(job, view),
             // They name folders, files and hosts of the job's user.
             Err(_) => (view.results, view.notify) = (None, None),
         }
@@ -65,7 +65,7 @@ pub(super) async fn list_accessible(
     let mut jobs = api.ask(|reply| Request::Jobs { all: false, reply }).await?;
     jobs.retain(|job| api.check(&peer.user, access(job.task.job, &job.owner, job.realm)).is_ok());
     let mut views = with_files(&api, &jobs).await;
-    jobs.iter().zip(&mut views).for_each(|(job, view)| view.command = views::command(job));
+    jobs.iter().zip(&mut views).for_each(|(job, view)| views::add_private(job, view));
     Ok(Json(views))
 }
 
@@ -114,7 +114,8 @@ pub(super) async fn show(
     }
     let command_line = job.command_line.clone();
     let view = with_files(&api, &[job]).await.into_iter().next().ok_or_else(stopping)?;
-    Ok(Json(JobView { command_line, ..view }))
+    let details = command_line.as_ref().map(|it| it.details.clone()).unwrap_or_default().into();
+    Ok(Json(JobView { command_line, details, ..view }))
 }
 
 /// Finds a job that this user may access, or an element of an array. See [`split_element`].

@@ -33,6 +33,18 @@ pub struct ArraySnapshot {
     pub unnamed_failures: u32,
     /// Running elements whose output can be read already. See [`OutputSearch`].
     pub readable: u32,
+    /// Which elements are in which state.
+    #[doc(hidden)]
+    pub positions: ElementPositions,
+}
+
+/// Runs of elements: the position of the first one, and their number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct ElementPositions {
+    pub waiting: Vec<(u32, u32)>,
+    pub running: Vec<(u32, u32)>,
+    pub cancelled: Vec<(u32, u32)>,
 }
 
 /// Elements of one task whose output can be read, in the order in which they have run.
@@ -171,7 +183,20 @@ impl Node {
         let readable = self.jobs.batches(record.spec.id).filter(|batch| shows_last(batch)).count();
         let failures = progress.failures().into_iter();
         let failures = failures.map(|(status, runs)| (status, spec.indexes.of_runs(runs)));
+        let mut positions = ElementPositions {
+            waiting: progress.open_runs().to_vec(),
+            running: Vec::new(),
+            cancelled: progress.cancelled_runs().to_vec(),
+        };
+        if record.state.is_ended() {
+            positions.cancelled.append(&mut positions.waiting);
+        }
+        for record in self.jobs.batches(record.spec.id) {
+            let runs = if waits(record) { &mut positions.waiting } else { &mut positions.running };
+            runs.extend(record.spec.batch.iter().map(|batch| (batch.first, batch.count)));
+        }
         Some(ArraySnapshot {
+            positions,
             failures: failures.collect(),
             unnamed_failures: progress.unnamed_failures(),
             spec,
@@ -307,10 +332,15 @@ impl Node {
     ) -> JobSnapshot {
         let mut job = self.job_snapshot(record, now);
         let started = job.started.take();
+        let is_open = record.progress.as_ref().is_some_and(|it| it.is_open(position));
+        if is_open && record.state.is_ended() {
+            // The whole array was rejected or cancelled before any batch had this element.
+            return JobSnapshot { element: Some(element), ..job };
+        }
         // Those of the array.
         (job.reason, job.exit_code, job.ended) = (None, None, None);
         let Some(progress) = &record.progress else { return job };
-        if progress.is_open(position) {
+        if is_open {
             let reason = self.reason_to_wait(record, job.only_on.clone(), now);
             let (state, element) = (JobStatus::Waiting, Some(element));
             return JobSnapshot { state, reason, element, ..job };

@@ -4,6 +4,7 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Post, Put};
 
 use super::Route;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
+use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
@@ -55,6 +56,9 @@ fn jobs() -> Vec<Route> {
             .gives::<JobView>()
             .upgrades(),
         post("/v1/explain", "Where a job would run").takes::<Submit>().gives::<Explained>(),
+        post("/v1/in-place", "The nodes that see the directory of a job")
+            .takes::<InPlace>()
+            .gives::<InPlaceNodes>(),
         get("/v1/jobs/{job}", "One job").with::<bool>(&["wait"]).gives::<JobView>(),
         get("/v1/jobs/{job}/why", "Why a job is in its state").gives::<Why>(),
         post("/v1/jobs/{job}/cancel", "Cancel a job").with::<bool>(&["now"]).gives::<JobView>(),

@@ -1,0 +1,165 @@
+//! The commands of Slurm. This program is one of them if it is started under its name.
+//!
+//! Other programs parse what they print, so they follow Slurm 22.05 and not the manners of
+//! `gpuvine`. `tests/slurm` compares them with the real ones.
+
+mod allocation;
+mod columns;
+mod fields;
+pub(super) mod install;
+mod jobs;
+mod nodes;
+mod sacct;
+mod sbatch;
+mod scancel;
+mod scontrol;
+mod sinfo;
+mod squeue;
+mod srun;
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use super::args::{Color, Globals};
+use super::exit::{Exit, Failure};
+use super::output::Printer;
+use super::wait;
+use crate::api::client::Client;
+use crate::client::slurm::getopt::{Given, scan_all};
+use crate::model::text::printable;
+
+/// The commands, each with an example.
+const COMMANDS: [(&str, &str); 7] = [
+    ("sacct", "sacct -j 1234567890 -o JobID,State,Elapsed"),
+    ("sbatch", "sbatch --gres=gpu:1 --time=2:00:00 train.sh"),
+    ("scancel", "scancel 1234567890"),
+    ("scontrol", "scontrol show job 1234567890"),
+    ("sinfo", "sinfo -N -o '%N %G %T'"),
+    ("squeue", "squeue --me"),
+    ("srun", "srun --gres=gpu:1 nvidia-smi"),
+];
+
+/// The version of Slurm whose behaviour they have. Programs choose their options by it.
+const VERSION: &str = "22.05.8";
+
+/// What a command works with.
+struct Context {
+    globals: Globals,
+    client: Client,
+    printer: Printer,
+}
+
+/// Runs a command of Slurm, if the first argument names one.
+pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
+    let (program, words) = arguments.split_first()?;
+    let program = Path::new(program).file_name()?;
+    let (name, example) = COMMANDS.into_iter().find(|(name, _)| program == *name)?;
+    let done = match words.first().and_then(|word| word.to_str()) {
+        Some("--version" | "-V") => print(&[format!("slurm {VERSION}")]),
+        Some("--help" | "--usage") => print(&[
+            format!("{name} of gpuvine. It takes the options of Slurm's; see docs/slurm.md."),
+            format!("Example: {example}"),
+        ]),
+        _ => run(name, words),
+    };
+    Some(done.map_or_else(|failure| report(name, &failure), Exit::code))
+}
+
+fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {
+    let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    // A job has its own `srun` and `scontrol`, but a login shell may have reset its PATH.
+    let of_job = path("GPUVINE_JOB_ID").and_then(|_| Some(path("TMPDIR")?.join("bin").join(name)));
+    if let Some(program) = of_job.filter(|program| program.is_file()) {
+        return Err(Command::new(program).args(words).exec().into());
+    }
+    let (dir, socket) = (path("GPUVINE_DIR"), path("GPUVINE_SOCKET"));
+    let globals = Globals { dir, socket, json: false, verbose: 0, color: Color::Never };
+    let context = Context { client: globals.client()?, printer: Printer::new(&globals), globals };
+    match name {
+        "sacct" => wait(sacct::run(words, &context.client)),
+        "sbatch" => wait(sbatch::run(words, &context)),
+        "scancel" => wait(scancel::run(words, &context.client)),
+        "scontrol" => wait(scontrol::run(words, &context.client)),
+        "sinfo" => wait(sinfo::run(words, &context.client)),
+        "squeue" => wait(squeue::run(words, &context.client)),
+        _ => wait(srun::run(words, &context)),
+    }
+}
+
+/// The code of an error whose message is printed as it is, because scripts look for it.
+const VERBATIM: &str = "verbatim";
+
+fn verbatim(text: impl Into<String>) -> Failure {
+    crate::api::ApiError::new(VERBATIM, text).into()
+}
+
+fn report(name: &str, failure: &Failure) -> ExitCode {
+    let (error, mut out) = (&failure.error, io::stderr().lock());
+    let prefix = if error.code == VERBATIM { String::new() } else { format!("{name}: error: ") };
+    for line in [&error.message].into_iter().chain(&error.hints) {
+        let _ = writeln!(out, "{prefix}{}", printable(line));
+    }
+    match failure.exit {
+        Exit::Usage | Exit::Unreachable => Exit::Failed.code(),
+        other => other.code(),
+    }
+}
+
+/// Prints lines with their spaces at the end. A closed pipe is not an error.
+fn print(lines: &[String]) -> Result<Exit, Failure> {
+    let text: String = lines.iter().map(|line| printable(line) + "\n").collect();
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(Exit::Done),
+    }
+}
+
+/// The options of a command that only reads or cancels.
+struct Options(Vec<Given>);
+
+impl Options {
+    /// Returns the other words, too. A table has only the options that work here.
+    fn parse(table: &'static str, words: &[OsString]) -> Result<(Self, Vec<String>), Failure> {
+        let unknown = |why: String| Failure::usage(why.replace("Slurm has no", "gpuvine has no"));
+        let (given, others) = scan_all(table, words).map_err(unknown)?;
+        Ok((Self(given), others))
+    }
+
+    /// Adds `--me`.
+    fn choose_own(&mut self) {
+        self.0.push(Given { name: "me", typed: String::new(), value: OsString::new() });
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|option| option.name == name)
+    }
+
+    /// The last value of an option.
+    fn get(&self, name: &str) -> Option<String> {
+        let option = self.0.iter().rfind(|option| option.name == name)?;
+        Some(option.value.to_string_lossy().into_owned())
+    }
+
+    /// All values of the options with these names, split at commas outside of brackets.
+    fn list(&self, names: &[&str]) -> Vec<String> {
+        let options = self.0.iter().filter(|option| names.contains(&option.name));
+        options.flat_map(|option| split_list(&option.value.to_string_lossy())).collect()
+    }
+}
+
+fn split_list(text: &str) -> Vec<String> {
+    let mut is_inside = false;
+    let parts = text.split(|next| {
+        is_inside = next == '[' || is_inside && next != ']';
+        next == ',' && !is_inside
+    });
+    parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
+}
+
+/// Whether a filter lets a value through. An empty one lets all through.
+fn allows(filter: &[String], value: &str) -> bool {
+    filter.is_empty() || filter.iter().any(|wanted| wanted == value)
+}

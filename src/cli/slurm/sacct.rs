@@ -1,0 +1,204 @@
+//! `sacct`
+
+use std::ffi::OsString;
+
+use super::fields::{self, Row, Style, wall};
+use super::jobs::{self, Elements, Filter, Id};
+use super::{Options, print, split_list};
+use crate::api::JobView;
+use crate::api::client::Client;
+use crate::cli::exit::{Exit, Failure};
+use crate::client::when;
+use crate::model::time::WallTime;
+
+const OPTIONS: &str = "accounts:A= allclusters:L allocations:X allusers:a brief:b clusters:M= \
+    delimiter= duplicates:D endtime:E= fields= format:o= jobs:j= name= noconvert nodelist:N= \
+    noheader:n parsable:p parsable2:P partition:r= starttime:S= state:s= user:u= verbose:v";
+
+const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+const BRIEF: &str = "JobID,State,ExitCode";
+
+/// The fields with their widths. A negative one is aligned on the left. Those that gpuvine does not
+/// measure are empty, as in a Slurm that gathers no statistics.
+const FIELDS: [(&str, i32); 32] = [
+    ("Account", 10),
+    ("AllocCPUS", 10),
+    ("AllocTRES", 10),
+    ("AveCPU", 10),
+    ("AveRSS", 10),
+    ("Comment", 14),
+    ("Elapsed", 10),
+    ("ElapsedRaw", 10),
+    ("End", 19),
+    ("ExitCode", 8),
+    ("JobID", -12),
+    ("JobIDRaw", -12),
+    ("JobName", 10),
+    ("MaxRSS", 10),
+    ("MaxVMSize", 10),
+    ("NCPUS", 10),
+    ("NNodes", 8),
+    ("NodeList", 15),
+    ("NTasks", 8),
+    ("Partition", 10),
+    ("QOS", 10),
+    ("Reason", 22),
+    ("ReqCPUS", 8),
+    ("ReqMem", 10),
+    ("ReqTRES", 10),
+    ("Start", 19),
+    ("State", 10),
+    ("Submit", 19),
+    ("Timelimit", 10),
+    ("TimelimitRaw", 12),
+    ("User", 9),
+    ("WorkDir", 20),
+];
+
+const STYLE: Style = Style { no_time: "Unknown", no_text: "", pads_durations: true };
+
+/// Most characters of a column.
+const WIDTH_MAX: i32 = 4_096;
+
+pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Failure> {
+    let (mut options, _) = Options::parse(OPTIONS, words)?;
+    let table = Table::new(&options)?;
+    let ids = Id::parse_all(&options.list(&["jobs"]))?;
+    let is_root = rustix::process::geteuid().is_root();
+    if ids.is_empty() && !options.has("allusers") && !options.has("user") && !is_root {
+        options.choose_own();
+    }
+    let filter = Filter::new(&options, client).await?;
+    let time = |name| options.get(name).map(|text| time(&text)).transpose();
+    let today = || ids.is_empty().then(|| when::past("00:00").ok()).flatten();
+    let (since, until) = (time("starttime")?.or_else(today), time("endtime")?);
+    let mut found = jobs::find(client, &ids, since.map(|since| since.to_string())).await?;
+    found.retain(|job| {
+        let (submitted, ended) = (wall(job.submitted.as_ref()), wall(job.ended.as_ref()));
+        filter.allows(job)
+            && since.zip(ended).is_none_or(|(since, ended)| ended.secs() >= since.secs())
+            && until.zip(submitted).is_none_or(|(until, it)| it.secs() <= until.secs())
+    });
+    if ids.is_empty() {
+        found.sort_by(|one, other| one.submitted.cmp(&other.submitted));
+    }
+    let how = Elements { are_joined: true, with_ended: true };
+    let rows = jobs::rows(client, found, &ids, how).await;
+    let mut lines = if options.has("noheader") { Vec::new() } else { table.header() };
+    for row in rows.iter().filter(|row| filter.allows_row(row)) {
+        let is_named = |id: &&Id| id.number == u64::from(row.job.number);
+        let step = ids.iter().find(is_named).and_then(|id| id.step.as_deref());
+        if step.is_none() {
+            lines.push(table.line(|name| of_job(row, name)));
+        }
+        let has_script = !row.job.details.output.is_empty() && !fields::nodes(&row.job).is_empty();
+        if has_script && !options.has("allocations") && step.is_none_or(|step| step == "batch") {
+            lines.push(table.line(|name| of_script(row, name)));
+        }
+    }
+    print(&lines)
+}
+
+fn time(text: &str) -> Result<WallTime, Failure> {
+    match text {
+        "now" => Ok(crate::clock::wall()),
+        "today" | "midnight" => when::past("00:00").map_err(Failure::usage),
+        _ => when::past(text).map_err(Failure::usage),
+    }
+}
+
+fn of_job(row: &Row, name: &str) -> String {
+    match (name, fields::value(row, name, STYLE)) {
+        ("nodelist", nodes) if nodes.is_empty() => "None assigned".into(),
+        ("state", state) if state == "COMPLETING" => "RUNNING".into(),
+        ("state", state) if state == "CANCELLED" => format!("{state} by {}", uid(&row.job)),
+        ("exitcode", _) if fields::state(&row.job).1 == "CANCELLED" => "0:0".into(),
+        ("reason", reason) if reason == "NonZeroExitCode" => "None".into(),
+        (_, value) => value,
+    }
+}
+
+/// The step `batch`.
+fn of_script(row: &Row, name: &str) -> String {
+    let value = fields::value(row, name, STYLE);
+    match name {
+        "jobid" | "jobidraw" => value + ".batch",
+        "jobname" => "batch".into(),
+        "nodelist" => fields::value(row, "batchhost", STYLE),
+        "nnodes" | "ntasks" => "1".into(),
+        "state" if value == "TIMEOUT" || fields::exit_code(&row.job).1 > 0 => "CANCELLED".into(),
+        "state" if value == "COMPLETING" => "RUNNING".into(),
+        "partition" | "qos" | "reason" | "reqmem" | "timelimit" | "user" | "workdir" => {
+            String::new()
+        }
+        _ => value,
+    }
+}
+
+/// The id of the account with the name of a job's owner on this machine, or 0.
+pub(super) fn uid(job: &JobView) -> u32 {
+    let user = nix::unistd::User::from_name(&job.owner).ok().flatten();
+    user.map_or(0, |user| user.uid.as_raw())
+}
+
+struct Table {
+    columns: Vec<(&'static str, i32)>,
+    /// What separates the fields for programs, and whether it also follows the last one.
+    parsable: Option<(String, bool)>,
+}
+
+impl Table {
+    fn new(options: &Options) -> Result<Self, Failure> {
+        let mut names = options.list(&["format", "fields"]);
+        if names.is_empty() {
+            let usual = std::env::var("SACCT_FORMAT").unwrap_or_else(|_| USUAL.into());
+            names = split_list(if options.has("brief") { BRIEF } else { &usual });
+        }
+        let column = |text: &String| {
+            let (name, width) = text.split_once('%').unwrap_or((text, ""));
+            let lower = name.trim().to_ascii_lowercase();
+            let field = FIELDS.iter().find(|it| it.0.to_ascii_lowercase().starts_with(&lower));
+            let unknown = || Failure::usage(format!("Invalid field requested: \"{name}\""));
+            let (name, usual) = field.ok_or_else(unknown)?;
+            let width = width.parse().ok().filter(|width| *width != 0).unwrap_or(*usual);
+            Ok((*name, width.clamp(-WIDTH_MAX, WIDTH_MAX)))
+        };
+        let delimiter = options.get("delimiter").unwrap_or_else(|| "|".into());
+        let is_parsable = options.has("parsable") || options.has("parsable2");
+        Ok(Self {
+            columns: names.iter().map(column).collect::<Result<_, Failure>>()?,
+            parsable: is_parsable.then(|| (delimiter, !options.has("parsable2"))),
+        })
+    }
+
+    fn header(&self) -> Vec<String> {
+        let width = |width: i32| width.unsigned_abs() as usize;
+        let names = self.columns.iter().map(|&(name, most)| match self.parsable {
+            Some(_) => name.to_owned(),
+            None => name.chars().take(width(most)).collect(),
+        });
+        let rule = self.columns.iter().map(|(_, most)| "-".repeat(width(*most)));
+        let rule = self.parsable.is_none().then(|| self.join(rule));
+        [self.join(names)].into_iter().chain(rule).collect()
+    }
+
+    /// One line. `value` gets the name of a field in lower case.
+    fn line(&self, value: impl Fn(&str) -> String) -> String {
+        self.join(self.columns.iter().map(|(name, _)| value(&name.to_ascii_lowercase())))
+    }
+
+    fn join(&self, values: impl Iterator<Item = String>) -> String {
+        if let Some((delimiter, is_at_end)) = &self.parsable {
+            let line = values.collect::<Vec<_>>().join(delimiter);
+            return if *is_at_end { line + delimiter } else { line };
+        }
+        let cell = |(mut value, (_, signed)): (String, &(&str, i32))| {
+            let width = signed.unsigned_abs() as usize;
+            if value.chars().count() > width {
+                value = value.chars().take(width - 1).chain(['+']).collect();
+            }
+            if *signed < 0 { format!("{value:<width$} ") } else { format!("{value:>width$} ") }
+        };
+        values.zip(&self.columns).map(cell).collect()
+    }
+}

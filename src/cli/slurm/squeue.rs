@@ -1,0 +1,127 @@
+//! `squeue`
+
+use std::ffi::OsString;
+
+use super::columns::{Field, Format};
+use super::fields::{self, Row, Style};
+use super::jobs::{self, Elements, Filter, Id};
+use super::{Options, print, split_list, verbatim};
+use crate::api::client::Client;
+use crate::cli::exit::{Exit, Failure};
+use crate::client::when;
+use crate::clock;
+use crate::model::time::WallTime;
+
+/// Seconds for which a job that has ended is listed without its id, as Slurm's `MinJobAge`.
+pub(super) const LISTED_FOR: u64 = 300;
+
+pub(super) const NO_SUCH_ID: &str = "slurm_load_jobs error: Invalid job id specified";
+
+const OPTIONS: &str = "account:A= all:a array:r clusters:M= format:o= Format:O= hide job= jobs:j= \
+    local long:l me name:n= noconvert nodelist:w= noheader:h partition:p= sort:S= state= states:t= \
+    user:u= users= verbose:v";
+
+const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+
+const FIELDS: [Field; 35] = [
+    ('a', "account", "ACCOUNT"),
+    ('A', "jobidraw", "JOBID"),
+    ('b', "tres-per-node", "TRES_PER_NODE"),
+    ('B', "batchhost", "EXEC_HOST"),
+    ('C', "numcpus", "CPUS"),
+    ('D', "numnodes", "NODES"),
+    ('e', "endtime", "END_TIME"),
+    ('E', "dependency", "DEPENDENCY"),
+    ('f', "feature", "FEATURES"),
+    ('F', "arrayjobid", "ARRAY_JOB_ID"),
+    ('i', "jobid", "JOBID"),
+    ('j', "name", "NAME"),
+    ('k', "comment", "COMMENT"),
+    ('K', "arraytaskid", "ARRAY_TASK_ID"),
+    ('l', "timelimit", "TIME_LIMIT"),
+    ('L', "timeleft", "TIME_LEFT"),
+    ('m', "minmemory", "MIN_MEMORY"),
+    ('M', "timeused", "TIME"),
+    ('N', "nodelist", "NODELIST"),
+    ('o', "command", "COMMAND"),
+    ('P', "partition", "PARTITION"),
+    ('q', "qos", "QOS"),
+    ('Q', "priority", "PRIORITY"),
+    ('r', "reason", "REASON"),
+    ('R', "reasonlist", "NODELIST(REASON)"),
+    ('S', "starttime", "START_TIME"),
+    ('t', "statecompact", "ST"),
+    ('T', "state", "STATE"),
+    ('u', "username", "USER"),
+    ('V', "submittime", "SUBMIT_TIME"),
+    ('Z', "workdir", "WORK_DIR"),
+    (' ', "numtasks", "TASKS"),
+    (' ', "stderr", "STDERR"),
+    (' ', "stdout", "STDOUT"),
+    (' ', "tres-alloc", "TRES_ALLOC"),
+];
+
+const STYLE: Style = Style { no_time: "N/A", no_text: "(null)", pads_durations: false };
+
+pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Failure> {
+    let (options, others) = Options::parse(OPTIONS, words)?;
+    let format = format(&options)?;
+    let ids = Id::parse_all(&[options.list(&["job", "jobs"]), others].concat())?;
+    let filter = Filter::new(&options, client).await?;
+    let with_ended = !filter.states.is_empty();
+    let recent = WallTime(clock::wall().0.saturating_sub(LISTED_FOR * 1_000));
+    let mut found = jobs::find(client, &ids, with_ended.then(|| recent.to_string())).await?;
+    if found.is_empty() && ids.len() == 1 {
+        return Err(verbatim(NO_SUCH_ID));
+    }
+    found.retain(|job| {
+        let is_recent = fields::wall(job.ended.as_ref()).is_none_or(|ended| ended >= recent);
+        filter.allows(job)
+            && (fields::is_active(job) || with_ended && (is_recent || !ids.is_empty()))
+    });
+    let how = Elements { are_joined: !options.has("array"), with_ended };
+    let mut rows = jobs::rows(client, found, &ids, how).await;
+    rows.retain(|row| filter.allows_row(row) && (with_ended || fields::is_active(&row.job)));
+    sort(&mut rows, &options.get("sort").unwrap_or_else(|| "P,t".into()))?;
+    let mut lines = Vec::new();
+    if !options.has("noheader") {
+        let now = when::local(clock::wall()).strftime("%a %b %d %H:%M:%S %Y").to_string();
+        lines.extend(options.has("long").then_some(now));
+        lines.push(format.header());
+    }
+    lines.extend(rows.iter().map(|row| format.line(|name| fields::value(row, name, STYLE))));
+    print(&lines)
+}
+
+fn format(options: &Options) -> Result<Format, Failure> {
+    let variable = |name| std::env::var(name).ok().filter(|_| !options.has("long"));
+    let usual = if options.has("long") { LONG } else { USUAL };
+    match (options.get("format"), options.get("Format").or_else(|| variable("SQUEUE_FORMAT2"))) {
+        (Some(letters), _) => Format::of_letters(&letters, &FIELDS),
+        (None, Some(names)) => Format::of_names(&names, &FIELDS),
+        _ => Format::of_letters(variable("SQUEUE_FORMAT").as_deref().unwrap_or(usual), &FIELDS),
+    }
+}
+
+/// Sorts by keys such as `P,-t`. Numbers and durations are longer if they are larger.
+fn sort(rows: &mut [Row], keys: &str) -> Result<(), Failure> {
+    for key in split_list(keys).iter().rev() {
+        // `p` is the priority as a fraction.
+        let letter = key.trim_start_matches(['+', '-']).replace('p', "Q");
+        let field = FIELDS.iter().find(|field| letter.starts_with(field.0));
+        let field = field.ok_or_else(|| Failure::usage(format!("gpuvine cannot sort by {key}")))?;
+        let is_descending = key.starts_with('-');
+        if is_descending {
+            rows.reverse();
+        }
+        rows.sort_by_cached_key(|row| {
+            let value = fields::value(row, field.1, STYLE);
+            (if "ACDFiKlLMQ".contains(field.0) { value.len() } else { 0 }, value)
+        });
+        if is_descending {
+            rows.reverse();
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! Where `sbatch` runs a script, and as whom. `tests/slurm` compares the commands with Slurm.
+
+use std::fs;
+
+use crate::lan::lan;
+use crate::support::host::Host;
+use crate::support::{code, text};
+
+const SCRIPT: &str = r#"printf '%s\n' '#!/bin/bash' '#SBATCH --gres=gpu:1' \
+    'module load cuda 2>/dev/null' 'echo "$(id -un) $(printenv COLOR_OF_$(id -u))"' \
+    'cat input >result' >job.sh; echo 41 >input"#;
+
+#[tokio::test]
+async fn a_script_runs_in_place_only_where_its_directory_is_seen_and_its_account_is_allowed() {
+    let Some(lan) = lan(2) else { return };
+    let (laptop, server) =
+        tokio::join!(Host::boot(&lan, 0, "laptop"), Host::boot(&lan, 1, "server"));
+    server.run_as("root", "gpuvine start --new --gpus sim:1xA100-80G").await;
+    let ticket = server.run_as("root", "gpuvine invite --user ada").await;
+    let join =
+        format!("gpuvine start --gpus none --join {ticket} gpuvine slurm install --hide-slurm");
+    laptop.run_as("ada", &format!("{join}; mkdir -m 700 own shared")).await;
+    // The server has another directory with the same path, and sees `shared` by this one.
+    server.run_as("ada", "mkdir own; echo wrong >own/input").await;
+    let shared = laptop.path("home/ada/shared");
+    let sbatch = async |folder: &str| {
+        let script = format!(
+            "cd {folder}; rm -f result out; {SCRIPT}
+            COLOR_OF_61001=red ~/.local/bin/sbatch --wait -o out job.sh
+            until [ -s out ]; do sleep 0.05; done; cat out result"
+        );
+        let output = laptop.try_as("ada", &script).await;
+        assert_eq!(code(&output), 0, "{output:?}");
+        (text(&output.stdout), text(&output.stderr))
+    };
+
+    let (printed, told) = sbatch(shared.to_str().unwrap()).await;
+    assert!(printed.ends_with("\ngpuvine-ada \n41\n"), "{printed}");
+    assert!(told.contains("no node sees") && told.contains("job.sh line 3 may not"), "{told}");
+
+    let allow = "echo 'owner_accounts = true' >> /var/lib/gpuvine/config.toml";
+    server.run_as("root", &format!("{allow}; gpuvine start --restart")).await;
+    laptop.run_as("ada", "gpuvine run --no-upload true").await;
+    let (printed, told) = sbatch(shared.to_str().unwrap()).await;
+    assert!(printed.ends_with("\nada red\n41\n") && told.is_empty(), "{printed}{told}");
+    let left = fs::read_dir(&shared).unwrap().map(|file| file.unwrap().file_name());
+    let mut left: Vec<_> = left.collect();
+    left.sort();
+    assert_eq!(left, ["input", "job.sh", "out", "result"]);
+
+    let (printed, told) = sbatch("own").await;
+    assert!(printed.ends_with("\nada \n41\n") && told.contains("no node sees"), "{printed}{told}");
+}
+
+#[tokio::test]
+async fn the_links_hide_no_slurm_and_replace_no_file() {
+    let Some(lan) = lan(1) else { return };
+    let host = Host::boot(&lan, 0, "alpha").await;
+    let install = "PATH=/usr/local/bin; gpuvine slurm install";
+    host.install("sbatch", "echo real");
+    let refused = host.try_as("ada", install).await;
+    assert!(text(&refused.stderr).contains("has Slurm's /usr/local/bin/sbatch"), "{refused:?}");
+    let refused = host.try_as("root", &format!("{install} --hide-slurm")).await;
+    assert!(text(&refused.stderr).contains("exists and is not gpuvine's"), "{refused:?}");
+    let twice = format!("{install} --hide-slurm; {install} --hide-slurm; .local/bin/squeue -V");
+    assert!(host.run_as("ada", &twice).await.ends_with("slurm 22.05.8\n"));
+    let left = host.run_as("ada", "gpuvine slurm uninstall >/dev/null; ls .local/bin; sbatch");
+    assert_eq!(left.await, "real\n");
+}
