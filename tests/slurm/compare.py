@@ -128,12 +128,13 @@ def report(cases, goldens, results, known, limit):
     for case in cases:
         diff = difference(case, goldens.get(case.name, ""), results[case.name])
         equal += not diff
-        passed &= bool(diff) == (case.name in known)
+        varies = known.get(case.name, "").startswith("varies")
+        passed &= varies or bool(diff) == (case.name in known)
         if diff and case.name in known:
             print(f"{case.name}: known difference: {known[case.name]}")
         elif diff:
             print(f"{case.name}: differs (- recorded, + now)", *diff[:limit], sep="\n    ")
-        elif case.name in known:
+        elif case.name in known and not varies:
             print(f"{case.name}: equal; remove it from differences.txt")
     print(f"{equal} of {len(cases)} equal")
     return passed

@@ -73,6 +73,12 @@ status() {
     echo "exit $?"
 }
 
+# Goes to a new folder, and finds the Python programs that `run` has installed.
+with_programs() {
+    cd "$(mktemp -d -p ~)" || exit
+    PATH=/var/cache/gpuvine-slurm/python/bin:$PATH
+}
+
 # Hides the seconds of a time below one minute.
 hide_seconds() { sed -E 's/\b(00:00|0):[0-5][0-9]\b/\1:ss/g'; }
 
