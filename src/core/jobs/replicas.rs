@@ -251,7 +251,8 @@ impl Replicas {
             }
             JobEffect::Confirm(record) => {
                 let mut record = record.clone();
-                if let Some(latest) = self.held.latest(job).filter(|_| record.state.is_ended()) {
+                let has_ended = |latest: &&Replica| latest.ended || record.state.is_ended();
+                if let Some(latest) = self.held.latest(job).filter(has_ended) {
                     // The jobs only know its first holders, and most of those may be gone.
                     record.holders.clone_from(&latest.holders);
                 }
