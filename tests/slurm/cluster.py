@@ -193,6 +193,8 @@ def start_gpuvine(program):
 
     def node_names():
         nodes = json.loads(call(*gpuvine, "--json", "nodes", check=False) or "[]")
+        # Until the daemon listens, the answer is an error.
+        nodes = nodes if isinstance(nodes, list) else []
         return [node["name"] for node in nodes if node["state"] == "serving"]
 
     for node, own_labels in labels.items():
