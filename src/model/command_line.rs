@@ -9,6 +9,7 @@ use super::text::shorten;
 const BYTES_MAX: usize = 4_096;
 
 /// Most bytes that are kept of each text in [`Details`].
+#[cfg(feature = "daemon")]
 const DETAIL_MAX: usize = 1_024;
 
 /// Most characters of a command in a list.
@@ -71,6 +72,7 @@ pub struct Details {
     pub error: String,
 }
 
+#[cfg(feature = "daemon")]
 impl Details {
     /// The fields that all users see.
     pub(crate) fn public(&self) -> Self {
