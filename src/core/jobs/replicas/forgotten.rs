@@ -76,6 +76,7 @@ impl Replicas {
                 }
             };
             out.push(Effect::Send(from, job, answer));
+            self.repeat_last_write(job, secret, now, out);
             return;
         }
         let Some(replica) = self.held.latest(job) else {
@@ -112,6 +113,24 @@ impl Replicas {
         self.read_register(record, now, out);
         if let Some(entry) = self.entries.get_mut(&job) {
             entry.relieves = Some(from);
+        }
+    }
+
+    /// Writes the last record of a job again. The holder that asks about it may have confirmed that
+    /// record and then got an old disk, which still has the URL for notifications.
+    fn repeat_last_write(
+        &mut self,
+        job: JobId,
+        secret: u64,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let Some(entry) = self.entries.get_mut(&job) else { return };
+        let record = &entry.record;
+        let had_url = record.is_final() && record.spec.notify.is_some();
+        if entry.role == Role::Home && had_url && record.spec.secret == secret {
+            entry.next.get_or_insert_with(|| (record.clone(), Vec::new()));
+            self.write_next(job, now, out);
         }
     }
 
