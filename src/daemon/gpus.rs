@@ -68,6 +68,7 @@ const NAMES_MAX: usize = 64;
 pub(crate) struct Gpus {
     latest: watch::Receiver<Latest>,
     wanted: Arc<Wanted>,
+    started: Instant,
 }
 
 /// Asks for another reading.
@@ -135,6 +136,13 @@ impl Gpus {
             latest.began.is_some_and(is_new) && (latest.details || !details)
         };
         Some(self.read(details, is_fresh, PATIENCE).await?.figures)
+    }
+
+    /// Waits for the first reading of a daemon that has just started. Until then, its report has no
+    /// GPUs. The first check of CUDA takes seconds.
+    pub(super) async fn first_reading(&self) {
+        let left = (self.started + PATIENCE_FOR_CUDA).since(clock::now());
+        let _ = timeout(left, self.latest.clone().wait_for(|latest| latest.began.is_some())).await;
     }
 
     /// The current load with details or, if the driver is slow, the latest one. `None` before the
@@ -277,7 +285,7 @@ pub(super) fn start(mut inventory: Inventory, config: &Config) -> io::Result<(Gp
     })?;
     let (latest, watched) = watch::channel(Latest::default());
     let wanted = Arc::new(Wanted::default());
-    let gpus = Gpus { latest: watched, wanted: Arc::clone(&wanted) };
+    let gpus = Gpus { latest: watched, wanted: Arc::clone(&wanted), started: clock::now() };
     Ok((gpus, Looker { driver, latest, wanted }))
 }
 

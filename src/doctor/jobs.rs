@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::{Daemon, Finding, Machine};
+use super::{Finding, Machine};
 use crate::api::maintenance::Setup;
 use crate::api::{GpuStatus, GpuView};
 use crate::gpu::{Findings, Order, PROBE};
@@ -22,13 +22,16 @@ const IMAGE_WITHIN: Duration = Duration::from_mins(30);
 /// `image`.
 pub(crate) async fn check(machine: &Machine, image: Option<&str>) -> Vec<Finding> {
     let start = format!("{} start", machine.gpuvine());
-    let (Some(daemon), Ok(setup)) = (&machine.daemon, machine.client.setup().await) else {
+    // A daemon that had just started when `Machine` asked it had not read its GPUs yet.
+    let asked = tokio::try_join!(machine.client.setup(), machine.client.live_gpus());
+    let (Some(daemon), Ok((setup, mut gpus))) = (&machine.daemon, asked) else {
         return vec![
             Finding::problem("jobs", "they need a running daemon of this version").fix(start),
         ];
     };
+    gpus.retain(|gpu| gpu.node == daemon.node.id);
     let is_free = |gpu: &&GpuView| gpu.state == GpuStatus::Free && !is_amd(&gpu.model);
-    let (free, others): (Vec<&GpuView>, Vec<&GpuView>) = daemon.gpus.iter().partition(is_free);
+    let (free, others): (Vec<&GpuView>, Vec<&GpuView>) = gpus.iter().partition(is_free);
     let not_tried = |gpu: &&GpuView| {
         let why = if is_amd(&gpu.model) { "is AMD's".into() } else { format!("is {}", gpu.state) };
         Finding::warning("jobs", format!("GPU {} was not tried: it {why}", gpu.index))
@@ -39,7 +42,7 @@ pub(crate) async fn check(machine: &Machine, image: Option<&str>) -> Vec<Finding
         found.push(finding.fix("gpuvine gpus    # then run this command on a node that has one"));
         return found;
     }
-    let jobs = Jobs { machine, daemon, setup };
+    let jobs = Jobs { machine, node: &daemon.node.id, gpus: &gpus, setup };
     // Each keeps its GPU until all have answered, so that they get different ones.
     let each = join_all(free.iter().map(|_| jobs.probe(1))).await;
     for (findings, child) in each {
@@ -61,7 +64,8 @@ pub(crate) async fn check(machine: &Machine, image: Option<&str>) -> Vec<Finding
 
 struct Jobs<'a> {
     machine: &'a Machine,
-    daemon: &'a Daemon,
+    node: &'a str,
+    gpus: &'a [GpuView],
     setup: Setup,
 }
 
@@ -70,14 +74,7 @@ impl Jobs<'_> {
     fn run(&self, gpus: usize) -> std::io::Result<Command> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("--socket").arg(self.machine.client.socket());
-        command.args([
-            "run",
-            "--quiet",
-            "--no-upload",
-            "--name=doctor",
-            "--node",
-            &self.daemon.node.id,
-        ]);
+        command.args(["run", "--quiet", "--no-upload", "--name=doctor", "--node", self.node]);
         command.arg(format!("--gpus={gpus}")).current_dir("/").kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         Ok(command)
@@ -130,7 +127,7 @@ impl Jobs<'_> {
         };
         let mut given = driver.unwrap_or_default();
         given.sort();
-        let own = self.daemon.gpus.iter().filter(|gpu| given.contains(&gpu.uuid));
+        let own = self.gpus.iter().filter(|gpu| given.contains(&gpu.uuid));
         let indices: Vec<String> = own.map(|gpu| gpu.index.to_string()).collect();
         let name = format!("GPU {}", indices.join(","));
         let mut seen = match cuda {

@@ -225,12 +225,14 @@ async fn ports_are_tried_in_both_directions() {
 async fn each_gpu_is_tried_in_a_job_and_the_report_has_no_secrets() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
-    let driver = host.add_driver(DIR, &two_gpus());
+    // The first command comes before the daemon has checked CUDA.
+    let driver = host.add_driver(DIR, &Scenario { cuda_start_millis: 2_000, ..two_gpus() });
     let start = "echo 'task_env = { TOKEN = \"secret-1\" }' >> /var/lib/gpuvine/config.toml
         https_proxy=http://ada:secret-2@127.0.0.1:9 gpuvine start --new";
     host.run_as("root", &with_devices("nvidiactl nvidia0 nvidia1")).await;
-    host.run_as("root", start).await;
-    let printed = host.run_as("root", "gpuvine doctor --gpus --report report.json").await;
+    let check = format!("{start}; gpuvine doctor --gpus --report report.json");
+    let printed = host.run_as("root", &check).await;
+    driver.play(&two_gpus()).unwrap();
     for line in
         ["GPU 0: a job has written", "GPU 1: a job has", "GPU 0,1: a job", "it connects the GPUs"]
     {

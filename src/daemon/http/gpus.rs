@@ -38,6 +38,9 @@ pub(super) async fn gpus(
 ) -> Result<Json<Vec<GpuView>>, ApiError> {
     let is_old = || api.last_load.0.lock().asked.is_none_or(|at| at + RECENT <= clock::now());
     let mut load = GpuLoad::new();
+    if live == Some(true) {
+        api.streams.executor.launcher.gpus.first_reading().await;
+    }
     // Before the snapshot: this also updates the core's view of this node's GPUs.
     if live.unwrap_or_else(is_old) {
         for (node, answer) in api.streams.ask(LOAD_WITHIN, |_| Some(ToExecutor::Figures)).await {

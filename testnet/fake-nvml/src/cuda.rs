@@ -56,6 +56,8 @@ fn with_memory(function: &str, with: impl FnOnce(&mut Vec<u8>) -> Option<()>) ->
 #[unsafe(no_mangle)]
 extern "C" fn cuInit(_flags: c_uint) -> c_uint {
     answer("cuInit", |scenario| {
+        #[expect(clippy::disallowed_methods, reason = "the driver blocks its caller, too")]
+        std::thread::sleep(std::time::Duration::from_millis(scenario.cuda_start_millis));
         // SAFETY: it has no arguments and cannot fail.
         let is_denied = scenario.needs_root && unsafe { libc::geteuid() } != 0;
         match visible(scenario).len() {

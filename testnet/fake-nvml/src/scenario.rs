@@ -39,6 +39,8 @@ pub struct Scenario {
     pub needs_root: bool,
     /// Whether CUDA starts only with a single GPU, as on some machines with WSL.
     pub needs_single_gpu: bool,
+    /// How many milliseconds the start of CUDA takes.
+    pub cuda_start_millis: u64,
 }
 
 /// A GPU, or a MIG slice of one.
