@@ -12,12 +12,15 @@ mod simulation;
 mod tables;
 mod workload;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use gpuvine::cli::web::{Extension, Server};
+use tokio::net::UnixListener;
 
 use self::simulation::Simulation;
+use self::workload::Setup;
 use crate::command::{print, tell};
 
 /// The sizes of a mesh. With fewer nodes, users would share a home. More could not be told apart.
@@ -45,6 +48,13 @@ pub(crate) struct Watch {
     /// Listen on this port of localhost; by default on any free one
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// Give each node eight GPUs, and submit so many jobs at the start, each for a whole node and a
+    /// day; at most 100000
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    jobs: Option<u32>,
+    /// Also listen on this socket, for `gpuvine --socket PATH top`
+    #[arg(long, value_name = "PATH")]
+    socket: Option<PathBuf>,
 }
 
 impl Watch {
@@ -60,7 +70,7 @@ impl Watch {
     }
 
     async fn serve(self) -> Result<()> {
-        let Self { nodes, seed, port } = self;
+        let Self { nodes, seed, port, jobs, socket } = self;
         let (least, most) = (NODES.start(), NODES.end());
         ensure!(NODES.contains(&nodes), "--nodes {nodes}: must be from {least} to {most}");
         let port = port.unwrap_or(0);
@@ -68,7 +78,13 @@ impl Watch {
             Ok(server) => server,
             Err(error) => bail!("cannot listen on port {port}: {error}; choose another --port"),
         };
-        let simulation = Simulation::start(nodes, seed).context("cannot start a thread")?;
+        let setup = Setup { nodes, seed, jobs };
+        let simulation = Simulation::start(setup).context("cannot start a thread")?;
+        if let Some(path) = socket {
+            let cannot = || format!("cannot listen on {}; choose another --socket", path.display());
+            let listener = UnixListener::bind(&path).with_context(cannot)?;
+            tokio::spawn(axum::serve(listener, routes::routes(simulation.clone())).into_future());
+        }
         print(&server.link());
         tell(&format!("open this link to watch {nodes} nodes with seed {seed}; Ctrl-C ends this"));
         if cfg!(debug_assertions) && nodes > 200 {

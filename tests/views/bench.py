@@ -2,6 +2,7 @@
 
 import argparse
 import base64
+import contextlib
 import fcntl
 import http.client
 import json
@@ -16,6 +17,7 @@ import termios
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import psutil
 from lab import open_browser, open_lab
@@ -33,7 +35,8 @@ def ask(lab, node, path, body=None):
     connection = http.client.HTTPConnection("gpuvine")
     connection.sock = socket.socket(socket.AF_UNIX)
     connection.sock.connect(str(lab.root / node / "gpuvine.sock"))
-    connection.request("GET" if body is None else "POST", path, body and json.dumps(body))
+    method, headers = "GET" if body is None else "POST", {"Content-Type": "application/json"}
+    connection.request(method, path, body and json.dumps(body), headers)
     answer = json.load(connection.getresponse())
     connection.close()
     return answer
@@ -108,13 +111,58 @@ def timed(work, *arguments):
     return (time.monotonic() - start) * 1000
 
 
-def changes(lab, shows, letters):
+class Real:
+    """A daemon for each node. The viewer is on n001."""
+
+    def __init__(self, lab, nodes, gpus, jobs):
+        fill(lab, nodes, gpus, jobs)
+        self.lab = lab
+        self.daemons = {"its daemon": daemon(lab, "n001"), "another one": daemon(lab, "n005")}
+
+    def link(self):
+        return self.lab.web("n001")
+
+    @contextlib.contextmanager
+    def job(self, name):
+        job = submit(self.lab, "n002", name, gpus=0, node="n002")
+        yield
+        self.lab.on("n002", "cancel", job).output()
+
+    def change(self):
+        submit(self.lab, "n002", "held", held=True)
+
+
+class Simulated:
+    """`testnet watch`, with eight GPUs on each node. Its socket is where that of n001 would be."""
+
+    def __init__(self, lab, nodes, _gpus, jobs):
+        (lab.root / "n001").mkdir()
+        watch = [Path(lab.program).with_name("testnet"), "watch", f"--nodes={nodes}"]
+        watch += [f"--jobs={jobs}", "--socket", lab.root / "n001/gpuvine.sock"]
+        self.lab, self.watch = lab, lab.start(watch).until_printed("#key=")
+        self.daemons = {"the simulation": psutil.Process(self.watch.popen.pid)}
+        say("the simulation submits its jobs")
+        while ask(lab, "n001", "/watch/frame")["simulated"] < (20 + jobs / 1000) * 1e6:
+            time.sleep(1)
+
+    def link(self):
+        return self.watch.stdout.strip()
+
+    @contextlib.contextmanager
+    def job(self, name):
+        self.change(name)
+        yield
+
+    def change(self, name="small"):
+        ask(self.lab, "n001", "/watch/clicks", {"do": "submit", "node": 2, "name": name})
+
+
+def changes(mesh, shows, letters):
     """From the answer to a submission on another node until the job is on the screen."""
     millis = []
     for name in (letter * 6 for letter in letters):
-        job = submit(lab, "n002", name, gpus=0, node="n002")
-        millis.append(timed(shows, name))
-        lab.on("n002", "cancel", job).output()
+        with mesh.job(name):
+            millis.append(timed(shows, name))
         time.sleep(4)
     return millis
 
@@ -144,10 +192,10 @@ def fill(lab, nodes, gpus, jobs):
     print(f"processors before anybody looks: {psutil.cpu_percent(10):.0f} % busy", flush=True)
 
 
-def measure_top(lab, jobs):
-    start = time.monotonic()
+def measure_top(mesh, jobs):
+    lab, start = mesh.lab, time.monotonic()
     top = Top(lab, "n001")
-    top.shows("n000")
+    top.shows("A100")
     print(f"top, first picture of a daemon: {(time.monotonic() - start) * 1000:.0f} ms")
     until("all are listed", lambda: ask(lab, "n001", "/v1/mesh/jobs?limit=1")["total"] >= jobs)
     print(f"all {jobs} jobs are known after {time.monotonic() - start:.1f} s", flush=True)
@@ -160,22 +208,22 @@ def measure_top(lab, jobs):
         firsts.append((time.monotonic() - start) * 1000)
         other.close()
     report("top, first picture", firsts)
-    report("top, a new job", changes(lab, top.shows, "QWXYZJK"[:ROUNDS]))
+    report("top, a new job", changes(mesh, top.shows, "QWXYZJK"[:ROUNDS]))
 
     def change():
-        submit(lab, "n002", "held", held=True)
+        mesh.change()
         time.sleep(0.25)
 
-    processes = [psutil.Process(top.process.pid), daemon(lab, "n001"), daemon(lab, "n005")]
-    used = cpu_percent(processes, 30, change)
-    print("% of a core with four changes a second: top {:.1f}, ".format(*used), end="")
-    print("its daemon {1:.1f}, another daemon {2:.1f}".format(*used))
-    print(f"memory of its daemon: {processes[1].memory_info().rss >> 20} MiB", flush=True)
+    processes = {"top": psutil.Process(top.process.pid), **mesh.daemons}
+    used = cpu_percent(processes.values(), 30, change)
+    for (name, process), percent in zip(processes.items(), used):
+        memory = process.memory_info().rss >> 20
+        print(f"four changes a second, {name}: {percent:.1f} % of a core, {memory} MiB", flush=True)
     top.close()
 
 
-def measure_page(lab):
-    link = lab.web("n001")
+def measure_page(mesh):
+    link = mesh.link()
     with open_browser() as browser:
         page = browser.new_page(viewport={"width": 1280, "height": 800})
         firsts = []
@@ -191,7 +239,7 @@ def measure_page(lab):
         def shows(name):
             page.wait_for_function("name => document.body.textContent.includes(name)", arg=name)
 
-        report("page, a new job", changes(lab, shows, "BCDFGHL"[:ROUNDS]))
+        report("page, a new job", changes(mesh, shows, "BCDFGHL"[:ROUNDS]))
 
 
 def idle(lab):
@@ -208,7 +256,7 @@ def idle(lab):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("what", choices=["large", "idle"])
+    parser.add_argument("what", choices=["large", "simulated", "idle"])
     parser.add_argument("--nodes", type=int, default=300)
     parser.add_argument("--gpus", type=int, default=2400)
     parser.add_argument("--jobs", type=int, default=10_000)
@@ -218,9 +266,10 @@ def main():
             if options.what == "idle":
                 idle(lab)
             else:
-                fill(lab, options.nodes, options.gpus, options.jobs)
-                measure_top(lab, options.jobs)
-                measure_page(lab)
+                kind = Real if options.what == "large" else Simulated
+                mesh = kind(lab, options.nodes, options.gpus, options.jobs)
+                measure_top(mesh, options.jobs)
+                measure_page(mesh)
         finally:
             # `stop` would print the log of each daemon.
             lab.daemons.clear()

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::recording::{Claim, Micros, NodePicture, Recording, Spread};
 use super::run::{Action, Click, Run};
-use super::workload::USERS;
+use super::workload::{Setup, USERS};
 use crate::stopwatch::Stopwatch;
 
 /// The length of a replay. It limits the memory of the recording.
@@ -87,7 +87,7 @@ struct Ahead {
 }
 
 pub(super) struct Player {
-    seed: u64,
+    setup: Setup,
     ring: Vec<usize>,
     clicks: Vec<Click>,
     /// Counts all clicks, also dropped ones, so that the keys of different futures differ.
@@ -102,10 +102,10 @@ pub(super) struct Player {
 
 impl Player {
     /// A replay that plays from its start.
-    pub(super) fn new(nodes: usize, seed: u64) -> Self {
-        let run = Run::new(nodes, seed);
+    pub(super) fn new(setup: Setup) -> Self {
+        let run = Run::new(setup);
         Self {
-            seed,
+            setup,
             ring: run.ring(),
             clicks: Vec::new(),
             branch: 0,
@@ -231,7 +231,7 @@ impl Player {
     }
 
     fn rewind(&mut self) {
-        let run = std::mem::replace(&mut self.run, Run::new(self.ring.len(), self.seed));
+        let run = std::mem::replace(&mut self.run, Run::new(self.setup));
         if self.ahead.as_ref().is_none_or(|ahead| ahead.until < run.done()) {
             self.ahead = Some(Ahead { until: run.done(), run });
         }
@@ -243,7 +243,7 @@ impl Player {
         let links_key = format!("{}.{}", self.branch, recording.link_changes(at));
         let spread_key = spread.map(|it| format!("{}.{}", self.branch, it.at)).unwrap_or_default();
         Frame {
-            seed: self.seed,
+            seed: self.setup.seed,
             users: USERS.iter().map(|(user, _)| *user).collect(),
             ring: self.ring.clone(),
             playing: self.is_playing,

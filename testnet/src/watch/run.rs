@@ -7,7 +7,7 @@ use gpuvine::model::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::recording::{Micros, Recording};
-use super::workload::{self, Workload};
+use super::workload::{self, Setup};
 use crate::sim::world::World;
 use crate::stopwatch::Stopwatch;
 
@@ -31,6 +31,11 @@ pub(super) enum Action {
     Restart {
         node: usize,
     },
+    /// Submits a job without GPUs on a node.
+    Submit {
+        node: usize,
+        name: String,
+    },
 }
 
 impl Action {
@@ -46,7 +51,9 @@ impl Action {
             }
             Self::Cancel { .. } | Self::Heal => &[],
             Self::Cut { nodes } => nodes.as_slice(),
-            Self::Kill { node } | Self::Restart { node } => std::slice::from_ref(node),
+            Self::Kill { node } | Self::Restart { node } | Self::Submit { node, .. } => {
+                std::slice::from_ref(node)
+            }
         };
         match nodes.iter().find(|node| **node >= count) {
             Some(node) => Err(format!("there is no node {node}; use 0 to {}", count - 1)),
@@ -73,6 +80,7 @@ impl Action {
             Self::Heal => world.heal(),
             Self::Kill { node } => world.kill_watched(*node),
             Self::Restart { node } => world.start(*node),
+            Self::Submit { node, name } => workload::submit_long(world, *node, name.clone(), 0),
         }
     }
 }
@@ -95,10 +103,9 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(nodes: usize, seed: u64) -> Self {
-        let mut world = World::watched(workload::options(nodes, seed));
-        Workload::begin(&mut world);
-        let mut recording = Recording::new(nodes);
+    pub(super) fn new(setup: Setup) -> Self {
+        let mut world = workload::world(setup);
+        let mut recording = Recording::new(setup.nodes);
         recording.record(&mut world, 0);
         let mut run = Self { began: world.now, world, recording, done: 0, clicked: 0 };
         run.advance(0, &[], Duration::MAX);

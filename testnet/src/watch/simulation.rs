@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::player::Player;
 use super::tables;
+use super::workload::Setup;
 use crate::sim::world::World;
 use crate::stopwatch::Stopwatch;
 
@@ -23,9 +24,10 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The clock stops when no request has come for so long, so that an unwatched mesh costs nothing.
 const UNWATCHED_AFTER: Duration = Duration::from_secs(7);
 
-/// The least real time between two versions of the tables while playing, for each node. The tables
-/// of a large mesh would otherwise take all the time of the simulation.
-const TABLES_EVERY: Duration = Duration::from_millis(3);
+/// The least real time between two versions of the tables while playing: that of a daemon, and so
+/// much for each node. The tables of a large mesh would otherwise take all the time.
+const TABLES_EVERY: Duration = Duration::from_millis(250);
+const TABLES_EVERY_NODE: Duration = Duration::from_millis(1);
 
 /// Most requests that wait for the thread.
 const REQUESTS_MAX: usize = 256;
@@ -105,7 +107,8 @@ impl State {
     fn publish(&mut self) {
         let is_settled = self.player.is_settled();
         let mut version = self.version();
-        let pause = TABLES_EVERY * self.player.run().world().machines.len() as u32;
+        let nodes = self.player.run().world().machines.len() as u32;
+        let pause = TABLES_EVERY.max(TABLES_EVERY_NODE * nodes);
         let is_due = self.shown.1.elapsed() >= pause || (is_settled && !self.player.is_playing());
         let state = self.player.state();
         if is_due && state.is_some() && state != self.shown.0 {
@@ -126,11 +129,11 @@ pub(super) struct Simulation {
 }
 
 impl Simulation {
-    pub(super) fn start(nodes: usize, seed: u64) -> std::io::Result<Self> {
+    pub(super) fn start(setup: Setup) -> std::io::Result<Self> {
         let (requests, received) = sync_channel(REQUESTS_MAX);
         let (sender, progress) = watch::channel(Progress::default());
         std::thread::Builder::new().name("simulation".into()).spawn(move || {
-            let (player, shown) = (Player::new(nodes, seed), (None, Stopwatch::start()));
+            let (player, shown) = (Player::new(setup), (None, Stopwatch::start()));
             State { player, progress: sender, shown, board: None }.serve(&received);
         })?;
         Ok(Self { requests, progress })

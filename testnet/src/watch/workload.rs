@@ -47,8 +47,53 @@ const FIRST_JOBS_EVERY: Duration = Duration::from_millis(100);
 /// A user with so many waiting jobs submits no more.
 const WAITING_MAX: usize = 4;
 
-/// The options of a watched world.
-pub(super) fn options(nodes: usize, seed: u64) -> Options {
+/// The GPUs of each node and of each job in a mesh that is filled at its start.
+const WHOLE_NODE: u32 = 8;
+
+/// The homes of those jobs, and the time between two of them.
+const HOMES: usize = 10;
+const FILLED_EVERY: Duration = Duration::from_millis(1);
+
+/// What decides a watched world, besides its clicks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Setup {
+    pub(super) nodes: usize,
+    pub(super) seed: u64,
+    /// So many long jobs come at the start, and no others.
+    pub(super) jobs: Option<u32>,
+}
+
+/// A world whose users are about to submit jobs.
+pub(super) fn world(Setup { nodes, seed, jobs }: Setup) -> World {
+    let options = options(nodes, seed);
+    let Some(jobs) = jobs else {
+        let mut world = World::watched(options);
+        Workload::begin(&mut world);
+        return world;
+    };
+    let mut world = World::watched(Options { gpus: vec![WHOLE_NODE as usize; nodes], ..options });
+    for number in 0..jobs {
+        let home = nodes - 1 - number as usize % HOMES;
+        world.after(Duration::from_secs(2) + FILLED_EVERY * number, move |world| {
+            submit_long(world, home, format!("train-{number}"), WHOLE_NODE);
+        });
+    }
+    world
+}
+
+/// Submits a job that runs for a day.
+pub(super) fn submit_long(world: &mut World, home: usize, name: String, gpus: u32) {
+    let mut rng = world.options.rng(7);
+    rng.set_stream(world.tempers.len() as u64);
+    let job = JobId::from_bits(rng.random());
+    world.set_label(job, Label { owner: USERS[home % USERS.len()].0.into(), name });
+    let runs = Duration::from_hours(24);
+    let limit_secs = Some(runs.as_secs());
+    let temper = Temper { runs, limit_secs, detached: true, ..Temper::default() };
+    world.submit(home, job, Need { gpus, ..Need::default() }, temper);
+}
+
+fn options(nodes: usize, seed: u64) -> Options {
     // With `Sleep`, all machines with GPUs are always on. No fault happens by itself.
     let faults = Some(Faults([Fault::Sleep].into()));
     let drawn = Options::draw(seed, &Wishes { nodes: Some(nodes), faults, ..Wishes::default() });
@@ -61,7 +106,7 @@ pub(super) fn options(nodes: usize, seed: u64) -> Options {
 
 /// Users who submit jobs for as long as the world runs.
 #[derive(Debug)]
-pub(super) struct Workload {
+struct Workload {
     rng: ChaCha12Rng,
     /// Jobs per second that keep all GPUs busy.
     rate: f64,
@@ -72,7 +117,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn begin(world: &mut World) {
+    fn begin(world: &mut World) {
         let mean_gpus = f64::from(JOB_GPUS.iter().sum::<u32>()) / JOB_GPUS.len() as f64;
         let at_once = world.options.gpus.iter().sum::<usize>() as f64 / mean_gpus;
         let runs = (at_once / RATE_MAX).max(RUNS_MIN);
