@@ -26,6 +26,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 pub use self::client::{Explained, ExplainedNode, Revision};
+pub(crate) use self::codes::NO_REQUEUE;
 pub use self::codes::{
     AMBIGUOUS_JOB, ENDED, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY, NOT_RUNNING,
     NOT_STORED, PORT_CLOSED, STOPPING,
@@ -44,6 +45,9 @@ pub use crate::model::notify::{
     Notification, NotificationStatus, Notifications, NotifyEvent, NotifyFormat, NotifyUrl, UrlError,
 };
 pub use crate::model::results::{DeliveryState, Results};
+
+/// The header with the key of a task that asks.
+pub(crate) const TASK_KEY_HEADER: &str = "gpuvine-task-key";
 
 /// `GET /v1/status`: this node and its mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -159,6 +163,9 @@ pub struct NodeView {
     /// Whether the machine stays on; `None` if its version does not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub always_on: Option<bool>,
+    /// Whether its version has `srun` built in.
+    #[serde(default)]
+    pub runs_steps: bool,
     /// The only users whose jobs may run there; `None` for all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_users: Option<Vec<String>>,

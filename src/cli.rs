@@ -45,6 +45,7 @@ mod tests;
 mod ticket;
 mod top;
 mod up;
+mod update;
 mod upgrade;
 mod usage;
 mod wait;
@@ -146,6 +147,12 @@ enum Command {
     /// Let held jobs start
     #[command(after_help = "Example:\n  gpuvine release 3f9k")]
     Release(hold::Args),
+    /// End running jobs, and put them back into the queue
+    #[command(after_help = "Example:\n  gpuvine requeue 3f9k")]
+    Requeue(update::RequeueArgs),
+    /// Change the time limit, the priority or the name of jobs that wait or run
+    #[command(after_help = "Example:\n  gpuvine update 3f9k --time 36h")]
+    Update(update::Args),
     /// Remove a user from the mesh, with all their machines and tickets; for admins
     Remove(remove::Args),
     /// Revoke a ticket, so that no more machines join with it; for admins
@@ -300,6 +307,8 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Ls(args) => wait(ls::run(args, &globals.client()?, printer)),
         Command::Manual(args) => help::write_manual(&args, Cli::command()),
         Command::Nodes(args) => wait(nodes::run(args, &globals.client()?, printer)),
+        Command::Requeue(args) => wait(update::requeue(args, &globals.client()?, printer)),
+        Command::Update(args) => wait(update::update(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
         Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),

@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use serde_bytes::ByteBuf;
@@ -24,7 +25,8 @@ use self::place::Place;
 use crate::model::access::{Command, ToTask, ToUser};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::ProtocolError;
-use crate::wire::stream::{StreamError, split};
+use crate::wire::short_path::ShortPath;
+use crate::wire::stream::{StreamError, join, split, unframed};
 
 /// Serves one user. The arguments say where the task's command runs; see
 /// [`INSIDE`](crate::runtime::INSIDE).
@@ -46,6 +48,24 @@ fn block_on(served: impl Future<Output = Result<u8, StreamError>>) -> ExitCode {
     let served = runtime.map_err(StreamError::Io).and_then(|runtime| runtime.block_on(served));
     // Nobody reads standard error. The user sees that the stream has ended.
     ExitCode::from(served.unwrap_or(1))
+}
+
+/// The name of the keeper's socket in [`steps_folder`].
+pub(crate) const KEEPER_SOCKET: &str = "socket";
+
+/// The variable that names that folder, for scripts that change `TMPDIR`.
+pub(crate) const STEPS_FOLDER: &str = "GPUVINE_STEPS";
+
+/// The folder of the keeper of this task's steps. Users may give all their jobs the same `TMPDIR`.
+pub(crate) fn steps_folder() -> PathBuf {
+    let value = |name| std::env::var(name).unwrap_or_default();
+    let name = format!(".steps-{}-{}", value("GPUVINE_TASK"), value("GPUVINE_ARRAY_INDEX"));
+    std::env::var_os(STEPS_FOLDER).map_or_else(|| std::env::temp_dir().join(name), PathBuf::from)
+}
+
+pub(crate) async fn connect_to_keeper(folder: &Path) -> io::Result<UnixStream> {
+    let socket = ShortPath::new(folder, KEEPER_SOCKET)?;
+    UnixStream::connect(&socket.path).await
 }
 
 /// Does what the user asks for.
@@ -79,6 +99,14 @@ async fn serve(place: Option<Place>) -> Result<(), StreamError> {
             drop((reader, writer));
             stream.set_nonblocking(false)?;
             Ok(ssh::serve(program, &place, &key, &stream.into())?)
+        }
+        ToTask::Steps => {
+            let Ok(keeper) = connect_to_keeper(&steps_folder()).await else {
+                return writer.message(&ToUser::Failed("it has no steps".into())).await;
+            };
+            writer.message(&ToUser::Ready).await?;
+            join(unframed((reader, writer)), keeper).await;
+            Ok(())
         }
         ToTask::Resize(_) | ToTask::InputEnd => {
             Err(ProtocolError("a process must be told first what to do").into())

@@ -41,6 +41,8 @@ pub mod runtime;
 #[cfg(feature = "daemon")]
 mod signals;
 #[cfg(feature = "daemon")]
+mod steps;
+#[cfg(feature = "daemon")]
 pub mod store;
 pub mod wire;
 
@@ -55,6 +57,8 @@ pub fn helper_main(arguments: &[std::ffi::OsString]) -> Option<std::process::Exi
         gpu::PROBE => gpu::probe_main(rest),
         runtime::INSIDE => inside::main(rest),
         runtime::PREPARE => runtime::prepare_main(rest),
+        runtime::REMOTE => steps::remote_main(rest),
+        runtime::STEPS => steps::keeper_main(rest),
         runtime::SUPERVISOR => runtime::supervisor_main(rest),
         runtime::TERMINAL => inside::terminal_main(rest),
         _ => return None,

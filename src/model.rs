@@ -7,6 +7,7 @@ pub mod array;
 pub mod backoff;
 pub mod card;
 pub mod cbor;
+pub mod change;
 pub mod command_line;
 pub mod contact;
 pub mod control;

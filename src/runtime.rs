@@ -62,7 +62,8 @@ pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::process_backend::ProcessBackend;
 pub(crate) use self::processes::{ForeignProcess, user_of};
 pub(crate) use self::programs::{
-    find_program, installed_program, is_for_this_machine, running_program, shown_program,
+    find_program, installed_program, is_for_this_machine, not_started, running_program,
+    shown_program,
 };
 pub(crate) use self::protocol::Start;
 pub(crate) use self::recovery::Recovered;
@@ -98,3 +99,13 @@ pub(crate) fn decode_task_folder(path: &std::path::Path) -> bool {
     output::written(path);
     folder::load_about(path).is_ok() && folder::trail(path).is_some()
 }
+
+/// First argument that makes this program the keeper of a task's steps, and the one that makes it
+/// start a command on another node for `mpirun`.
+pub(crate) const STEPS: &str = "__steps";
+pub(crate) const REMOTE: &str = "__remote";
+
+/// The signals that tell a keeper that its job is being ended, and that the time limit is the
+/// reason. `--signal` can choose neither.
+pub(crate) const JOB_ENDS: rustix::process::Signal = rustix::process::Signal::VTALARM;
+pub(crate) const TIME_IS_OVER: rustix::process::Signal = rustix::process::Signal::PROF;

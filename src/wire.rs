@@ -20,6 +20,8 @@
 
 pub mod codec;
 #[cfg(feature = "daemon")]
+pub(crate) mod short_path;
+#[cfg(feature = "daemon")]
 pub(crate) mod stream;
 pub mod task;
 

@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 19] = [
+const IMPORTS: [(&str, &[&str]); 20] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -99,6 +99,7 @@ const IMPORTS: [(&str, &[&str]); 19] = [
     ("inside", &["model", "wire"]),
     ("net", &["core::mesh", "core::policy", "model", "wire"]),
     ("runtime", &["clock", "model"]),
+    ("steps", &["api", "client", "clock", "inside", "model", "runtime", "wire"]),
     ("store", &["auth", "clock", "core::jobs", "model"]),
 ];
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod admin;
+mod changes;
 mod explain;
 mod homes;
 pub(crate) mod in_place;
@@ -94,6 +95,7 @@ pub struct Client {
     as_admin: bool,
     /// Tells the user what the client is waiting for.
     tell: fn(&str),
+    task_key: Option<changes::TaskKey>,
 }
 
 impl Client {
@@ -105,6 +107,7 @@ impl Client {
             home: None,
             as_admin: false,
             tell: |_| (),
+            task_key: None,
         }
     }
 
@@ -447,7 +450,9 @@ impl Client {
             // The request fails with the same error.
             let _ = connection.with_upgrades().await;
         });
-        let request = request
+        let keys = self.task_key.iter();
+        let request = keys
+            .fold(request, |request, key| request.header(super::TASK_KEY_HEADER, &key.0))
             .header(HOST, "gpuvine")
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(body))

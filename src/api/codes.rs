@@ -22,6 +22,9 @@ pub const NOT_RUNNING: &str = "not_running";
 /// Error code of access to a port of a job on which nothing listens.
 pub const PORT_CLOSED: &str = "port_closed";
 
+/// Error code of a job that cannot be requeued.
+pub(crate) const NO_REQUEUE: &str = "no_requeue";
+
 /// Error code of a change that the disk does not store.
 pub const NOT_STORED: &str = "not_stored";
 

@@ -441,6 +441,7 @@ pub fn exit_status(status: ExitStatus) -> String {
     match status {
         ExitStatus::Code(code) => format!("exit code {code}"),
         ExitStatus::Lost => "node lost".into(),
+        ExitStatus::Requeued => "requeued".into(),
         ExitStatus::Signal(signal) => format!("killed by signal {signal}"),
         ExitStatus::TimeLimit => "time limit reached".into(),
     }

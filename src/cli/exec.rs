@@ -65,7 +65,7 @@ pub(super) async fn shell(job: &str, client: &Client) -> Result<Exit, Failure> {
 }
 
 /// Runs a command in a running job. Returns its exit code.
-async fn in_job(
+pub(super) async fn in_job(
     job: &str,
     command: &[OsString],
     wants_terminal: bool,

@@ -10,7 +10,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
     ("Run jobs", &["run", "submit", "shell", "gpus"]),
     ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
     ("Watch the mesh", &["top", "web", "usage", "events"]),
-    ("Work with a job", &["ls", "cp", "exec", "forward", "hold", "release", "hostnames"]),
+    (
+        "Work with a job",
+        &["ls", "cp", "exec", "forward", "hold", "release", "update", "requeue", "hostnames"],
+    ),
     ("Set up", &["start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"]),
     ("Look after nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave"]),
     ("Administer the mesh", &["limits", "upgrade", "revoke", "expel", "remove", "audit"]),

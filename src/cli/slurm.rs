@@ -10,12 +10,15 @@ pub(super) mod install;
 mod jobs;
 mod nodes;
 mod sacct;
+mod salloc;
 mod sbatch;
 mod scancel;
 mod scontrol;
 mod sinfo;
 mod squeue;
 mod srun;
+mod step;
+mod update;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
@@ -27,19 +30,22 @@ use super::args::{Color, Globals};
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::wait;
-use crate::api::client::Client;
+use crate::api::client::{Client, RESTARTS_WITHIN};
+use crate::client::slurm::PROGRAMS;
 use crate::client::slurm::getopt::{Given, scan_all};
 use crate::model::text::printable;
+use crate::steps::{locally, task_client};
 
-/// The commands, each with an example.
-const COMMANDS: [(&str, &str); 7] = [
-    ("sacct", "sacct -j 1234567890 -o JobID,State,Elapsed"),
-    ("sbatch", "sbatch --gres=gpu:1 --time=2:00:00 train.sh"),
-    ("scancel", "scancel 1234567890"),
-    ("scontrol", "scontrol show job 1234567890"),
-    ("sinfo", "sinfo -N -o '%N %G %T'"),
-    ("squeue", "squeue --me"),
-    ("srun", "srun --gres=gpu:1 nvidia-smi"),
+/// An example for each of [`PROGRAMS`].
+const EXAMPLES: [&str; PROGRAMS.len()] = [
+    "sacct -j 1234567890 -o JobID,State,Elapsed",
+    "salloc --gres=gpu:1 --time=1:00:00",
+    "sbatch --gres=gpu:1 --time=2:00:00 train.sh",
+    "scancel 1234567890",
+    "scontrol show job 1234567890",
+    "sinfo -N -o '%N %G %T'",
+    "squeue --me",
+    "srun --gres=gpu:1 nvidia-smi",
 ];
 
 /// The version of Slurm whose behaviour they have. Programs choose their options by it.
@@ -56,7 +62,7 @@ struct Context {
 pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, words) = arguments.split_first()?;
     let program = Path::new(program).file_name()?;
-    let (name, example) = COMMANDS.into_iter().find(|(name, _)| program == *name)?;
+    let (name, example) = PROGRAMS.into_iter().zip(EXAMPLES).find(|(name, _)| program == *name)?;
     let done = match words.first().and_then(|word| word.to_str()) {
         Some("--version" | "-V") => print(&[format!("slurm {VERSION}")]),
         Some("--help" | "--usage") => print(&[
@@ -70,22 +76,30 @@ pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
 
 fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {
     let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
-    // A job has its own `srun` and `scontrol`, but a login shell may have reset its PATH.
+    // A job without a keeper has its own scripts, but a login shell may have reset its PATH.
     let of_job = path("GPUVINE_JOB_ID").and_then(|_| Some(path("TMPDIR")?.join("bin").join(name)));
-    if let Some(program) = of_job.filter(|program| program.is_file()) {
+    let of_task = task_client();
+    if let Some(program) = of_job.filter(|program| of_task.is_none() && program.is_file()) {
         return Err(Command::new(program).args(words).exec().into());
     }
     let (dir, socket) = (path("GPUVINE_DIR"), path("GPUVINE_SOCKET"));
     let globals = Globals { dir, socket, json: false, verbose: 0, color: Color::Never };
-    let context = Context { client: globals.client()?, printer: Printer::new(&globals), globals };
+    let client = match of_task {
+        // The job goes on while its daemon is restarted.
+        Some(client) => client.retry_for(RESTARTS_WITHIN),
+        None => globals.client()?,
+    };
+    let context = Context { client, printer: Printer::new(&globals), globals };
+    let client = &context.client;
     match name {
-        "sacct" => wait(sacct::run(words, &context.client)),
+        "sacct" => wait(locally(sacct::run(words, client))),
+        "salloc" => wait(locally(salloc::run(words, &context))),
         "sbatch" => wait(sbatch::run(words, &context)),
-        "scancel" => wait(scancel::run(words, &context.client)),
-        "scontrol" => wait(scontrol::run(words, &context.client)),
-        "sinfo" => wait(sinfo::run(words, &context.client)),
-        "squeue" => wait(squeue::run(words, &context.client)),
-        _ => wait(srun::run(words, &context)),
+        "scancel" => wait(locally(scancel::run(words, client))),
+        "scontrol" => wait(scontrol::run(words, client)),
+        "sinfo" => wait(sinfo::run(words, client)),
+        "squeue" => wait(locally(squeue::run(words, client))),
+        _ => wait(locally(srun::run(words, &context))),
     }
 }
 

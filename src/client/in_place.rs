@@ -3,7 +3,7 @@
 //! A path proves nothing, because other machines may have another folder there. So the submitter
 //! creates a file with a random name, and only the nodes that find it get the job.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
@@ -62,12 +62,7 @@ pub(crate) fn confine(
         let most = NODES_MAX.max(options.nodes.unwrap_or(1) as usize);
         require(options, one_of(&Text::Node, &nodes[..nodes.len().min(most)]));
     }
-    let is_sent = |name: &OsString| {
-        let name = name.to_string_lossy();
-        let is_other = OF_SESSION.contains(&&*name) || OF_JOB.iter().any(|it| name.starts_with(it));
-        exports_all && !is_other && !name.is_empty() && !name.contains('=')
-    };
-    let sent = std::env::vars_os().filter(|(name, _)| is_sent(name));
+    let sent = std::env::vars_os().filter(|(name, _)| exports_all && is_sent(name));
     let (functions, plain): (Vec<_>, Vec<_>) =
         sent.partition(|it| it.0.as_bytes().ends_with(b"%%"));
     options.env.splice(..0, plain.into_iter().map(|(name, _)| name));
@@ -79,6 +74,18 @@ pub(crate) fn confine(
         let quoted = shlex::bytes::try_join(words.iter().map(Vec::as_slice)).unwrap_or_default();
         options.env.push(OsString::from_vec([FUNCTIONS.as_bytes(), &quoted].join(&b'=')));
     }
+}
+
+/// Whether a job in place gets a variable of its submitter.
+pub(crate) fn is_sent(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    let is_other = OF_SESSION.contains(&&*name) || OF_JOB.iter().any(|it| name.starts_with(it));
+    !is_other && !name.is_empty() && !name.contains('=')
+}
+
+/// A line for `sh` that takes its input from this file.
+pub(crate) fn input_from(file: &str) -> Result<String, Error> {
+    Ok(format!("exec <{}", shell_word(file)?))
 }
 
 /// A line for `sh` that sends its output to these files. The job opens them itself, so they do not

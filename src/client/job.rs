@@ -5,7 +5,7 @@ pub(crate) mod notify;
 pub(crate) mod output;
 pub(crate) mod processes;
 mod request;
-pub(super) mod steps;
+pub(crate) mod steps;
 pub(crate) mod time_limit;
 
 use std::ffi::OsString;
@@ -32,7 +32,7 @@ use crate::model::request::PRIORITY_MAX;
 use crate::model::task::Warning;
 use crate::model::time::WallTime;
 
-const PRIORITIES: RangeInclusive<i64> = -(PRIORITY_MAX as i64)..=PRIORITY_MAX as i64;
+pub(crate) const PRIORITIES: RangeInclusive<i64> = -(PRIORITY_MAX as i64)..=PRIORITY_MAX as i64;
 
 /// A job whose sources are merged, and whose script is in its command.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +48,10 @@ pub(crate) struct Job {
     pub(crate) is_for_slurm: bool,
     /// Whether the command starts the processes on all nodes itself, with `srun` or `mpirun`.
     pub(crate) starts_steps: bool,
+    /// What the keeper of its steps is told.
+    pub(crate) setup: steps::Setup,
+    /// A line for `sh` that runs first on the first node.
+    pub(crate) prelude: String,
     pub(crate) details: Details,
 }
 

@@ -1,4 +1,4 @@
-//! The options of Slurm: one table for `#SBATCH` lines, `sbatch` and `srun`.
+//! The options of Slurm: one table for `#SBATCH` lines, `sbatch`, `srun` and `salloc`.
 
 pub(crate) mod getopt;
 pub(crate) mod hostlist;
@@ -17,8 +17,13 @@ use crate::model::filter::{Comparison, Filter, Text};
 use crate::model::gang::NODES_MAX;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
+use crate::model::request::PRIORITY_MAX;
 
-/// The options of both programs, and of Pyxis, their plugin for containers. See [`getopt::scan`].
+/// The commands of Slurm that this program can be.
+pub(crate) const PROGRAMS: [&str; 8] =
+    ["sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"];
+
+/// The options of all three programs, and of Pyxis, their plugin for containers. See [`getopt::scan`].
 const COMMON: &str = "account:A= acctg-freq= bb= bbf= begin:b= chdir:D= cluster-constraint= \
     clusters:M= comment= constraint:C= container= container-id= container-image= \
     container-mount-home container-mounts= container-name= container-workdir= container-writable \
@@ -40,9 +45,15 @@ pub(crate) const SBATCH: [&str; 2] = [
 ];
 pub(crate) const SRUN: [&str; 2] = [
     COMMON,
-    "cpu-bind= cpu_bind= exact jobid= kill-on-bad-exit:K? label:l mpi= multi-prog overlap \
+    "cpu-bind= cpu_bind= exact immediate:I? jobid= kill-on-bad-exit:K? label:l mpi= multi-prog overlap \
      preserve-env:E pty unbuffered:u wait:W=",
 ];
+
+pub(crate) const SALLOC: [&str; 2] =
+    [COMMON, "bell immediate:I? kill-command:K? no-bell no-shell wait-all-nodes="];
+
+/// Options that only `sbatch` and `srun` can follow. `gpuvine run` refuses a script that has one.
+pub(crate) const OF_COMMANDS: [&str; 3] = ["input", "jobid", "test-only"];
 
 /// What one source of Slurm's options says.
 #[derive(Clone, Debug, Default)]
@@ -83,6 +94,16 @@ impl SlurmOptions {
         self.given.iter().rfind(|option| option.name == name).map(|option| &option.value)
     }
 
+    /// The first option that `gpuvine run` cannot follow.
+    pub(crate) fn only_for_commands(&self) -> Option<&Given> {
+        let looks_at_queue = |it: &Given| {
+            let value = it.value.to_string_lossy();
+            let mut kinds = value.split(',').filter_map(|condition| condition.split(':').next());
+            it.name == "dependency" && kinds.any(|kind| BY_QUEUE.contains(&kind))
+        };
+        self.given.iter().find(|it| OF_COMMANDS.contains(&it.name) || looks_at_queue(it))
+    }
+
     /// The same as text; also empty if the option is missing.
     pub(crate) fn text(&self, name: &str) -> String {
         self.get(name).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
@@ -106,19 +127,24 @@ impl SlurmOptions {
             }
             "hold" => job.hold = true,
             "job-name" => job.name = Some(value.into()),
+            // A higher value means a lower priority.
+            "nice" => job.priority = Some(priority(-i64::from(nice(value)?))),
+            "priority" => job.priority = Some(priority(parse(value)?)),
+            "kill-on-invalid-dep" if value != "yes" => {
+                return Err("a job that can never start is always cancelled".into());
+            }
+            "kill-on-invalid-dep" => {}
+            name if OF_COMMANDS.contains(&name) => {}
             "open-mode" if value.starts_with('a') => job.files.open_mode = Some(OpenMode::Append),
             "open-mode" if value.starts_with('t') => job.files.open_mode = Some(OpenMode::Truncate),
             "open-mode" => return Err("it is neither append nor truncate".into()),
             "output" => job.files.output = Some(pattern(value)?),
             "pty" => job.tty = true,
             "signal" => job.signal = Some(warning(value)?),
-            "time" if ["-1", "infinite", "unlimited"].contains(&&*value.to_lowercase()) => {
-                job.time = Some(0);
-            }
-            "time" => job.time = Some(duration(value)?),
+            "time" => job.time = Some(time_limit(value)?),
             "mpi" if value != "none" => return Err("use `mpirun` instead".into()),
-            "container" | "export-file" | "gid" | "gpus-per-socket" | "input" | "jobid"
-            | "multi-prog" | "nodefile" | "test-only" | "tres-per-task" | "uid" => {
+            "container" | "export-file" | "gid" | "gpus-per-socket" | "multi-prog" | "nodefile"
+            | "tres-per-task" | "uid" => {
                 return Err("gpuvine has no such option".into());
             }
             _ => return Ok(false),
@@ -184,7 +210,25 @@ fn parse<T: FromStr<Err: Display>>(value: &str) -> Result<T, String> {
     value.parse().map_err(|why: T::Err| why.to_string())
 }
 
-fn count(value: &str) -> Result<NonZeroU32, String> {
+/// The value of `--nice`.
+pub(crate) fn nice(value: &str) -> Result<i32, String> {
+    if value.is_empty() { Ok(100) } else { parse(value) }
+}
+
+/// The nearest priority that gpuvine has.
+pub(crate) fn priority(value: i64) -> i8 {
+    value.clamp((-PRIORITY_MAX).into(), PRIORITY_MAX.into()) as i8
+}
+
+/// Seconds of a time limit; 0 for none.
+pub(crate) fn time_limit(value: &str) -> Result<u64, String> {
+    match ["-1", "infinite", "unlimited"].contains(&&*value.to_lowercase()) {
+        true => Ok(0),
+        false => duration(value),
+    }
+}
+
+pub(crate) fn count(value: &str) -> Result<NonZeroU32, String> {
     value.parse().map_err(|_| "it is not a number from 1".into())
 }
 
@@ -203,6 +247,9 @@ fn memory(value: &str) -> Result<Option<u64>, String> {
     memory_size::parse(&format!("{value}{unit}")).map(Some)
 }
 
+/// Kinds of dependencies that Slurm's commands resolve by looking at the queue.
+pub(crate) const BY_QUEUE: [&str; 2] = ["after", "singleton"];
+
 /// Jobs that have to end first, such as `afterok:812:813,afterany:7`.
 fn dependency(job: &mut JobOptions, value: &str) -> Result<(), String> {
     for condition in value.split(',').filter(|condition| !condition.is_empty()) {
@@ -211,8 +258,14 @@ fn dependency(job: &mut JobOptions, value: &str) -> Result<(), String> {
             None if condition.bytes().all(|byte| byte.is_ascii_digit()) => ("afterany", condition),
             None => (condition, ""),
         };
-        if !["afterok", "afterany", "afternotok"].contains(&kind) || jobs.contains('?') {
-            return Err("only afterok, afterany and afternotok work here, without `?`".into());
+        if jobs.contains(['?', '+']) || kind == "aftercorr" {
+            return Err("aftercorr, `?` and `+MINUTES` do not work here".into());
+        }
+        if BY_QUEUE.contains(&kind) {
+            continue;
+        }
+        if !["afterok", "afterany", "afternotok"].contains(&kind) {
+            return Err("use afterok, afterany, afternotok or singleton".into());
         }
         for other in jobs.split(':') {
             job.after.push(awaited(&format!("{kind}:{}", other.replace('_', ".")))?);

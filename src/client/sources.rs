@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use self::interpreter::{run_file, warning};
 pub(crate) use self::script::{FUNCTIONS, STDIN, Script};
 use super::Error;
+use super::job::steps::{Receivers, Setup};
 use super::job::{Job, JobOptions, Merge as _, notify, processes, steps};
 use super::progress::Progress;
 use super::project::{NO_PROJECT, Project};
 use super::slurm::SlurmOptions;
-use crate::model::task::Warning;
+use super::slurm::getopt::Given;
 use crate::model::text::printable;
 
 /// Adds the options of its script to those of a job, and puts a script that no node has into the
@@ -36,6 +37,14 @@ pub(crate) fn complete(
     match Script::read(&first, only_here && !is_sent)? {
         Some(script) if script.is_for_slurm() => {
             let slurm = script.options()?;
+            if let Some(Given { typed, value, .. }) = slurm.only_for_commands() {
+                let told = format!(
+                    "{}: {typed} {} works only with `sbatch`",
+                    script.path.display(),
+                    value.display()
+                );
+                return Err(Error::usage(told).hint("get it with `gpuvine slurm install`"));
+            }
             if !quiet {
                 tell_lost(&script, &slurm, progress);
             }
@@ -101,12 +110,9 @@ pub(crate) fn for_slurm(
     options.check()?;
     let typed = options.command.clone();
     options.command = script.command(options.command);
-    if let Some(Warning { signal, .. }) = for_steps {
-        // `srun` lets its processes receive it again.
-        let ignore = format!("trap '' {signal}; export SRUN_SIGNAL={signal}; exec \"$@\"");
-        options.command.splice(..0, ["sh", "-c", &ignore, "sh"].map(OsString::from));
-    }
-    Ok(Job { options, start_in, typed, is_for_slurm: true, ..Job::default() })
+    let warning = for_steps.map(|it| (it.signal, Receivers::Steps));
+    let setup = Setup { warning, ..Setup::default() };
+    Ok(Job { options, start_in, typed, is_for_slurm: true, setup, ..Job::default() })
 }
 
 /// Adds the user's secrets to the variables of a job. Those of `-e` win. The default of

@@ -16,7 +16,7 @@ use super::project::{self, Earlier, Project, image, packages, revision};
 use super::{Error, results};
 use crate::api::client::{Client, ClientError};
 use crate::api::{ApiError, Explained, JobStatus, JobView, NOT_READY, Results, Submit};
-use crate::api::{SubmitFiles, messages};
+use crate::api::{NodeView, SubmitFiles, messages};
 use crate::clock;
 use crate::content::hash;
 use crate::model::files::PROJECT_DIR;
@@ -70,6 +70,7 @@ impl Sender<'_> {
         job.options.detach |= job.options.array.is_some();
         // As in Slurm, the job does not wait. It may be a mistake in the date.
         let past = job.options.begin.take_if(|begin| *begin < clock::wall());
+        job.setup.uses_scripts = self.needs_scripts(&job).await?;
         let options = &job.options;
         if let Some(begin) = past.filter(|_| !self.quiet) {
             let told = format!("--begin: {begin} has passed, so the job does not wait for it");
@@ -108,6 +109,24 @@ impl Sender<'_> {
         };
         find_awaited(&mut draft.submit, self.client).await?;
         Ok(draft)
+    }
+
+    /// Whether the steps of a job may run where this program is missing, or has no keeper.
+    async fn needs_scripts(&self, job: &Job) -> Result<bool, Error> {
+        if !job.is_for_slurm && !job.starts_steps {
+            return Ok(false);
+        }
+        let is_earlier = |node: &NodeView| !node.runs_steps && !node.state.has_left();
+        let nodes = async || self.client.until_answered(async |it| it.nodes().await).await;
+        // Earlier versions do not say that they see a folder.
+        let needs = job.options.image.is_some()
+            || !job.setup.is_in_place && nodes().await?.iter().any(is_earlier);
+        if needs && job.setup.allocation.is_some() {
+            let told =
+                "a job without a script needs this version of gpuvine on all nodes, and no image";
+            return Err(Error::usage(told).hint("use `gpuvine shell`"));
+        }
+        Ok(needs)
     }
 
     /// Asks where a job would run, and sends no files.

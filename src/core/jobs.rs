@@ -32,6 +32,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::model::array::{Array, Batch};
 use crate::model::cbor::is_default;
+use crate::model::change::REQUEUES_MAX;
 use crate::model::command_line::CommandLine;
 use crate::model::exit_status::ExitStatus;
 use crate::model::gang::Gang;
@@ -133,6 +134,8 @@ impl JobSpec {
             ExitStatus::SUCCESS | ExitStatus::TimeLimit => 0,
             ExitStatus::Lost if self.leaves_lost_nodes() => LOSSES_MAX,
             ExitStatus::Lost => 0,
+            ExitStatus::Requeued if self.detached => REQUEUES_MAX,
+            ExitStatus::Requeued => 0,
             ExitStatus::Code(_) | ExitStatus::Signal(_) => self.start.retries as usize,
         }
     }

@@ -8,6 +8,9 @@
 
 mod peers;
 
+use self::Action::{AccessJob, AccessTask, Administer, Drain, EndTasks, FetchFiles, HoldJobs};
+use self::Action::{Leave, LimitUsers, RunTasks, SeeJobs, Submit, Upgrade, UseApi};
+use self::Principal::{Job, Peer, Remote, User};
 pub use self::peers::PeerRights;
 use crate::model::id::{JobId, NodeId};
 use crate::model::replica::TaskHome;
@@ -119,6 +122,9 @@ pub enum Principal<'a> {
         /// The rights of this node.
         rights: Rights,
     },
+    /// A task of this job, or the node that has submitted it. It can use only that job.
+    #[doc(hidden)]
+    Job(JobId),
     /// A node and its rights. It may be this node.
     Peer(NodeId, Rights),
 }
@@ -222,16 +228,45 @@ pub enum Denied<'a> {
     NotPeer,
 }
 
+impl Action<'_> {
+    /// Whether it concerns nothing but this job.
+    fn is_for(self, own: JobId) -> bool {
+        self == Self::UseApi || matches!(self, Self::AccessJob { job, .. } if job == own)
+    }
+}
+
+/// A task that has asked to use the API of its node as the account that it runs as.
+#[derive(Clone, Copy, Debug)]
+#[cfg(feature = "daemon")]
+pub(crate) struct TaskOfPerson<'a> {
+    pub(crate) owner: &'a str,
+    /// Where the owner's name is valid.
+    pub(crate) realm: Realm,
+    /// The user that this node's membership names. All users of this machine act as this one.
+    pub(crate) node_user: Option<&'a str>,
+    /// Whether the operator lets it run as the account with its owner's name.
+    pub(crate) has_owner_account: bool,
+}
+
+#[cfg(feature = "daemon")]
+impl TaskOfPerson<'_> {
+    /// Whether that account acts as the task's owner there, so that it gains nobody else's rights.
+    pub(crate) fn is_allowed(self) -> bool {
+        match self.node_user {
+            Some(user) => self.realm == Realm::Mesh && self.owner == user,
+            None => self.has_owner_account || self.realm == Realm::ThisMachine,
+        }
+    }
+}
+
 impl Principal<'_> {
     /// Checks whether this principal may do something.
     ///
     /// # Errors
     /// If not: the reason.
     pub fn check<'a>(self, action: Action<'a>) -> Result<(), Denied<'a>> {
-        use Action::{AccessJob, AccessTask, Administer, Drain, EndTasks, FetchFiles, HoldJobs};
-        use Action::{Leave, LimitUsers, RunTasks, SeeJobs, Submit, Upgrade, UseApi};
-        use Principal::{Peer, Remote, User};
         let (is_allowed, denied) = match (action, self) {
+            (_, Job(own)) => (action.is_for(own), Denied::Contained),
             (AccessJob { job, owner, realm }, User { user, home_user, .. }) => {
                 let is_here = realm == Realm::ThisMachine;
                 let is_owner = is_here && user.account.as_deref() == Some(owner)
@@ -431,5 +466,24 @@ mod tests {
         assert!(!peer.may(Action::AccessTask { home, secret: 0 }));
         let unknown = PeerRights::new(Rights::NONE);
         assert!(!unknown.may(ada, Action::RunTasks) && !unknown.may(ada, Action::Submit));
+    }
+
+    #[test]
+    #[cfg(feature = "daemon")]
+    fn a_task_acts_as_its_account_only_if_that_means_its_owner() {
+        let may = |owner, realm, node_user, has_owner_account| {
+            TaskOfPerson { owner, realm, node_user, has_owner_account }.is_allowed()
+        };
+        assert!(may("ada", Realm::Mesh, Some("ada"), false));
+        assert!(may("ada", Realm::OtherMachine, None, true));
+        assert!(may("ada", Realm::ThisMachine, None, false));
+        // It would act as the user of the node, or as that of the daemon.
+        assert!(!may("bob", Realm::Mesh, Some("ada"), true));
+        assert!(!may("ada", Realm::OtherMachine, Some("ada"), true));
+        assert!(!may("bob", Realm::Mesh, None, false));
+        let [own, other] = [7, 8].map(JobId::from_bits);
+        let access = |job| AccessJob { job, owner: "ada", realm: Realm::Mesh };
+        assert!(Job(own).may(access(own)));
+        assert!(![access(other), Submit, SeeJobs, Drain].into_iter().any(|it| Job(own).may(it)));
     }
 }

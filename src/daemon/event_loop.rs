@@ -278,6 +278,13 @@ impl EventLoop {
         self.input(Input::Drain(why));
     }
 
+    /// A reading of the GPUs starts. Returns whether the node is drained and none is in use.
+    fn begin_to_look(&mut self) -> bool {
+        self.input(Input::Ledger(ledger::Input::Looking));
+        let report = self.node.report();
+        report.drained.is_some() && report.gpus.iter().all(|gpu| gpu.lease.is_none())
+    }
+
     fn on_request(&mut self, request: Request) {
         let now = clock::now();
         // Sending a reply fails if the caller is gone.
@@ -307,6 +314,8 @@ impl EventLoop {
                 drop(reply.send((found, search)));
             }
             Request::Job { prefix, reply } => drop(reply.send(self.find(&prefix))),
+            Request::HomeOf(job, reply) => _ = reply.send(self.node.jobs().other_home(job)),
+            Request::IsInvolved(job, by, to) => _ = to.send(self.node.jobs().is_involved(job, by)),
             Request::Named { name, reply } => drop(reply.send(self.named(&name))),
             Request::Jobs { all, reply } => {
                 let mut jobs = self.node.job_snapshots(now);
@@ -317,12 +326,7 @@ impl EventLoop {
             }
             // Handled in `run`.
             Request::Leave => {}
-            Request::Looking(reply) => {
-                self.input(Input::Ledger(ledger::Input::Looking));
-                let report = self.node.report();
-                let is_unused = report.gpus.iter().all(|gpu| gpu.lease.is_none());
-                let _ = reply.send(report.drained.is_some() && is_unused);
-            }
+            Request::Looking(reply) => _ = reply.send(self.begin_to_look()),
             Request::Metrics(reply) => drop(reply.send(self.node_counts(now))),
             Request::Offer { mut offer, reply } => {
                 offer.follows = self.node.election().leadership();

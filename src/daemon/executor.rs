@@ -6,6 +6,7 @@
 
 mod access;
 mod accompany;
+mod change;
 mod folder;
 mod in_place;
 mod owner;
@@ -102,6 +103,9 @@ impl Executor {
         match first {
             ToExecutor::Access { task, to, secret } => {
                 self.access(caller, (task, secret), to, ends).await
+            }
+            ToExecutor::Change { task, change, secret } => {
+                end_with(ends, &self.change(caller, (task, secret), change).await).await
             }
             ToExecutor::Open(offer) => self.open(caller, offer, ends).await,
             ToExecutor::Attach { task, follow, epoch, secret } => {

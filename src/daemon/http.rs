@@ -6,6 +6,7 @@ mod admin;
 mod adopt;
 mod attach;
 mod board;
+mod changes;
 mod clients;
 mod command_line;
 mod draft;
@@ -21,6 +22,7 @@ mod jobs;
 mod logs;
 mod maintenance;
 mod mesh;
+mod of_job;
 mod openapi;
 mod remote;
 mod revision;
@@ -55,14 +57,14 @@ use super::history::History;
 use super::inbox::{self, Inbox};
 use super::links::Streams;
 use super::observer::Observer;
-use super::start::socket::ApiSocket;
+use super::start::socket::{ApiSocket, listen_for_tasks};
 use super::unix_users;
 use crate::api::{
     AMBIGUOUS_JOB, ApiError, ErrorBody, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY,
     NOT_STORED, STOPPING, messages,
 };
 use crate::core::policy::{Action, Denied, LocalUser, Principal, RemoteUser};
-use crate::model::id::NodeId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::time::Duration;
 use crate::runtime::Places;
 
@@ -133,6 +135,7 @@ impl Api {
         let own = &self.streams.own;
         let home_user = own.user();
         let principal = match user {
+            User::Job(job) => Principal::Job(*job),
             User::Local(user) => {
                 Principal::User { user, home_user: home_user.as_deref(), rights: own.rights() }
             }
@@ -201,6 +204,8 @@ struct Parameters {
 /// Who makes a request.
 #[derive(Clone, Debug)]
 enum User {
+    /// A task of this job, or the node that has submitted it.
+    Job(JobId),
     /// A user of this machine.
     Local(LocalUser),
     /// A user of another node: the one that its membership names.
@@ -211,7 +216,7 @@ impl User {
     /// The same user, if it is of another node without the rights of an admin.
     fn as_owner(&self) -> Self {
         match self {
-            Self::Local(_) => self.clone(),
+            Self::Job(_) | Self::Local(_) => self.clone(),
             Self::Remote { name, .. } => Self::Remote { name: name.clone(), is_admin: false },
         }
     }
@@ -239,7 +244,7 @@ impl Peer {
     fn uid(&self) -> Option<u32> {
         match &self.user {
             User::Local(user) => user.uid,
-            User::Remote { .. } => None,
+            User::Job(_) | User::Remote { .. } => None,
         }
     }
 
@@ -250,7 +255,7 @@ impl Peer {
             User::Local(user) => {
                 User::Local(LocalUser { account: self.account().await, ..user.clone() })
             }
-            User::Remote { .. } => self.user.clone(),
+            User::Job(_) | User::Remote { .. } => self.user.clone(),
         }
     }
 }
@@ -275,21 +280,26 @@ impl Connected<IncomingStream<'_, LocalClients>> for Peer {
 }
 
 /// Refuses clients that may not use the API at all. Tasks run as users of this machine, but must
-/// not submit or cancel jobs in those users' names. Other nodes must have the same user.
+/// not submit or cancel jobs in those users' names: see `of_job`. Other nodes must have the same
+/// user.
 async fn check_client(
     State(api): State<Api>,
     ConnectInfo(mut peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
-) -> Response {
+) -> Result<Response, ApiError> {
     if peer.node.is_some() && !remote::is_as_admin(&request) {
         peer.user = peer.user.as_owner();
-        request.extensions_mut().insert(ConnectInfo(peer.clone()));
     }
-    match api.check(&peer.user, Action::UseApi) {
-        Ok(()) => next.run(request).await,
-        Err(error) => error.into_response(),
+    let (head, body) = request.into_parts();
+    let elsewhere = of_job::identify(&api, &mut peer, &head.headers, head.uri.path()).await?;
+    request = Request::from_parts(head, body);
+    if let Some(home) = elsewhere {
+        return of_job::forward(&api, &peer, home, request).await;
     }
+    api.check(&peer.user, Action::UseApi)?;
+    request.extensions_mut().insert(ConnectInfo(peer));
+    Ok(next.run(request).await)
 }
 
 fn router(api: Api) -> Router {
@@ -330,7 +340,8 @@ fn router(api: Api) -> Router {
         .route("/v1/setup", get(maintenance::setup))
         .route("/v1/status", get(mesh::status))
         .route("/v1/tickets", post(admin::invite));
-    with_layers(router, api)
+    let of_tasks = Router::new().route("/v1/ranks/{rank}/access", post(of_job::rank));
+    with_layers(router, api.clone()).merge(of_tasks.with_state(api))
 }
 
 /// Adds what is the same for all clients.
@@ -345,7 +356,9 @@ fn with_layers(router: Router<Api>, api: Api) -> Router {
         .route("/v1/jobs/{job}/hold", post(jobs::hold))
         .route("/v1/jobs/{job}/logs", get(logs::logs))
         .route("/v1/jobs/{job}/release", post(jobs::release))
+        .route("/v1/jobs/{job}/requeue", post(changes::requeue))
         .route("/v1/jobs/{job}/revision", get(revision::get))
+        .route("/v1/jobs/{job}/update", post(changes::update))
         .route("/v1/jobs/{job}/why", get(why::why))
         .merge(maintenance::upgrade_router())
         .fallback(async || no_such_path())
@@ -361,9 +374,10 @@ pub(super) async fn serve(
     api: Api,
 ) {
     let remote = remote::router(api.clone()).into_make_service_with_connect_info::<Peer>();
+    let for_tasks = listen_for_tasks(api.streams.executor.launcher.files.program_folder()).await;
     let local = router(api).into_make_service_with_connect_info::<Peer>();
     let remote = axum::serve(RemoteClients(remote_clients), remote).into_future();
-    let local = axum::serve(LocalClients::new(listener), local).into_future();
+    let local = axum::serve(LocalClients::new(listener, for_tasks), local).into_future();
     if let Err(error) = tokio::try_join!(local, remote) {
         tracing::error!(%error, "the local API failed");
     }

@@ -89,6 +89,10 @@ pub(crate) enum Request {
     Looking(oneshot::Sender<bool>),
     /// What `/metrics` says, except the load of the GPUs.
     Metrics(oneshot::Sender<NodeCounts>),
+    /// The other home of a job that was submitted here.
+    HomeOf(JobId, oneshot::Sender<Option<NodeId>>),
+    /// Whether a node has submitted a job of this home, or has a task of it.
+    IsInvolved(JobId, NodeId, oneshot::Sender<bool>),
     /// The jobs of this home with a name, latest last.
     Named { name: String, reply: oneshot::Sender<Vec<Named>> },
     /// A home presents a grant to this node. The event loop sets which controller it follows.

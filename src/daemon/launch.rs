@@ -1,6 +1,7 @@
 //! Starts the task of a lease, follows it to its end, and finds it again after a restart.
 
 mod adoption;
+mod keys;
 mod spec;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub(crate) use self::keys::TaskKeys;
 use super::accounts::Accounts;
 use super::files::{Files, Wanted};
 use super::gpus::Gpus;
@@ -63,6 +65,7 @@ pub(crate) struct Launcher {
     /// The name of this node.
     pub(crate) name: String,
     pub(crate) accounts: Accounts,
+    pub(crate) keys: TaskKeys,
     /// Bytes kept of each output.
     pub(crate) output_max: u64,
     /// Time between SIGTERM and SIGKILL.
@@ -103,7 +106,9 @@ impl Launcher {
         let has_directory = accepted.offer.command.chdir.is_some();
         let is_first = accepted.offer.team.as_ref().is_some_and(|team| team.rank == 0);
         let port = if is_first { self.ports.reserve(task) } else { None };
-        let record = LeaseRecord { port, ..record };
+        let nodes = accepted.offer.team.iter().flat_map(|team| &team.nodes);
+        let team = nodes.map_while(|node| node.task).collect();
+        let record = LeaseRecord { port, team, ..record };
         let has_files = accepted.offer.command.files.is_some();
         let waited_ms = accepted.offer.waited_ms;
         let error = match self.start(&record, accepted, &starting).await {
@@ -231,7 +236,7 @@ impl Launcher {
         let (confirmed, team) = agreed.map_err(StartError::Refused)?;
         let (task, about) = (record.task, codec::encode(record));
         gpu_facts.files.take_if(|_| !self.hides_gpus || !self.backend.supervisors.isolates());
-        let spec = self.spec(record, (&gpus, gpu_facts), offer, &user, team.as_ref());
+        let spec = self.spec(record, (&gpus, gpu_facts), offer, &user, team.as_ref()).await;
         let start = Start { cache, home, data, home_confirmed: confirmed, ..spec };
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await
@@ -425,6 +430,8 @@ impl Launcher {
             home: Mutex::new(record.home),
             owner: record.owner.clone(),
             submitter: record.submitter.map(|submitter| submitter.node),
+            job: record.array.unwrap_or(record.task.job),
+            team: record.team.clone(),
             since: record.since,
             input: watch::Sender::default(),
             control: None,

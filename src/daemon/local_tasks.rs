@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::starting::Starting;
 use crate::core::executor::input::TaskInput;
-use crate::model::id::{GpuUuid, NodeId};
+use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Progress};
 use crate::model::task::{Outcome, TaskId};
@@ -32,6 +32,10 @@ pub(crate) struct LocalTask {
     pub(crate) owner: String,
     /// Where the job was submitted, if that is proven and the task was found running.
     pub(crate) submitter: Option<NodeId>,
+    /// The job that users see.
+    pub(crate) job: JobId,
+    /// See [`LeaseRecord::team`](crate::core::executor::ledger::LeaseRecord::team).
+    pub(crate) team: Vec<(NodeId, TaskId)>,
     /// When it was started, for people.
     pub(crate) since: WallTime,
     pub(crate) input: watch::Sender<TaskInput>,
@@ -94,6 +98,8 @@ impl LocalTask {
             home: Mutex::new(record.home),
             owner: record.owner,
             submitter: None,
+            job: record.task.job,
+            team: Vec::new(),
             since: record.since,
             input: watch::Sender::default(),
             control: None,
@@ -315,6 +321,8 @@ mod tests {
         let outcome = Outcome::Exited { code: i32::try_from(job % 256).unwrap() };
         Arc::new(LocalTask {
             submitter: None,
+            job: task(job).job,
+            team: Vec::new(),
             task: task(job),
             home: Mutex::new(NodeId([7; 32]).into()),
             owner: "ada".into(),

@@ -199,7 +199,7 @@ mod tests {
 
     fn node(addresses: &[SocketAddr]) -> TeamNode {
         let addresses = addresses.iter().map(|it| format!("/ip4/{}/tcp/{}", it.ip(), it.port()));
-        TeamNode { name: "n".into(), addresses: addresses.collect(), gpus: 1 }
+        TeamNode { task: None, name: "n".into(), addresses: addresses.collect(), gpus: 1 }
     }
 
     /// The address of Docker's bridge leads from each machine to itself.

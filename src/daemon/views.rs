@@ -137,6 +137,7 @@ pub(super) fn nodes(
             version: report.software.clone(),
             addresses: report.addresses.clone(),
             always_on: report.always_on,
+            runs_steps: report.runs_steps,
             allow_users: report.allow_users.clone(),
             seniority: Some(report.seniority).filter(|seniority| *seniority != NO_SENIORITY),
             priority: report.priority,

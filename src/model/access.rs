@@ -79,6 +79,9 @@ pub enum ToTask {
         /// A line as in `authorized_keys`.
         key: String,
     },
+    /// First message: connect the stream to the keeper of the task's steps. [`ToUser::Ready`]
+    /// answers.
+    Steps,
     /// The user's terminal has this size now.
     Resize(TerminalSize),
     /// The input has ended.
@@ -112,7 +115,7 @@ pub enum ToUser {
     Ended(Outcome),
     /// This is not possible, and why.
     Failed(String),
-    /// The SSH server is starting.
+    /// The SSH server is starting, or the keeper is connected.
     Ready,
 }
 

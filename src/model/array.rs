@@ -300,7 +300,7 @@ pub struct Batch {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "(u8, u8)", into = "(u8, u8)")]
 pub struct Tries {
-    /// Because it had failed.
+    /// Because it had failed, or was requeued.
     pub failed: u8,
     /// Because its node was lost.
     pub lost: u8,

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::cbor::is_default;
+use super::exit_status::ExitStatus;
 use super::text::shorten;
+use super::time::WallTime;
 
 /// Most bytes that are kept of the words.
 const BYTES_MAX: usize = 4_096;
@@ -11,6 +13,10 @@ const BYTES_MAX: usize = 4_096;
 /// Most bytes that are kept of each text in [`Details`].
 #[cfg(feature = "daemon")]
 const DETAIL_MAX: usize = 1_024;
+
+/// Most steps of a job that are kept: the first half of them, and the latest.
+#[cfg(feature = "daemon")]
+pub(crate) const STEPS_MAX: usize = 64;
 
 /// Most characters of a command in a list.
 const SHORT: usize = 40;
@@ -32,7 +38,7 @@ pub struct CommandLine {
     pub details: Details,
 }
 
-/// Facts about a job that are only shown. No decision depends on them. Texts may be empty.
+/// Facts about a job for Slurm's commands. Scheduling does not depend on them. Texts may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -70,6 +76,39 @@ pub struct Details {
     /// The same for its standard error.
     #[serde(skip_serializing_if = "is_default")]
     pub error: String,
+    /// The value of `--nice`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nice: i32,
+    /// Whether it has `--no-requeue`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub forbids_requeue: bool,
+    /// Whether its user holds it, or did when it was cancelled.
+    #[serde(skip_serializing_if = "is_default")]
+    pub held: bool,
+    /// The steps that it has run, once its script has ended.
+    #[serde(skip_serializing_if = "is_default")]
+    pub steps: Vec<StepView>,
+}
+
+/// What one `srun` has started in a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StepView {
+    /// Its number in the job, from 0.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// The ranks of its nodes.
+    pub ranks: Vec<u32>,
+    /// The number of its processes.
+    pub tasks: u32,
+    /// When it started.
+    pub started: Option<WallTime>,
+    /// When it ended.
+    pub ended: Option<WallTime>,
+    /// How its worst process ended.
+    pub status: Option<ExitStatus>,
 }
 
 #[cfg(feature = "daemon")]
@@ -89,6 +128,7 @@ impl Details {
         for text in names.into_iter().chain(conditions).chain(paths) {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
+        self.steps.clear();
         self
     }
 }

@@ -13,6 +13,8 @@ pub enum ExitStatus {
     Code(i32),
     /// Nobody knows, because its node or supervisor was lost.
     Lost,
+    /// Its user had it ended, so that it starts again.
+    Requeued,
     /// This signal killed it.
     Signal(i32),
     /// It reached its time limit.
@@ -28,6 +30,8 @@ impl ExitStatus {
         match self {
             Self::Code(code) => code,
             Self::Lost => 1,
+            // EX_TEMPFAIL of sysexits.h
+            Self::Requeued => 75,
             Self::Signal(signal) => signal.saturating_add(128),
             Self::TimeLimit => 124,
         }
@@ -38,6 +42,7 @@ impl From<i32> for ExitStatus {
     fn from(number: i32) -> Self {
         match number.wrapping_sub(UNUSUAL) {
             1 => Self::Lost,
+            75 => Self::Requeued,
             124 => Self::TimeLimit,
             code @ 129..=255 => Self::Signal(code - 128),
             _ => Self::Code(number),
@@ -61,7 +66,8 @@ mod tests {
     #[test]
     fn each_status_is_a_number_of_its_own() {
         let codes = [0, 1, 124, 137, 255].map(ExitStatus::Code);
-        let others = [ExitStatus::Lost, ExitStatus::Signal(9), ExitStatus::TimeLimit];
+        let others =
+            [ExitStatus::Lost, ExitStatus::Requeued, ExitStatus::Signal(9), ExitStatus::TimeLimit];
         for status in codes.into_iter().chain(others) {
             let number = i32::from(status);
             assert_eq!(ExitStatus::from(number), status);

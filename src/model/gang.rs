@@ -4,7 +4,8 @@ use core::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::id::JobId;
+use crate::model::id::{JobId, NodeId};
+use crate::model::task::TaskId;
 
 /// Most nodes of one job. Where all of its tasks are has to fit into its record.
 pub const NODES_MAX: u32 = 64;
@@ -56,6 +57,9 @@ pub struct Rendezvous {
 /// The node of one task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TeamNode {
+    /// Its id, and its task. Earlier versions do not send them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<(NodeId, TaskId)>,
     /// Its name.
     pub name: String,
     /// Multiaddresses at which it can be dialled.

@@ -86,6 +86,9 @@ pub struct Report {
     /// Whether the node can run a task of a job over several nodes. Earlier versions cannot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_gangs: bool,
+    /// Whether this program is `srun` in the node's tasks. Earlier versions need scripts for that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_steps: bool,
     /// Whether tasks can share a GPU of the node. Earlier versions would give it to one alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_gpus: bool,

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessTo, NoAccess};
 use super::array::Batch;
 use super::cbor::is_default;
+use super::change::TaskChange;
 use super::contact::ContactLimit;
 use super::gang::Team;
 use super::grant::{Grant, Refusal};
@@ -215,6 +216,15 @@ pub enum ToExecutor {
         #[serde(default, skip_serializing_if = "is_default")]
         secret: u64,
     },
+    /// First message: change a running task. [`ToHome::Changed`] or [`ToHome::NoAccess`] answers.
+    Change {
+        /// The task.
+        task: TaskId,
+        /// How.
+        change: TaskChange,
+        /// See [`TaskHome::secret`](super::replica::TaskHome::secret).
+        secret: u64,
+    },
     /// First message: have the files of these ended tasks been removed?
     Files {
         /// The tasks.
@@ -302,6 +312,8 @@ pub enum ToHome {
         /// Bytes of input that have arrived here.
         stdin_received: u64,
     },
+    /// The supervisor of the task was told of a change.
+    Changed,
     /// Does the job still belong to this home? [`ToExecutor::HomeConfirmed`] answers. Sent only for
     /// tasks with a [`ContactLimit`](super::contact::ContactLimit), before they start and while
     /// they run.

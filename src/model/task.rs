@@ -263,6 +263,9 @@ pub enum Outcome {
         /// as after the loss of a node.
         #[serde(default, skip_serializing_if = "is_default")]
         gpu_lost: bool,
+        /// Whether its user had it ended, so that the job starts again.
+        #[serde(default, skip_serializing_if = "is_default")]
+        requeued: bool,
     },
     /// The outcome is unknown, because the supervisor or the machine died.
     Lost {
@@ -290,14 +293,33 @@ impl Outcome {
 
     /// The outcome of a task that has failed for this reason.
     pub const fn failed(why: String) -> Self {
-        let (time_limit_secs, unprepared) = (None, None);
-        Self::Failed { why, time_limit_secs, unprepared, out_of_memory: false, gpu_lost: false }
+        Self::Failed {
+            why,
+            time_limit_secs: None,
+            unprepared: None,
+            out_of_memory: false,
+            gpu_lost: false,
+            requeued: false,
+        }
     }
 
     /// The outcome of a task whose GPU has failed.
     pub const fn gpu_lost(why: String) -> Self {
-        let (time_limit_secs, unprepared) = (None, None);
-        Self::Failed { why, time_limit_secs, unprepared, out_of_memory: false, gpu_lost: true }
+        let mut outcome = Self::failed(why);
+        if let Self::Failed { gpu_lost, .. } = &mut outcome {
+            *gpu_lost = true;
+        }
+        outcome
+    }
+
+    /// The outcome of a task that was ended so that its job starts again.
+    #[doc(hidden)]
+    pub fn requeued() -> Self {
+        let mut outcome = Self::failed("requeued".into());
+        if let Self::Failed { requeued, .. } = &mut outcome {
+            *requeued = true;
+        }
+        outcome
     }
 
     /// The same, for a task that was ended because it reached a limit of so many seconds.
@@ -311,15 +333,21 @@ impl Outcome {
 
     /// The outcome of a task whose command has not begun.
     pub const fn unprepared(why: String, unprepared: Unprepared) -> Self {
-        let (time_limit_secs, unprepared) = (None, Some(unprepared));
-        Self::Failed { why, time_limit_secs, unprepared, out_of_memory: false, gpu_lost: false }
+        let mut outcome = Self::failed(why);
+        if let Self::Failed { unprepared: whose, .. } = &mut outcome {
+            *whose = Some(unprepared);
+        }
+        outcome
     }
 
     /// The outcome of a task that was killed because it used more memory than this.
     pub fn out_of_memory(bytes: u64) -> Self {
         let why = format!("used more than its {} of memory", memory_size::text(bytes));
-        let (time_limit_secs, unprepared) = (None, None);
-        Self::Failed { why, time_limit_secs, unprepared, out_of_memory: true, gpu_lost: false }
+        let mut outcome = Self::failed(why);
+        if let Self::Failed { out_of_memory, .. } = &mut outcome {
+            *out_of_memory = true;
+        }
+        outcome
     }
 
     /// Why the command has not begun, if another node may succeed.
@@ -365,6 +393,7 @@ impl From<&Outcome> for ExitStatus {
             Outcome::Exited { code } => Self::Code(*code),
             Outcome::Signaled { signal } => Self::Signal(*signal),
             Outcome::Failed { time_limit_secs: Some(_), .. } => Self::TimeLimit,
+            Outcome::Failed { requeued: true, .. } => Self::Requeued,
             Outcome::Failed { unprepared: Some(_), .. } => Self::Code(125),
             Outcome::Failed { out_of_memory: true, .. } => Self::Signal(9),
             Outcome::Failed { .. } => Self::Code(1),

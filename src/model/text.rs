@@ -86,6 +86,12 @@ fn is_visible(c: char) -> bool {
     matches!(c, ' '..='~') || !c.is_control() && !is_invisible()
 }
 
+/// What sorts the name `n9` before `n10`.
+pub(crate) fn name_order(name: &str) -> (String, usize, String) {
+    let prefix = name.trim_end_matches(|last: char| last.is_ascii_digit());
+    (prefix.into(), name.len(), name.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -125,6 +125,18 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables
 }
 
+/// A job that sets this variable gets [`PROGRAM`] and [`TASK_KEY`]. With the value [`IN_PLACE`], it
+/// also asks to use the API as its account.
+pub(crate) const USES_STEPS: &str = "GPUVINE_USES_STEPS";
+pub(crate) const IN_PLACE: &str = "in-place";
+
+/// The path of this program in a task. The socket for tasks is beside it.
+pub(crate) const PROGRAM: &str = "GPUVINE_PROGRAM";
+pub(crate) const TASK_SOCKET: &str = "socket";
+
+/// Proves on that socket which task asks.
+pub(crate) const TASK_KEY: &str = "GPUVINE_TASK_KEY";
+
 /// The only variable of Slurm that a job can set itself.
 pub(crate) const JOB_NAME: &str = "SLURM_JOB_NAME";
 

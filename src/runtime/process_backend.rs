@@ -108,9 +108,14 @@ impl Backend for ProcessBackend {
             Ok((supervisor, ToDaemon::Started)) => {
                 let pool = (!is_limited).then(|| Arc::clone(supervisors));
                 // It is of this version.
-                let (can_tell, can_hide) = (true, true);
-                let greeting =
-                    Greeting { stdin: (0, 0), contact_limit, can_enter, can_tell, can_hide };
+                let greeting = Greeting {
+                    stdin: (0, 0),
+                    contact_limit,
+                    can_enter,
+                    can_tell: true,
+                    can_hide: true,
+                    can_change: true,
+                };
                 return Ok(Task::follow(task, folder, Some(supervisor), greeting, pool));
             }
             Ok((_, ToDaemon::StartFailed(refusal))) => refusal,

@@ -112,7 +112,7 @@ pub(super) fn show_own_program(program: &Path, tasks: &Path) -> io::Result<()> {
 
 /// The exit code and the message of a shell if a command does not exist or may not be run. `None`
 /// for other errors.
-pub(super) fn not_started(error: &io::Error) -> Option<(u8, &'static str)> {
+pub(crate) fn not_started(error: &io::Error) -> Option<(u8, &'static str)> {
     match error.kind() {
         io::ErrorKind::NotFound => Some((127, "command not found")),
         io::ErrorKind::PermissionDenied => Some((126, "permission denied")),

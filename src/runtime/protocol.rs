@@ -19,6 +19,7 @@ use super::processes::ForeignProcess;
 use crate::model::access::LoginName;
 use crate::model::array::Batch;
 use crate::model::cbor;
+use crate::model::change::TaskChange;
 use crate::model::contact::ContactLimit;
 use crate::model::grant::Refusal;
 use crate::model::machine_need::MachineNeed;
@@ -62,6 +63,8 @@ pub(super) enum ToSupervisor {
     /// Hide the files of GPUs that have appeared since the task started. Only for supervisors that
     /// [can do it](ToDaemon::Hello).
     HideGpus,
+    /// Only for supervisors that [can do it](ToDaemon::Hello).
+    Change(TaskChange),
 }
 
 /// The task that a supervisor starts.
@@ -177,6 +180,9 @@ pub(super) enum ToDaemon {
         /// Whether it understands [`ToSupervisor::HideGpus`].
         #[serde(default)]
         can_hide: bool,
+        /// Whether it understands [`ToSupervisor::Change`].
+        #[serde(default)]
+        can_change: bool,
     },
     /// The command was started.
     Started,

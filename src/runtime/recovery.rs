@@ -137,9 +137,18 @@ async fn greet(files: &TaskFiles, task: TaskId) -> io::Result<Task> {
     let mut stream = UnixStream::from_std(stream)?;
     let mut received = Vec::new();
     match next(&mut stream, &mut received).await? {
-        ToDaemon::Hello { stdin, contact_limit, last_element, can_enter, can_tell, can_hide } => {
+        ToDaemon::Hello {
+            stdin,
+            contact_limit,
+            last_element,
+            can_enter,
+            can_tell,
+            can_hide,
+            can_change,
+        } => {
             let supervisor = Some((stream, received));
-            let greeting = Greeting { stdin, contact_limit, can_enter, can_tell, can_hide };
+            let greeting =
+                Greeting { stdin, contact_limit, can_enter, can_tell, can_hide, can_change };
             let task = Task::follow(task, folder, supervisor, greeting, None);
             task.events.progress.send_modify(|progress| progress.last_element = last_element);
             Ok(task)
@@ -238,6 +247,7 @@ mod tests {
                 can_enter: false,
                 can_tell: false,
                 can_hide: false,
+                can_change: false,
             };
             // A daemon that has connected again does not receive this.
             let _ = daemon.write_all(&frame(&hello)).await;

@@ -52,6 +52,7 @@ use super::folder::SOCKET;
 use super::open_files;
 use super::protocol::{Start, ToDaemon, ToSupervisor, node_failure};
 use crate::clock;
+use crate::model::change::TaskChange;
 use crate::model::grant::Refusal;
 use crate::model::stream::{Offsets, Output};
 use crate::model::task::Outcome;
@@ -408,6 +409,7 @@ impl<'a> Supervisor<'a> {
                 can_enter: self.start.adopted.is_none(),
                 can_tell: true,
                 can_hide: true,
+                can_change: true,
             });
             self.reported = self.known();
             self.control.send(&ToDaemon::Totals(self.reported));
@@ -442,6 +444,13 @@ impl<'a> Supervisor<'a> {
                     // If this fails, the next message tries again.
                     let _ = self.start.gpu_files.as_deref().map(sandbox::hide_other_gpus);
                 }
+                ToSupervisor::Change(TaskChange::Requeue(index)) => {
+                    // The element that was meant may have ended.
+                    if index == self.running.child.index {
+                        self.running.end_as(Outcome::requeued());
+                    }
+                }
+                ToSupervisor::Change(TaskChange::TimeLimit(secs)) => self.timer.set_limit(secs),
                 ToSupervisor::Enter { login } => {
                     let socket = self.control.take_socket();
                     // Nothing may start once the GPUs are being given back.

@@ -21,6 +21,7 @@ use super::supervisor_pool::SupervisorPool;
 use super::unsaved::Unsaved;
 use crate::clock;
 use crate::model::access::LoginName;
+use crate::model::change::TaskChange;
 use crate::model::contact::ContactLimit;
 use crate::model::grant::Refusal;
 use crate::model::stream::{Output, Progress};
@@ -77,6 +78,8 @@ pub(super) struct Greeting {
     pub(super) can_tell: bool,
     /// Whether it understands [`ToSupervisor::HideGpus`].
     pub(super) can_hide: bool,
+    /// Whether it understands [`ToSupervisor::Change`].
+    pub(super) can_change: bool,
 }
 
 /// The connection to a supervisor, and what was received and not handled yet.
@@ -105,6 +108,8 @@ pub(crate) struct TaskControl {
     pub(crate) can_tell: bool,
     /// The same for [`Self::hide_gpus`].
     can_hide: bool,
+    /// The same for [`Self::change`].
+    can_change: bool,
 }
 
 /// The input of a task. There is only one writer.
@@ -152,9 +157,10 @@ impl Task {
         };
         let (supervisor, writer) = supervisor.map(split).unzip();
         let Greeting { stdin: (sent, input_taken), contact_limit, can_enter, .. } = greeting;
-        let Greeting { can_tell, can_hide, .. } = greeting;
+        let Greeting { can_tell, can_hide, can_change, .. } = greeting;
         let writer = Arc::new(Mutex::new(writer));
-        let control = TaskControl { writer, contact_limit, can_enter, can_tell, can_hide };
+        let control =
+            TaskControl { writer, contact_limit, can_enter, can_tell, can_hide, can_change };
         let progress = watch::Sender::new(Progress { input_taken, ..Progress::default() });
         let input = TaskInput { control: control.clone(), sent, progress: progress.subscribe() };
         let unsaved = Unsaved::default();
@@ -206,6 +212,18 @@ impl TaskControl {
             return Err(io::ErrorKind::Unsupported.into());
         }
         self.write(&ToSupervisor::Tell(text)).await
+    }
+
+    /// Changes the time limit of the task, or ends it so that its job starts again.
+    ///
+    /// # Errors
+    /// If the supervisor is of an earlier version, or the task has just ended.
+    pub(crate) async fn change(&self, change: TaskChange) -> io::Result<()> {
+        if !self.can_change {
+            let why = "it was started by an earlier version of gpuvine";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+        }
+        self.write(&ToSupervisor::Change(change)).await
     }
 
     /// Hides the files of GPUs that have appeared since the task started.

@@ -83,6 +83,11 @@ impl TaskFiles {
         self.folder(task).join(WORK)
     }
 
+    /// The folder with this program, which all tasks see.
+    pub(crate) fn program_folder(&self) -> PathBuf {
+        super::programs::shown_program(&self.root)
+    }
+
     /// The folder of a task.
     pub(crate) fn folder(&self, task: TaskId) -> PathBuf {
         self.root.join(task.to_string())

@@ -61,6 +61,7 @@ mod show;
 mod slurm;
 mod ssh;
 mod start;
+mod steps;
 mod storm;
 mod streams;
 mod supervisor;

@@ -208,6 +208,9 @@ def start_gpuvine(program):
         start(node, *on(node), *gpuvine, *up)
         until(f"{node} is up", lambda node=node: node in node_names())
     call(*gpuvine, "slurm", "install", "--to", BIN)
+    # A login shell resets PATH. It finds the commands where root installs them.
+    call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/usr/local/bin")
+    call(BIN / "gpuvine", "slurm", "install", "--to", "/usr/local/bin", "--hide-slurm")
 
 
 def shell(script, folder, seconds):

@@ -91,7 +91,7 @@ def run_all(cases, side, clusters):
         with subprocess.Popen(command, text=True, **pipes) as process:
             for case in waiting:
                 request = {"name": case.name.replace("/", "-"), "script": case.script}
-                request["seconds"] = 150 if "[slow]" in case.tags else 45
+                request["seconds"] = 400 if "[slow]" in case.tags else 45
                 print(json.dumps(request), file=process.stdin, flush=True)
                 if not (answer := process.stdout.readline()):
                     sys.exit(f"the cluster has failed before the end of {case.name}")

@@ -1,22 +1,24 @@
-//! What `sbatch` and `srun` have in common: their options, the partition, and where a job runs.
+//! What `sbatch`, `srun` and `salloc` have in common: their options, the partition, and where a job runs.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use super::jobs::{self, Filter, Id};
 use super::nodes::{self, ALL, PARTITION};
-use super::{Context, split_list};
-use crate::api::ApiError;
+use super::{Context, Options, split_list};
+use crate::api::{ApiError, ExpectedEnd, SubmitAfter};
 use crate::cli::exit::{Exit, Failure};
 use crate::client::in_place;
 use crate::client::job::{Job, JobOptions, Merge as _};
-use crate::client::slurm::{SlurmOptions, getopt, one_of, require};
+use crate::client::slurm::{SlurmOptions, getopt, nice, one_of, require};
+use crate::core::jobs::AFTER_MAX;
 use crate::model::command_line::Details;
 use crate::model::filter::Text;
 
 /// Options that have no effect on what a job does, or that these commands handle themselves.
-const SILENT: &str = "account clusters comment cpu-bind cpu_bind exact kill-on-bad-exit label \
-    no-requeue overcommit overlap oversubscribe parsable partition preserve-env qos quiet requeue \
-    unbuffered verbose wait wait-all-nodes wckey wrap";
+const SILENT: &str = "account bell clusters comment cpu-bind cpu_bind distribution exact immediate \
+    kill-on-bad-exit label no-bell no-requeue no-shell overcommit overlap oversubscribe parsable \
+    partition preserve-env qos quiet requeue unbuffered verbose wait wait-all-nodes wckey wrap";
 
 /// Variables that are defaults of options, after `SBATCH_` or `SLURM_`.
 const DEFAULTS: [(&str, &str); 16] = [
@@ -39,8 +41,9 @@ const DEFAULTS: [(&str, &str); 16] = [
 ];
 
 /// Options that a job finds in its variables, after `SLURM_`.
-const TOLD: [(&str, &str); 7] = [
+const TOLD: [(&str, &str); 8] = [
     ("account", "JOB_ACCOUNT"),
+    ("distribution", "DISTRIBUTION"),
     ("export", "EXPORT_ENV"),
     ("gpus", "GPUS"),
     ("gpus-per-node", "GPUS_PER_NODE"),
@@ -75,16 +78,29 @@ pub(super) fn parse<'a>(
         options.merge(SlurmOptions::new(&given)?);
         Ok((options, rest))
     };
-    parse().map_err(|why: String| wrong_option(Failure::usage(why)))
+    parse().map_err(|why: String| match why.starts_with("-a ") || why.starts_with("--array ") {
+        // Slurm leaves this one to its controller, which refuses the job.
+        true => Failure::usage(why),
+        false => wrong_option(Failure::usage(why)),
+    })
 }
 
 /// Applies the options that only Slurm's commands have, and returns what `squeue` shows of them.
 pub(super) async fn apply(slurm: &mut SlurmOptions, context: &Context) -> Result<Details, Failure> {
     let is_silent = |name: &str| SILENT.split_whitespace().any(|silent| silent == name);
+    resolve_dependencies(slurm, context).await?;
     let ignored = slurm.ignored.iter().filter(|option| !is_silent(option.name));
     let ignored: Vec<&str> = ignored.map(|option| option.typed.as_str()).collect();
     if !ignored.is_empty() {
         context.printer.message(&format!("ignored {}", ignored.join(", ")));
+    }
+    let JobOptions { nodes, ntasks_per_node, shares, .. } = &slurm.job;
+    if let (Some(nodes @ 2..), Some(tasks), None) = (*nodes, shares.ntasks_in_all, ntasks_per_node)
+        && tasks.get() > nodes + 1
+    {
+        let told =
+            format!("the {tasks} processes are spread evenly; Slurm would fill the first node");
+        context.printer.message(&told);
     }
     let mut own = vec![format!("SLURM_JOB_UID={}", rustix::process::getuid().as_raw())];
     own.push(format!("SLURM_JOB_PARTITION={ALL}"));
@@ -102,10 +118,72 @@ pub(super) async fn apply(slurm: &mut SlurmOptions, context: &Context) -> Result
         dependency: slurm.text("dependency"),
         directory: folder(&slurm.job)?.to_string_lossy().into_owned(),
         tasks: slurm.job.shares.ntasks_in_all.map(Into::into),
+        nice: slurm.get("nice").and_then(|_| nice(&slurm.text("nice")).ok()).unwrap_or(0),
+        forbids_requeue: slurm.get("no-requeue").is_some(),
         ..Details::default()
     };
     choose_partition(&mut slurm.job, &details.partition, context).await?;
     Ok(details)
+}
+
+/// Handles the dependencies that are about the queue as it is now, and names one that differs.
+async fn resolve_dependencies(slurm: &mut SlurmOptions, at: &Context) -> Result<(), Failure> {
+    for condition in split_list(&slurm.text("dependency")) {
+        let mut words = condition.split(':').map(str::to_owned);
+        match words.next().as_deref() {
+            Some("after") => {
+                let ids = Id::parse_all(&words.collect::<Vec<_>>())?;
+                let found = jobs::find(&at.client, &ids, None).await?;
+                if let Some(job) =
+                    found.iter().find(|it| it.started.is_none() && !it.state.is_ended())
+                {
+                    let told = format!("{condition}: job {} has not started yet", job.number);
+                    return Err(Failure::usage(told).hint("gpuvine can wait only for its end"));
+                }
+            }
+            Some("afternotok") => {
+                at.printer.message("afternotok is not met by a job that is cancelled");
+            }
+            Some("singleton") => {
+                let mut own = Options(Vec::new());
+                own.choose_own();
+                let filter = Filter::new(&own, &at.client).await?;
+                let mut alike = jobs::find(&at.client, &[], None).await?;
+                alike
+                    .retain(|job| Some(&job.name) == slurm.job.name.as_ref() && filter.allows(job));
+                alike.retain(|job| !job.state.is_ended());
+                // Each of the others waits for those before it.
+                alike.sort_by(|one, other| other.submitted.cmp(&one.submitted));
+                let latest = alike.into_iter().take(AFTER_MAX / 2);
+                slurm
+                    .job
+                    .after
+                    .extend(latest.map(|it| SubmitAfter { job: it.id, end: ExpectedEnd::Any }));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Gives a job the variables that Slurm would, where those of the node differ.
+pub(super) fn follow_slurm(job: &mut Job) {
+    let Job { options, details, setup, .. } = job;
+    let mut set = |name: &str, value: Option<u32>| {
+        setup.variables.push((format!("SLURM_{name}"), value.map(|value| value.to_string())));
+    };
+    // Lightning starts its own processes unless the job has asked for some.
+    if details.tasks.is_some() || options.ntasks_per_node.is_none() {
+        set("NTASKS", details.tasks);
+        set("NPROCS", details.tasks);
+    }
+    if options.cpus.or(options.shares.cpus_per_gpu).is_none() && !options.exclusive {
+        set("CPUS_ON_NODE", Some(options.ntasks_per_node.map_or(1, |it| it.number(1))));
+    }
+    if options.shares.mem_per_cpu.is_some() {
+        set("MEM_PER_NODE", None);
+    }
+    setup.is_slurm = true;
 }
 
 /// In a mesh without partitions, each name means all nodes: scripts name those of their last site.
@@ -114,7 +192,7 @@ async fn choose_partition(job: &mut JobOptions, named: &str, at: &Context) -> Re
     if names.is_empty() || names.iter().any(|name| name == ALL) {
         return Ok(());
     }
-    let nodes = nodes::all(&at.client).await?;
+    let nodes = nodes::without_gpus(&at.client).await?;
     let known = nodes::partitions(&nodes);
     match names.iter().find(|name| !known.contains(name)) {
         None => require(job, one_of(&Text::Label(PARTITION.into()), &names)),
@@ -153,6 +231,7 @@ pub(super) async fn try_in_place(
         return Err(ApiError::new("rejected", told).hint(hint).into());
     }
     let is_in_place = nodes.seeing.len() >= needed;
+    job.setup.is_in_place = is_in_place;
     if is_in_place {
         in_place::confine(&mut job.options, &folder, &nodes.seeing, exports_all);
     }

@@ -18,6 +18,8 @@ use crate::model::time::WallTime;
 pub(super) struct Row {
     pub(super) job: JobView,
     pub(super) part: Part,
+    /// The element that has the id of its array, in one that `sbatch` has submitted.
+    pub(super) last_index: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,6 +100,7 @@ fn reason(job: &JobView) -> &'static str {
         (PENDING, Some(JobReason::NotBefore { .. })) => "BeginTime",
         (PENDING, Some(JobReason::UserLimit(_))) => "QOSMaxGRESPerUser",
         (CANCELLED, Some(JobReason::Refused { .. })) => "DependencyNeverSatisfied",
+        (CANCELLED, _) if job.details.held => "JobHeldUser",
         (FAILED, _) if job.state == JobStatus::Rejected => "BadConstraints",
         (FAILED, _) => "NonZeroExitCode",
         (TIMEOUT, _) => "TimeLimit",
@@ -177,7 +180,7 @@ fn memory(bytes: u64) -> String {
 
 /// The value of a field, by its name in `squeue --Format` or `sacct --format`, in lower case.
 pub(super) fn value(row: &Row, name: &str, style: Style) -> String {
-    let Row { job, part } = row;
+    let Row { job, part, .. } = row;
     let (details, number) = (&job.details, job.number);
     let file = |pattern: &str| {
         let name = expand(pattern, Some(job)).unwrap_or_default();
@@ -186,7 +189,9 @@ pub(super) fn value(row: &Row, name: &str, style: Style) -> String {
     match (name, part) {
         ("jobid", Part::Element(index)) => format!("{number}_{index}"),
         ("jobid", Part::Waiting(indexes)) => format!("{number}_[{indexes}]"),
-        ("jobidraw", Part::Element(index)) => format!("{number}{index}"),
+        ("jobidraw", Part::Element(index)) if Some(*index) != row.last_index => {
+            format!("{number}{index}")
+        }
         ("jobid" | "jobidraw" | "arrayjobid", _) => number.to_string(),
         ("arraytaskid", Part::Whole) => "N/A".into(),
         ("arraytaskid", Part::Element(index)) => index.to_string(),
@@ -214,6 +219,7 @@ pub(super) fn value(row: &Row, name: &str, style: Style) -> String {
         ("stdout", _) => file(&details.output),
         ("stderr", _) => file(&details.error),
         ("dependency", _) => style.text(&dependency(job)),
+        ("nice", _) => details.nice.to_string(),
         ("priority", _) => job.priority.to_string(),
         ("restarts", _) => job.earlier.len().to_string(),
         ("qos", _) => "normal".into(),

@@ -132,7 +132,7 @@ pub(super) async fn rows(
     let (mut rows, mut asked) = (Vec::new(), 0);
     for job in jobs {
         if job.array.is_none() {
-            rows.push(Row { job, part: Part::Whole });
+            rows.push(Row { job, part: Part::Whole, last_index: None });
             continue;
         }
         let meant: Vec<&Id> = ids.iter().filter(|id| id.number == u64::from(job.number)).collect();
@@ -140,7 +140,9 @@ pub(super) async fn rows(
         let named: Option<HashSet<u32>> =
             named.filter(|_| !ids.is_empty()).map(|it| it.concat().into_iter().collect());
         let mut waiting = Vec::new();
-        for (index, (state, exit_code)) in elements(&job) {
+        let elements = elements(&job);
+        let last_index = elements.keys().last().copied().filter(|_| !job.details.output.is_empty());
+        for (index, (state, exit_code)) in elements {
             if named.as_ref().is_some_and(|it| !it.contains(&index))
                 || state.is_ended() && !how.with_ended
             {
@@ -158,13 +160,17 @@ pub(super) async fn rows(
                 false => None,
             };
             let element = found.unwrap_or_else(|| like(&job, id, state, exit_code));
-            rows.push(Row { job: element, part: Part::Element(index) });
+            rows.push(Row { job: element, part: Part::Element(index), last_index });
         }
         if !waiting.is_empty() {
             let spec = job.array.as_ref().map_or("", |array| &array.spec);
             let limit = spec.find('%').map_or("", |at| &spec[at..]);
             let part = Part::Waiting(hostlist::ranges(&waiting) + limit);
-            rows.push(Row { job: like(&job, job.id.clone(), JobStatus::Waiting, None), part });
+            rows.push(Row {
+                job: like(&job, job.id.clone(), JobStatus::Waiting, None),
+                part,
+                last_index,
+            });
         }
     }
     rows

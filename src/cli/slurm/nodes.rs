@@ -6,6 +6,7 @@ use crate::api::client::Client;
 use crate::api::{GpuStatus, GpuView, NodeStatus, NodeView};
 use crate::cli::exit::Failure;
 use crate::client::slurm::hostlist;
+use crate::model::text::name_order;
 
 /// The label that names the partition of a node.
 pub(super) const PARTITION: &str = "partition";
@@ -20,14 +21,20 @@ pub(super) struct Node {
 
 /// The nodes by name, without laptops that only submit.
 pub(super) async fn all(client: &Client) -> Result<Vec<Node>, Failure> {
-    let (mut nodes, gpus) = tokio::try_join!(client.nodes(), client.gpus())?;
+    let (mut nodes, gpus) =
+        tokio::try_join!(without_gpus(client), async { Ok(client.gpus().await?) })?;
+    for node in &mut nodes {
+        node.gpus = gpus.iter().filter(|gpu| gpu.node == node.view.id).cloned().collect();
+    }
+    Ok(nodes)
+}
+
+/// The same nodes for those who need only their labels.
+pub(super) async fn without_gpus(client: &Client) -> Result<Vec<Node>, Failure> {
+    let mut nodes = client.nodes().await?;
     nodes.retain(|it| !it.state.has_left() && (it.gpus_total > 0 || it.always_on != Some(false)));
-    nodes.sort_by_cached_key(|node| hostlist::order(&node.name));
-    let with_gpus = |view: NodeView| {
-        let gpus = gpus.iter().filter(|gpu| gpu.node == view.id).cloned().collect();
-        Node { view, gpus }
-    };
-    Ok(nodes.into_iter().map(with_gpus).collect())
+    nodes.sort_by_cached_key(|node| name_order(&node.name));
+    Ok(nodes.into_iter().map(|view| Node { view, gpus: Vec::new() }).collect())
 }
 
 /// The names of all partitions, the default one first.

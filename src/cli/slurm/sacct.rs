@@ -5,10 +5,13 @@ use std::ffi::OsString;
 use super::fields::{self, Row, Style, wall};
 use super::jobs::{self, Elements, Filter, Id};
 use super::{Options, print, split_list};
-use crate::api::JobView;
 use crate::api::client::Client;
+use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
+use crate::client::slurm::hostlist;
 use crate::client::when;
+use crate::model::command_line::StepView;
+use crate::model::exit_status::ExitStatus;
 use crate::model::time::WallTime;
 
 const OPTIONS: &str = "accounts:A= allclusters:L allocations:X allusers:a brief:b clusters:M= \
@@ -57,6 +60,9 @@ const FIELDS: [(&str, i32); 32] = [
 
 const STYLE: Style = Style { no_time: "Unknown", no_text: "", pads_durations: true };
 
+/// Most running jobs whose nodes are asked for their steps.
+const ASKED_MAX: usize = 8;
+
 /// Most characters of a column.
 const WIDTH_MAX: i32 = 4_096;
 
@@ -85,6 +91,8 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let how = Elements { are_joined: true, with_ended: true };
     let rows = jobs::rows(client, found, &ids, how).await;
     let mut lines = if options.has("noheader") { Vec::new() } else { table.header() };
+    let running = rows.iter().filter(|row| row.job.state == JobStatus::Running).count();
+    let asks = !ids.is_empty() && running <= ASKED_MAX;
     for row in rows.iter().filter(|row| filter.allows_row(row)) {
         let is_named = |id: &&Id| id.number == u64::from(row.job.number);
         let step = ids.iter().find(is_named).and_then(|id| id.step.as_deref());
@@ -94,6 +102,11 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         let has_script = !row.job.details.output.is_empty() && !fields::nodes(&row.job).is_empty();
         if has_script && !options.has("allocations") && step.is_none_or(|step| step == "batch") {
             lines.push(table.line(|name| of_script(row, name)));
+        }
+        if !options.has("allocations") {
+            let steps = super::step::list(client, &row.job, asks).await.into_iter();
+            let steps = steps.filter(|it| step.is_none_or(|step| step == it.id.to_string()));
+            lines.extend(steps.map(|step| table.line(|name| of_step(row, &step, name, STYLE))));
         }
     }
     print(&lines)
@@ -118,12 +131,39 @@ fn of_job(row: &Row, name: &str) -> String {
     }
 }
 
+/// A step of `srun`.
+pub(super) fn of_step(row: &Row, step: &StepView, name: &str, style: Style) -> String {
+    let status = step.status.filter(|_| step.ended.is_some());
+    let text = |time: Option<WallTime>| time.map(|time| time.to_string());
+    let (started, ended) = (text(step.started), text(step.ended));
+    let alone = Row { job: JobView { started, ended, ..row.job.clone() }, ..row.clone() };
+    match (name, status) {
+        ("jobid" | "jobidraw", _) => format!("{}.{}", fields::value(row, name, style), step.id),
+        ("jobname" | "name", _) => step.name.clone(),
+        ("nodelist", _) => {
+            let nodes = fields::nodes(&row.job);
+            let there = step.ranks.iter().filter_map(|rank| nodes.get(*rank as usize));
+            hostlist::compress(&there.collect::<Vec<_>>())
+        }
+        ("nnodes", _) => step.ranks.len().to_string(),
+        ("ntasks", _) => step.tasks.to_string(),
+        ("state", None) => "RUNNING".into(),
+        ("state", Some(ExitStatus::SUCCESS)) => "COMPLETED".into(),
+        ("state", Some(ExitStatus::Signal(_))) => "CANCELLED".into(),
+        ("state", _) => "FAILED".into(),
+        ("exitcode", Some(ExitStatus::Signal(signal))) => format!("0:{signal}"),
+        ("exitcode", _) => format!("{}:0", status.map_or(0, ExitStatus::exit_code)),
+        ("timeused", _) => fields::value(&alone, name, style),
+        _ => of_script(&alone, name),
+    }
+}
+
 /// The step `batch`.
-fn of_script(row: &Row, name: &str) -> String {
+pub(super) fn of_script(row: &Row, name: &str) -> String {
     let value = fields::value(row, name, STYLE);
     match name {
         "jobid" | "jobidraw" => value + ".batch",
-        "jobname" => "batch".into(),
+        "jobname" | "name" => "batch".into(),
         "nodelist" => fields::value(row, "batchhost", STYLE),
         "nnodes" | "ntasks" => "1".into(),
         "state" if value == "TIMEOUT" || fields::exit_code(&row.job).1 > 0 => "CANCELLED".into(),

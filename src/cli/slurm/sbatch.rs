@@ -12,8 +12,7 @@ use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::run::detached::follow;
 use crate::cli::{secret, wait};
-use crate::client::in_place::redirection;
-use crate::client::job::output::OutputOptions;
+use crate::client::in_place::{input_from, redirection};
 use crate::client::job::{Job, JobOptions, Merge as _};
 use crate::client::project::Project;
 use crate::client::slurm::{SBATCH, SlurmOptions};
@@ -26,6 +25,10 @@ use crate::model::text::shorten;
 const OF_SITE: [&str; 7] =
     ["module ", "ml ", "conda activate", "mamba activate", "source activate", "~/", "$HOME"];
 
+/// As in Slurm, the element with the highest index has the id of its array.
+const LAST_HAS_ID_OF_ARRAY: &str = "[ $SLURM_ARRAY_TASK_ID != $SLURM_ARRAY_TASK_MAX ] || \
+    SLURM_JOB_ID=$SLURM_ARRAY_JOB_ID SLURM_JOBID=$SLURM_ARRAY_JOB_ID";
+
 /// Most lines of a script that are named for that.
 const LINES_MAX: usize = 5;
 
@@ -36,7 +39,22 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     slurm.merge(typed);
     let (quiet, waits) = (slurm.get("quiet").is_some(), slurm.get("wait").is_some());
     let answer = if slurm.get("parsable").is_some() { "" } else { "Submitted batch job " };
+    let is_test = slurm.get("test-only").is_some();
+    if script.is_converted {
+        let path = script.path.display();
+        context.printer.message(&format!("{path} was saved for Windows, and runs as plain text"));
+    }
+    slurm.job.name.get_or_insert_with(|| script.name());
+    let is_nameless =
+        command.is_empty() && ["job-name", "wrap"].iter().all(|it| slurm.get(it).is_none());
     let mut job = describe(script, slurm, command, context).await?;
+    allocation::follow_slurm(&mut job);
+    job.setup.variables.extend(is_nameless.then(|| ("SLURM_JOB_NAME".to_owned(), None)));
+    if is_test {
+        job.request()?;
+        context.printer.message("the job can run here; it was not submitted");
+        return Ok(Exit::Done);
+    }
     sources::add_secrets(&mut job.options, secret::all()?);
     let files = job.options.files.clone();
     let Context { globals, client, printer } = context;
@@ -98,13 +116,24 @@ async fn describe(
     let command = if command.is_empty() { vec![script.name().into()] } else { command.to_vec() };
     let later = JobOptions { command, detach: true, ..JobOptions::default() };
     let exports_all = slurm.exports_all != Some(false);
+    let input = slurm.get("input").map(|_| input_from(&slurm.text("input"))).transpose()?;
+    let mut lines: Vec<String> =
+        slurm.job.array.iter().map(|_| LAST_HAS_ID_OF_ARRAY.into()).collect();
     let mut job = sources::for_slurm(script.clone(), slurm.clone(), later.clone(), false)?;
     if allocation::try_in_place(&mut job, exports_all, context).await? {
-        let start = start(&job, details.tasks)?;
-        job.options.files = OutputOptions::default();
-        job.options.command.splice(..0, ["sh", "-c", &start, "sbatch"].map(OsString::from));
-        return Ok(Job { details, ..job });
+        let mask = rustix::process::umask(Mode::empty());
+        rustix::process::umask(mask);
+        let files = std::mem::take(&mut job.options.files);
+        lines.splice(..0, [format!("umask {:o}", mask.bits())]);
+        lines.push(redirection(&files)?);
+        lines.extend(input);
+        return Ok(Job { details, prelude: lines.join("; "), ..job });
     }
+    if context.client.is_of_task() {
+        let told = format!("no node sees {} as you", allocation::folder(&slurm.job)?.display());
+        return Err(Failure::usage(told).hint("a job can submit only jobs that run in place"));
+    }
+    lines.extend(input);
     // The output is written on this machine, and belongs into the job's directory.
     let folder = allocation::folder(&slurm.job)?;
     let there = folder.to_string_lossy().replace('%', "%%");
@@ -120,21 +149,7 @@ async fn describe(
     if project.is_some() && job.options.chdir.is_none() {
         job.options.out = vec![".".into()];
     }
-    Ok(Job { details, ..job })
-}
-
-/// What `sh` does before the script of a job that runs in place.
-fn start(job: &Job, tasks: Option<u32>) -> Result<String, Failure> {
-    let mask = rustix::process::umask(Mode::empty());
-    rustix::process::umask(mask);
-    // Lightning starts its own processes unless the job has asked for some.
-    let tasks = match tasks {
-        Some(tasks) => format!("export SLURM_NTASKS={tasks} SLURM_NPROCS={tasks}"),
-        None if job.options.ntasks_per_node.is_some() => ":".into(),
-        None => "unset SLURM_NTASKS SLURM_NPROCS".into(),
-    };
-    let redirection = redirection(&job.options.files)?;
-    Ok(format!("umask {:o}; {tasks}; {redirection}; exec \"$@\"", mask.bits()))
+    Ok(Job { details, prelude: lines.join("; "), ..job })
 }
 
 /// Says what is different because no node sees the directory, and which lines cannot work then.

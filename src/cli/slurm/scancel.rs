@@ -5,10 +5,14 @@ use std::ffi::OsString;
 use futures::stream::{self, StreamExt as _};
 
 use super::jobs::{self, Elements, Filter, Id};
-use super::{Options, fields};
+use super::{Options, fields, step};
+use crate::api::JobStatus;
 use crate::api::client::Client;
 use crate::cli::cancel::cancel;
 use crate::cli::exit::{Exit, Failure};
+use crate::client::job::steps::Receivers;
+use crate::client::job::time_limit::warning;
+use crate::steps::messages::Request;
 
 const OPTIONS: &str = "account:A= batch:b clusters:M= full:f jobname= me name:n= nodelist:w= \
     partition:p= quiet:Q signal:s= state:t= user:u= verbose:v";
@@ -16,6 +20,8 @@ const OPTIONS: &str = "account:A= batch:b clusters:M= full:f jobname= me name:n=
 /// Options that choose jobs.
 const FILTERS: [&str; 8] =
     ["account", "jobname", "me", "name", "nodelist", "partition", "state", "user"];
+
+const KILL: i32 = 9;
 
 /// How many jobs are cancelled at once.
 const AT_ONCE: usize = 16;
@@ -26,18 +32,14 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     if ids.is_empty() && !FILTERS.iter().any(|name| options.has(name)) {
         return Err(Failure::usage("No job identification provided"));
     }
-    if ids.iter().any(|id| id.step.is_some()) {
-        return Err(Failure::usage("gpuvine cannot cancel one step").hint("name only its job"));
-    }
-    let signal = options.get("signal").map(|name| name.to_ascii_uppercase());
-    let now = match signal.as_deref().map(|name| name.trim_start_matches("SIG")) {
-        None => false,
-        Some("9" | "KILL") => true,
-        Some(other) => {
-            let told = Failure::usage(format!("--signal {other}: gpuvine can only end a job"));
-            return Err(told.hint("to send a signal: gpuvine exec JOB -- pkill -SIGNAL PROGRAM"));
+    let signal = options.get("signal").map(|name| {
+        match name.to_ascii_uppercase().trim_start_matches("SIG") {
+            "9" | "KILL" => Ok(KILL),
+            "19" | "STOP" => Ok(19),
+            _ => warning(&name).map(|it| it.signal).map_err(Failure::usage),
         }
-    };
+    });
+    let signal = signal.transpose()?;
     if ids.is_empty() && !options.has("user") {
         // An admin may cancel any job, and does not mean those of others with `--name`.
         options.choose_own();
@@ -45,7 +47,8 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let filter = Filter::new(&options, client).await?;
     let mut found = jobs::find(client, &ids, None).await?;
     found.retain(|job| filter.allows(job) && !job.state.is_ended());
-    let by_element = options.has("state") || options.has("nodelist");
+    let by_element =
+        options.has("state") || options.has("nodelist") || signal.is_some_and(|it| it != KILL);
     let (split, mut whole): (Vec<_>, Vec<_>) = found.into_iter().partition(|job| {
         let has_indexes = |id: &Id| id.number == u64::from(job.number) && id.indexes.is_some();
         by_element || ids.iter().any(has_indexes)
@@ -54,9 +57,27 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let rows = jobs::rows(client, split, &ids, how).await.into_iter();
     let rows = rows.filter(|row| filter.allows_row(row) && fields::is_active(&row.job));
     whole.extend(rows.map(|row| row.job));
-    let cancelled = stream::iter(&whole).map(|job| cancel(client, &job.id, now));
+    let cancelled = stream::iter(&whole).map(async |job| {
+        let step = ids.iter().find(|id| id.number == u64::from(job.number));
+        let receivers = match (step.and_then(|id| id.step.as_deref()), signal) {
+            (Some("batch"), _) => Receivers::Script,
+            (Some(step), _) => Receivers::Step(
+                step.parse().map_err(|_| Failure::usage(format!("Invalid step id {step}")))?,
+            ),
+            (None, None | Some(KILL)) => {
+                return Ok(cancel(client, &job.id, signal.is_some()).await.map(drop)?);
+            }
+            _ if job.state != JobStatus::Running => return Ok(()),
+            _ if options.has("full") => Receivers::All,
+            _ if options.has("batch") => Receivers::Script,
+            _ => Receivers::Steps,
+        };
+        let told = step::ask(client, job, Request::Signal(receivers, signal.unwrap_or(KILL))).await;
+        told.map(drop)
+            .map_err(|why| Failure::usage(format!("cannot signal job {}: {why}", job.number)))
+    });
     // All are tried, also after an error.
     let results: Vec<_> = cancelled.buffer_unordered(AT_ONCE).collect().await;
-    results.into_iter().try_for_each(|result| result.map(drop))?;
+    results.into_iter().collect::<Result<(), Failure>>()?;
     Ok(Exit::Done)
 }

@@ -6,18 +6,19 @@ use super::fields::{self, Part, Row, Style};
 use super::jobs::{self, Elements, Id};
 use super::nodes::{self, ALL, Node};
 use super::squeue::{LISTED_FOR, NO_SUCH_ID};
-use super::{Options, VERSION, allows, print, sacct, verbatim};
+use super::{Options, VERSION, allows, print, sacct, update, verbatim};
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
 use crate::client::slurm::hostlist;
 use crate::model::array::ELEMENTS_MAX;
+use crate::steps::{host_of, tell};
 
 const OPTIONS: &str = "all:a clusters:M= details:d oneliner:o quiet:Q verbose:v";
 
 /// The lines of `show job`: the keys, with the fields that they show.
 const JOB: [&[(&str, &str)]; 15] = [
     &[("JobState", "state"), ("Reason", "reason"), ("Dependency", "dependency")],
-    &[("Priority", "priority"), ("Account", "account"), ("QOS", "qos")],
+    &[("Priority", "priority"), ("Nice", "nice"), ("Account", "account"), ("QOS", "qos")],
     &[("Restarts", "restarts"), ("BatchFlag", "batchflag"), ("ExitCode", "exitcode")],
     &[("RunTime", "timeused"), ("TimeLimit", "timelimit")],
     &[("SubmitTime", "submittime"), ("StartTime", "starttime"), ("EndTime", "endtime")],
@@ -49,13 +50,15 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         }
         ("hold" | "uhold", ids @ [_, ..]) => hold(ids, true, client).await,
         ("release", ids @ [_, ..]) => hold(ids, false, client).await,
+        ("requeue", ids @ [_, ..]) => update::requeue(ids, client).await,
+        ("update", words) => update::update(words, client).await,
         ("ping", []) => {
             let name = client.status().await?.name;
             print(&[format!("Slurmctld(primary) at {name} is UP")])
         }
         _ => {
             let told = Failure::usage(format!("gpuvine has no `scontrol {}`", others.join(" ")));
-            Err(told.hint("it has show, hold, release and ping"))
+            Err(told.hint("it has show, update, requeue, hold, release and ping"))
         }
     }
 }
@@ -65,9 +68,8 @@ async fn hold(ids: &[String], is_held: bool, client: &Client) -> Result<Exit, Fa
         if id.indexes.is_some() {
             return Err(Failure::usage("gpuvine holds and releases only whole arrays"));
         }
-        let unknown = || verbatim(format!("Invalid job id specified for job {}", id.number));
-        let job =
-            jobs::find(client, std::slice::from_ref(&id), None).await?.pop().ok_or_else(unknown)?;
+        let job = update::find(&id, client).await;
+        let job = job.map_err(|it| it.hint("slurm_suspend error: Invalid job id specified"))?;
         let change = async |home: &Client, job: &str| match is_held {
             true => home.hold(job).await,
             false => home.release(job).await,
@@ -90,7 +92,16 @@ async fn show(
             .map_err(Failure::usage)
     };
     let records = match what {
-        "hostname" | "hostnames" => return print(&list()?),
+        // Slurm prints the error, but does not fail.
+        "hostname" | "hostnames"
+            if names.is_empty() && std::env::var_os("SLURM_JOB_NODELIST").is_none() =>
+        {
+            tell("scontrol: error: host list is empty");
+            return Ok(Exit::Done);
+        }
+        "hostname" | "hostnames" => {
+            return print(&list()?.into_iter().map(host_of).collect::<Vec<_>>());
+        }
         "hostlist" => return print(&[hostlist::compress(&list()?)]),
         "hostlistsorted" => return print(&[hostlist::compress(&hostlist::sorted(list()?))]),
         "config" => return print(&config()),

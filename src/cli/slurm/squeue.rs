@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use super::columns::{Field, Format};
 use super::fields::{self, Row, Style};
 use super::jobs::{self, Elements, Filter, Id};
-use super::{Options, print, split_list, verbatim};
+use super::{Options, print, sacct, split_list, step, verbatim};
+use crate::api::JobStatus;
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
 use crate::client::when;
@@ -19,10 +20,12 @@ pub(super) const NO_SUCH_ID: &str = "slurm_load_jobs error: Invalid job id speci
 
 const OPTIONS: &str = "account:A= all:a array:r clusters:M= format:o= Format:O= hide job= jobs:j= \
     local long:l me name:n= noconvert nodelist:w= noheader:h partition:p= sort:S= state= states:t= \
-    user:u= users= verbose:v";
+    steps:s? user:u= users= verbose:v";
 
 const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+
+const STEPS: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 
 const FIELDS: [Field; 35] = [
     ('a', "account", "ACCOUNT"),
@@ -90,13 +93,39 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         lines.extend(options.has("long").then_some(now));
         lines.push(format.header());
     }
-    lines.extend(rows.iter().map(|row| format.line(|name| fields::value(row, name, STYLE))));
+    for row in &rows {
+        match options.has("steps") {
+            true => lines.extend(steps(row, &format, client).await),
+            false => lines.push(format.line(|name| fields::value(row, name, STYLE))),
+        }
+    }
     print(&lines)
+}
+
+/// The lines for the steps that a job is running.
+async fn steps(row: &Row, format: &Format, client: &Client) -> Vec<String> {
+    if row.job.state != JobStatus::Running {
+        return Vec::new();
+    }
+    let of_job = |name: &str| {
+        ["partition", "timeused"].contains(&name).then(|| fields::value(row, name, STYLE))
+    };
+    let running =
+        step::list(client, &row.job, true).await.into_iter().filter(|it| it.ended.is_none());
+    let line = |step| {
+        format.line(|name| match name {
+            "partition" => fields::value(row, name, STYLE),
+            _ => sacct::of_step(row, &step, name, STYLE),
+        })
+    };
+    let script = format.line(|name| of_job(name).unwrap_or_else(|| sacct::of_script(row, name)));
+    running.map(line).chain((!row.job.details.output.is_empty()).then_some(script)).collect()
 }
 
 fn format(options: &Options) -> Result<Format, Failure> {
     let variable = |name| std::env::var(name).ok().filter(|_| !options.has("long"));
     let usual = if options.has("long") { LONG } else { USUAL };
+    let usual = if options.has("steps") { STEPS } else { usual };
     match (options.get("format"), options.get("Format").or_else(|| variable("SQUEUE_FORMAT2"))) {
         (Some(letters), _) => Format::of_letters(&letters, &FIELDS),
         (None, Some(names)) => Format::of_names(&names, &FIELDS),

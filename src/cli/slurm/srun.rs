@@ -1,51 +1,137 @@
-//! `srun` outside of a job: it submits one, whose only command is a step.
+//! `srun`: runs a step in the job that it is in, in one that it names, or in a new one.
 
 use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
 
-use super::{Context, allocation};
+use super::jobs::{self, Id};
+use super::{Context, Options, allocation, salloc, step};
+use crate::api::JobStatus;
+use crate::cli::exec;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::run::{self, View};
-use crate::cli::secret;
-use crate::client::job::output::OutputOptions;
-use crate::client::job::{Job, processes};
-use crate::client::slurm::SRUN;
-use crate::client::sources;
+use crate::client::job::steps::Allocation;
+use crate::client::slurm::{SRUN, getopt};
+use crate::inside::steps_folder;
+use crate::signals::Signals;
+use crate::steps::client::Connection;
+use crate::steps::link::{OUTSIDE_PATIENCE, Route};
 
-/// Options that are for the step, not for its job.
-const OF_STEP: [&str; 5] = ["error", "kill-on-bad-exit", "label", "open-mode", "output"];
+/// Options of a new job that are for its step.
+const OF_STEP: [&str; 9] = [
+    "distribution",
+    "error",
+    "export",
+    "input",
+    "kill-on-bad-exit",
+    "label",
+    "open-mode",
+    "output",
+    "unbuffered",
+];
 
 pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, Failure> {
-    let (mut slurm, command) = allocation::parse(&SRUN, "SLURM_", words)?;
-    let Some(program) = command.first() else {
-        return Err(Failure::usage("No command given to execute."));
+    let wrong = |why| allocation::wrong_option(Failure::usage(why));
+    let own = std::env::var("SLURM_JOB_ID").ok().filter(|id| !id.is_empty());
+    let is_inside = context.client.is_of_task();
+    // A script of `gpuvine run` sees the exit code 2 of a wrong command line.
+    let is_plain = is_inside && std::env::var_os("SLURM_JOB_UID").is_none();
+    let failed = |failure: Failure| {
+        if is_plain { Failure { exit: Exit::Task(2), ..failure } } else { failure }
     };
-    let details = allocation::apply(&mut slurm, context).await?;
-    // As in Slurm, the others continue after a process has failed, unless the user says otherwise.
-    let mut step = ["srun", "--kill-on-bad-exit=0"].map(OsString::from).to_vec();
-    for name in OF_STEP.into_iter().filter(|name| slurm.get(name).is_some()) {
-        step.push(format!("--{name}={}", slurm.text(name)).into());
+    let (given, command) = getopt::scan(&SRUN, words).map_err(wrong).map_err(failed)?;
+    let options = Options(given);
+    let Some(program) = command.first() else {
+        return Err(failed(Failure::usage("No command given to execute.")));
+    };
+    let route = match options.get("jobid").or_else(|| own.clone()) {
+        None => return in_new_job(words, options, context).await,
+        named if is_inside && named == own && options.has("pty") => {
+            // A step would not have the terminal.
+            return Err(std::process::Command::new(program).args(&command[1..]).exec().into());
+        }
+        named if is_inside && named == own => Route::Socket(steps_folder()),
+        Some(named) => {
+            let job = running(&named, context).await?;
+            if options.has("pty") {
+                return in_terminal(&job, command, context).await;
+            }
+            Route::Job(context.client.clone(), job, OUTSIDE_PATIENCE)
+        }
+    };
+    let is_outside = !matches!(route, Route::Socket(_));
+    let ran = async {
+        let (step, wishes) = step::describe(&options, command, is_outside)?;
+        let mut keeper = Connection::open(route);
+        let code = keeper.run(step, wishes).await;
+        if is_outside {
+            keeper.close().await;
+        }
+        code
+    };
+    ran.await.map(Exit::Task).map_err(|why| failed(Failure::usage(why)))
+}
+
+/// The id of the running job with this number.
+async fn running(number: &str, context: &Context) -> Result<String, Failure> {
+    let id = Id::parse(number)?;
+    let found = jobs::find(&context.client, std::slice::from_ref(&id), None).await?.pop();
+    let why = match (found, id.indexes.as_deref()) {
+        (Some(job), Some([index])) if job.array.is_some() => {
+            return Ok(format!("{}.{index}", job.id));
+        }
+        (Some(job), None) if job.state == JobStatus::Running => return Ok(job.id),
+        (Some(_), _) => "Job is not running",
+        (None, _) => "Invalid job id specified",
+    };
+    let told = Failure::usage(format!("Unable to confirm allocation for job {number}: {why}"));
+    Err(told.hint("check --jobid, or the variable SLURM_JOB_ID"))
+}
+
+/// Runs a command with a terminal on the first node of a job, in this directory if it has that.
+async fn in_terminal(job: &str, command: &[OsString], context: &Context) -> Result<Exit, Failure> {
+    let line = ["sh", "-c", "cd \"$0\" 2>/dev/null; exec \"$@\""].map(OsString::from);
+    let folder = std::env::current_dir()?.into_os_string();
+    exec::in_job(job, &[&line[..], &[folder], command].concat(), true, &context.client).await
+}
+
+async fn in_new_job(
+    words: &[OsString],
+    options: Options,
+    context: &Context,
+) -> Result<Exit, Failure> {
+    let (mut slurm, command) = allocation::parse(&SRUN, "SLURM_", words)?;
+    let mut job = salloc::describe(&mut slurm, command, context).await?;
+    let is_for_step = |it: &getopt::Given| OF_STEP.contains(&it.name);
+    if job.setup.is_in_place && !job.options.tty && job.options.image.is_none() {
+        let given = options.0.into_iter().filter(|it| is_for_step(it) || it.name == "test-only");
+        let (step, wishes) =
+            step::describe(&Options(given.collect()), command, true).map_err(Failure::usage)?;
+        job.setup.allocation = Some(Allocation::Held);
+        let mut signals = Signals::new()?;
+        let mut granted = salloc::allocate("srun", job, &slurm, &mut signals, context).await?;
+        let folder = allocation::folder(&slurm.job)?.into_os_string().into_encoded_bytes().into();
+        let code =
+            granted.keeper.run(crate::steps::messages::Step { folder, ..step }, wishes).await;
+        granted.release(*code.as_ref().unwrap_or(&1)).await;
+        return code.map(Exit::Task).map_err(Failure::usage);
     }
-    let exports_all = slurm.exports_all != Some(false);
-    let mut options = slurm.job;
-    options.files = OutputOptions::default();
-    options.nodes = options.nodes.filter(|nodes| *nodes > 1);
-    options.command = step.into_iter().chain(["--".into()]).chain(command.to_vec()).collect();
-    let name = std::path::Path::new(program).file_name().unwrap_or_default();
-    options.name.get_or_insert_with(|| name.to_string_lossy().into_owned());
-    processes::divide(&mut options)?;
-    let typed = command.to_vec();
-    let mut job = Job { options, typed, details, is_for_slurm: true, ..Job::default() };
-    let is_in_place = allocation::try_in_place(&mut job, exports_all, context).await?;
-    if is_in_place {
-        let mut folder = OsString::from("SLURM_SUBMIT_DIR=");
-        folder.push(std::env::current_dir()?);
-        job.options.env.push(folder);
-    } else {
+    // Otherwise the command is followed like any other, which also brings its files back.
+    if let Some(option) = ["immediate", "test-only"].into_iter().find(|it| options.has(it)) {
+        return Err(Failure::usage(format!("--{option} works only in place, and without --pty")));
+    }
+    if !job.setup.is_in_place {
         let told = "no node sees this directory as you: the command gets a copy of the project, \
                     and only the variables of --export";
         context.printer.message(told);
     }
-    sources::add_secrets(&mut job.options, secret::all()?);
-    let view = View { quiet: is_in_place, ..View::default() };
+    // As in Slurm, the others continue after a process has failed, unless the user says otherwise.
+    let mut line = ["srun", "--kill-on-bad-exit=0"].map(OsString::from).to_vec();
+    line.extend(job.options.tty.then(|| "--pty".into()));
+    for option in options.0.iter().filter(|it| is_for_step(it) && it.name != "export") {
+        let value = if option.value.is_empty() { "" } else { "=" };
+        line.push(format!("--{}{value}{}", option.name, option.value.display()).into());
+    }
+    job.options.command = [&line[..], &["--".into()], command].concat();
+    let view = View { quiet: job.setup.is_in_place, ..View::default() };
     run::run(job, view, &context.globals, &context.client, &context.printer).await
 }

@@ -10,7 +10,7 @@ use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
 
 /// Tells `srun` the number of processes of a job whose nodes do not all have as many.
-const TASKS: &str = "GPUVINE_NTASKS";
+pub(crate) const TASKS: &str = "GPUVINE_NTASKS";
 
 /// How many processes a command has on each node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

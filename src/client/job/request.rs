@@ -21,7 +21,7 @@ impl Job {
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());
         if is_for_slurm || starts_steps {
-            steps::enable(&mut args, is_for_slurm);
+            steps::enable(&mut args, is_for_slurm, self.setup, &self.prelude);
         }
         let gpus = processes::gpus(args.gpus, args.gpu_model, args.gpu_mem)?;
         let name = args.name.or(script_name).or_else(|| {

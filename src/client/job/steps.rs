@@ -1,4 +1,7 @@
 //! Commands that start processes on all nodes of their job: `srun` and `mpirun`, also in scripts.
+//!
+//! Such a job runs below a keeper (`crate::steps`). Containers and nodes of earlier versions do not
+//! have that program, so they get scripts with fewer options in the job's arguments.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -7,9 +10,49 @@ use std::num::NonZeroU32;
 use std::path::Path;
 
 use data_encoding::HEXLOWER;
+use serde::{Deserialize, Serialize};
 
 use super::JobOptions;
 use super::processes::Processes;
+use crate::runtime::STEPS;
+use crate::runtime::environment::{IN_PLACE, PROGRAM, USES_STEPS};
+
+/// What the keeper of a job's steps is told.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Setup {
+    /// Whether the job gets scripts in the place of a keeper.
+    #[serde(skip)]
+    pub(crate) uses_scripts: bool,
+    /// Whether it came through one of Slurm's commands. It then gets Slurm's defaults and messages.
+    pub(crate) is_slurm: bool,
+    /// Whether it has the folders and the environment of its user.
+    pub(crate) is_in_place: bool,
+    /// The signal before the time limit.
+    pub(crate) warning: Option<(i32, Receivers)>,
+    /// Variables of Slurm that differ from those of the node: their values, or `None` to unset them.
+    pub(crate) variables: Vec<(String, Option<String>)>,
+    /// Set if the job has no script.
+    pub(crate) allocation: Option<Allocation>,
+}
+
+/// Which processes of a job get a signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Receivers {
+    All,
+    Script,
+    Step(u32),
+    Steps,
+}
+
+/// When a job without a script ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Allocation {
+    /// With the command that has submitted it.
+    Held,
+    /// When it is cancelled.
+    Kept,
+}
 
 /// Starts a command that finds `srun` and `scontrol`. On several nodes, it runs on the first one,
 /// and the others wait for what it starts there.
@@ -74,8 +117,9 @@ fn is_for_shell(text: &str) -> bool {
     first.starts_with("#!") && first.ends_with("sh")
 }
 
-/// Lets a command start processes on all nodes of its job.
-pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool) {
+/// Lets a command start processes on all nodes of its job. `prelude` is a line for `sh` that runs
+/// before it.
+pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool, mut setup: Setup, prelude: &str) {
     let has_several = args.has_several_nodes();
     if is_for_slurm && has_several {
         // As in Slurm. For `mpirun` alone, it is one for each GPU.
@@ -85,11 +129,48 @@ pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool) {
         let number = processes.number(args.gpu_count());
         args.env.push(format!("SLURM_NTASKS_PER_NODE={number}").into());
     }
+    // The others only wait for the first one.
+    args.keep_going &= !has_several;
+    if setup.uses_scripts {
+        return add_scripts(args, &setup, prelude);
+    }
+    let receivers = |only| if only { Receivers::Script } else { Receivers::All };
+    setup.warning =
+        setup.warning.or_else(|| args.signal.map(|it| (it.signal, receivers(it.command_only))));
+    let asks = if setup.is_in_place { IN_PLACE } else { "1" };
+    args.env.push(format!("{USES_STEPS}={asks}").into());
+    let first = if prelude.is_empty() {
+        String::new()
+    } else {
+        format!("if [ $SLURM_NODEID = 0 ]; then {prelude}; fi; ")
+    };
+    let missing = "this node has an earlier version of gpuvine: submit the job again";
+    let line = format!("{first}exec \"${{{PROGRAM}:?{missing}}}\" {STEPS} \"$@\"");
+    let setup = serde_json::to_string(&setup).unwrap_or_default();
+    args.command.splice(..0, ["sh", "-c", &line, "gpuvine", &setup].map(OsString::from));
+}
+
+fn add_scripts(args: &mut JobOptions, setup: &Setup, prelude: &str) {
+    let has_several = args.has_several_nodes();
+    let variable = |(name, value): &(String, Option<String>)| match value {
+        Some(value) => format!("export {name}={value}"),
+        None => format!("unset {name}"),
+    };
+    let mut lines: Vec<String> =
+        [prelude.to_owned()].into_iter().filter(|it| !it.is_empty()).collect();
+    // The script `srun` reads the others.
+    lines.extend(setup.variables.iter().filter(|it| it.0.starts_with("SLURM_N")).map(variable));
+    if let Some((signal, _)) = setup.warning {
+        // `srun` lets its processes receive it again.
+        lines.push(format!("trap '' {signal}; export SRUN_SIGNAL={signal}"));
+    }
+    if !lines.is_empty() {
+        let line = format!("{}; exec \"$@\"", lines.join("; "));
+        args.command.splice(..0, ["sh", "-c", &line, "sh"].map(OsString::from));
+    }
     if has_several {
         let key = HEXLOWER.encode(&rand::random::<[u8; 32]>());
         args.env.push(format!("{KEY}={key}").into());
-        // The others only wait for the first one.
-        args.keep_going = false;
     }
     args.command.splice(..0, start(has_several).map(OsString::from));
 }

@@ -1,5 +1,7 @@
 //! Slurm's lists of nodes, such as `gpu[01-03,7],login`.
 
+use crate::model::text::name_order;
+
 /// Most names in a list.
 const NAMES_MAX: usize = 65_536;
 
@@ -46,14 +48,8 @@ fn numbers(ranges: &str) -> Option<Vec<String>> {
     Some(numbers)
 }
 
-/// What sorts `n9` before `n10`.
-pub(crate) fn order(name: &str) -> (String, usize, String) {
-    let prefix = name.trim_end_matches(|last: char| last.is_ascii_digit());
-    (prefix.into(), name.len(), name.into())
-}
-
 pub(crate) fn sorted<T: AsRef<str>>(mut names: Vec<T>) -> Vec<T> {
-    names.sort_by_cached_key(|name| order(name.as_ref()));
+    names.sort_by_cached_key(|name| name_order(name.as_ref()));
     names
 }
 

@@ -39,6 +39,8 @@ const OF_MACHINE: &str = "_ HOME HOSTNAME LANG LD_LIBRARY_PATH LD_PRELOAD LOGNAM
 pub(crate) struct Script {
     pub(crate) path: PathBuf,
     content: Vec<u8>,
+    /// Whether Windows line ends or a byte order mark were removed from it.
+    pub(crate) is_converted: bool,
 }
 
 impl Script {
@@ -47,7 +49,7 @@ impl Script {
         if content.len() > SCRIPT_MAX {
             return Err(too_long(&path));
         }
-        Ok(Self { path, content })
+        Ok(Self { path, content, is_converted: false })
     }
 
     /// Reads a command if it is a script on this machine, and has `#SBATCH` lines or `is_needed`.
@@ -64,13 +66,14 @@ impl Script {
         }
         file.take(SCRIPT_MAX as u64).read_to_end(&mut content)?;
         let is_too_long = content.len() > SCRIPT_MAX;
-        let script = Self { path, content: plain(&content) };
+        let converted = plain(&content);
+        let script = Self { path, is_converted: converted != content, content: converted };
         if !is_needed && !is_input && !script.is_for_slurm() {
             return Ok(None);
         }
-        match is_too_long {
+        match is_too_long || script.content.len() > SCRIPT_MAX {
             true => Err(too_long(&script.path)),
-            false => Self::new(script.path, script.content).map(Some),
+            false => Ok(Some(script)),
         }
     }
 

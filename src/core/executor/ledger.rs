@@ -23,6 +23,7 @@ mod given_up;
 mod latest;
 mod lease;
 mod machine;
+mod record;
 mod shares;
 mod slots;
 #[cfg(test)]
@@ -30,14 +31,12 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use serde::{Deserialize, Serialize};
-
 use self::denied::Denied;
 pub use self::given_up::Trace;
 use self::latest::Latest;
 use self::lease::Lease;
+pub use self::record::LeaseRecord;
 use self::slots::Slot;
-use crate::model::cbor::is_default;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{GpuUuid, Incarnation, JobId, Leadership, LeaseSeq, NodeId};
 use crate::model::machine_need::MachineNeed;
@@ -48,42 +47,6 @@ use crate::model::report::{Gpu, GpuHealth, LeaseState, LeaseView, NodeState, cli
 use crate::model::signed::Signed;
 use crate::model::task::{AttemptId, TaskId};
 use crate::model::time::WallTime;
-
-/// A lease as stored next to its task, so that a restarted daemon finds it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct LeaseRecord {
-    /// The task that holds it.
-    pub task: TaskId,
-    /// The GPUs, each with the number of this lease.
-    pub gpus: Vec<(GpuUuid, LeaseSeq)>,
-    /// The job's home.
-    #[serde(flatten)]
-    pub home: TaskHome,
-    /// The job's owner.
-    pub owner: String,
-    /// Where the job was submitted, if that is proven. Earlier versions did not store it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub submitter: Option<Submitter>,
-    /// The job's name.
-    pub name: String,
-    /// When it was made, in wall-clock time.
-    pub since: WallTime,
-    /// Seconds after which it ends at the latest, if its task has a time limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_secs: Option<u64>,
-    /// The array, if the task runs a batch of its elements.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub array: Option<JobId>,
-    /// The port that the node keeps free, if this is the first task of a job over several nodes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub port: Option<u16>,
-    /// The CPUs and the memory that are kept for the task.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub machine: MachineNeed,
-    /// Memory that the task may use of each GPU, in bytes, if others share them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub share_bytes: Option<u64>,
-}
 
 /// An event for the ledger.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,6 +63,9 @@ pub enum Input {
         /// The task.
         task: TaskId,
     },
+    /// The time limit of a task has changed. See [`LeaseRecord::max_secs`].
+    #[doc(hidden)]
+    MaxSecs(TaskId, Option<u64>),
     /// Never accept this attempt of this home or an earlier one: it was told that the attempt is
     /// unknown here.
     NeverAccept(AttemptId, TaskHome),
@@ -263,6 +229,7 @@ impl Ledger {
             Input::Incarnation(incarnation) => self.incarnation = incarnation,
             Input::Inventory(gpus) => self.on_inventory(gpus, out),
             Input::MemoryUsed(used) => self.on_memory_used(&used, out),
+            Input::MaxSecs(task, secs) => self.on_max_secs(task, secs, out),
             Input::Looking => self.on_looking(),
             Input::Offer(offer) => self.on_offer(&offer, out),
             Input::State(state) => self.state = state,
@@ -351,6 +318,7 @@ impl Ledger {
             max_secs: offer.max_secs,
             array: offer.array,
             port: None,
+            team: Vec::new(),
             machine: offer.machine,
             share_bytes: grant.share_bytes,
         };
@@ -453,6 +421,13 @@ impl Ledger {
             || (lease.state == LeaseState::Running && state == LeaseState::Draining);
         if forward {
             lease.state = state;
+            out.push(Effect::Changed);
+        }
+    }
+
+    fn on_max_secs(&mut self, task: TaskId, secs: Option<u64>, out: &mut Outbox<Effect>) {
+        if let Some(lease) = self.leases.get_mut(&task) {
+            lease.record.max_secs = secs;
             out.push(Effect::Changed);
         }
     }

@@ -17,6 +17,7 @@ mod request;
 mod restart;
 mod room;
 mod unprepared;
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -217,6 +218,7 @@ impl Jobs {
             Input::StreamLost { task } => self.on_stream_lost(task, now, at, out),
             Input::Submit(spec, holders) => self.on_submit(*spec, holders, now, at, out),
             Input::UnknownTask { task } => self.on_unknown(task, now, at, out),
+            Input::Update(job, change) => self.on_update(job, *change, now, at, out),
             // Nothing was sent this time, but an earlier offer may have arrived.
             Input::Unreachable { task, .. } if self.may_be_alive(task) => {
                 self.on_stream_lost(task, now, at, out);

@@ -208,6 +208,7 @@ impl HomeStream {
                 return Ok(None);
             }
             ToHome::Accessed
+            | ToHome::Changed
             | ToHome::Enough
             | ToHome::Figures(_)
             | ToHome::Sees(_)

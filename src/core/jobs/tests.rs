@@ -9,6 +9,7 @@ mod presented;
 mod questions;
 mod room;
 mod unprepared;
+mod updates;
 
 use proptest::prelude::*;
 
@@ -739,6 +740,7 @@ fn any_input() -> impl Strategy<Value = Input> {
         attempt.prop_map(|n| Input::Unreachable { task: task(n), why: "w".into() }),
         any::<bool>().prop_map(stored),
         any::<bool>().prop_map(|held| Input::Hold { job: JobId::from_bits(7), held }),
+        (0..3_u64).prop_map(updates::time_limit),
     ]
 }
 

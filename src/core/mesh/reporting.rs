@@ -154,6 +154,7 @@ impl Reporting {
             asks_before_start: true,
             asks_always: true,
             runs_gangs: true,
+            runs_steps: true,
             shares_gpus: true,
             notifies: !facts.runs_no_tasks,
             always_on: Some(facts.always_on.unwrap_or(false)),

@@ -9,27 +9,33 @@ use crate::core::executor::ledger::{self, LeaseRecord};
 use crate::core::jobs::{self, JobRecord, JobSpec, JobState, Place, StartOptions};
 use crate::core::node::Input;
 use crate::daemon::inbox::{Adoption, Found};
-use crate::model::id::Attempt;
+use crate::model::id::{Attempt, GpuUuid, LeaseSeq};
 use crate::model::machine_need::MachineNeed;
 use crate::model::replica::Holders;
 use crate::model::request::Need;
 use crate::model::task::AttemptId;
 
 impl EventLoop {
-    /// Makes a lease and the record of a running job, as if this daemon had found both after a
-    /// restart. There is no moment at which another job could get the GPUs.
-    pub(super) fn adopt(&mut self, adoption: Adoption) -> Result<Found, ApiError> {
-        let Adoption { process, gpus, owner, name, command_line } = adoption;
-        let refused = |why: String| ApiError::new("cannot_adopt", why);
+    /// The numbers of new leases of these GPUs, or which job has one of them.
+    fn next_leases(&self, gpus: &[GpuUuid]) -> Result<Vec<(GpuUuid, LeaseSeq)>, String> {
         let mut leased = Vec::new();
         for gpu in self.node.ledger().gpus().iter().filter(|gpu| gpus.contains(&gpu.uuid)) {
             if let Some(lease) = &gpu.lease {
                 let (job, name) = (lease.shown_job(), &lease.name);
                 let why = format!("GPU {} already belongs to job {job} ({name})", gpu.index);
-                return Err(refused(why));
+                return Err(why);
             }
             leased.push((gpu.uuid.clone(), gpu.seq.next()));
         }
+        Ok(leased)
+    }
+
+    /// Makes a lease and the record of a running job, as if this daemon had found both after a
+    /// restart. There is no moment at which another job could get the GPUs.
+    pub(super) fn adopt(&mut self, adoption: Adoption) -> Result<Found, ApiError> {
+        let Adoption { process, gpus, owner, name, command_line } = adoption;
+        let refused = |why: String| ApiError::new("cannot_adopt", why);
+        let leased = self.next_leases(&gpus).map_err(refused)?;
         let (me, now, (id, _)) = (self.node.id(), clock::wall(), self.new_id());
         let attempt = AttemptId { job: id, attempt: Attempt(1) };
         let lease = LeaseRecord {
@@ -43,6 +49,7 @@ impl EventLoop {
             max_secs: None,
             array: None,
             port: None,
+            team: Vec::new(),
             machine: MachineNeed::default(),
             share_bytes: None,
         };

@@ -354,6 +354,7 @@ impl EventLoop {
             let JobState::Starting { grant } = &record.state else { return None };
             let report = self.node.directory().get(grant.node).map(|entry| entry.report());
             Some(TeamNode {
+                task: Some((grant.node, grant.attempt_id().task(0))),
                 name: grant.node_name.clone(),
                 addresses: report.map(|report| report.addresses.clone()).unwrap_or_default(),
                 gpus: u32::try_from(grant.gpus.len()).unwrap_or(u32::MAX),

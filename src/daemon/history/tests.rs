@@ -43,6 +43,7 @@ fn lease(job: u64, since: u64) -> LeaseRecord {
         max_secs: None,
         array: None,
         port: None,
+        team: Vec::new(),
         machine: MachineNeed::default(),
         share_bytes: None,
     }

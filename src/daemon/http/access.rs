@@ -16,6 +16,7 @@ use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::inbox::Found;
 use crate::daemon::views;
 use crate::model::access::{AccessTo, LoginName, NoAccess};
+use crate::model::id::NodeId;
 use crate::model::stream::{ToExecutor, ToHome};
 use crate::model::time::Duration;
 use crate::wire::stream::{Ends, StreamError, join, split, unframed};
@@ -64,7 +65,8 @@ pub(super) async fn access(
         Some(port) => AccessTo::Port(port),
         None => AccessTo::Process { login },
     };
-    let (ends, answer) = ask(&api, &job, to).await.map_err(|error| {
+    let request = ToExecutor::Access { task: job.task, to, secret: job.secret };
+    let (ends, answer) = ask(&api, node.id, &request).await.map_err(|error| {
         let message = match error {
             // Nodes close a stream when they do not know its first message.
             StreamError::Closed => "it may have an earlier version of gpuvine".into(),
@@ -97,12 +99,15 @@ pub(super) async fn access(
     }))
 }
 
-async fn ask(api: &Api, job: &JobSnapshot, to: AccessTo) -> Result<(Ends, ToHome), StreamError> {
-    let node = job.started_on().ok_or(StreamError::Closed)?.id;
+/// Opens a stream to a node with a request for access, and returns the answer with it.
+pub(super) async fn ask(
+    api: &Api,
+    node: NodeId,
+    request: &ToExecutor,
+) -> Result<(Ends, ToHome), StreamError> {
     let stream = api.streams.open(node).await.map_err(std::io::Error::other)?;
     let mut ends = split(stream);
-    let request = ToExecutor::Access { task: job.task, to, secret: job.secret };
-    ends.1.message(&request).await?;
+    ends.1.message(request).await?;
     let answer = ends.0.message().await?;
     Ok((ends, answer))
 }

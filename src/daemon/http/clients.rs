@@ -6,8 +6,9 @@ use std::io;
 use std::sync::Arc;
 
 use axum::serve::Listener;
+use futures::future::OptionFuture;
 use rustix::process::{Resource, getrlimit};
-use tokio::net::UnixStream;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::daemon::start::socket::ApiSocket;
@@ -23,6 +24,8 @@ const PART_OF_FILES: u64 = 8;
 #[derive(Debug)]
 pub(super) struct LocalClients {
     listener: ApiSocket,
+    /// The socket that tasks see. All its clients count as tasks.
+    for_tasks: Option<UnixListener>,
     /// How many more connections each user may open. Tasks count apart from their users.
     free: HashMap<(Option<u32>, bool), Arc<Semaphore>>,
     most: usize,
@@ -39,18 +42,19 @@ pub(super) struct LocalClient {
 }
 
 impl LocalClients {
-    pub(super) fn new(listener: ApiSocket) -> Self {
+    pub(super) fn new(listener: ApiSocket, for_tasks: Option<UnixListener>) -> Self {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         // At most `CONNECTIONS_MAX`.
         let most = (files / PART_OF_FILES).min(CONNECTIONS_MAX) as usize;
-        Self { listener, free: HashMap::new(), most }
+        Self { listener, for_tasks, free: HashMap::new(), most }
     }
 
     /// The client of a connection. `None` if its user has too many.
-    fn admit(&mut self, stream: &UnixStream) -> Option<LocalClient> {
+    fn admit(&mut self, stream: &UnixStream, is_task: bool) -> Option<LocalClient> {
         let peer = stream.peer_cred().ok();
         let uid = peer.map(|peer| peer.uid());
-        let is_contained = peer.is_some_and(|it| in_other_pid_namespace(it.uid(), it.pid()));
+        let is_contained =
+            is_task || peer.is_some_and(|it| in_other_pid_namespace(it.uid(), it.pid()));
         let new = || Arc::new(Semaphore::new(self.most));
         let free = self.free.entry((uid, is_contained)).or_insert_with(new);
         let place = free.clone().try_acquire_owned().ok()?;
@@ -68,8 +72,12 @@ impl Listener for LocalClients {
 
     async fn accept(&mut self) -> (UnixStream, LocalClient) {
         loop {
-            let stream = self.listener.accept().await;
-            if let Some(client) = self.admit(&stream) {
+            let of_task = OptionFuture::from(self.for_tasks.as_mut().map(Listener::accept));
+            let (stream, is_task) = tokio::select! {
+                stream = self.listener.accept() => (stream, false),
+                Some((stream, _)) = of_task => (stream, true),
+            };
+            if let Some(client) = self.admit(&stream, is_task) {
                 return (stream, client);
             }
         }

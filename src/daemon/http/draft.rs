@@ -59,10 +59,7 @@ pub(super) fn draft(
     let env = variables(&submit)?;
     check_size(args.iter().chain(env.iter().flat_map(|(name, value)| [name, value])))?;
     check_gpus(&submit)?;
-    if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&submit.priority) {
-        let message = format!("a priority must be between -{PRIORITY_MAX} and {PRIORITY_MAX}");
-        return Err(ApiError::new("bad_priority", message));
-    }
+    check_priority(submit.priority)?;
     check_name(&submit.name)?;
     let start = start_options(&submit, after)?;
     let gang = gang(&submit)?;
@@ -274,6 +271,14 @@ fn image(image: Image) -> Result<Image, ApiError> {
         return Err(ApiError::new("bad_image", message));
     }
     Ok(image)
+}
+
+pub(super) fn check_priority(priority: i8) -> Result<(), ApiError> {
+    if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
+        let message = format!("a priority must be between -{PRIORITY_MAX} and {PRIORITY_MAX}");
+        return Err(ApiError::new("bad_priority", message));
+    }
+    Ok(())
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), ApiError> {

@@ -266,7 +266,7 @@ async fn hold_or_release(
 
 /// Changes a job of this user. Returns it when the core has handled that and, for a detached job,
 /// when a majority of its holders knows: otherwise it could be undone by a loss of power.
-async fn change_job(
+pub(super) async fn change_job(
     api: &Api,
     peer: &Peer,
     job: &JobSnapshot,

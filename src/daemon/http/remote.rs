@@ -14,7 +14,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{self, HeaderValue, Method, StatusCode, Uri};
+use axum::http::{self, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{get, post};
 use axum::serve::{IncomingStream, Listener};
@@ -32,7 +32,7 @@ use super::{
     Api, Peer, User, admin, board, drain, history, jobs, maintenance, no_such_path, tasks,
     with_layers,
 };
-use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER};
+use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER, TASK_KEY_HEADER};
 use crate::auth::Deed;
 use crate::content;
 use crate::core::node::Input;
@@ -52,6 +52,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The header with which a node says that its user asks as an admin.
 const AS_ADMIN: &str = "gpuvine-admin";
+
+/// The header with which a node says for which job it asks.
+pub(super) const FOR_JOB: &str = "gpuvine-job";
 
 /// Bytes of the answer to a cancellation.
 const JOB_VIEW_MAX: usize = 1024 * 1024;
@@ -226,13 +229,28 @@ pub(super) async fn send(
     api: &Api,
     peer: &Peer,
     node: NodeId,
-    mut request: Request,
+    request: Request,
     as_admin: bool,
 ) -> Result<(http::Response<Incoming>, Arc<Place>), ApiError> {
-    // Any user of this machine could have set it.
-    request.headers_mut().remove(AS_ADMIN);
-    if as_admin {
-        request.headers_mut().insert(AS_ADMIN, HeaderValue::from_static("1"));
+    send_as(api, peer, node, request, as_admin.then(|| (AS_ADMIN, "1".to_owned()))).await
+}
+
+/// The same with a header that says for whom this node asks.
+pub(super) async fn send_as(
+    api: &Api,
+    peer: &Peer,
+    node: NodeId,
+    mut request: Request,
+    claim: Option<(&'static str, String)>,
+) -> Result<(http::Response<Incoming>, Arc<Place>), ApiError> {
+    // Any user of this machine could have set them.
+    for name in [AS_ADMIN, FOR_JOB, TASK_KEY_HEADER] {
+        request.headers_mut().remove(name);
+    }
+    if let Some((name, value)) = claim {
+        request
+            .headers_mut()
+            .extend(HeaderValue::try_from(value).map(|it| (HeaderName::from_static(name), it)));
     }
     let place = Arc::new(api.forwarded.take(peer.uid())?);
     let answer = async {

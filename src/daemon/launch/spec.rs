@@ -39,7 +39,7 @@ impl Launcher {
     }
 
     /// What the supervisor of a task is told.
-    pub(super) fn spec(
+    pub(super) async fn spec(
         &self,
         record: &LeaseRecord,
         (gpus, gpu_facts): (&[(GpuUuid, u32)], GpuFacts),
@@ -68,7 +68,11 @@ impl Launcher {
             work: &work,
             account: &runs_as.variables,
         };
-        let (short_path, env) = (short_path(&context), environment(&context, &offer.command.env));
+        let short_path = short_path(&context);
+        let mut env = environment(&context, &offer.command.env);
+        let keys = self.key_variables(record, &offer.command).await;
+        env.retain(|(name, _)| keys.iter().all(|(ours, _)| ours != name));
+        env.extend(keys);
         Start {
             folder: bytes(self.files.folder(task)),
             env,

@@ -11,7 +11,7 @@ use crate::daemon::gpus::Gpus;
 use crate::daemon::history::History;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::isolation::isolate;
-use crate::daemon::launch::{DIRECTORY_THREADS, Launcher};
+use crate::daemon::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
 use crate::daemon::local_tasks::Table;
 use crate::runtime::{Lane, Limits, ProcessBackend, TaskFiles};
 use anyhow::{Context as _, Result};
@@ -48,6 +48,7 @@ pub(super) async fn launcher(
         me: member.key.id(),
         name: name.to_owned(),
         accounts,
+        keys: TaskKeys::new(&member.seed, member.own.user()),
         output_max: config.output_max_bytes,
         grace: config.kill_grace,
         history: History::start(config.paths.dir.join("history"), gpus.clone()),

@@ -13,6 +13,8 @@ use tokio::sync::mpsc;
 
 use crate::config::{Config, Paths};
 use crate::model::time::Duration;
+use crate::runtime::environment::TASK_SOCKET;
+use crate::wire::short_path::ShortPath;
 
 /// Time between two checks whether the socket still exists.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -51,6 +53,23 @@ pub(super) fn listen(config: &Config) -> Result<ApiSocket> {
         _ => {}
     }
     ApiSocket::bind(config.paths.clone())
+}
+
+/// Opens the socket for tasks in the folder that they all see. Each needs its key there. Without the
+/// socket, only jobs with steps on several nodes fail.
+pub(in crate::daemon) async fn listen_for_tasks(folder: PathBuf) -> Option<UnixListener> {
+    let listen = move || {
+        fs::create_dir_all(&folder)?;
+        let short = ShortPath::new(&folder, TASK_SOCKET)?;
+        let _ = fs::remove_file(&short.path);
+        let listener = bind(&short.path)?;
+        if geteuid().is_root() {
+            fs::set_permissions(&short.path, Permissions::from_mode(0o666))?;
+        }
+        std::io::Result::Ok(listener)
+    };
+    let listener = tokio::task::spawn_blocking(listen).await.ok()?;
+    listener.inspect_err(|error| tracing::warn!(%error, "cannot listen for tasks")).ok()
 }
 
 impl ApiSocket {

@@ -64,6 +64,7 @@ pub(crate) fn report(number: u8, gpus: Vec<Gpu>) -> Report {
         holds_jobs: false,
         runs_arrays: false,
         takes_files: false,
+        runs_steps: false,
         gives_terminals: false,
         installs: false,
         asks_before_start: false,

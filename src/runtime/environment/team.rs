@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn the_names_of_the_nodes_mean_the_addresses_that_were_checked() {
         let names = ["alpha", "beta", "localhost", "pypi.org", "a\n10.9.9.9 b"];
-        let node = |name: &str| TeamNode { name: name.into(), addresses: Vec::new(), gpus: 0 };
+        let node =
+            |name: &str| TeamNode { task: None, name: name.into(), addresses: Vec::new(), gpus: 0 };
         let nodes = names.map(node).to_vec();
         let context = TeamContext {
             team: Team { job: JobId::from_bits(1), rank: 0, nodes },

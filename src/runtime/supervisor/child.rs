@@ -40,7 +40,7 @@ pub(super) struct Child {
     /// Its id, which is also that of its process group.
     pub(super) pid: Pid,
     /// The index of its element, if the job is an array.
-    index: Option<u32>,
+    pub(super) index: Option<u32>,
     stdin: Option<ChildStdin>,
     /// Input that the pipe has not taken yet.
     pending: VecDeque<u8>,

@@ -6,9 +6,11 @@ use super::adopted::Adopted;
 use super::child::Child;
 use super::stopping::Stopping;
 use crate::clock;
+use crate::model::exit_status::ExitStatus;
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant, earliest};
 use crate::runtime::processes::{descendants, kill_descendants, stuck};
+use crate::runtime::{JOB_ENDS, TIME_IS_OVER};
 
 /// How often SIGKILL is repeated while processes are left, and when they count as stuck.
 const KILL_AGAIN: Duration = Duration::from_secs(1);
@@ -146,7 +148,10 @@ impl Running {
         let now = clock::now();
         // Users, terminals and restarted daemons may all request the same stop.
         if self.stopping.is_none() && !grace.is_zero() {
-            self.stopping = Some(Stopping::new(now, interrupts));
+            let status = self.over_time.as_ref().map(ExitStatus::from);
+            let notice =
+                if status == Some(ExitStatus::TimeLimit) { TIME_IS_OVER } else { JOB_ENDS };
+            self.stopping = Some(Stopping::new(now, interrupts, notice));
             if let Some(adopted) = &mut self.child.adopted {
                 adopted.signal(Signal::TERM);
             }

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::model::time::{Duration, Instant};
+use crate::runtime::STEPS;
 use crate::runtime::processes::{Dispositions, family, signal};
 
 /// Programs that run scripts. They get the signal, so that they start no further command.
@@ -39,6 +40,8 @@ pub(super) struct Stopping {
     pub(super) look_at: Option<Instant>,
     /// Whether programs that handle only SIGINT get that, as by Ctrl-C in a terminal.
     interrupts: bool,
+    /// What the keeper of steps gets in the place of SIGTERM.
+    notice: Signal,
     asked: HashSet<Pid>,
     /// The children of those. They are asked when they are orphans.
     heirs: HashSet<Pid>,
@@ -55,11 +58,12 @@ pub(super) struct Stopping {
 struct Tree(Vec<(Pid, Pid)>);
 
 impl Stopping {
-    pub(super) fn new(now: Instant, interrupts: bool) -> Self {
+    pub(super) fn new(now: Instant, interrupts: bool, notice: Signal) -> Self {
         Self {
             since: now,
             look_at: Some(now),
             interrupts,
+            notice,
             asked: HashSet::new(),
             heirs: HashSet::new(),
             deferred: HashSet::new(),
@@ -123,7 +127,11 @@ impl Stopping {
             let mut children: Vec<Pid> = tree.children(pid).collect();
             // These serve the files of a container.
             children.retain(|child| !program(*child).contains("fuse"));
-            if !children.is_empty() && is_launcher(pid) {
+            if let Some(is_keeper) = is_keeper_or_srun(pid) {
+                // The processes of steps are children of the keeper, and `srun` ends with them.
+                signal(is_keeper.then_some(pid).as_slice(), self.notice);
+                due.extend(children.into_iter().map(|child| (child, false)));
+            } else if !children.is_empty() && is_launcher(pid) {
                 due.extend(children.into_iter().map(|child| (child, true)));
             } else if children.is_empty() || !is_shell(pid) {
                 found.push(pid);
@@ -196,6 +204,16 @@ fn handles_only_interrupts(pid: Pid) -> bool {
 
 fn is_shell(pid: Pid) -> bool {
     SHELLS.contains(&program(pid).as_str())
+}
+
+/// `Some(true)` for the keeper of steps, `Some(false)` for `srun`.
+fn is_keeper_or_srun(pid: Pid) -> Option<bool> {
+    let line =
+        (program(pid) == "gpuvine").then(|| fs::read(format!("/proc/{pid}/cmdline")))?.ok()?;
+    let line = String::from_utf8_lossy(&line);
+    let mut words = line.split('\0');
+    let is_srun = words.next()?.rsplit('/').next() == Some("srun");
+    (is_srun || words.next() == Some(STEPS)).then_some(!is_srun)
 }
 
 fn is_launcher(pid: Pid) -> bool {

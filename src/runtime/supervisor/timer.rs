@@ -19,6 +19,12 @@ pub(super) struct Timer {
     contact: Option<(Instant, ContactLimit)>,
     /// Whether the limit is that for installing packages or getting an image.
     is_preparing: bool,
+    /// When the command began.
+    since: Instant,
+    /// The signal before the limit, also after it was sent.
+    signal: Option<Warning>,
+    /// The limit that the user has set while the command was prepared.
+    changed: Option<Option<u64>>,
 }
 
 impl Timer {
@@ -39,22 +45,35 @@ impl Timer {
 
     /// The command was prepared, and begins `now`.
     pub(super) fn begin(&mut self, command: &TaskSpec, now: Instant) {
+        let changed = self.changed;
         *self = Self { contact: self.contact, ..Self::begun(command, now) };
+        changed.into_iter().for_each(|secs| self.set_limit(secs));
+    }
+
+    /// Replaces the limit of the command that runs. The signal before it may come a second time.
+    pub(super) fn set_limit(&mut self, secs: Option<u64>) {
+        if self.is_preparing {
+            self.changed = Some(secs);
+            return;
+        }
+        let at = |secs| self.since + Duration::from_secs(secs);
+        let before = |(secs, it): (u64, Warning)| (at(secs.saturating_sub(it.before_secs)), it);
+        self.warning = secs.zip(self.signal).map(before);
+        self.limit = secs.map(|secs| (at(secs), secs));
     }
 
     fn begun(command: &TaskSpec, now: Instant) -> Self {
-        let limit = command.time_limit;
-        let at = |secs| now + Duration::from_secs(secs);
-        let warning = limit.and_then(|limit| {
-            let warning = limit.warning?;
-            Some((at(limit.secs.saturating_sub(warning.before_secs)), warning))
-        });
-        Self {
-            warning,
-            limit: limit.map(|limit| (at(limit.secs), limit.secs)),
+        let mut timer = Self {
+            warning: None,
+            limit: None,
             contact: command.contact_limit.map(|limit| (now, limit)),
             is_preparing: false,
-        }
+            since: now,
+            signal: command.time_limit.and_then(|limit| limit.warning),
+            changed: None,
+        };
+        timer.set_limit(command.time_limit.map(|limit| limit.secs));
+        timer
     }
 
     /// The home was last known to be the home at this time, if that was before the start.

@@ -303,6 +303,7 @@ impl<'a> Run<'a> {
             max_secs: None,
             array: None,
             port: None,
+            team: Vec::new(),
             machine: MachineNeed::default(),
             share_bytes: None,
         };

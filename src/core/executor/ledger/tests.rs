@@ -208,6 +208,7 @@ fn an_adopted_lease_holds_its_gpu_before_and_after_the_inventory() {
         max_secs: None,
         array: None,
         port: None,
+        team: Vec::new(),
         machine: MachineNeed::default(),
         share_bytes: None,
     };
@@ -318,6 +319,7 @@ fn a_gpu_of_two_adopted_leases_is_free_when_both_have_ended() {
             max_secs: None,
             array: None,
             port: None,
+            team: Vec::new(),
             machine: MachineNeed::default(),
             share_bytes: None,
         };

@@ -1,6 +1,7 @@
 //! What the jobs of this home are told.
 
 use crate::core::jobs::{JobRecord, JobSpec};
+use crate::model::change::JobChange;
 use crate::model::control::Message;
 use crate::model::files::FileHash;
 use crate::model::gang::Rendezvous;
@@ -108,6 +109,9 @@ pub enum Input {
         /// Whether it is held from now on.
         held: bool,
     },
+    /// The user changes a job. Ignored unless this node is certainly its home.
+    #[doc(hidden)]
+    Update(JobId, Box<JobChange>),
     /// A node does not answer any more.
     NodeDown(NodeId),
     /// A node was expelled from the mesh: it will never answer again.

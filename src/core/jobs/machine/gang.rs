@@ -381,6 +381,9 @@ impl Jobs {
         if outcome == (Outcome::Exited { code: 0 }) {
             // It may have done all its work, which must not be done twice.
             progress.unstarted = false;
+        } else if ExitStatus::from(&outcome) == ExitStatus::Requeued {
+            // Other tasks may have failed only because this one was ending.
+            progress.failure = Some((rank, outcome));
         } else {
             progress.failure.get_or_insert((rank, outcome));
         }

@@ -143,7 +143,9 @@ impl Entry {
             true => ExitStatus::Lost,
             false => ExitStatus::from(outcome),
         };
-        let is_alike = |it: &&EarlierAttempt| it.outcome.is_fault_of_node() == is_fault_of_node;
+        let kind =
+            |it: &Outcome| (it.is_fault_of_node(), ExitStatus::from(it) == ExitStatus::Requeued);
+        let is_alike = |it: &&EarlierAttempt| kind(&it.outcome) == kind(outcome);
         let before = match &record.spec.batch {
             Some(batch) => batch.tries.after(status),
             None => record.earlier.iter().filter(is_alike).count(),

@@ -401,6 +401,7 @@ fn describe(status: ExitStatus) -> Outcome {
     match status {
         ExitStatus::Code(code) => Outcome::Exited { code },
         ExitStatus::Lost => Outcome::Lost { why: "its node did not tell how it ended".into() },
+        ExitStatus::Requeued => Outcome::requeued(),
         ExitStatus::Signal(signal) => Outcome::Signaled { signal },
         ExitStatus::TimeLimit => Outcome::failed("time limit reached".into()),
     }

@@ -278,7 +278,7 @@ impl Node {
         // What its command needs may be installed on another node than the first one.
         let installs = spec.task.as_ref().is_some_and(|task| task.needs_installation());
         // The tasks of a job over several nodes start again if one of them was refused too late.
-        let may_restart = spec.may_restart() || installs || spec.gang.is_some();
+        let may_restart = spec.detached || spec.may_restart() || installs || spec.gang.is_some();
         JobSnapshot {
             task: record.task(),
             earlier: record.earlier.clone(),
@@ -294,7 +294,10 @@ impl Node {
             priority: spec.priority,
             only_on: spec.need.node.map(|node| self.node_ref(node, now)),
             directory: directory(spec),
-            command_line: spec.command_line.as_deref().cloned(),
+            command_line: spec.command_line.as_deref().cloned().map(|mut line| {
+                line.details.held = record.held;
+                line
+            }),
             state: JobStatus::Waiting,
             reason: None,
             refusals: Vec::new(),

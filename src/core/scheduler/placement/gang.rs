@@ -4,8 +4,10 @@ use super::{Placed, could_fill, feasible, place};
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::Report;
 use crate::model::request::{Best, Need};
+use crate::model::text::name_order as order;
 
-/// Places a need on each of so many nodes. `None` if it does not fit on that many now.
+/// Places a need on each of so many nodes, in the order of their names: scripts for Slurm expect to
+/// run on the first one. `None` if it does not fit on that many now.
 pub fn place_on_each(
     need: &Need,
     nodes: usize,
@@ -14,12 +16,16 @@ pub fn place_on_each(
 ) -> Option<Vec<Placed>> {
     let mut places = Vec::new();
     let mut left: Vec<&Report>;
-    let mut fleet = fleet;
+    let (all, mut fleet) = (fleet, fleet);
     loop {
         let placed = place(need, fleet, &taken)?;
         let node = placed.0;
         places.push(placed);
         if places.len() >= nodes {
+            let name = |node| all.iter().find(|it| it.node == node).map(|it| order(&it.name));
+            if nodes > 1 {
+                places.sort_by_cached_key(|placed| name(placed.0));
+            }
             return Some(places);
         }
         left = fleet.iter().copied().filter(|report| report.node != node).collect();

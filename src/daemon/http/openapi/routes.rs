@@ -12,6 +12,7 @@ use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
 use crate::api::{
     Addresses, Changes, Drain, Explained, GpuView, JobView, NodeView, Revision, Status, Submit, Why,
 };
+use crate::model::change::JobChange;
 
 pub(super) fn all() -> impl Iterator<Item = Route> {
     [mesh(), jobs(), streams(), admins(), upgrades()].into_iter().flatten()
@@ -64,6 +65,8 @@ fn jobs() -> Vec<Route> {
         post("/v1/jobs/{job}/cancel", "Cancel a job").with::<bool>(&["now"]).gives::<JobView>(),
         post("/v1/jobs/{job}/hold", "Hold a waiting job").gives::<JobView>(),
         post("/v1/jobs/{job}/release", "Let a held job start").gives::<JobView>(),
+        post("/v1/jobs/{job}/requeue", "Start a running job again").gives::<JobView>(),
+        post("/v1/jobs/{job}/update", "Change a job").takes::<JobChange>().gives::<JobView>(),
         get("/v1/jobs/{job}/revision", "The git commit of a job, or null").gives_json(),
         Route::new(Put, "/v1/jobs/{job}/revision", "Keep a git commit with a job")
             .takes::<Revision>()

@@ -305,6 +305,7 @@ impl World {
                 max_secs: None,
                 array: None,
                 port: None,
+                team: Vec::new(),
                 machine: MachineNeed::default(),
                 share_bytes: None,
             };

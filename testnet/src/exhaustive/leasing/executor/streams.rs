@@ -113,6 +113,7 @@ impl Executor {
                 max_secs: None,
                 array: None,
                 port: None,
+                team: Vec::new(),
                 machine: MachineNeed::default(),
                 share_bytes: None,
             };

@@ -1,0 +1,190 @@
+//! `srun` for a job that has its nodes: the options of a step, and the steps that a job has.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use serde_bytes::ByteBuf;
+use tokio::time::timeout;
+
+use super::Options;
+use crate::api::client::Client;
+use crate::api::{JobStatus, JobView};
+use crate::client::in_place::is_sent;
+use crate::client::job::output::pattern;
+use crate::client::slurm::{count, hostlist, time_limit};
+use crate::model::command_line::StepView;
+use crate::model::time::Duration;
+use crate::steps::client::{Connection, Wishes, step_here};
+use crate::steps::link::Route;
+use crate::steps::messages::{Answer, Request, Shape, Step};
+
+/// Options that a step cannot follow, although they would change what it does.
+const REFUSED: [&str; 9] = [
+    "container",
+    "container-image",
+    "gid",
+    "gpus-per-socket",
+    "multi-prog",
+    "nodefile",
+    "test-only",
+    "tres-per-task",
+    "uid",
+];
+
+/// How long the keeper of a job may take to answer a question.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Variables that a step keeps with `--export=NONE`, by their beginning.
+const OF_JOB: [&str; 5] = ["CUDA_", "GPUVINE_", "SLURM", "TMPDIR", "PATH"];
+
+/// The step that these options of `srun` describe.
+pub(super) fn describe(
+    options: &Options,
+    command: &[OsString],
+    is_outside: bool,
+) -> Result<(Step, Wishes), String> {
+    if let Some(option) = options.0.iter().find(|it| REFUSED.contains(&it.name)) {
+        return Err(format!("{}: this option does not work here", option.typed));
+    }
+    if options.get("mpi").is_some_and(|kind| kind != "none") {
+        return Err("--mpi: use `mpirun` instead".into());
+    }
+    let program = command.first().ok_or("No command given to execute.")?;
+    let mut step = step_here()?;
+    export(&mut step.variables, &options.list(&["export"]), options.has("export"));
+    if is_outside {
+        step.variables.retain(|(name, _)| is_sent(std::ffi::OsStr::from_bytes(name)));
+        step.outputs = [None; 2];
+    }
+    if let Some(folder) = options.get("chdir") {
+        let folder =
+            std::fs::canonicalize(&folder).map_err(|error| format!("{folder}: {error}"))?;
+        step.folder = ByteBuf::from(folder.as_os_str().as_bytes());
+    }
+    match options.get("input").as_deref() {
+        None | Some("all") => {}
+        Some("none") => step.has_input = false,
+        Some(file) => {
+            let opened = std::fs::File::open(file).map_err(|error| format!("{file}: {error}"))?;
+            rustix::stdio::dup2_stdin(opened).map_err(|error| error.to_string())?;
+            step.has_input = true;
+        }
+    }
+    let file = |name| {
+        let named = options.get(name).map(|it| if it == "none" { "/dev/null".into() } else { it });
+        named.filter(|it| it != "all").map(|it| pattern(&it)).transpose()
+    };
+    let mode = options.get("open-mode").or_else(|| std::env::var("SLURM_OPEN_MODE").ok());
+    let name = Path::new(program).file_name().unwrap_or_default().to_string_lossy();
+    let step = Step {
+        name: options.get("job-name").unwrap_or_else(|| name.into()),
+        command: command.iter().map(|word| ByteBuf::from(word.as_bytes())).collect(),
+        shape: shape(options)?,
+        is_outside,
+        files: [file("output")?, file("error")?],
+        appends: mode.is_some_and(|mode| mode.starts_with('a')),
+        ..step
+    };
+    let secs = options.get("time").map(|it| time_limit(&it)).transpose()?.filter(|secs| *secs > 0);
+    let wishes = Wishes {
+        labels: options.has("label"),
+        is_unbuffered: options.has("unbuffered"),
+        is_quiet: options.has("quiet"),
+        is_immediate: options.has("immediate"),
+        ends_all: options.get("kill-on-bad-exit").map(|value| value != "0"),
+        time_limit: secs.map(|secs| Duration::from_secs(secs.next_multiple_of(60))),
+    };
+    // Labels are added on the way.
+    Ok((Step { outputs: if wishes.labels { [None; 2] } else { step.outputs }, ..step }, wishes))
+}
+
+/// Applies `--export`. As in Slurm, a variable that is sent anyway keeps its value.
+fn export(variables: &mut Vec<(ByteBuf, ByteBuf)>, words: &[String], is_given: bool) {
+    if is_given && !words.iter().any(|word| word == "ALL") {
+        let is_kept = |name: &[u8]| {
+            let is_of_job = OF_JOB.iter().any(|start| name.starts_with(start.as_bytes()));
+            is_of_job || words.iter().any(|word| word.as_bytes() == name)
+        };
+        variables.retain(|(name, _)| is_kept(name));
+    }
+    for (name, value) in words.iter().filter_map(|word| word.split_once('=')) {
+        if variables.iter().all(|it| it.0 != name.as_bytes()) {
+            variables.push((ByteBuf::from(name), ByteBuf::from(value)));
+        }
+    }
+}
+
+fn shape(options: &Options) -> Result<Shape, String> {
+    let wrong = |name: &str, value: &str, why: &str| format!("--{name} {value}: {why}");
+    let positive = |name: &str| {
+        // `2-4` nodes are at least 2.
+        let first = |it: &String| count(it.split('-').next().unwrap_or_default());
+        let value = options.get(name);
+        value.map(|it| first(&it).map(u32::from).map_err(|why| wrong(name, &it, &why))).transpose()
+    };
+    let gpus = |name: &str| {
+        let parse = |value: String| match value.rsplit(':').next().unwrap_or_default() {
+            _ if name == "gres"
+                && !["gpu", "none"].contains(&value.split(':').next().unwrap_or("")) =>
+            {
+                Err(wrong(name, &value, "a job gets GPUs and nothing else"))
+            }
+            "none" => Ok(0),
+            "gpu" => Ok(1),
+            last => last.parse().map_err(|_| wrong(name, &value, "it is not a number of GPUs")),
+        };
+        options.get(name).map(parse).transpose()
+    };
+    let nodes = |name| hostlist::expand(&options.list(&[name]).join(","));
+    let distribution =
+        options.get("distribution").or_else(|| std::env::var("SLURM_DISTRIBUTION").ok());
+    Ok(Shape {
+        nodes: positive("nodes")?,
+        named: nodes("nodelist")?,
+        excluded: nodes("exclude")?,
+        tasks: positive("ntasks")?,
+        tasks_per_node: positive("ntasks-per-node")?.or(positive("tasks-per-node")?),
+        gpus_in_all: gpus("gpus")?,
+        gpus_per_node: gpus("gpus-per-node")?.or(gpus("gres")?),
+        gpus_per_task: gpus("gpus-per-task")?,
+        cpus_per_task: positive("cpus-per-task")?,
+        overlaps: options.has("overlap"),
+        is_cyclic: match distribution.as_deref().and_then(|it| it.split([':', ',']).next()) {
+            None | Some("block" | "*") => false,
+            Some("cyclic") => true,
+            Some(other) => return Err(wrong("distribution", other, "use block or cyclic")),
+        },
+    })
+}
+
+/// Asks the keeper of a running job.
+pub(super) async fn ask(
+    client: &Client,
+    job: &JobView,
+    request: Request,
+) -> Result<Answer, String> {
+    let is_own = std::env::var("GPUVINE_JOB_ID").is_ok_and(|own| own == job.id);
+    let route = match is_own && client.is_of_task() {
+        true => Route::Socket(crate::inside::steps_folder()),
+        false => Route::Job(client.clone(), job.id.clone(), Duration::ZERO),
+    };
+    let mut keeper = Connection::open(route);
+    let answer = timeout(ANSWERS_WITHIN, keeper.ask(request)).await;
+    keeper.close().await;
+    answer.unwrap_or_else(|_| Err(format!("job {} does not answer", job.number)))
+}
+
+/// The steps of a job. With `asks`, also those of one that runs, as far as its keeper answers.
+pub(super) async fn list(client: &Client, job: &JobView, asks: bool) -> Vec<StepView> {
+    if job.state != JobStatus::Running {
+        return job.details.steps.clone();
+    }
+    match asks {
+        true => match ask(client, job, Request::List).await {
+            Ok(Answer::Steps(steps)) => steps,
+            _ => Vec::new(),
+        },
+        false => Vec::new(),
+    }
+}

@@ -1,0 +1,68 @@
+//! `gpuvine update` and `gpuvine requeue`
+
+use super::cancel::change;
+use super::exit::{Exit, Failure};
+use super::output::Printer;
+use crate::api::client::Client;
+use crate::client::job::PRIORITIES;
+use crate::client::job::time_limit::duration;
+use crate::model::change::JobChange;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Job ids, the first characters of job ids, job numbers or names
+    #[arg(required = true, value_name = "JOB")]
+    jobs: Vec<String>,
+    #[command(flatten)]
+    values: Values,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+struct Values {
+    /// The time limit, counted from the start of the job, e.g. 12h; 0 for none
+    #[arg(short, long, value_parser = duration, value_name = "TIME")]
+    time: Option<u64>,
+    /// Jobs with a higher priority come first; from -20 to 20
+    #[arg(long, allow_negative_numbers = true, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i8).range(PRIORITIES))]
+    priority: Option<i8>,
+    /// Name of the job
+    #[arg(short = 'J', long, value_name = "NAME")]
+    name: Option<String>,
+    /// How many elements of an array may run at the same time; 0 for any number
+    #[arg(long, value_name = "N")]
+    at_once: Option<u32>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RequeueArgs {
+    /// Running jobs, or elements of arrays such as 3f9k.7
+    #[arg(required = true, value_name = "JOB")]
+    jobs: Vec<String>,
+}
+
+pub(crate) async fn update(
+    args: Args,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
+    let Values { time, priority, name, at_once } = args.values;
+    let values =
+        JobChange { time_limit_secs: time, priority, name, at_once, ..JobChange::default() };
+    let update = async |home: &Client, job: &str| home.update(job, &values).await;
+    change(&args.jobs, printer, async |job| client.at_home(job, update).await).await
+}
+
+pub(crate) async fn requeue(
+    args: RequeueArgs,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
+    let requeue = async |home: &Client, job: &str| {
+        let job = home.requeue(job).await?;
+        printer.message(&format!("job {} ends, and then starts again", job.id));
+        Ok(job)
+    };
+    change(&args.jobs, printer, async |job| client.at_home(job, requeue).await).await
+}

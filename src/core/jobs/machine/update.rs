@@ -1,0 +1,86 @@
+//! Changes the time limit, the priority and the name of a job that has not ended.
+
+use super::{Effect, Jobs};
+use crate::core::jobs::{JobSpec, JobState};
+use crate::model::change::JobChange;
+use crate::model::control::Message;
+use crate::model::id::{JobId, NodeId};
+use crate::model::outbox::Outbox;
+use crate::model::request::WaitReason;
+use crate::model::task::{TaskSpec, TimeLimit};
+use crate::model::time::{Instant, WallTime};
+
+impl Jobs {
+    /// Whether a node has submitted a job, or has a task of it.
+    #[doc(hidden)]
+    pub fn is_involved(&self, job: JobId, node: NodeId) -> bool {
+        let Some(record) = self.find(job) else { return false };
+        let mut tasks = [record].into_iter().chain(self.other_tasks(job)).chain(self.batches(job));
+        record.spec.origin == Some(node)
+            || tasks.any(|task| match &task.state {
+                JobState::Starting { grant } => grant.node == node,
+                JobState::Running { place, .. } => place.node == node,
+                _ => false,
+            })
+    }
+
+    /// The home of a job that was submitted here, if that is another node.
+    #[doc(hidden)]
+    pub fn other_home(&self, job: JobId) -> Option<NodeId> {
+        Some(self.find(job)?.copy_of?.node)
+    }
+
+    /// Changes a job. One that waits keeps its place in the queue. Tasks that run are not told.
+    pub(super) fn on_update(
+        &mut self,
+        job: JobId,
+        change: JobChange,
+        now: Instant,
+        at: WallTime,
+        out: &mut Outbox<Effect>,
+    ) {
+        let Some(entry) = self.jobs.get_mut(&job).filter(|it| !it.unconfirmed) else { return };
+        if entry.record.state.is_ended() || entry.record.spec.is_part() {
+            return;
+        }
+        let asks_again = matches!(entry.record.state, JobState::Waiting { .. })
+            && (change.time_limit_secs.is_some()
+                || change.priority.is_some()
+                || change.at_once.is_some());
+        apply(change, &mut entry.record.spec);
+        if asks_again {
+            entry.record.state = JobState::Waiting { reason: WaitReason::NoController };
+            entry.tries = 0;
+            out.push(Effect::Control(Message::Withdraw { attempt: entry.record.attempt }));
+        }
+        out.push(Effect::Store(Box::new(entry.record.clone())));
+        out.push(Effect::Changed(job));
+        if asks_again {
+            self.withdraw_batches(job, out);
+            self.start(job, now, at, out);
+        }
+    }
+}
+
+fn apply(change: JobChange, spec: &mut JobSpec) {
+    let JobChange { time_limit_secs, priority, nice, name, at_once, steps } = change;
+    spec.priority = priority.unwrap_or(spec.priority);
+    if let Some(name) = name {
+        spec.name = name;
+    }
+    if let (Some(array), Some(at_once)) = (&mut spec.array, at_once) {
+        array.at_once = Some(at_once).filter(|at_once| *at_once > 0);
+    }
+    let limit = time_limit_secs.map(|secs| Some(secs).filter(|secs| *secs > 0));
+    if let (Some(task), Some(limit)) = (&mut spec.task, limit) {
+        let warning = task.time_limit.and_then(|before| before.warning);
+        let time_limit = limit.map(|secs| TimeLimit { secs, warning });
+        *task = TaskSpec { time_limit, ..TaskSpec::clone(task) }.into();
+    }
+    let details = &mut spec.command_line.get_or_insert_default().details;
+    details.time_limit_secs = limit.unwrap_or(details.time_limit_secs);
+    details.nice = nice.unwrap_or(details.nice);
+    if let Some(steps) = steps {
+        details.steps = steps;
+    }
+}

@@ -1,0 +1,41 @@
+//! Changes the time limit of a running task, or ends it so that its job starts again.
+
+use super::{Caller, Executor};
+use crate::core::executor::ledger::Input;
+use crate::model::access::NoAccess;
+use crate::model::change::TaskChange;
+use crate::model::stream::ToHome;
+use crate::model::task::TaskId;
+
+/// The longest time limit that a supervisor gets, about a century. Its clock could overflow.
+const SECS_MAX: u64 = u32::MAX as u64;
+
+impl Executor {
+    /// `whose` is the task and the secret that the home knows.
+    pub(super) async fn change(
+        &self,
+        caller: &Caller,
+        (task, secret): (TaskId, u64),
+        change: TaskChange,
+    ) -> ToHome {
+        let found = self.launcher.table.wait(task).await;
+        let found = found.filter(|found| {
+            found.is_open_to(caller.node, secret) && found.progress.borrow().ended.is_none()
+        });
+        let Some(control) = found.as_ref().and_then(|found| found.control.as_ref()) else {
+            return ToHome::NoAccess(NoAccess::NotRunning);
+        };
+        let change = match change {
+            TaskChange::TimeLimit(secs) => TaskChange::TimeLimit(secs.map(|it| it.min(SECS_MAX))),
+            TaskChange::Requeue(_) => change,
+        };
+        if let Err(error) = control.change(change).await {
+            return ToHome::NoAccess(NoAccess::Other(error.to_string()));
+        }
+        if let TaskChange::TimeLimit(secs) = change {
+            let max_secs = secs.map(|secs| secs + self.launcher.grace.as_secs());
+            self.launcher.inbox.ledger(Input::MaxSecs(task, max_secs)).await;
+        }
+        ToHome::Changed
+    }
+}

@@ -1,0 +1,148 @@
+//! Requests that change a job's time limit, priority or name, or start it again.
+
+use axum::Json;
+use axum::body::{Body, Bytes};
+use axum::extract::{ConnectInfo, Path, Request, State};
+use axum::response::{IntoResponse, Response};
+use futures::future::try_join_all;
+use tokio::time::timeout;
+
+use super::draft::{check_name, check_priority};
+use super::jobs::{change_job, find, find_whole};
+use super::{Api, Peer, of_job};
+use crate::api::{ApiError, ENDED, JobView, NO_ANSWER, NOT_RUNNING, NOT_STORED, messages};
+use crate::core::jobs::Input;
+use crate::core::node::snapshot::{JobSnapshot, JobStatus};
+use crate::daemon::inbox::{self, Found};
+use crate::daemon::views;
+use crate::model::access::NoAccess;
+use crate::model::change::{JobChange, REQUEUES_MAX, TaskChange};
+use crate::model::command_line::STEPS_MAX;
+use crate::model::gang::NODES_MAX;
+use crate::model::stream::{ToExecutor, ToHome};
+use crate::model::time::Duration;
+
+/// How long a job may take to start, and its node to answer.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(4);
+
+pub(super) async fn update(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Path(job): Path<String>,
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let change: JobChange = serde_json::from_slice(&body)
+        .map_err(|error| ApiError::new("bad_request", format!("invalid change: {error}")))?;
+    let job = find_whole(&api, &peer, job).await?.job;
+    check(&change, &job)?;
+    let id = job.task.job;
+    if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(id, reply)).await? {
+        let request = Request::post(format!("/v1/jobs/{id}/update")).header("host", "gpuvine");
+        let request = request.body(Body::from(body)).map_err(|_| super::no_such_path())?;
+        return of_job::forward(&api, &peer, (home, id), request).await;
+    }
+    let job = change_job(&api, &peer, &job, Input::Update(id, Box::new(change.clone()))).await?;
+    if !is_changed(&job, &change) {
+        let message = format!("job {id} is not changed: it is moving to another home");
+        return Err(ApiError::new(NOT_STORED, message).hint("try again"));
+    }
+    if let Some(secs) = change.time_limit_secs.filter(|_| job.array.is_none()) {
+        let job = started(&api, &peer, id.to_string()).await?;
+        if matches!(job.state, JobStatus::Starting | JobStatus::Running) {
+            let limit = TaskChange::TimeLimit(Some(secs).filter(|secs| *secs > 0));
+            let told = tell(&api, &peer, &job, limit).await;
+            told.map_err(|error| error.hint("it keeps its old time limit there: try again"))?;
+        }
+    }
+    Ok(Json(views::job(&job)).into_response())
+}
+
+fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
+    if job.state.is_ended() {
+        let state = messages::job_state(&views::job(job));
+        return Err(ApiError::new(ENDED, format!("{state}: it cannot be changed")));
+    }
+    change.priority.map_or(Ok(()), check_priority)?;
+    let steps = change.steps.as_deref().unwrap_or_default();
+    let mut names = change.name.iter().chain(steps.iter().map(|step| &step.name));
+    names.try_for_each(|name| check_name(name))?;
+    let has_too_many = steps.iter().any(|step| step.ranks.len() > NODES_MAX as usize);
+    let wrong = if change.at_once.is_some() && job.array.is_none() {
+        format!("job {} is not an array, so it has no limit on its elements", job.task.job)
+    } else if change.time_limit_secs > Some(u32::MAX.into()) {
+        "a time limit must be shorter than a century: use 0 for none".to_owned()
+    } else if steps.len() > STEPS_MAX || has_too_many || !steps.is_empty() && job.array.is_some() {
+        format!("a job keeps at most {STEPS_MAX} steps, and an array none")
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new("bad_request", wrong))
+}
+
+/// A node that is not sure to be the home ignores a change.
+fn is_changed(job: &JobSnapshot, change: &JobChange) -> bool {
+    let limit = job.command_line.as_ref().and_then(|it| it.details.time_limit_secs);
+    let at_once = job.array.as_ref().and_then(|array| array.spec.at_once);
+    change.time_limit_secs.is_none_or(|secs| secs == limit.unwrap_or(0))
+        && change.at_once.is_none_or(|it| it == at_once.unwrap_or(0))
+        && change.priority.is_none_or(|priority| priority == job.priority)
+        && change.name.as_ref().is_none_or(|name| *name == job.name)
+}
+
+pub(super) async fn requeue(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Path(job): Path<String>,
+) -> Result<Json<JobView>, ApiError> {
+    let job = started(&api, &peer, job).await?;
+    let view = views::job(&job);
+    let id = &view.id;
+    let refusal = if job.array.is_some() || job.gang.is_some() && job.element.is_some() {
+        format!("{id} cannot be requeued: name a whole job, or one element of an array")
+    } else if job.command_line.as_ref().is_some_and(|it| it.details.forbids_requeue) {
+        format!("job {id} has --no-requeue")
+    } else if !job.detached {
+        format!("job {id} is not detached, so its input cannot be sent again")
+    } else if job.element.map_or(job.earlier.len() as u64, |it| it.attempt) >= REQUEUES_MAX as u64 {
+        format!("job {id} has run {REQUEUES_MAX} times: submit it again")
+    } else if job.state == JobStatus::Running {
+        let element = job.element.map(|element| element.index);
+        tell(&api, &peer, &job, TaskChange::Requeue(element)).await?;
+        return Ok(Json(view));
+    } else {
+        let message = format!("{}: only running jobs can be requeued", messages::job_state(&view));
+        return Err(ApiError::new(if job.state.is_ended() { ENDED } else { NOT_RUNNING }, message));
+    };
+    Err(ApiError::new(crate::api::NO_REQUEUE, refusal))
+}
+
+/// Finds a job, and waits for a moment if it is starting.
+async fn started(api: &Api, peer: &Peer, job: String) -> Result<JobSnapshot, ApiError> {
+    let Found { mut changes, .. } = find(api, peer, job).await?;
+    let _ = timeout(ANSWERS_WITHIN, changes.wait_for(|it| it.state != JobStatus::Starting)).await;
+    Ok(changes.borrow().clone())
+}
+
+/// Tells all nodes that run a job.
+async fn tell(
+    api: &Api,
+    peer: &Peer,
+    job: &JobSnapshot,
+    change: TaskChange,
+) -> Result<(), ApiError> {
+    let mut tasks = vec![job.clone()];
+    for rank in 1..job.gang.as_ref().map_or(1, |gang| gang.nodes) {
+        tasks.push(find(api, peer, format!("{}.{rank}", job.task.job)).await?.job);
+    }
+    let tell_one = async |task: &JobSnapshot| {
+        let node = task.started_on().ok_or_else(|| ApiError::new(NOT_RUNNING, "it is starting"))?;
+        let request = ToExecutor::Change { task: task.task, change, secret: task.secret };
+        let why = match timeout(ANSWERS_WITHIN, api.streams.ask_node(node.id, &request)).await {
+            Ok(Ok(ToHome::Changed | ToHome::NoAccess(NoAccess::NotRunning))) => return Ok(()),
+            Ok(Ok(ToHome::NoAccess(NoAccess::Other(why)))) => why,
+            _ => "it does not answer, or has an earlier version of gpuvine".to_owned(),
+        };
+        Err(ApiError::new(NO_ANSWER, format!("cannot change the job on {}: {why}", node.name)))
+    };
+    try_join_all(tasks.iter().map(tell_one)).await.map(drop)
+}

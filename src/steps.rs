@@ -1,0 +1,92 @@
+//! Steps: the processes that `srun` and `mpirun` start on the nodes of a job.
+//!
+//! The command of each task of such a job is a keeper. That of the first node runs the job's script,
+//! decides which nodes and GPUs each step gets, and tells the other keepers what to start. `srun` is
+//! its client, from inside the job or from a machine of the job's user.
+//!
+//! ```text
+//! srun ---- socket ----> first keeper ---- its daemon, the mesh, their daemon ----> other keepers
+//!                          | processes                                                | processes
+//! ```
+//!
+//! Between machines, everything travels on the access streams of the mesh. A [`link`] resumes
+//! where it was when such a stream breaks, so steps outlive restarts of the daemons.
+
+pub(crate) mod client;
+mod keeper;
+mod layout;
+pub(crate) mod link;
+pub(crate) mod messages;
+mod part;
+mod place;
+mod router;
+mod variables;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use serde_bytes::ByteBuf;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::task::LocalSet;
+
+use self::client::{Connection, Wishes};
+use self::link::Route;
+use self::messages::{Shape, Step};
+pub(crate) use self::place::{host_of, task_client};
+use crate::inside::steps_folder;
+
+/// Runs the keeper of a task. The arguments are its [`Setup`](crate::client::job::steps::Setup) as
+/// JSON, and the command of the job.
+pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
+    run(keeper::run(arguments))
+}
+
+/// Runs a line for a shell on a node of this job, as `ssh` would for `mpirun`.
+pub(crate) fn remote_main(arguments: &[OsString]) -> ExitCode {
+    run(async {
+        let words: Vec<_> = arguments.iter().map(|word| word.to_string_lossy()).collect();
+        let (node, line) = words.split_first().ok_or("a node is missing")?;
+        // Open MPI writes the line for the shell of the user. Its daemon must not leave the job.
+        let is_csh = std::env::var("SHELL").is_ok_and(|shell| shell.ends_with("csh"));
+        let line = line.join(" ").replace(" --daemonize", "");
+        let command = [if is_csh { "csh" } else { "sh" }, "-c", &line].map(ByteBuf::from).into();
+        let shape = Shape { named: vec![node.to_string()], overlaps: true, ..Shape::default() };
+        let step =
+            Step { command, shape, is_plain: true, has_input: false, ..client::step_here()? };
+        let mut keeper = Connection::open(Route::Socket(steps_folder()));
+        match keeper.run(step, Wishes::default()).await? {
+            127 => Err(format!("{node} needs the same version of MPI as the first node")),
+            code => Ok(code),
+        }
+    })
+}
+
+/// Runs something that starts local tasks, as links do.
+pub(crate) async fn locally<T>(work: impl Future<Output = T>) -> T {
+    LocalSet::new().run_until(work).await
+}
+
+/// A channel between the tasks of one process. A full one would block signals behind output.
+#[expect(clippy::disallowed_methods, reason = "the output and the input of steps have windows")]
+fn queue<T>() -> (UnboundedSender<T>, UnboundedReceiver<T>) {
+    tokio::sync::mpsc::unbounded_channel()
+}
+
+fn run(work: impl Future<Output = Result<u8, String>>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let ended = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
+        let ended = runtime.block_on(locally(work));
+        runtime.shutdown_background();
+        ended
+    });
+    ExitCode::from(ended.unwrap_or_else(|why| {
+        tell(&format!("gpuvine: {why}"));
+        1
+    }))
+}
+
+/// Prints a line on standard error, in one write.
+pub(crate) fn tell(line: &str) {
+    let line = crate::model::text::printable(line) + "\n";
+    let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
+}

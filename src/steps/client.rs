@@ -1,0 +1,317 @@
+//! The client of a keeper: runs one step, with its input, its output and its signals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+
+use futures::stream::{StreamExt as _, select_all, unfold};
+use rustix::fs::Mode;
+use rustix::process::{Signal, umask};
+use serde_bytes::ByteBuf;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::link::{self, Link, Route};
+use super::messages::{Answer, Order, Report, Request, Started, Step};
+use super::place::identity;
+use super::{part, tell};
+use crate::model::exit_status::ExitStatus;
+use crate::model::stream::Output;
+use crate::model::time::Duration;
+
+/// The signals that are passed on to the processes.
+const PASSED_ON: [Signal; 6] =
+    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+
+/// Most bytes of a line that wait for its end.
+const LINE_MAX: usize = 64 * 1024;
+
+/// The options of a step that only its client needs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wishes {
+    /// Whether each line begins with the number of its process.
+    pub(crate) labels: bool,
+    pub(crate) is_unbuffered: bool,
+    pub(crate) is_quiet: bool,
+    /// Whether it fails if it would have to wait.
+    pub(crate) is_immediate: bool,
+    /// Whether the first process that fails ends the others. Slurm's default is no, gpuvine's yes.
+    pub(crate) ends_all: Option<bool>,
+    pub(crate) time_limit: Option<Duration>,
+}
+
+/// A step with the variables, the directory and the outputs of this process.
+pub(crate) fn step_here() -> Result<Step, String> {
+    let bytes = |text: std::ffi::OsString| ByteBuf::from(text.into_vec());
+    let folder =
+        std::env::current_dir().map_err(|error| format!("no current directory: {error}"))?;
+    let mask = umask(Mode::empty());
+    umask(mask);
+    let null = File::open("/dev/null").ok().and_then(identity);
+    Ok(Step {
+        variables: std::env::vars_os().map(|(name, value)| (bytes(name), bytes(value))).collect(),
+        folder: bytes(folder.into()),
+        umask: u32::from(mask.bits() as u16),
+        has_input: identity(io::stdin()).is_some_and(|input| Some(input) != null),
+        outputs: [identity(io::stdout()), identity(io::stderr())],
+        ..Step::default()
+    })
+}
+
+/// A link to a keeper.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    link: Link<Request>,
+    answers: UnboundedReceiver<Result<Answer, String>>,
+}
+
+impl Connection {
+    pub(crate) fn open(route: Route) -> Self {
+        let (send, answers) = super::queue();
+        Self { link: link::connect(route, move |answer| drop(send.send(answer))), answers }
+    }
+
+    pub(crate) fn send(&self, request: Request) {
+        // The next answer says why the link has ended.
+        let _ = self.link.sender.send(request);
+    }
+
+    /// The next answer. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<Answer, String> {
+        match self.answers.recv().await.unwrap_or_else(|| Err("it has ended".into())) {
+            Ok(Answer::Refused(why)) => Err(why),
+            Ok(answer) => Ok(answer),
+            Err(why) => Err(format!("cannot reach the job: {why}")),
+        }
+    }
+
+    pub(crate) async fn ask(&mut self, request: Request) -> Result<Answer, String> {
+        self.send(request);
+        self.next().await
+    }
+
+    /// Waits until the keeper has got everything, but not for long.
+    pub(crate) async fn close(self) {
+        drop(self.link.sender);
+        let _ = timeout(Duration::from_secs(5), self.link.task).await;
+    }
+
+    /// Runs a step to its end. Returns its exit code.
+    pub(crate) async fn run(&mut self, step: Step, wishes: Wishes) -> Result<u8, String> {
+        let (has_input, appends, is_plain) = (step.has_input, step.appends, step.is_plain);
+        let folder = std::path::PathBuf::from(std::ffi::OsString::from_vec(step.folder.to_vec()));
+        let mut signals = signals().map_err(|error| error.to_string())?;
+        self.send(Request::Run(Box::new(step)));
+        let started = loop {
+            tokio::select! {
+                answer = self.next() => match answer? {
+                    Answer::Started(started) => break started,
+                    _ if wishes.is_immediate => return Err("other steps have the job's GPUs".into()),
+                    _ if wishes.is_quiet => {}
+                    _ => tell("srun: waits for other steps of the job, which use its GPUs"),
+                },
+                Some(signal) = signals.next() => if ![Signal::USR1, Signal::USR2].contains(&signal) {
+                    return Ok(128 + signal.as_raw() as u8);
+                },
+            }
+        };
+        // Signals must arrive also while nobody reads the output.
+        let (sender, limit) = (self.link.sender.downgrade(), wishes.time_limit);
+        let order = move |order| drop(sender.upgrade().map(|it| it.send(Request::Order(order))));
+        let stop = order.clone();
+        spawn_local(signals.for_each(move |it| {
+            order(Order::Signal(it.as_raw()));
+            std::future::ready(())
+        }));
+        if let Some(limit) = limit {
+            spawn_local(async move {
+                sleep(limit).await;
+                tell("srun: error: the step has reached its time limit");
+                stop(Order::Stop(kill_wait()));
+            });
+        }
+        let printer = Printer::new(&started, &folder, appends, &wishes)?;
+        let follower =
+            Follower { ends_all: wishes.ends_all.unwrap_or(!started.is_slurm), is_plain, started };
+        follower.follow(self, printer, has_input).await
+    }
+}
+
+fn signals() -> io::Result<impl futures::Stream<Item = Signal> + Unpin> {
+    let one = |which: Signal| {
+        let next = move |mut it: tokio::signal::unix::Signal| async move {
+            it.recv().await.map(|()| (which, it))
+        };
+        Ok(unfold(signal(SignalKind::from_raw(which.as_raw()))?, next).boxed_local())
+    };
+    Ok(select_all(PASSED_ON.into_iter().map(one).collect::<io::Result<Vec<_>>>()?))
+}
+
+/// Seconds between SIGTERM and SIGKILL.
+fn kill_wait() -> u64 {
+    std::env::var("SRUN_KILL_WAIT").ok().and_then(|secs| secs.parse().ok()).unwrap_or(30)
+}
+
+/// Follows a step that has started.
+struct Follower {
+    started: Started,
+    ends_all: bool,
+    is_plain: bool,
+}
+
+impl Follower {
+    async fn follow(
+        self,
+        keeper: &mut Connection,
+        mut printer: Printer,
+        mut has_input: bool,
+    ) -> Result<u8, String> {
+        let mut left: BTreeMap<u32, usize> =
+            (0..).zip(self.started.nodes.iter().map(|it| it.0)).collect();
+        // The nodes that have not taken the last piece of input.
+        let mut behind = BTreeSet::new();
+        let stdin = io::stdin().as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
+        let mut stdin = tokio::fs::File::from_std(stdin.into());
+        let mut buffer = vec![0; 32 * 1024];
+        let mut code = 0;
+        while !left.is_empty() {
+            let answer = tokio::select! {
+                answer = keeper.next() => answer?,
+                read = stdin.read(&mut buffer), if has_input && behind.is_empty() => {
+                    let len = read.unwrap_or(0);
+                    has_input = len > 0;
+                    behind = left.values().copied().collect();
+                    let piece = has_input.then(|| Order::Input(ByteBuf::from(&buffer[..len])));
+                    keeper.send(Request::Order(piece.unwrap_or(Order::InputEnd)));
+                    continue;
+                }
+            };
+            match answer {
+                Answer::Report(_, rank, Report::Output(task, output, bytes)) => {
+                    printer.print(task, output, &bytes).await?;
+                    keeper.send(Request::Order(Order::Taken(rank, bytes.len() as u32)));
+                }
+                Answer::Report(_, rank, Report::InputTaken) => _ = behind.remove(&rank),
+                Answer::Report(_, _, Report::Exited(task, status)) => {
+                    printer.finish(task).await?;
+                    left.remove(&task);
+                    behind.retain(|rank| left.values().any(|it| it == rank));
+                    code = self.on_exit(task, status, code, keeper);
+                }
+                _ => {}
+            }
+        }
+        Ok(u8::try_from(code).unwrap_or(1))
+    }
+
+    /// Returns the exit code of the step so far: for Slurm the highest, otherwise the first.
+    fn on_exit(&self, task: u32, status: ExitStatus, code: i32, keeper: &Connection) -> i32 {
+        if status == ExitStatus::SUCCESS {
+            return code;
+        }
+        if self.ends_all && code == 0 {
+            keeper.send(Request::Order(Order::Stop(kill_wait())));
+        }
+        if !self.started.is_slurm || self.is_plain {
+            return if code == 0 { status.exit_code() } else { code };
+        }
+        let how = match status {
+            ExitStatus::Signal(2) => "Interrupt".into(),
+            ExitStatus::Signal(6) => "Aborted".into(),
+            ExitStatus::Signal(9) => "Killed".into(),
+            ExitStatus::Signal(11) => "Segmentation fault".into(),
+            ExitStatus::Signal(15) => "Terminated".into(),
+            ExitStatus::Signal(other) => format!("Killed by signal {other}"),
+            other => format!("Exited with exit code {}", other.exit_code()),
+        };
+        let node = self.started.nodes.get(task as usize).map_or("", |it| &it.1);
+        tell(&format!("srun: error: {node}: task {task}: {how}"));
+        code.max(status.exit_code())
+    }
+}
+
+/// Writes the output of all processes, so that their lines do not mix.
+struct Printer {
+    files: [tokio::fs::File; 2],
+    /// The number of digits in a label, if lines get one.
+    label: Option<usize>,
+    waits_for_lines: bool,
+    /// The beginning of the line that each output of each process is writing.
+    begun: BTreeMap<(u32, usize), Vec<u8>>,
+}
+
+impl Printer {
+    fn new(
+        started: &Started,
+        folder: &Path,
+        appends: bool,
+        wishes: &Wishes,
+    ) -> Result<Self, String> {
+        let open = |at: usize| {
+            let file = match &started.files[at] {
+                Some(name) => part::open(&folder.join(name), appends),
+                None if at == 0 => io::stdout().as_fd().try_clone_to_owned().map(File::from),
+                None => io::stderr().as_fd().try_clone_to_owned().map(File::from),
+            };
+            let name = started.files[at].as_deref().unwrap_or("the output");
+            file.map(tokio::fs::File::from_std)
+                .map_err(|error| format!("cannot write {name}: {error}"))
+        };
+        let count = started.nodes.len();
+        Ok(Self {
+            files: [open(0)?, open(1)?],
+            label: wishes.labels.then(|| count.saturating_sub(1).to_string().len()),
+            waits_for_lines: wishes.labels || count > 1 && !wishes.is_unbuffered,
+            begun: BTreeMap::new(),
+        })
+    }
+
+    async fn print(&mut self, task: u32, output: Output, bytes: &[u8]) -> Result<(), String> {
+        let (at, has_label) = (output as usize, self.label.is_some());
+        let begun = self.begun.entry((task, at)).or_default();
+        begun.extend_from_slice(bytes);
+        // A progress bar never ends its line.
+        let is_end = |byte: &u8| *byte == b'\n' || *byte == b'\r' && !has_label;
+        let whole = match self.waits_for_lines && begun.len() <= LINE_MAX {
+            true => begun.iter().rposition(is_end).map_or(0, |last| last + 1),
+            false => begun.len(),
+        };
+        let lines: Vec<u8> = begun.drain(..whole).collect();
+        self.write(task, at, lines).await
+    }
+
+    /// Writes what a process has left without the end of its line.
+    async fn finish(&mut self, task: u32) -> Result<(), String> {
+        for at in [0, 1] {
+            let rest = self.begun.remove(&(task, at)).unwrap_or_default();
+            self.write(task, at, rest).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, task: u32, at: usize, mut lines: Vec<u8>) -> Result<(), String> {
+        if let Some(width) = self.label {
+            let label = format!("{task:width$}: ");
+            let labelled = |line: &[u8]| {
+                [label.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat()
+            };
+            lines = lines.split_inclusive(|byte| *byte == b'\n').flat_map(labelled).collect();
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let file = &mut self.files[at];
+        let written = async { file.write_all(&lines).await.and(file.flush().await) }.await;
+        if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
+            // As for any program: `srun ... | head`
+            let _ = signal_hook::low_level::emulate_default_handler(Signal::PIPE.as_raw());
+        }
+        written.map_err(|error| format!("cannot write the output: {error}"))
+    }
+}

@@ -1,0 +1,180 @@
+//! What `srun` and the keepers say to each other. Their versions may differ: a job outlives
+//! updates, so new fields need a default.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::client::job::steps::Receivers;
+use crate::model::command_line::StepView;
+use crate::model::exit_status::ExitStatus;
+use crate::model::stream::Output;
+
+/// To a keeper.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// [`Answer::Node`] answers.
+    Describe,
+    /// The job has no script, and ends when this client is gone.
+    Hold,
+    /// [`Answer::Steps`] answers.
+    List,
+    /// For the step of this client.
+    Order(Order),
+    /// From the first keeper, for the processes that the step with this key has on this node.
+    Part(u64, Order),
+    /// Ends a task that has no script, with this exit code.
+    Release(u8),
+    /// Starts a step when its GPUs are free. A client has one.
+    Run(Box<Step>),
+    /// [`Answer::Done`] answers.
+    Signal(Receivers, i32),
+}
+
+/// For the processes of a step.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Order {
+    /// Nobody reads their output any more.
+    Discard,
+    /// [`Report::InputTaken`] answers. No more may be sent before.
+    Input(ByteBuf),
+    InputEnd,
+    Signal(i32),
+    Start(Box<Part>),
+    /// SIGTERM, and SIGKILL after so many seconds.
+    Stop(u64),
+    /// So many bytes of output from the node with this rank were written.
+    Taken(usize, u32),
+}
+
+/// From a keeper.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    Done,
+    Node(NodeFacts),
+    Refused(String),
+    /// About the step with this key, from the node with this rank.
+    Report(u64, usize, Report),
+    Started(Started),
+    /// The steps that run, and the last ones that have ended.
+    Steps(Vec<StepView>),
+    /// Other steps have the GPUs.
+    Waits,
+}
+
+/// From the processes of a step on one node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Report {
+    /// The process with this number has ended, after all of its output.
+    Exited(u32, ExitStatus),
+    InputTaken,
+    Output(u32, Output, ByteBuf),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeFacts {
+    /// The entries of `CUDA_VISIBLE_DEVICES`.
+    pub(crate) gpus: Vec<String>,
+    /// The variables that describe the job.
+    pub(crate) variables: Vec<(String, String)>,
+}
+
+/// What `srun` asks for.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Step {
+    pub(crate) name: String,
+    pub(crate) command: Vec<ByteBuf>,
+    pub(crate) shape: Shape,
+    pub(crate) variables: Vec<(ByteBuf, ByteBuf)>,
+    pub(crate) folder: ByteBuf,
+    pub(crate) umask: u32,
+    /// Whether `srun` is not a process of the job.
+    pub(crate) is_outside: bool,
+    /// Whether it gets neither a number nor the variables of a step.
+    pub(crate) is_plain: bool,
+    pub(crate) has_input: bool,
+    /// The device and the inode of each output of `srun`. If that is the output of the task, the
+    /// processes write to that of their own task.
+    pub(crate) outputs: [Option<(u64, u64)>; 2],
+    /// The values of `--output` and `--error`.
+    pub(crate) files: [Option<String>; 2],
+    pub(crate) appends: bool,
+}
+
+/// The options of a step that choose its nodes, processes and GPUs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Shape {
+    pub(crate) nodes: Option<u32>,
+    /// Names or addresses.
+    pub(crate) named: Vec<String>,
+    pub(crate) excluded: Vec<String>,
+    pub(crate) tasks: Option<u32>,
+    pub(crate) tasks_per_node: Option<u32>,
+    pub(crate) gpus_in_all: Option<u32>,
+    pub(crate) gpus_per_node: Option<u32>,
+    pub(crate) gpus_per_task: Option<u32>,
+    pub(crate) cpus_per_task: Option<u32>,
+    /// Whether it shares GPUs with other steps.
+    pub(crate) overlaps: bool,
+    /// Whether the nodes take turns in getting processes.
+    pub(crate) is_cyclic: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Started {
+    /// For each process, the rank and the name of its node.
+    pub(crate) nodes: Vec<(usize, String)>,
+    /// Files that all processes share, which `srun` writes.
+    pub(crate) files: [Option<String>; 2],
+    /// Whether the job came through one of Slurm's commands.
+    pub(crate) is_slurm: bool,
+}
+
+/// The processes of a step on one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Part {
+    pub(crate) command: Vec<ByteBuf>,
+    /// How their variables differ from those of the keeper.
+    pub(crate) changes: Vec<(ByteBuf, Change)>,
+    pub(crate) folder: Folder,
+    pub(crate) umask: u32,
+    pub(crate) has_input: bool,
+    /// For each output, whether it is that of the keeper.
+    pub(crate) inherits: [bool; 2],
+    pub(crate) appends: bool,
+    pub(crate) processes: Vec<Process>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Process {
+    /// Its number in the step.
+    pub(crate) task: u32,
+    pub(crate) variables: Vec<(String, String)>,
+    /// The files for its outputs.
+    pub(crate) files: [Option<String>; 2],
+}
+
+/// A change of a variable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Change {
+    /// This comes before and after the node's own value, as in `PATH=new:$PATH`.
+    Around(ByteBuf, ByteBuf),
+    Set(ByteBuf),
+    Unset,
+}
+
+/// A working directory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum Folder {
+    /// A path below a folder that each node has at its own place: the project, or the private one.
+    Below(usize, ByteBuf),
+    /// That in which the task has started.
+    #[default]
+    First,
+    Path(ByteBuf),
+}

@@ -1,0 +1,244 @@
+//! Runs the processes that a step has on this node.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::rc::Rc;
+
+use futures::future::join_all;
+use rustix::fs::Mode;
+use rustix::process::{Pid, Signal, kill_process_group, umask};
+use serde_bytes::ByteBuf;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+use super::messages::{Order, Part, Process, Report};
+use super::place::Place;
+use crate::model::exit_status::ExitStatus;
+use crate::model::stream::Output;
+use crate::model::time::Duration;
+use crate::runtime::not_started;
+
+/// Bytes of output that may be on their way to `srun`. Processes go on while a daemon restarts,
+/// until they have written so much.
+const WINDOW: usize = 4 * 1024 * 1024;
+
+/// Most bytes in one message.
+const PIECE: usize = 32 * 1024;
+
+/// After a process has ended, others may still hold its outputs open. What it has written itself
+/// arrives within this time.
+const REST_WITHIN: Duration = Duration::from_millis(100);
+
+/// The processes of a step on this node.
+pub(super) struct Running {
+    report: Box<dyn Fn(Report)>,
+    /// The process groups of those that have not ended.
+    groups: RefCell<BTreeMap<u32, Pid>>,
+    unreported: Cell<usize>,
+    window: Semaphore,
+    /// Pieces of input, and `None` for its end.
+    input: UnboundedSender<Option<ByteBuf>>,
+}
+
+impl Running {
+    /// Starts the processes. Each is reported as exited in the end, also if it cannot start.
+    pub(super) fn start(part: &Part, place: &Place, report: impl Fn(Report) + 'static) -> Rc<Self> {
+        let (input, pieces) = super::queue();
+        let running = Rc::new(Self {
+            report: Box::new(report),
+            groups: RefCell::default(),
+            unreported: Cell::new(part.processes.len()),
+            window: Semaphore::new(WINDOW),
+            input,
+        });
+        let (mut inputs, mut emptied) = (Vec::new(), BTreeSet::new());
+        let before = umask(Mode::from_raw_mode((part.umask & 0o777) as _));
+        for process in &part.processes {
+            match spawn(part, process, place, &mut emptied) {
+                Ok(mut child) => {
+                    let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+                    running.groups.borrow_mut().extend(group.map(|it| (process.task, it)));
+                    inputs.extend(child.stdin.take());
+                    spawn_local(Rc::clone(&running).follow(process.task, child));
+                }
+                Err((why, code)) => {
+                    let line = format!("{}: {why}\n", place.text("GPUVINE_NODE"));
+                    (running.report)(Report::Output(
+                        process.task,
+                        Output::Stderr,
+                        ByteBuf::from(line),
+                    ));
+                    (running.report)(Report::Exited(process.task, ExitStatus::Code(code)));
+                }
+            }
+        }
+        umask(before);
+        spawn_local(feed(Rc::downgrade(&running), inputs, pieces));
+        running
+    }
+
+    /// Counts the report of an exit. Returns whether it was the last one.
+    pub(super) fn count_exit(&self) -> bool {
+        self.unreported.set(self.unreported.get().saturating_sub(1));
+        self.unreported.get() == 0
+    }
+
+    pub(super) fn order(self: &Rc<Self>, order: Order) {
+        match order {
+            Order::Discard => self.window.close(),
+            Order::Input(bytes) => drop(self.input.send(Some(bytes))),
+            Order::InputEnd => drop(self.input.send(None)),
+            Order::Signal(number) => {
+                Signal::from_named_raw(number).into_iter().for_each(|it| self.signal(it));
+            }
+            Order::Start(_) => {}
+            Order::Stop(secs) => {
+                self.signal(Signal::TERM);
+                let running = Rc::downgrade(self);
+                spawn_local(async move {
+                    sleep(Duration::from_secs(secs)).await;
+                    running.upgrade().into_iter().for_each(|it| it.signal(Signal::KILL));
+                });
+            }
+            Order::Taken(_, bytes) => self.window.add_permits((bytes as usize).min(PIECE)),
+        }
+    }
+
+    fn signal(&self, signal: Signal) {
+        for group in self.groups.borrow().values() {
+            // Fails if the process is just ending.
+            let _ = kill_process_group(*group, signal);
+        }
+    }
+
+    async fn follow(self: Rc<Self>, task: u32, mut child: Child) {
+        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+        let (end, ended) = watch::channel(false);
+        let wait = async {
+            let status = child.wait().await;
+            end.send_replace(true);
+            status.map_or(ExitStatus::Lost, status_of)
+        };
+        let (status, (), ()) = tokio::join!(
+            wait,
+            self.copy(task, Output::Stdout, stdout, ended.clone()),
+            self.copy(task, Output::Stderr, stderr, ended),
+        );
+        self.groups.borrow_mut().remove(&task);
+        (self.report)(Report::Exited(task, status));
+    }
+
+    async fn copy(
+        &self,
+        task: u32,
+        output: Output,
+        pipe: Option<impl AsyncRead + Unpin>,
+        mut ended: watch::Receiver<bool>,
+    ) {
+        let Some(mut pipe) = pipe else { return };
+        let mut buffer = vec![0; PIECE];
+        loop {
+            let is_silent = async {
+                let _ = ended.wait_for(|ended| *ended).await;
+                sleep(REST_WITHIN).await;
+            };
+            let len = tokio::select! {
+                biased;
+                len = pipe.read(&mut buffer) => len.unwrap_or(0),
+                () = is_silent => 0,
+            };
+            if len == 0 {
+                return;
+            }
+            // Without a reader, it is dropped: the process may be saving its work.
+            if let Ok(room) = self.window.acquire_many(len as u32).await {
+                room.forget();
+                (self.report)(Report::Output(task, output, ByteBuf::from(&buffer[..len])));
+            }
+        }
+    }
+}
+
+/// Gives each process a copy of the input. One that has closed its input gets no more.
+async fn feed(
+    running: std::rc::Weak<Running>,
+    mut inputs: Vec<ChildStdin>,
+    mut pieces: UnboundedReceiver<Option<ByteBuf>>,
+) {
+    while let Some(Some(bytes)) = pieces.recv().await {
+        let written = join_all(inputs.iter_mut().map(|input| input.write_all(&bytes))).await;
+        let mut written = written.into_iter();
+        inputs.retain(|_| written.next().is_some_and(|it| it.is_ok()));
+        running.upgrade().into_iter().for_each(|it| (it.report)(Report::InputTaken));
+    }
+}
+
+pub(super) fn status_of(status: std::process::ExitStatus) -> ExitStatus {
+    status.code().map_or_else(|| ExitStatus::Signal(status.signal().unwrap_or(0)), ExitStatus::Code)
+}
+
+/// Starts one process in a group of its own. `emptied` has the files that earlier ones have opened.
+/// The error has the exit code for it.
+fn spawn(
+    part: &Part,
+    process: &Process,
+    place: &Place,
+    emptied: &mut BTreeSet<PathBuf>,
+) -> Result<Child, (String, i32)> {
+    let os = OsStr::from_bytes;
+    let (program, args) =
+        part.command.split_first().ok_or_else(|| ("a command is missing".into(), 1))?;
+    let folder = place.find(&part.folder);
+    let folder = folder.map_err(|error| (format!("cannot enter the directory: {error}"), 1))?;
+    let mut variables = place.variables.clone();
+    for (name, change) in &part.changes {
+        match change.apply(variables.get(os(name))) {
+            Some(value) => variables.insert(os(name).into(), value),
+            None => variables.remove(os(name)),
+        };
+    }
+    let pwd = variables.get(OsStr::new("PWD")).and_then(|it| Path::new(it).canonicalize().ok());
+    if pwd != folder.canonicalize().ok() {
+        variables.insert("PWD".into(), folder.clone().into());
+    }
+    let mut output = |at: usize| match &process.files[at] {
+        Some(name) => {
+            let path = folder.join(name);
+            let appends = part.appends || !emptied.insert(path.clone());
+            let file = open(&path, appends);
+            file.map(Stdio::from).map_err(|error| (format!("cannot write {name}: {error}"), 1))
+        }
+        None if part.inherits[at] => Ok(Stdio::inherit()),
+        None => Ok(Stdio::piped()),
+    };
+    let mut command = Command::new(os(program));
+    command.args(args.iter().map(|arg| os(arg))).current_dir(&folder).process_group(0);
+    command.env_clear().envs(variables).envs(process.variables.iter().cloned());
+    command.stdin(if part.has_input { Stdio::piped() } else { Stdio::null() });
+    command.stdout(output(0)?).stderr(output(1)?).spawn().map_err(|error| {
+        let (code, why) = not_started(&error)
+            .map_or_else(|| (1, error.to_string()), |it| (it.0.into(), it.1.into()));
+        // Slurm reports the number of the error, and a shell 126 or 127.
+        let code = error.raw_os_error().filter(|_| place.setup.is_slurm).unwrap_or(code);
+        (format!("{}: {why}", String::from_utf8_lossy(program)), code)
+    })
+}
+
+/// Opens a file for output. It is always written at its end, because others may share it.
+pub(super) fn open(path: &Path, appends: bool) -> io::Result<File> {
+    if !appends {
+        File::create(path)?;
+    }
+    File::options().create(true).append(true).open(path)
+}

@@ -1,0 +1,327 @@
+//! Turns a step that was placed into the processes of each node, with their variables and files.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+
+use serde_bytes::ByteBuf;
+
+use super::layout::Share;
+use super::messages::{Change, Folder, NodeFacts, Part, Process, Shape, Started, Step};
+use super::place::Place;
+use crate::client::job::output::{NO_INDEX, Piece, pieces};
+use crate::client::job::processes::TASKS;
+use crate::client::slurm::hostlist;
+
+/// The ports from which a step takes one. The system gives none of them to outgoing connections.
+const PORTS: std::ops::Range<u16> = 20_000..32_000;
+
+/// `2(x3),1` for these numbers.
+pub(super) fn counts(numbers: &[u32]) -> String {
+    let run = |run: &[u32]| match run.len() {
+        1 => run[0].to_string(),
+        len => format!("{}(x{len})", run[0]),
+    };
+    numbers.chunk_by(|one, other| one == other).map(run).collect::<Vec<_>>().join(",")
+}
+
+impl Change {
+    /// The value of a variable that has this one on a node.
+    pub(super) fn apply(&self, own: Option<&OsString>) -> Option<OsString> {
+        let own = own.map_or(&[][..], |own| own.as_bytes());
+        match self {
+            Self::Around(before, after) => {
+                Some(OsString::from_vec([&before[..], own, after].concat()))
+            }
+            Self::Set(value) => Some(OsStr::from_bytes(value).into()),
+            Self::Unset => None,
+        }
+    }
+
+    fn between(own: Option<&OsString>, value: &[u8]) -> Option<Self> {
+        let own = own.map(|own| own.as_bytes());
+        let path = own.filter(|own| own.contains(&b'/'));
+        let at = path.and_then(|own| value.windows(own.len()).position(|part| part == own));
+        match at.zip(path) {
+            _ if own == Some(value) => None,
+            Some((at, own)) => Some(Self::Around(
+                value[..at].to_vec().into(),
+                value[at + own.len()..].to_vec().into(),
+            )),
+            None => Some(Self::Set(value.to_vec().into())),
+        }
+    }
+}
+
+/// A step with the job that it is in.
+pub(super) struct Context<'a> {
+    pub(super) place: &'a Place,
+    pub(super) step: &'a Step,
+}
+
+impl Context<'_> {
+    /// The value of a variable for `srun`.
+    fn text(&self, name: &str) -> String {
+        if self.step.is_outside {
+            return self.place.text(name);
+        }
+        let found = self.step.variables.iter().find(|it| it.0 == name.as_bytes());
+        found.map(|it| String::from_utf8_lossy(&it.1).into_owned()).unwrap_or_default()
+    }
+
+    fn number(&self, name: &str) -> Option<u32> {
+        self.text(name).parse().ok()
+    }
+
+    /// The options of the step, with those of the job as defaults.
+    pub(super) fn shape(&self) -> Shape {
+        let mut shape = self.step.shape.clone();
+        let positive = |name| self.number(name).filter(|count| *count > 0);
+        if self.step.is_plain {
+            return shape;
+        }
+        if shape.tasks.or(shape.tasks_per_node).is_none() {
+            let has_all_nodes = shape.nodes.is_none() && shape.named.is_empty();
+            shape.tasks = positive(TASKS).filter(|_| has_all_nodes);
+            shape.tasks_per_node =
+                positive("SLURM_NTASKS_PER_NODE").filter(|_| shape.tasks.is_none());
+        }
+        if shape.gpus_in_all.or(shape.gpus_per_node).is_none() {
+            shape.gpus_per_task =
+                shape.gpus_per_task.or_else(|| self.number("SLURM_GPUS_PER_TASK"));
+        }
+        // A step inside of another one would wait for that.
+        shape.overlaps |= self.number("SLURM_STEP_ID").is_some();
+        shape
+    }
+
+    /// Only a job in place has the environment and the folders of its user's machine.
+    fn changes(&self) -> Vec<(ByteBuf, Change)> {
+        let Self { place, step } = self;
+        if step.is_outside {
+            let sent = step.variables.iter().filter(|_| place.setup.is_in_place);
+            return sent.map(|(name, value)| (name.clone(), Change::Set(value.clone()))).collect();
+        }
+        let sent: BTreeMap<&[u8], &[u8]> =
+            step.variables.iter().map(|it| (&it.0[..], &it.1[..])).collect();
+        let changed = sent.iter().filter_map(|(name, value)| {
+            Some((*name, Change::between(place.variables.get(OsStr::from_bytes(name)), value)?))
+        });
+        let names = place.variables.keys().map(|name| name.as_bytes());
+        let unset = names.filter(|name| !sent.contains_key(name)).map(|name| (name, Change::Unset));
+        changed.chain(unset).map(|(name, change)| (ByteBuf::from(name), change)).collect()
+    }
+
+    /// What each node has to start for the step with this number, and what `srun` is told.
+    pub(super) fn parts(
+        &self,
+        id: u32,
+        shares: &[Share],
+        facts: impl Fn(usize) -> NodeFacts,
+    ) -> (Vec<Part>, Started) {
+        let Self { place, step } = self;
+        let (mut changes, common) = (self.changes(), self.of_step(id, shares));
+        changes.push((ByteBuf::from(TASKS), Change::Unset));
+        let folder = match step.is_outside && !place.setup.is_in_place {
+            true => Folder::First,
+            false => place.describe(&step.folder),
+        };
+        let (output, error) = (step.files[0].as_ref(), step.files[1].as_ref());
+        let patterns = [output, error.or(output)];
+        let is_shared = |pattern: &&String| {
+            let is_own = |it: &Piece| matches!(it, Piece::Value { letter: 'N' | 'n' | 't', .. });
+            !pieces(pattern).is_ok_and(|pieces| pieces.iter().any(is_own))
+        };
+        let mut started = Started { is_slurm: place.setup.is_slurm, ..Started::default() };
+        started.files =
+            patterns.map(|it| it.filter(is_shared).map(|it| self.file(it, id, (0, ""), 0)));
+        let mut nodes = BTreeMap::new();
+        let part = |(index, share): (usize, &Share)| {
+            let (name, facts) = (&place.hosts[share.rank].name, facts(share.rank));
+            nodes.extend(share.tasks.iter().map(|task| (*task, (share.rank, name.clone()))));
+            let process = |(local, task): (usize, &u32)| {
+                let own = self.of_process(shares, index, local, &facts);
+                let file = |pattern: &String| self.file(pattern, id, (index, name), *task);
+                Process {
+                    task: *task,
+                    variables: if step.is_plain {
+                        Vec::new()
+                    } else {
+                        [common.clone(), own].concat()
+                    },
+                    files: patterns.map(|it| it.filter(|it| !is_shared(it)).map(file)),
+                }
+            };
+            let is_gathered = place.setup.is_in_place && share.rank != place.rank;
+            let inherits = [0, 1].map(|at| {
+                let is_of_task =
+                    step.outputs[at].is_some() && step.outputs[at] == place.outputs[at];
+                is_of_task && !is_gathered && patterns[at].is_none()
+            });
+            Part {
+                command: step.command.clone(),
+                changes: changes.clone(),
+                folder: folder.clone(),
+                umask: step.umask,
+                has_input: step.has_input,
+                inherits,
+                appends: step.appends,
+                processes: share.tasks.iter().enumerate().map(process).collect(),
+            }
+        };
+        let parts = shares.iter().enumerate().map(part).collect();
+        started.nodes = nodes.into_values().collect();
+        (parts, started)
+    }
+
+    /// The variables that all processes of the step have.
+    fn of_step(&self, id: u32, shares: &[Share]) -> Vec<(String, String)> {
+        let hosts = &self.place.hosts;
+        let each: Vec<u32> = shares.iter().map(|share| share.tasks.len() as u32).collect();
+        let (tasks, nodes) = (each.iter().sum::<u32>().to_string(), shares.len().to_string());
+        let names: Vec<&str> = shares.iter().map(|it| hosts[it.rank].name.as_str()).collect();
+        let is_slurm = self.place.setup.is_slurm;
+        let mut all = Variables::default();
+        all.set(&["SLURM_STEP_ID", "SLURM_STEPID"], id);
+        all.set(&["SLURM_NNODES", "SLURM_STEP_NUM_NODES"], &nodes);
+        all.set(&["SLURM_STEP_NUM_TASKS"], &tasks);
+        all.set(&["SLURM_TASKS_PER_NODE", "SLURM_STEP_TASKS_PER_NODE"], counts(&each));
+        // JAX and Lightning look for the first node in these.
+        let listed = if is_slurm { hostlist::compress(&names) } else { names.join(",") };
+        all.set(&["SLURM_STEP_NODELIST"], listed);
+        all.set(&["SLURM_NODELIST"], self.text("SLURM_JOB_NODELIST"));
+        let is_alone = tasks == "1";
+        // Without them, Lightning starts its processes itself.
+        if is_slurm || !is_alone || hosts.len() > 1 {
+            all.set(&["SLURM_NTASKS", "SLURM_NPROCS"], &tasks);
+        }
+        // A process that is alone may belong to others that the script starts.
+        if !is_alone {
+            let first = shares.first().map(|it| hosts[it.rank].address.clone()).unwrap_or_default();
+            let address = [first, self.text("MASTER_ADDR"), Ipv4Addr::LOCALHOST.to_string()];
+            let address = address.into_iter().find(|it| !it.is_empty()).unwrap_or_default();
+            let port = self.number("MASTER_PORT").unwrap_or_else(|| free_port().into());
+            all.set(&["MASTER_ADDR"], &address);
+            all.set(&["MASTER_PORT"], port);
+            if shares.len() > 1 {
+                // For `torchrun`.
+                all.set(&["NNODES", "PET_NNODES"], nodes);
+                all.set(&["PET_MASTER_ADDR"], address);
+                all.set(&["PET_MASTER_PORT"], port);
+            }
+        }
+        all.0
+    }
+
+    /// Those of the process with this number among those on the step's node with this index.
+    fn of_process(
+        &self,
+        shares: &[Share],
+        index: usize,
+        local: usize,
+        facts: &NodeFacts,
+    ) -> Vec<(String, String)> {
+        let Share { tasks, gpus, .. } = &shares[index];
+        let count: usize = shares.iter().map(|share| share.tasks.len()).sum();
+        let numbers: Vec<String> = tasks.iter().map(u32::to_string).collect();
+        let mut own = Variables::default();
+        own.set(&["SLURM_PROCID"], tasks[local]);
+        own.set(&["SLURM_LOCALID"], local);
+        own.set(&["SLURM_NODEID"], index);
+        own.set(&["SLURM_GTIDS"], numbers.join(","));
+        if count > 1 || self.place.hosts.len() > 1 {
+            own.set(&["RANK"], tasks[local]);
+            own.set(&["LOCAL_RANK"], local);
+            own.set(&["WORLD_SIZE"], count);
+            own.set(&["LOCAL_WORLD_SIZE", "SLURM_NTASKS_PER_NODE"], tasks.len());
+        }
+        if shares.len() > 1 {
+            own.set(&["NODE_RANK", "PET_NODE_RANK"], index);
+            if !gpus.is_empty() {
+                own.set(&["PET_NPROC_PER_NODE"], gpus.len());
+            }
+        }
+        let of_job = self.number("SLURM_CPUS_PER_TASK");
+        // The CPUs of a job that names no processes are for all of them.
+        let divided = of_job.filter(|cpus| Some(*cpus) == self.number("SLURM_CPUS_ON_NODE"));
+        let divided = divided.map(|cpus| (cpus / tasks.len() as u32).max(1));
+        if let Some(cpus) = self.step.shape.cpus_per_task.or(divided) {
+            own.set(&["SLURM_CPUS_PER_TASK"], cpus);
+            if of_job.is_some() && of_job == self.number("OMP_NUM_THREADS") {
+                own.set(&["OMP_NUM_THREADS"], cpus);
+            }
+        }
+        let each = self.shape().gpus_per_task.map(|each| each as usize);
+        let seen = gpus.iter().skip(each.unwrap_or(0) * local).take(each.unwrap_or(usize::MAX));
+        let seen: Vec<&str> = seen.map(|gpu| facts.gpus[*gpu].as_str()).collect();
+        // With all GPUs, it keeps a choice that the script has made.
+        if seen.len() < facts.gpus.len() {
+            own.set(
+                &["CUDA_VISIBLE_DEVICES"],
+                if seen.is_empty() { "-1".into() } else { seen.join(",") },
+            );
+            own.set(&["SLURM_GPUS_ON_NODE"], gpus.len());
+        }
+        own.0
+    }
+
+    /// Replaces the patterns in the name of a file, for a process on the node with this index and
+    /// name.
+    fn file(&self, pattern: &str, id: u32, (index, node): (usize, &str), task: u32) -> String {
+        let or = |name: &str, other: String| {
+            Some(self.text(name)).filter(|it| !it.is_empty()).unwrap_or(other)
+        };
+        let job = || self.text("SLURM_JOB_ID");
+        let expand = |piece| match piece {
+            Piece::Text(text) => String::from(text),
+            Piece::Value { letter, width } => match letter {
+                'A' => format!("{:0>width$}", or("SLURM_ARRAY_JOB_ID", job())),
+                'a' => format!("{:0>width$}", or("SLURM_ARRAY_TASK_ID", NO_INDEX.into())),
+                'J' => format!("{:0>width$}.{id}", job()),
+                'j' => format!("{:0>width$}", job()),
+                'N' => node.into(),
+                'n' => format!("{index:0width$}"),
+                's' => format!("{id:0width$}"),
+                't' => format!("{task:0width$}"),
+                'u' => self.text("SLURM_JOB_USER"),
+                _ => or("SLURM_JOB_NAME", self.text("GPUVINE_JOB_NAME")),
+            },
+        };
+        pieces(pattern).map_or_else(|_| pattern.into(), |all| all.into_iter().map(expand).collect())
+    }
+}
+
+#[derive(Default)]
+struct Variables(Vec<(String, String)>);
+
+impl Variables {
+    fn set(&mut self, names: &[&str], value: impl std::fmt::Display) {
+        self.0.extend(names.iter().map(|name| ((*name).to_owned(), value.to_string())));
+    }
+}
+
+/// Steps at the same time need different ports, and nobody keeps one free.
+fn free_port() -> u16 {
+    let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_ok();
+    let mut ports = std::iter::repeat_with(|| rand::random_range(PORTS)).take(100);
+    ports.find(is_free).unwrap_or(PORTS.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_script_adds_to_a_path_is_added_to_that_of_each_node() {
+        let (first, other) = (OsString::from("/a/bin:/bin"), OsString::from("/b/bin:/bin"));
+        let on_other = |value: &str| {
+            Change::between(Some(&first), value.as_bytes())
+                .map(|it| it.apply(Some(&other)).unwrap())
+        };
+        assert_eq!(on_other("/x:/a/bin:/bin:/y").unwrap(), "/x:/b/bin:/bin:/y");
+        assert_eq!(on_other("/x").unwrap(), "/x");
+        assert_eq!(on_other("/a/bin:/bin"), None);
+        assert_eq!(counts(&[2, 2, 2, 1]), "2(x3),1");
+    }
+}

@@ -1,0 +1,105 @@
+//! Steps over the streams of the mesh, what a task may ask its daemon, and changes of jobs.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
+use gpuvine::api::JobStatus;
+use testnet::live::mesh::{Mesh, Node};
+
+use crate::support::{Fifo, code, gpuvine, mesh, mesh_of_users, text};
+
+const TWO: [(&str, &str); 2] = [("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")];
+
+fn fifo(mesh: &Mesh, name: &str) -> Fifo {
+    std::fs::set_permissions(mesh.root(), Permissions::from_mode(0o755)).unwrap();
+    let fifo = Fifo::new(mesh.root().join(name));
+    std::fs::set_permissions(&fifo.path, Permissions::from_mode(0o666)).unwrap();
+    fifo
+}
+
+async fn submit(node: &Node, options: &[&str], script: &str) {
+    let line = [&["submit", "--no-upload", "--name", "it"], options, &["--", "sh", "-c", script]];
+    node.output(&line.concat()).await.unwrap();
+}
+
+/// The numbers go to the process on beta and back, half of them while both daemons are down.
+#[tokio::test]
+async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
+    let mut mesh = mesh(&TWO).await;
+    let [begun, sent] = ["begun", "sent"].map(|name| fifo(&mesh, name));
+    let goes_on = mesh.root().join("go");
+    let [a, b, c] = [&begun.path, &goes_on, &sent.path].map(|it| it.display());
+    let script = format!(
+        "{{ seq 50000; until [ -e {b} ]; do sleep 0.05; done; echo >{c}; seq 50001 100000; }} |
+         srun -N1 -w beta sh -c 'echo >{a}; exec cat' | grep . | cksum; seq 100000 | cksum"
+    );
+    submit(&mesh.nodes[0], &["-N2"], &script).await;
+    begun.written().await;
+    for node in &mut mesh.nodes {
+        node.kill().await.unwrap();
+    }
+    std::fs::write(&goes_on, "").unwrap();
+    sent.written().await;
+    for node in &mut mesh.nodes {
+        node.start(None).await.unwrap();
+    }
+    let alpha = &mesh.nodes[0];
+    assert_eq!(code(&gpuvine(alpha, &["wait", "it"], b"").await), 0);
+    let printed = alpha.output(&["logs", "it"]).await.unwrap();
+    let sums: Vec<&str> = printed.lines().collect();
+    assert!(sums.len() == 2 && sums[0] == sums[1], "{printed}");
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_task_can_use_its_own_job_and_no_other() {
+    let mesh = mesh(&TWO).await;
+    let alpha = &mesh.nodes[0];
+    let held = alpha.output(&["--json", "submit", "--no-upload", "--hold", "true"]).await.unwrap();
+    let held: serde_json::Value = serde_json::from_str(&held).unwrap();
+    // The home is alpha, so beta has to pass its requests on.
+    let script = format!(
+        "srun -N1 -w beta scontrol update JobId=$SLURM_JOB_ID JobName=renamed
+         squeue -h -j $SLURM_JOB_ID -o %j
+         for refused in 'scancel {other}' 'scontrol release {other}' squeue 'sbatch --wrap true' \
+             \"env GPUVINE_TASK_KEY=$(printf %064d 0) scancel $SLURM_JOB_ID\"; do
+             $refused 2>/dev/null && echo \"$refused works\"
+         done; true",
+        other = held["number"]
+    );
+    let line = ["run", "-q", "--no-upload", "-N2", "--", "sh", "-c", &script];
+    let output = gpuvine(alpha, &line, b"").await;
+    assert_eq!((code(&output), text(&output.stdout).as_str()), (0, "renamed\n"), "{output:?}");
+    let other = alpha.client().job(held["id"].as_str().unwrap()).await.unwrap();
+    assert_eq!(other.state, JobStatus::Waiting);
+    mesh.stop().await.unwrap();
+}
+
+/// The laptop has handed the job over, so its home is another node.
+#[tokio::test]
+async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again() {
+    let nodes = [("server", "sim:1xA100-80G", "bob"), ("laptop", "none", "ada")];
+    let mesh = mesh_of_users(&nodes).await;
+    let (server, laptop, begun) = (&mesh.nodes[0], &mesh.nodes[1], fifo(&mesh, "begun"));
+    let script =
+        format!("echo run $SLURM_RESTART_COUNT; echo >{}; sleep 1000", begun.path.display());
+    submit(laptop, &["--time", "1h"], &script).await;
+    begun.taken().await;
+    laptop.output(&["update", "it", "--time", "2h", "--priority", "-3"]).await.unwrap();
+    laptop.output(&["requeue", "it"]).await.unwrap();
+    begun.written().await;
+    let job = laptop.until("it runs again", |view| {
+        view.jobs.iter().find(|it| it.state == JobStatus::Running && it.earlier.len() == 1).cloned()
+    });
+    let job = job.await.unwrap();
+    assert_eq!((job.priority, job.details.time_limit_secs), (-3, Some(7200)));
+    laptop.output(&["update", "it", "--time", "1s"]).await.unwrap();
+    assert_eq!(code(&gpuvine(laptop, &["wait", "it"], b"").await), 124);
+    assert_eq!(laptop.output(&["logs", "it"]).await.unwrap().trim(), "run 1");
+    for line in [&["update", &job.id, "--time", "1h"][..], &["requeue", &job.id]] {
+        let refused = gpuvine(laptop, line, b"").await;
+        assert!(code(&refused) == 1 && text(&refused.stderr).contains("time limit"), "{refused:?}");
+    }
+    server.until("the GPU is free", crate::support::all_free).await.unwrap();
+    mesh.stop().await.unwrap();
+}
