@@ -8,9 +8,6 @@
 
 mod peers;
 
-use self::Action::{AccessJob, AccessTask, Administer, Drain, EndTasks, FetchFiles, HoldJobs};
-use self::Action::{Leave, LimitUsers, RunTasks, SeeJobs, Submit, Upgrade, UseApi};
-use self::Principal::{Job, Peer, Remote, User};
 pub use self::peers::PeerRights;
 use crate::model::id::{JobId, NodeId};
 use crate::model::replica::TaskHome;
@@ -265,6 +262,9 @@ impl Principal<'_> {
     /// # Errors
     /// If not: the reason.
     pub fn check<'a>(self, action: Action<'a>) -> Result<(), Denied<'a>> {
+        use Action::{AccessJob, AccessTask, Administer, Drain, EndTasks, FetchFiles, HoldJobs};
+        use Action::{Leave, LimitUsers, RunTasks, SeeJobs, Submit, Upgrade, UseApi};
+        use Principal::{Job, Peer, Remote, User};
         let (is_allowed, denied) = match (action, self) {
             (_, Job(own)) => (action.is_for(own), Denied::Contained),
             (AccessJob { job, owner, realm }, User { user, home_user, .. }) => {
@@ -288,8 +288,7 @@ impl Principal<'_> {
                 }
             }
             (AccessTask { home, secret }, Peer(node, _)) => {
-                let asks = TaskHome { node, epoch: 0, secret };
-                (home.has_successor(&asks), Denied::NotHome)
+                (home.has_successor(&TaskHome { node, epoch: 0, secret }), Denied::NotHome)
             }
             (FetchFiles { needed_by }, Peer(node, _)) => {
                 (needed_by.contains(&node), Denied::NotNeeded)
@@ -482,8 +481,10 @@ mod tests {
         assert!(!may("ada", Realm::OtherMachine, Some("ada"), true));
         assert!(!may("bob", Realm::Mesh, None, false));
         let [own, other] = [7, 8].map(JobId::from_bits);
-        let access = |job| AccessJob { job, owner: "ada", realm: Realm::Mesh };
-        assert!(Job(own).may(access(own)));
-        assert!(![access(other), Submit, SeeJobs, Drain].into_iter().any(|it| Job(own).may(it)));
+        let access = |job| Action::AccessJob { job, owner: "ada", realm: Realm::Mesh };
+        let (task, others) =
+            (Principal::Job(own), [Action::Submit, Action::SeeJobs, Action::Drain]);
+        assert!(task.may(access(own)));
+        assert!(!task.may(access(other)) && !others.into_iter().any(|it| task.may(it)));
     }
 }

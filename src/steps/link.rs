@@ -291,7 +291,8 @@ mod tests {
         let end = || {
             let got = Rc::new(RefCell::new(Vec::new()));
             let kept = Rc::clone(&got);
-            let (sender, state) = State::new(Box::new(move |it| kept.borrow_mut().extend(it)));
+            let (sender, state) =
+                State::new(Box::new(move |it: Result<u32, _>| kept.borrow_mut().extend(it)));
             (0..200_u32).for_each(|number| sender.send(number).unwrap());
             (sender, state, got)
         };

@@ -116,7 +116,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("socket");
         let paths = crate::config::Paths { dir: folder.path().into(), socket: path.clone() };
-        let mut clients = LocalClients::new(ApiSocket::bind(paths).unwrap());
+        let mut clients = LocalClients::new(ApiSocket::bind(paths).unwrap(), None);
         clients.most = 2;
         let connect = || UnixStream::connect(&path);
         let _users = [connect().await.unwrap(), connect().await.unwrap()];
