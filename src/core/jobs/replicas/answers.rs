@@ -157,12 +157,12 @@ impl Replicas {
                 || latest.origin == me
                 || self.gone.contains_key(&latest.home)
                 || entry.relieves == Some(latest.home)
-                    && (!latest.ended || self.held.has_url(me, job))
+                    && (!latest.ended || self.held.has_url(job))
                 // Another home has sent the rest, and this node has missed its last write.
                 || entry.relieves.is_some()
                     && latest.ended
                     && !latest.owes_notification
-                    && self.held.has_url(me, job);
+                    && self.held.has_url(job);
             let Some(mut record) = record(&latest).filter(|it| may_be_home && it.spec.id == job)
             else {
                 self.held.learn(me, job, latest);

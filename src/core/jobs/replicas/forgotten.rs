@@ -4,7 +4,7 @@
 //! If it does not, the first of them becomes the home. Jobs that have ended stay with their home:
 //! it gets their records again, the latest first, until it knows one.
 //!
-//! A holder also replaces a home that does nothing more for an ended job, if its own record still
+//! A node also replaces a home that does nothing more for an ended job, if its own record still
 //! has the URL for notifications. It sends what is left, and its write removes the URL.
 
 use super::held::is_small;
@@ -26,8 +26,7 @@ impl Replicas {
     pub(super) fn doubt(&mut self, home: NodeId, now: Instant) {
         let me = self.first.node;
         let at = |(job, replica)| (job, now + REPLACE_AFTER * (turn(me, replica) - 1));
-        let with_url = self.ended_of(home).filter(|(job, _)| self.held.has_url(me, *job));
-        let ended = self.ended_of(home).take(1).chain(with_url);
+        let ended = self.ended_of(home).take(1).chain(self.held.with_url(home));
         let doubted: Vec<_> = self.jobs_of(home).chain(ended).map(at).collect();
         self.doubted.extend(doubted);
     }
@@ -89,7 +88,7 @@ impl Replicas {
         self.doubted.remove(&job);
         let Message::Promise { ballot, accepted } = message else { return };
         let is_forgotten = accepted.is_none() && !replica.ended;
-        let relieves = is_forgotten || self.held.has_url(self.first.node, job);
+        let relieves = is_forgotten || self.held.has_url(job);
         let record = relieves.then(|| record(replica)).flatten();
         match accepted {
             None if replica.ended => {

@@ -114,12 +114,18 @@ impl Held {
         replicas.filter(|(_, replica)| !replica.ended || replica.owes_notification)
     }
 
-    /// Whether this node is a holder of a job, and has the URL for its notifications on disk.
-    pub(super) fn has_url(&self, me: NodeId, job: JobId) -> bool {
+    /// Whether this node has the URL for the notifications of a job on disk. That record may not
+    /// name it as a holder: with an old disk, a node does not know that it has become one again.
+    pub(super) fn has_url(&self, job: JobId) -> bool {
         let stored = self.get(job).and_then(Register::replica);
         let stored = stored.filter(|it| !it.ended || it.owes_notification);
-        self.latest(job).is_some_and(|it| it.holders.nodes.contains(&me))
-            && stored.and_then(record).is_some_and(|it| it.spec.notify.is_some())
+        stored.and_then(record).is_some_and(|it| it.spec.notify.is_some())
+    }
+
+    /// Those jobs of a home.
+    pub(super) fn with_url(&self, home: NodeId) -> impl Iterator<Item = (JobId, &Replica)> {
+        let replicas = self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)));
+        replicas.filter(move |(job, replica)| replica.home == home && self.has_url(*job))
     }
 
     /// The jobs that have ended, the latest first.
