@@ -110,12 +110,19 @@ impl Jobs {
 }
 
 impl Entry {
-    /// Whether a task of this cancelled job may still be running on a node: see
-    /// [`Entry::outcome_without_node`].
+    /// Whether a task that had to end may still be running on a node: see
+    /// [`Entry::outcome_without_node`]. A job over several nodes has the outcome of any of its
+    /// tasks, so that of the first one is kept apart.
     pub(super) fn was_ended_without(&self, node: NodeId) -> bool {
-        let JobState::Ended { outcome, place, .. } = &self.record.state else { return false };
-        self.record.cancelled
-            && outcome.is_lost()
-            && place.as_ref().is_some_and(|place| place.node == node)
+        let gang = self.record.gang.as_deref();
+        let first = gang.and_then(|gang| gang.first_end.as_ref()).map(|(outcome, _)| outcome);
+        let (outcome, place) = match &self.record.state {
+            JobState::Ended { outcome, place, .. } => (first.or(Some(outcome)), place.as_ref()),
+            JobState::Running { place, .. } => (first, Some(place)),
+            _ => return false,
+        };
+        (self.record.cancelled || gang.is_some_and(|gang| gang.first_cancelled))
+            && outcome.is_some_and(Outcome::is_lost)
+            && place.is_some_and(|place| place.node == node)
     }
 }

@@ -187,6 +187,28 @@ fn a_failed_job_does_not_wait_for_a_node_that_is_down() {
     }
 }
 
+/// It would keep its GPUs, although the job has ended.
+#[test]
+fn the_task_on_a_node_that_was_down_is_stopped_when_that_is_back() {
+    for case in 0..8 {
+        let (dead, is_cancelled, is_back_first) = (case & 1, case & 2 > 0, case & 4 > 0);
+        let mut home = waiting(false);
+        let tasks = start(&mut home, 1);
+        let failed = Input::Ended { task: tasks[1 - dead], outcome: FAILED, at: AT };
+        if is_cancelled {
+            home.handle(Input::Cancel { job: tasks[0].job, now: false });
+        }
+        if !is_cancelled || !is_back_first {
+            home.handle(failed);
+        }
+        home.handle(Input::StreamLost { task: tasks[dead] });
+        home.handle(Input::NodeDown(node([NODE, 8][dead])));
+        home.pass(Duration::from_secs(1));
+        let effects = home.handle(Input::NodeUp(node([NODE, 8][dead])));
+        assert!(effects.contains(&Effect::Stop { task: tasks[dead], now: false }), "case {case}");
+    }
+}
+
 /// Its task may be running, and the connections between the tasks may outlive that.
 #[test]
 fn a_job_continues_while_a_node_is_cut_off() {
