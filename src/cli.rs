@@ -147,14 +147,11 @@ enum Command {
     /// Let held jobs start
     #[command(after_help = "Example:\n  gpuvine release 3f9k")]
     Release(hold::Args),
+    /// Remove a user from the mesh, with all their machines and tickets; for admins
+    Remove(remove::Args),
     /// End running jobs, and put them back into the queue
     #[command(after_help = "Example:\n  gpuvine requeue 3f9k")]
     Requeue(update::RequeueArgs),
-    /// Change the time limit, the priority or the name of jobs that wait or run
-    #[command(after_help = "Example:\n  gpuvine update 3f9k --time 36h")]
-    Update(update::Args),
-    /// Remove a user from the mesh, with all their machines and tickets; for admins
-    Remove(remove::Args),
     /// Revoke a ticket, so that no more machines join with it; for admins
     Revoke(revoke::Args),
     /// Run a command on GPUs in the mesh
@@ -192,6 +189,9 @@ enum Command {
     Undrain(drain::UndoArgs),
     /// Run the daemon in this terminal
     Up(up::Args),
+    /// Change the time limit, the priority or the name of jobs that wait or run
+    #[command(after_help = "Example:\n  gpuvine update 3f9k --time 36h")]
+    Update(update::Args),
     /// Replace the program on the nodes, one after the other; for admins
     Upgrade(upgrade::Args),
     /// Sum up who has used the GPUs, how well, and how long their jobs waited

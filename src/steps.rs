@@ -1,8 +1,8 @@
 //! Steps: the processes that `srun` and `mpirun` start on the nodes of a job.
 //!
-//! The command of each task of such a job is a keeper. That of the first node runs the job's script,
-//! decides which nodes and GPUs each step gets, and tells the other keepers what to start. `srun` is
-//! its client, from inside the job or from a machine of the job's user.
+//! The command of each task of such a job is a keeper. That of the first node runs the job's
+//! script, decides which nodes and GPUs each step gets, and tells the other keepers what to start.
+//! `srun` is its client, from inside the job or from a machine of the job's user.
 //!
 //! ```text
 //! srun ---- socket ----> first keeper ---- its daemon, the mesh, their daemon ----> other keepers
@@ -25,6 +25,7 @@ mod variables;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use rustix::process::Signal;
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::LocalSet;
@@ -34,6 +35,20 @@ use self::link::Route;
 use self::messages::{Shape, Step};
 pub(crate) use self::place::{host_of, task_client};
 use crate::inside::steps_folder;
+
+/// The signals that `srun` passes on to its processes, with their numbers on Linux: those of a Mac
+/// differ. They do not end a keeper, because a terminal sends them to its script, too.
+const PASSED_ON: [(Signal, i32); 6] = [
+    (Signal::HUP, 1),
+    (Signal::INT, 2),
+    (Signal::QUIT, 3),
+    (Signal::USR1, 10),
+    (Signal::USR2, 12),
+    (Signal::TERM, 15),
+];
+
+/// Seconds between SIGTERM and SIGKILL for the processes of a step.
+const GRACE_SECS: u64 = 30;
 
 /// Runs the keeper of a task. The arguments are its [`Setup`](crate::client::job::steps::Setup) as
 /// JSON, and the command of the job.

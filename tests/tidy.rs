@@ -99,7 +99,7 @@ const IMPORTS: [(&str, &[&str]); 20] = [
     ("inside", &["model", "wire"]),
     ("net", &["core::mesh", "core::policy", "model", "wire"]),
     ("runtime", &["clock", "model"]),
-    ("steps", &["api", "client", "clock", "inside", "model", "runtime", "wire"]),
+    ("steps", &["api", "client", "clock", "inside", "model", "runtime", "signals", "wire"]),
     ("store", &["auth", "clock", "core::jobs", "model"]),
 ];
 
@@ -340,7 +340,9 @@ fn unsafe_code_has_its_place() {
 }
 
 /// Tests must wait for events, with a timeout. These files sleep for another reason.
-const MAY_SLEEP: [&str; 8] = [
+const MAY_SLEEP: [&str; 9] = [
+    // A fake CUDA that starts as slowly as the real one.
+    "testnet/fake-nvml/src/cuda.rs",
     // Benchmarks that must not disturb what they measure.
     "testnet/src/live/files.rs",
     "testnet/src/live/queue.rs",

@@ -66,12 +66,26 @@ pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
     let done = match words.first().and_then(|word| word.to_str()) {
         Some("--version" | "-V") => print(&[format!("slurm {VERSION}")]),
         Some("--help" | "--usage") => print(&[
-            format!("{name} of gpuvine. It takes the options of Slurm's; see docs/slurm.md."),
+            format!("{name} of gpuvine. Its options are those of Slurm's; see docs/slurm.md."),
+            crate::client::slurm::getopt::help(options_of(name)),
             format!("Example: {example}"),
         ]),
         _ => run(name, words),
     };
     Some(done.map_or_else(|failure| report(name, &failure), Exit::code))
+}
+
+fn options_of(program: &str) -> &'static [&'static str] {
+    match program {
+        "sacct" => &[sacct::OPTIONS],
+        "salloc" => &crate::client::slurm::SALLOC,
+        "sbatch" => &crate::client::slurm::SBATCH,
+        "scancel" => &[scancel::OPTIONS],
+        "scontrol" => &[scontrol::OPTIONS],
+        "sinfo" => &[sinfo::OPTIONS],
+        "squeue" => &[squeue::OPTIONS],
+        _ => &crate::client::slurm::SRUN,
+    }
 }
 
 fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {

@@ -23,7 +23,8 @@ use crate::model::request::PRIORITY_MAX;
 pub(crate) const PROGRAMS: [&str; 8] =
     ["sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"];
 
-/// The options of all three programs, and of Pyxis, their plugin for containers. See [`getopt::scan`].
+/// The options of all three programs, and of Pyxis, their plugin for containers. See
+/// [`getopt::scan`].
 const COMMON: &str = "account:A= acctg-freq= bb= bbf= begin:b= chdir:D= cluster-constraint= \
     clusters:M= comment= constraint:C= container= container-id= container-image= \
     container-mount-home container-mounts= container-name= container-workdir= container-writable \
@@ -46,7 +47,7 @@ pub(crate) const SBATCH: [&str; 2] = [
 pub(crate) const SRUN: [&str; 2] = [
     COMMON,
     "cpu-bind= cpu_bind= exact immediate:I? jobid= kill-on-bad-exit:K? label:l mpi= multi-prog overlap \
-     preserve-env:E pty unbuffered:u wait:W=",
+     preserve-env:E pty relative:r= unbuffered:u wait:W=",
 ];
 
 pub(crate) const SALLOC: [&str; 2] =

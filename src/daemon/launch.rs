@@ -35,6 +35,7 @@ use crate::model::id::{GpuUuid, NodeId};
 use crate::model::stream::{Offer, Progress};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant};
+use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
 use crate::runtime::{
@@ -107,7 +108,9 @@ impl Launcher {
         let is_first = accepted.offer.team.as_ref().is_some_and(|team| team.rank == 0);
         let port = if is_first { self.ports.reserve(task) } else { None };
         let nodes = accepted.offer.team.iter().flat_map(|team| &team.nodes);
-        let team = nodes.map_while(|node| node.task).collect();
+        // Only the nodes of a job with steps may start processes on each other.
+        let has_steps = accepted.offer.command.env.iter().any(|it| it.0 == USES_STEPS.as_bytes());
+        let team = nodes.map_while(|node| node.task.filter(|_| has_steps)).collect();
         let record = LeaseRecord { port, team, ..record };
         let has_files = accepted.offer.command.files.is_some();
         let waited_ms = accepted.offer.waited_ms;

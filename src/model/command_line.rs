@@ -82,6 +82,9 @@ pub struct Details {
     /// Whether it has `--no-requeue`.
     #[serde(skip_serializing_if = "is_default")]
     pub forbids_requeue: bool,
+    /// Whether it runs in its user's own directory and environment.
+    #[serde(skip_serializing_if = "is_default")]
+    pub in_place: bool,
     /// Whether its user holds it, or did when it was cancelled.
     #[serde(skip_serializing_if = "is_default")]
     pub held: bool,

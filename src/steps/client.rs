@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
@@ -15,19 +15,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_local;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::link::{self, Link, Route};
 use super::messages::{Answer, Order, Report, Request, Started, Step};
 use super::place::identity;
-use super::{part, tell};
+use super::{GRACE_SECS, PASSED_ON, part, tell};
+use crate::client::job::output::{Piece, pieces};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::Output;
 use crate::model::time::Duration;
 
-/// The signals that are passed on to the processes.
-const PASSED_ON: [Signal; 6] =
-    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+/// A second Ctrl-C within this time kills the processes.
+const TWICE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Most bytes of a line that wait for its end.
 const LINE_MAX: usize = 64 * 1024;
@@ -106,27 +106,41 @@ impl Connection {
     pub(crate) async fn run(&mut self, step: Step, wishes: Wishes) -> Result<u8, String> {
         let (has_input, appends, is_plain) = (step.has_input, step.appends, step.is_plain);
         let folder = std::path::PathBuf::from(std::ffi::OsString::from_vec(step.folder.to_vec()));
-        let mut signals = signals().map_err(|error| error.to_string())?;
+        let patterns = step.is_outside.then(|| step.patterns().map(|it| it.cloned()));
+        let mut signals = signals(step.is_outside).map_err(|error| error.to_string())?;
         self.send(Request::Run(Box::new(step)));
         let started = loop {
             tokio::select! {
                 answer = self.next() => match answer? {
                     Answer::Started(started) => break started,
-                    _ if wishes.is_immediate => return Err("other steps have the job's GPUs".into()),
+                    _ if wishes.is_immediate => return Err("other steps use the job's nodes".into()),
                     _ if wishes.is_quiet => {}
-                    _ => tell("srun: waits for other steps of the job, which use its GPUs"),
+                    _ => tell("srun: waits for other steps of the job, which use its GPUs or CPUs"),
                 },
-                Some(signal) = signals.next() => if ![Signal::USR1, Signal::USR2].contains(&signal) {
-                    return Ok(128 + signal.as_raw() as u8);
-                },
+                Some((signal, number)) = signals.next() => {
+                    if ![Signal::USR1, Signal::USR2].contains(&signal) {
+                        return Ok(128 + number as u8);
+                    }
+                }
             }
         };
+        // The node of a job must not choose which files on this machine are written.
+        for (pattern, name) in patterns.iter().flatten().zip(&started.files) {
+            let pieces = pattern.as_deref().and_then(|it| pieces(it).ok()).unwrap_or_default();
+            if let Some(name) = name.as_ref().filter(|name| !is_named_by(&pieces, name)) {
+                return Err(format!("the job's node names the file {name}, which you did not"));
+            }
+        }
         // Signals must arrive also while nobody reads the output.
         let (sender, limit) = (self.link.sender.downgrade(), wishes.time_limit);
         let order = move |order| drop(sender.upgrade().map(|it| it.send(Request::Order(order))));
         let stop = order.clone();
-        spawn_local(signals.for_each(move |it| {
-            order(Order::Signal(it.as_raw()));
+        let mut interrupted = None;
+        spawn_local(signals.for_each(move |(signal, number)| {
+            let before = (signal == Signal::INT).then(|| interrupted.replace(Instant::now()));
+            let is_twice = before.flatten().is_some_and(|at| at.elapsed() < TWICE_WITHIN);
+            let kills = is_twice && io::stdin().is_terminal();
+            order(Order::Signal(if kills { Signal::KILL.as_raw() } else { number }));
             std::future::ready(())
         }));
         if let Some(limit) = limit {
@@ -139,23 +153,55 @@ impl Connection {
         let printer = Printer::new(&started, &folder, appends, &wishes)?;
         let follower =
             Follower { ends_all: wishes.ends_all.unwrap_or(!started.is_slurm), is_plain, started };
-        follower.follow(self, printer, has_input).await
+        match follower.follow(self, printer, has_input).await {
+            // As for any program: `srun ... | head`
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                Ok(128 + Signal::PIPE.as_raw() as u8)
+            }
+            ended => ended.map_err(|error| error.to_string()),
+        }
     }
 }
 
-fn signals() -> io::Result<impl futures::Stream<Item = Signal> + Unpin> {
-    let one = |which: Signal| {
+/// The signals that arrive, with their numbers on the nodes. With `obeys_nohup`, one that was
+/// ignored when this program started stays so.
+fn signals(obeys_nohup: bool) -> io::Result<impl futures::Stream<Item = (Signal, i32)> + Unpin> {
+    let one = |which: (Signal, i32)| {
         let next = move |mut it: tokio::signal::unix::Signal| async move {
             it.recv().await.map(|()| (which, it))
         };
-        Ok(unfold(signal(SignalKind::from_raw(which.as_raw()))?, next).boxed_local())
+        Ok(unfold(signal(SignalKind::from_raw(which.0.as_raw()))?, next).boxed_local())
     };
-    Ok(select_all(PASSED_ON.into_iter().map(one).collect::<io::Result<Vec<_>>>()?))
+    let ignored = if obeys_nohup { crate::signals::ignored() } else { 0 };
+    let handled = PASSED_ON.into_iter().filter(|it| ignored >> (it.0.as_raw() - 1) & 1 == 0);
+    Ok(select_all(handled.map(one).collect::<io::Result<Vec<_>>>()?))
 }
 
 /// Seconds between SIGTERM and SIGKILL.
 fn kill_wait() -> u64 {
-    std::env::var("SRUN_KILL_WAIT").ok().and_then(|secs| secs.parse().ok()).unwrap_or(30)
+    std::env::var("SRUN_KILL_WAIT").ok().and_then(|secs| secs.parse().ok()).unwrap_or(GRACE_SECS)
+}
+
+/// Whether a pattern can give this name of a file. No value leads to another folder or hides a
+/// file.
+fn is_named_by(pattern: &[Piece], name: &str) -> bool {
+    let mut rests = BTreeSet::from([name]);
+    for piece in pattern {
+        rests = match *piece {
+            Piece::Text(text) => rests.iter().filter_map(|it| it.strip_prefix(text)).collect(),
+            Piece::Value { letter, .. } => {
+                let is_text = "ux".contains(letter);
+                let fits = |it: char| it != '/' && (is_text || it == '.' || it.is_ascii_digit());
+                let mut after = BTreeSet::new();
+                for rest in rests.iter().filter(|rest| !rest.starts_with('.')) {
+                    let value = rest.char_indices().take_while(|it| fits(it.1));
+                    after.extend(value.map(|(at, it)| &rest[at + it.len_utf8()..]));
+                }
+                after
+            }
+        };
+    }
+    !pattern.is_empty() && rests.contains("")
 }
 
 /// Follows a step that has started.
@@ -171,18 +217,18 @@ impl Follower {
         keeper: &mut Connection,
         mut printer: Printer,
         mut has_input: bool,
-    ) -> Result<u8, String> {
+    ) -> io::Result<u8> {
         let mut left: BTreeMap<u32, usize> =
             (0..).zip(self.started.nodes.iter().map(|it| it.0)).collect();
         // The nodes that have not taken the last piece of input.
         let mut behind = BTreeSet::new();
-        let stdin = io::stdin().as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
+        let stdin = io::stdin().as_fd().try_clone_to_owned()?;
         let mut stdin = tokio::fs::File::from_std(stdin.into());
         let mut buffer = vec![0; 32 * 1024];
         let mut code = 0;
         while !left.is_empty() {
             let answer = tokio::select! {
-                answer = keeper.next() => answer?,
+                answer = keeper.next() => answer.map_err(io::Error::other)?,
                 read = stdin.read(&mut buffer), if has_input && behind.is_empty() => {
                     let len = read.unwrap_or(0);
                     has_input = len > 0;
@@ -272,7 +318,7 @@ impl Printer {
         })
     }
 
-    async fn print(&mut self, task: u32, output: Output, bytes: &[u8]) -> Result<(), String> {
+    async fn print(&mut self, task: u32, output: Output, bytes: &[u8]) -> io::Result<()> {
         let (at, has_label) = (output as usize, self.label.is_some());
         let begun = self.begun.entry((task, at)).or_default();
         begun.extend_from_slice(bytes);
@@ -287,7 +333,7 @@ impl Printer {
     }
 
     /// Writes what a process has left without the end of its line.
-    async fn finish(&mut self, task: u32) -> Result<(), String> {
+    async fn finish(&mut self, task: u32) -> io::Result<()> {
         for at in [0, 1] {
             let rest = self.begun.remove(&(task, at)).unwrap_or_default();
             self.write(task, at, rest).await?;
@@ -295,7 +341,7 @@ impl Printer {
         Ok(())
     }
 
-    async fn write(&mut self, task: u32, at: usize, mut lines: Vec<u8>) -> Result<(), String> {
+    async fn write(&mut self, task: u32, at: usize, mut lines: Vec<u8>) -> io::Result<()> {
         if let Some(width) = self.label {
             let label = format!("{task:width$}: ");
             let labelled = |line: &[u8]| {
@@ -308,10 +354,22 @@ impl Printer {
         }
         let file = &mut self.files[at];
         let written = async { file.write_all(&lines).await.and(file.flush().await) }.await;
-        if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::BrokenPipe) {
-            // As for any program: `srun ... | head`
-            let _ = signal_hook::low_level::emulate_default_handler(Signal::PIPE.as_raw());
+        written.map_err(|it| io::Error::new(it.kind(), format!("cannot write the output: {it}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_cannot_name_another_file_than_the_pattern_does() {
+        let fits = |pattern, name| is_named_by(&pieces(pattern).unwrap(), name);
+        assert!(fits("logs/%x-%J.out", "logs/a-b.py-12.0.out") && fits("all.txt", "all.txt"));
+        for (pattern, name) in
+            [("", ""), ("", "a"), ("a", "/a"), ("%j", "Makefile"), ("%x", ".bashrc"), ("%x", "a/b")]
+        {
+            assert!(!fits(pattern, name), "{pattern} gives {name}");
         }
-        written.map_err(|error| format!("cannot write the output: {error}"))
     }
 }

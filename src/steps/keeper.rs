@@ -24,7 +24,7 @@ use super::messages::{Answer, Order, Report, Request};
 use super::part::{Running, status_of};
 use super::place::{Place, task_client};
 use super::router::{Effect, Router};
-use super::tell;
+use super::{PASSED_ON, tell};
 use crate::client::job::steps::{Allocation, Receivers};
 use crate::client::when;
 use crate::clock;
@@ -39,16 +39,12 @@ use crate::wire::stream::{Ends, split};
 /// How long the last messages may take, to clients and to the home of the job.
 const LAST_WITHIN: Duration = Duration::from_secs(3);
 
-/// Signals that must not end a keeper. A terminal sends them to the script, too.
-const OUTLIVED: [Signal; 6] =
-    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
-
 enum Event {
     Answer(usize, Result<Answer, String>),
     /// The client that should hold the job has had time to come.
     NoHolder,
-    /// From processes here: for the first keeper, if that is this client, or else for a step of this
-    /// keeper.
+    /// From processes here: for the first keeper, if that is this client, or else for a step of
+    /// this keeper.
     Report(Option<u64>, u64, Report),
     Request(u64, Result<Request, String>),
     ScriptEnded(ExitStatus),
@@ -120,9 +116,10 @@ pub(super) async fn run(arguments: &[OsString]) -> Result<u8, String> {
 /// Turns new streams and signals into events.
 fn listen(place: &Place, events: &UnboundedSender<Event>) -> io::Result<()> {
     let warning = place.setup.warning.and_then(|(number, _)| Signal::from_named_raw(number));
+    let outlived = PASSED_ON.map(|it| it.0);
     let warning =
-        warning.filter(|it| !OUTLIVED.contains(it) && ![Signal::KILL, Signal::STOP].contains(it));
-    for which in OUTLIVED.into_iter().chain([JOB_ENDS, TIME_IS_OVER]).chain(warning) {
+        warning.filter(|it| !outlived.contains(it) && ![Signal::KILL, Signal::STOP].contains(it));
+    for which in outlived.into_iter().chain([JOB_ENDS, TIME_IS_OVER]).chain(warning) {
         let (mut signals, events) = (signal(SignalKind::from_raw(which.as_raw()))?, events.clone());
         spawn_local(async move {
             while signals.recv().await.is_some() && events.send(Event::Signal(which)).is_ok() {}
@@ -294,7 +291,7 @@ impl Keeper {
             Request::Signal(receivers, signal) => {
                 let answer = match self.signal(receivers, signal) {
                     true => Answer::Done,
-                    false => Answer::Refused("Invalid job id specified".into()),
+                    false => Answer::Refused("it runs no such step".into()),
                 };
                 self.answer(client, answer);
             }
@@ -306,7 +303,13 @@ impl Keeper {
         // Both fail if the script is just ending.
         match (receivers, self.script.zip(Signal::from_named_raw(number))) {
             // Each `srun` of the script passes it on.
-            (Receivers::All, Some((script, signal))) => drop(kill_process_group(script, signal)),
+            (Receivers::All, Some((script, signal))) if PASSED_ON.contains(&(signal, number)) => {
+                let _ = kill_process_group(script, signal);
+            }
+            (Receivers::All, Some((script, signal))) => {
+                let _ = kill_process(script, signal);
+                self.router.signal(None, number);
+            }
             (Receivers::Script, Some((script, signal))) => drop(kill_process(script, signal)),
             (Receivers::Script, None) => {}
             (Receivers::Step(id), _) => return self.router.signal(Some(id), number),
@@ -367,7 +370,7 @@ impl Keeper {
 
     /// Ends the other tasks, and tells the home which steps there were.
     async fn finish(self, mut events: UnboundedReceiver<Event>) {
-        let Self { place, router, clients, others, is_ending, mut accepted, .. } = self;
+        let Self { place, router, clients, others, is_ending, mut accepted, status, .. } = self;
         let others = others.into_values().map(|Link { sender, task }| {
             let _ = sender.send(Request::Release(0));
             task
@@ -381,8 +384,9 @@ impl Keeper {
             let change = JobChange { steps: Some(router.list()), ..JobChange::default() };
             client.update(&place.text("GPUVINE_JOB_ID"), &change).await.ok()
         };
-        // The other tasks would keep their GPUs for ever, unless their supervisors end them.
-        let patience = if is_ending { LAST_WITHIN } else { Duration::MAX };
+        // After a success, nobody else ends the other tasks: they would keep their GPUs for ever.
+        let is_up_to_it = !is_ending && status == Some(ExitStatus::SUCCESS);
+        let patience = if is_up_to_it { Duration::MAX } else { LAST_WITHIN };
         let told = async {
             tokio::join!(
                 timeout(patience, others),

@@ -14,6 +14,7 @@ pub(super) struct Share {
     pub(super) tasks: Vec<u32>,
     /// Its GPUs, as positions among those of the job there.
     pub(super) gpus: Vec<usize>,
+    pub(super) cpus: u32,
 }
 
 /// A node that a step can use.
@@ -23,6 +24,17 @@ pub(super) struct Room<'a> {
     pub(super) host: &'a Host,
     /// For each GPU of the job there, whether another step has it.
     pub(super) taken: Vec<bool>,
+    /// See [`NodeFacts::cpus`](super::messages::NodeFacts::cpus).
+    pub(super) cpus: Option<u32>,
+    /// The CPUs of other steps there.
+    pub(super) busy: u32,
+}
+
+impl Room<'_> {
+    /// A step that is alone fits, however many CPUs it names.
+    fn has_cpus(&self, needed: u32) -> bool {
+        self.busy == 0 || self.cpus.is_none_or(|all| self.busy.saturating_add(needed) <= all)
+    }
 }
 
 /// So many processes on each of the nodes. The first ones get one more.
@@ -30,8 +42,8 @@ fn spread(tasks: u32, nodes: u32) -> Vec<u32> {
     (0..nodes).map(|index| tasks / nodes + u32::from(index < tasks % nodes)).collect()
 }
 
-/// Places a step. `None` if other steps have the GPUs that it needs. A step that names no number of
-/// GPUs gets all of each node.
+/// Places a step. `None` if other steps have what it needs. A step that names no number of GPUs
+/// gets all of each node. Nodes with free CPUs come first.
 ///
 /// # Errors
 /// If it does not fit into the job.
@@ -47,7 +59,7 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
     let is_open = |room: &&Room<'_>| {
         (shape.named.is_empty() || is_in(&shape.named, room)) && !is_in(&shape.excluded, room)
     };
-    let open: Vec<&Room<'_>> = rooms.iter().filter(is_open).collect();
+    let mut open: Vec<_> = rooms.iter().skip(shape.skipped as usize).filter(is_open).collect();
     let most = open.len() as u32;
     let needed = shape.tasks.zip(shape.tasks_per_node).map(|(all, each)| all.div_ceil(each));
     let nodes = shape.nodes.or(needed).unwrap_or_else(|| most.max(1));
@@ -64,12 +76,17 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
     let of_all = shape.gpus_in_all.map(|all| all.div_ceil(nodes));
     let of_tasks = shape.gpus_per_task.map(|one| one.saturating_mul(each));
     let gpus = of_tasks.or(of_all).or(shape.gpus_per_node).map(|count| count as usize);
+    let cpus = shape.cpus_per_task.unwrap_or(1);
+    let needed = cpus.saturating_mul(each);
+    open.sort_by_key(|room| !shape.overlaps && !room.has_cpus(needed));
     let choose = |ignores_others: bool| {
         let share = |room: &&Room<'_>| {
             let count = gpus.unwrap_or(room.taken.len());
             let free = (0..room.taken.len()).filter(|gpu| ignores_others || !room.taken[*gpu]);
             let gpus: Vec<usize> = free.take(count).collect();
-            (gpus.len() == count).then_some(Share { rank: room.rank, tasks: Vec::new(), gpus })
+            let has_cpus = ignores_others || !shape.is_exact || room.has_cpus(needed);
+            let share = Share { rank: room.rank, tasks: Vec::new(), gpus, cpus };
+            Some(share).filter(|share| has_cpus && share.gpus.len() == count)
         };
         let shares: Vec<Share> = open.iter().filter_map(share).take(nodes as usize).collect();
         (shares.len() == nodes as usize).then_some(shares)
@@ -79,12 +96,14 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
         return Err(format!("the command needs {} GPUs, and the job has {has}", gpus.unwrap_or(0)));
     }
     let Some(mut shares) = choose(shape.overlaps) else { return Ok(None) };
+    shares.sort_by_key(|share| share.rank);
     let mut first = 0;
     for ((index, share), count) in (0..).zip(&mut shares).zip(spread(tasks, nodes)) {
         share.tasks = match shape.is_cyclic {
             true => (0..count).map(|round| round * nodes + index).collect(),
             false => (first..first + count).collect(),
         };
+        share.cpus = cpus.saturating_mul(count);
         first += count;
     }
     Ok(Some(shares))
@@ -97,7 +116,13 @@ mod tests {
     /// Two nodes with two GPUs each. Returns the rank, the processes and the GPUs of each share.
     fn placed(shape: &Shape, taken: [[bool; 2]; 2]) -> Result<Option<Vec<String>>, String> {
         let hosts = ["a", "b"].map(|name| Host { name: name.into(), ..Host::default() });
-        let room = |rank: usize| Room { rank, host: &hosts[rank], taken: taken[rank].into() };
+        let room = |rank: usize| Room {
+            rank,
+            host: &hosts[rank],
+            taken: taken[rank].into(),
+            cpus: None,
+            busy: 0,
+        };
         let text = |it: Share| format!("{} {:?} {:?}", it.rank, it.tasks, it.gpus);
         Ok(place(shape, &[room(0), room(1)])?.map(|all| all.into_iter().map(text).collect()))
     }
@@ -111,6 +136,27 @@ mod tests {
         assert_eq!(at([[true; 2]; 2]), None);
         let shared = placed(&Shape { overlaps: true, ..one }, [[true; 2]; 2]);
         assert_eq!(shared.unwrap().unwrap(), ["0 [0] [0]"]);
+    }
+
+    #[test]
+    fn steps_go_where_cpus_are_free_and_exact_ones_wait() {
+        let host = Host::default();
+        let at = |is_exact, busy: [u32; 2]| {
+            let room = |rank| Room {
+                rank,
+                host: &host,
+                taken: Vec::new(),
+                cpus: Some(2),
+                busy: busy[rank],
+            };
+            let one = Shape { tasks: Some(1), is_exact, ..Shape::default() };
+            place(&one, &[room(0), room(1)]).unwrap().map(|shares| shares[0].rank)
+        };
+        assert_eq!(
+            [at(true, [1, 0]), at(true, [2, 1]), at(true, [2, 2])],
+            [Some(0), Some(1), None]
+        );
+        assert_eq!([at(false, [2, 1]), at(false, [2, 2])], [Some(1), Some(0)]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! A connection to a keeper that outlives its streams.
 //!
-//! Each end keeps what it has sent until the other has confirmed it. On a new stream, both first say
-//! how many messages they have, so none is lost or comes twice. Senders must limit what they queue.
+//! Each end keeps what it has sent until the other has confirmed it. On a new stream, both first
+//! say how many messages they have, so none is lost or comes twice. Senders must limit what they
+//! queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -27,11 +28,14 @@ const AGAIN: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_se
 /// How long a client outside of the job may be without a stream. A daemon restarts sooner.
 pub(crate) const OUTSIDE_PATIENCE: Duration = Duration::from_secs(60);
 
+/// After so many tries, about half a minute, the first keeper says that another has not answered.
+const TOLD_AFTER: u32 = 20;
+
 /// The way to a keeper.
 #[derive(Debug)]
 pub(crate) enum Route {
-    /// From a machine of its user to the first task of this job. It is given up after this time
-    /// without a stream.
+    /// From a machine of its user to the first task of this job. It is given up if the keeper
+    /// has not answered within this time.
     Job(Client, String, Duration),
     /// To the task of the same job with this rank. It is given up only when that has ended.
     Rank(Client, usize),
@@ -207,14 +211,20 @@ pub(crate) fn connect<Out: Serialize + 'static, In: DeserializeOwned + 'static>(
 ) -> Link<Out> {
     let (sender, mut state) = State::new(Box::new(handler));
     let task = spawn_local(async move {
-        let (token, patience) = (rand::random(), route.patience());
+        let (token, first) = (rand::random(), route.patience());
+        let patience = first.map(|first| first.min(OUTSIDE_PATIENCE));
         let mut lost = Instant::now();
         let mut tries = 0;
         let why = loop {
-            let why = match route.open(Hello { token, is_new: !state.has_answer, patience }).await {
+            let hello = Hello { token, is_new: !state.has_answer, patience };
+            let opened = timeout(OUTSIDE_PATIENCE, route.open(hello)).await;
+            let silent = |_| Err(Unreached::ForNow("its node does not answer".into()));
+            let why = match opened.unwrap_or_else(silent) {
                 Ok(ends) => {
-                    let Err(error) = state.exchange(ends).await else {
-                        break "it has ended".into();
+                    let error = match state.exchange(ends).await {
+                        Ok(()) => break "it has ended".into(),
+                        Err(error @ StreamError::Protocol(_)) => break error.to_string(),
+                        Err(error) => error,
                     };
                     (lost, tries) = (Instant::now(), 0);
                     error.to_string()
@@ -222,8 +232,12 @@ pub(crate) fn connect<Out: Serialize + 'static, In: DeserializeOwned + 'static>(
                 Err(Unreached::ForNow(why)) => why,
                 Err(Unreached::ForEver(why)) => break why,
             };
-            if patience.is_some_and(|patience| lost.elapsed() >= patience) {
+            let limit = if state.has_answer { patience } else { first };
+            if limit.is_some_and(|limit| lost.elapsed() >= limit) {
                 break why;
+            }
+            if let (Route::Rank(_, rank), TOLD_AFTER, false) = (&route, tries, state.has_answer) {
+                super::tell(&format!("gpuvine: waits for node {rank} of the job: {why}"));
             }
             sleep(AGAIN.wait(tries)).await;
             tries += 1;

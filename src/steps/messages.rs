@@ -57,7 +57,7 @@ pub(crate) enum Answer {
     Started(Started),
     /// The steps that run, and the last ones that have ended.
     Steps(Vec<StepView>),
-    /// Other steps have the GPUs.
+    /// Other steps have the GPUs or the CPUs.
     Waits,
 }
 
@@ -75,6 +75,8 @@ pub(crate) enum Report {
 pub(crate) struct NodeFacts {
     /// The entries of `CUDA_VISIBLE_DEVICES`.
     pub(crate) gpus: Vec<String>,
+    /// The CPUs that steps divide among them; `None` if they do not.
+    pub(crate) cpus: Option<u32>,
     /// The variables that describe the job.
     pub(crate) variables: Vec<(String, String)>,
 }
@@ -94,12 +96,22 @@ pub(crate) struct Step {
     /// Whether it gets neither a number nor the variables of a step.
     pub(crate) is_plain: bool,
     pub(crate) has_input: bool,
+    /// The only process that gets the input.
+    pub(crate) reader: Option<u32>,
     /// The device and the inode of each output of `srun`. If that is the output of the task, the
     /// processes write to that of their own task.
     pub(crate) outputs: [Option<(u64, u64)>; 2],
     /// The values of `--output` and `--error`.
     pub(crate) files: [Option<String>; 2],
     pub(crate) appends: bool,
+}
+
+impl Step {
+    /// The patterns of the files for its two outputs.
+    pub(super) fn patterns(&self) -> [Option<&String>; 2] {
+        let [output, error] = self.files.each_ref().map(Option::as_ref);
+        [output, error.or(output)]
+    }
 }
 
 /// The options of a step that choose its nodes, processes and GPUs.
@@ -110,13 +122,17 @@ pub(crate) struct Shape {
     /// Names or addresses.
     pub(crate) named: Vec<String>,
     pub(crate) excluded: Vec<String>,
+    /// So many of the job's first nodes are left out.
+    pub(crate) skipped: u32,
     pub(crate) tasks: Option<u32>,
     pub(crate) tasks_per_node: Option<u32>,
     pub(crate) gpus_in_all: Option<u32>,
     pub(crate) gpus_per_node: Option<u32>,
     pub(crate) gpus_per_task: Option<u32>,
     pub(crate) cpus_per_task: Option<u32>,
-    /// Whether it shares GPUs with other steps.
+    /// Whether it waits until other steps leave it CPUs.
+    pub(crate) is_exact: bool,
+    /// Whether it shares GPUs and CPUs with other steps.
     pub(crate) overlaps: bool,
     /// Whether the nodes take turns in getting processes.
     pub(crate) is_cyclic: bool,
@@ -143,6 +159,7 @@ pub(crate) struct Part {
     pub(crate) folder: Folder,
     pub(crate) umask: u32,
     pub(crate) has_input: bool,
+    pub(crate) reader: Option<u32>,
     /// For each output, whether it is that of the keeper.
     pub(crate) inherits: [bool; 2],
     pub(crate) appends: bool,

@@ -40,12 +40,19 @@ const PIECE: usize = 32 * 1024;
 /// arrives within this time.
 const REST_WITHIN: Duration = Duration::from_millis(100);
 
+/// The most that a pipe holds. What follows it was written after the process had ended.
+const REST_MAX: usize = 1024 * 1024;
+
 /// The processes of a step on this node.
 pub(super) struct Running {
     report: Box<dyn Fn(Report)>,
     /// The process groups of those that have not ended.
     groups: RefCell<BTreeMap<u32, Pid>>,
     unreported: Cell<usize>,
+    /// Whether they have got SIGTERM. A second one could interrupt their cleanup.
+    is_stopped: Cell<bool>,
+    /// Whether what a process leaves behind is killed, as in Slurm.
+    kills_rest: bool,
     window: Semaphore,
     /// Pieces of input, and `None` for its end.
     input: UnboundedSender<Option<ByteBuf>>,
@@ -59,6 +66,8 @@ impl Running {
             report: Box::new(report),
             groups: RefCell::default(),
             unreported: Cell::new(part.processes.len()),
+            is_stopped: Cell::new(false),
+            kills_rest: place.setup.is_slurm,
             window: Semaphore::new(WINDOW),
             input,
         });
@@ -104,7 +113,9 @@ impl Running {
             }
             Order::Start(_) => {}
             Order::Stop(secs) => {
-                self.signal(Signal::TERM);
+                if !self.is_stopped.replace(true) {
+                    self.signal(Signal::TERM);
+                }
                 let running = Rc::downgrade(self);
                 spawn_local(async move {
                     sleep(Duration::from_secs(secs)).await;
@@ -135,7 +146,10 @@ impl Running {
             self.copy(task, Output::Stdout, stdout, ended.clone()),
             self.copy(task, Output::Stderr, stderr, ended),
         );
-        self.groups.borrow_mut().remove(&task);
+        if let Some(group) = self.groups.borrow_mut().remove(&task).filter(|_| self.kills_rest) {
+            // Fails if nothing is left.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
         (self.report)(Report::Exited(task, status));
     }
 
@@ -148,16 +162,20 @@ impl Running {
     ) {
         let Some(mut pipe) = pipe else { return };
         let mut buffer = vec![0; PIECE];
-        loop {
-            let is_silent = async {
-                let _ = ended.wait_for(|ended| *ended).await;
-                sleep(REST_WITHIN).await;
-            };
+        let has_ended = ended.clone();
+        let is_over = async {
+            let _ = ended.wait_for(|ended| *ended).await;
+            sleep(REST_WITHIN).await;
+        };
+        let mut is_over = std::pin::pin!(is_over);
+        let mut rest = 0;
+        while rest <= REST_MAX {
             let len = tokio::select! {
                 biased;
                 len = pipe.read(&mut buffer) => len.unwrap_or(0),
-                () = is_silent => 0,
+                () = &mut is_over => 0,
             };
+            rest += if *has_ended.borrow() { len } else { 0 };
             if len == 0 {
                 return;
             }
@@ -225,7 +243,8 @@ fn spawn(
     let mut command = Command::new(os(program));
     command.args(args.iter().map(|arg| os(arg))).current_dir(&folder).process_group(0);
     command.env_clear().envs(variables).envs(process.variables.iter().cloned());
-    command.stdin(if part.has_input { Stdio::piped() } else { Stdio::null() });
+    let has_input = part.has_input && part.reader.is_none_or(|task| task == process.task);
+    command.stdin(if has_input { Stdio::piped() } else { Stdio::null() });
     command.stdout(output(0)?).stderr(output(1)?).spawn().map_err(|error| {
         let (code, why) = not_started(&error)
             .map_or_else(|| (1, error.to_string()), |it| (it.0.into(), it.1.into()));

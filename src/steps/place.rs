@@ -59,7 +59,7 @@ pub(super) struct Host {
     /// Empty if the job has only this node.
     pub(super) address: String,
     /// How many processes `mpirun` starts there by default.
-    slots: String,
+    pub(super) slots: String,
 }
 
 /// The task of a keeper.
@@ -168,7 +168,7 @@ impl Place {
         if each > 1 {
             self.set("SLURM_NTASKS", tasks.to_string());
             self.set("SLURM_NPROCS", tasks.to_string());
-            self.set("SLURM_TASKS_PER_NODE", super::variables::counts(&vec![each; nodes as usize]));
+            self.set("SLURM_TASKS_PER_NODE", counts(&vec![each; nodes as usize]));
         }
         if let Some(cpus) = self.number("SLURM_CPUS_PER_TASK").filter(|cpus| *cpus >= each) {
             self.set("SLURM_CPUS_PER_TASK", (cpus / each).to_string());
@@ -247,6 +247,8 @@ impl Place {
                 None => self.unset(&name),
             }
         }
+        let cpus = vec![self.number("SLURM_CPUS_ON_NODE").unwrap_or(1); self.hosts.len()];
+        self.set("SLURM_JOB_CPUS_PER_NODE", counts(&cpus));
     }
 
     pub(super) fn facts(&self) -> NodeFacts {
@@ -255,7 +257,8 @@ impl Place {
         let names = self.variables.keys().filter_map(|name| name.to_str());
         let of_job = names.filter(|name| name.starts_with("SLURM_"));
         let variables = of_job.map(|name| (name.to_owned(), self.text(name))).collect();
-        NodeFacts { gpus: gpus.collect(), variables }
+        let cpus = self.number("SLURM_CPUS_ON_NODE").filter(|_| self.setup.is_slurm);
+        NodeFacts { gpus: gpus.collect(), cpus, variables }
     }
 
     /// Describes a folder of this node for all nodes.
@@ -330,6 +333,15 @@ pub(crate) fn task_client() -> Option<Client> {
     let socket = ShortPath::new(Path::new(&program).parent()?, TASK_SOCKET).ok()?;
     // The path is valid only while its folder is open.
     Some(Client::new(Box::leak(Box::new(socket)).path.clone()).of_task(key))
+}
+
+/// `2(x3),1` for these numbers.
+pub(super) fn counts(numbers: &[u32]) -> String {
+    let run = |run: &[u32]| match run.len() {
+        1 => run[0].to_string(),
+        len => format!("{}(x{len})", run[0]),
+    };
+    numbers.chunk_by(|one, other| one == other).map(run).collect::<Vec<_>>().join(",")
 }
 
 /// The device and the inode of a file.

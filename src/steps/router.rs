@@ -1,10 +1,11 @@
-//! The steps of a job at its first keeper: which ones wait, which GPUs the others have, and which
-//! client gets their output.
+//! The steps of a job at its first keeper: which ones wait, which GPUs and CPUs the others have,
+//! and which client gets their output.
 //!
 //! In: requests of clients, and reports of nodes. Out: orders for nodes, and answers for clients.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::GRACE_SECS;
 use super::layout::{self, Room, Share};
 use super::messages::{Answer, NodeFacts, Order, Report, Step};
 use super::place::Place;
@@ -18,9 +19,6 @@ use crate::model::text::{printable, shorten};
 /// Most steps that wait or run at the same time.
 const AT_ONCE_MAX: usize = 10_000;
 
-/// Seconds between SIGTERM and SIGKILL for a step whose `srun` or script has ended.
-const GRACE_SECS: u64 = 30;
-
 /// A step has the number of its client as its key.
 #[derive(Debug)]
 pub(super) enum Effect {
@@ -32,7 +30,8 @@ pub(super) enum Effect {
 struct Active {
     view: StepView,
     shares: Vec<Share>,
-    has_gpus: bool,
+    /// Whether other steps cannot have its GPUs and CPUs.
+    takes: bool,
     is_plain: bool,
     /// The processes that have not ended, with the ranks of their nodes.
     left: BTreeMap<u32, usize>,
@@ -99,23 +98,20 @@ impl Router {
     }
 
     fn rooms<'a>(&self, place: &'a Place) -> Vec<Room<'a>> {
-        let shares = self.active.values().filter(|it| it.has_gpus).flat_map(|it| &it.shares);
-        let taken: BTreeSet<(usize, usize)> =
-            shares.flat_map(|it| it.gpus.iter().map(|gpu| (it.rank, *gpu))).collect();
         let room = |(&rank, facts): (&usize, &NodeFacts)| {
-            let taken = (0..facts.gpus.len()).map(|gpu| taken.contains(&(rank, gpu))).collect();
-            Some(Room { rank, host: place.hosts.get(rank)?, taken })
+            let mut taken = vec![false; facts.gpus.len()];
+            let mut busy = 0_u32;
+            let shares = self.active.values().filter(|it| it.takes).flat_map(|it| &it.shares);
+            for share in shares.filter(|share| share.rank == rank) {
+                share.gpus.iter().for_each(|gpu| taken[*gpu] = true);
+                busy = busy.saturating_add(share.cpus);
+            }
+            Some(Room { rank, host: place.hosts.get(rank)?, taken, cpus: facts.cpus, busy })
         };
         self.nodes.iter().filter_map(room).collect()
     }
 
-    fn start(
-        &mut self,
-        key: u64,
-        step: &Step,
-        (shares, has_gpus): (Vec<Share>, bool),
-        place: &Place,
-    ) {
+    fn start(&mut self, key: u64, step: &Step, (shares, takes): (Vec<Share>, bool), place: &Place) {
         let id = self.next_id;
         self.next_id += u32::from(!step.is_plain);
         let facts = |rank| self.nodes.get(&rank).cloned().unwrap_or_default();
@@ -134,8 +130,7 @@ impl Router {
             self.effects.push_back(Effect::ToNode(share.rank, key, Order::Start(Box::new(part))));
         }
         let is_plain = step.is_plain;
-        self.active
-            .insert(key, Active { view, shares, has_gpus, is_plain, left, has_client: true });
+        self.active.insert(key, Active { view, shares, takes, is_plain, left, has_client: true });
     }
 
     /// Passes an order on to the nodes of a step.

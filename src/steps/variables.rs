@@ -9,22 +9,13 @@ use serde_bytes::ByteBuf;
 
 use super::layout::Share;
 use super::messages::{Change, Folder, NodeFacts, Part, Process, Shape, Started, Step};
-use super::place::Place;
+use super::place::{Place, counts};
 use crate::client::job::output::{NO_INDEX, Piece, pieces};
 use crate::client::job::processes::TASKS;
 use crate::client::slurm::hostlist;
 
 /// The ports from which a step takes one. The system gives none of them to outgoing connections.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
-
-/// `2(x3),1` for these numbers.
-pub(super) fn counts(numbers: &[u32]) -> String {
-    let run = |run: &[u32]| match run.len() {
-        1 => run[0].to_string(),
-        len => format!("{}(x{len})", run[0]),
-    };
-    numbers.chunk_by(|one, other| one == other).map(run).collect::<Vec<_>>().join(",")
-}
 
 impl Change {
     /// The value of a variable that has this one on a node.
@@ -96,11 +87,11 @@ impl Context<'_> {
         shape
     }
 
-    /// Only a job in place has the environment and the folders of its user's machine.
+    /// How the variables of the processes differ from those of the job.
     fn changes(&self) -> Vec<(ByteBuf, Change)> {
         let Self { place, step } = self;
         if step.is_outside {
-            let sent = step.variables.iter().filter(|_| place.setup.is_in_place);
+            let sent = step.variables.iter();
             return sent.map(|(name, value)| (name.clone(), Change::Set(value.clone()))).collect();
         }
         let sent: BTreeMap<&[u8], &[u8]> =
@@ -127,8 +118,7 @@ impl Context<'_> {
             true => Folder::First,
             false => place.describe(&step.folder),
         };
-        let (output, error) = (step.files[0].as_ref(), step.files[1].as_ref());
-        let patterns = [output, error.or(output)];
+        let patterns = step.patterns();
         let is_shared = |pattern: &&String| {
             let is_own = |it: &Piece| matches!(it, Piece::Value { letter: 'N' | 'n' | 't', .. });
             !pieces(pattern).is_ok_and(|pieces| pieces.iter().any(is_own))
@@ -165,6 +155,7 @@ impl Context<'_> {
                 folder: folder.clone(),
                 umask: step.umask,
                 has_input: step.has_input,
+                reader: step.reader,
                 inherits,
                 appends: step.appends,
                 processes: share.tasks.iter().enumerate().map(process).collect(),

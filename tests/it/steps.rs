@@ -22,7 +22,7 @@ async fn submit(node: &Node, options: &[&str], script: &str) {
     node.output(&line.concat()).await.unwrap();
 }
 
-/// The numbers go to the process on beta and back, half of them while both daemons are down.
+/// The numbers go to the process on beta and back, and both daemons are killed in the middle.
 #[tokio::test]
 async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
     let mut mesh = mesh(&TWO).await;
@@ -31,7 +31,7 @@ async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
     let [a, b, c] = [&begun.path, &goes_on, &sent.path].map(|it| it.display());
     let script = format!(
         "{{ seq 50000; until [ -e {b} ]; do sleep 0.05; done; echo >{c}; seq 50001 100000; }} |
-         srun -N1 -w beta sh -c 'echo >{a}; exec cat' | grep . | cksum; seq 100000 | cksum"
+         srun -N1 -w beta sh -c 'head -n 50000; echo >{a}; exec cat' | cksum; seq 100000 | cksum"
     );
     submit(&mesh.nodes[0], &["-N2"], &script).await;
     begun.written().await;
@@ -75,10 +75,20 @@ async fn a_task_can_use_its_own_job_and_no_other() {
     mesh.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_child_that_goes_on_writing_does_not_keep_its_step() {
+    let mesh = mesh(&TWO).await;
+    let script = "srun sh -c 'while echo tick; do sleep 0.01; done & echo over' | grep -c over";
+    let line = ["run", "-q", "--no-upload", "-N2", "--", "sh", "-c", script];
+    let output = gpuvine(&mesh.nodes[0], &line, b"").await;
+    assert_eq!((code(&output), text(&output.stdout).as_str()), (0, "2\n"), "{output:?}");
+    mesh.stop().await.unwrap();
+}
+
 /// The laptop has handed the job over, so its home is another node.
 #[tokio::test]
 async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again() {
-    let nodes = [("server", "sim:1xA100-80G", "bob"), ("laptop", "none", "ada")];
+    let nodes = [("server", "bob", "sim:1xA100-80G"), ("laptop", "ada", "none")];
     let mesh = mesh_of_users(&nodes).await;
     let (server, laptop, begun) = (&mesh.nodes[0], &mesh.nodes[1], fifo(&mesh, "begun"));
     let script =

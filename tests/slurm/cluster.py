@@ -1,6 +1,6 @@
 """A private cluster of two nodes, made of Slurm or of gpuvine, that runs one case after another.
 
-`compare.py` starts this file as process 1 of new namespaces, so everything here ends with it. It
+`started` runs this file as process 1 of new namespaces, so everything here ends with it. It
 reads a case from each line of its input and writes the raw result as a line of JSON.
 """
 
@@ -64,6 +64,7 @@ DefMemPerCPU=100
 SchedulerType=sched/builtin
 SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1
 FirstJobId=10000001
+MaxJobCount=20000
 KillWait=2
 ReturnToService=2
 AccountingStorageType=accounting_storage/slurmdbd
@@ -252,6 +253,23 @@ def run_case(name, script, seconds):
     if shell(". /srv/helpers.sh; clear_queue", WORK, 30)["exit"]:
         print(f"jobs of {name} are left in the queue and may disturb others", file=sys.stderr)
     return result
+
+
+@contextlib.contextmanager
+def started(side):
+    """Starts a cluster, and gives the function that runs a script in it."""
+    command = [*NAMESPACES, sys.executable, "-B", __file__, side]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, text=True, **pipes) as process:
+
+        def run(name, script, seconds):
+            request = {"name": name, "script": script, "seconds": seconds}
+            print(json.dumps(request), file=process.stdin, flush=True)
+            if not (answer := process.stdout.readline()):
+                sys.exit(f"the cluster has failed before the end of {name}")
+            return json.loads(answer)
+
+        yield run
 
 
 def main():

@@ -2,18 +2,18 @@
 
 import argparse
 import difflib
-import json
 import os
 import re
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
+import bench
 import cluster
 
 HERE = Path(__file__).resolve().parent
+FOLDERS = [HERE, HERE.parent / "real" / "slurm"]
 # Places in which a number is a job's id, although the case has not registered it.
 ID = re.compile(r"(?:[jJ]ob (?:allocation )?|JOB_?ID=|StepId=)(\d{4,})")
 
@@ -32,7 +32,7 @@ def sections(path):
 
 def load_cases():
     cases = []
-    for path in sorted(HERE.glob("cases/*.cases")):
+    for path in sorted(path for folder in FOLDERS for path in folder.glob("cases/*.cases")):
         for header, script in sections(path):
             name, *tags = header.split()
             assert set(tags) <= {"[slow]", "[any-stderr]"}, f"unknown tag in {header}"
@@ -42,7 +42,7 @@ def load_cases():
 
 
 def load_goldens():
-    paths = HERE.glob("golden/*.txt")
+    paths = [path for folder in FOLDERS for path in folder.glob("golden/*.txt")]
     return {f"{path.stem}/{name}": text for path in paths for name, text in sections(path)}
 
 
@@ -86,16 +86,10 @@ def run_all(cases, side, clusters):
     results = {}
 
     def work(_):
-        command = [*cluster.NAMESPACES, sys.executable, "-B", cluster.__file__, side]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        with subprocess.Popen(command, text=True, **pipes) as process:
+        with cluster.started(side) as run:
             for case in waiting:
-                request = {"name": case.name.replace("/", "-"), "script": case.script}
-                request["seconds"] = 400 if "[slow]" in case.tags else 45
-                print(json.dumps(request), file=process.stdin, flush=True)
-                if not (answer := process.stdout.readline()):
-                    sys.exit(f"the cluster has failed before the end of {case.name}")
-                results[case.name] = render(json.loads(answer))
+                seconds = 400 if "[slow]" in case.tags else 45
+                results[case.name] = render(run(case.name.replace("/", "-"), case.script, seconds))
 
     with ThreadPoolExecutor(clusters) as pool:
         list(pool.map(work, range(min(clusters, len(cases)))))
@@ -109,7 +103,8 @@ def record(cases, results):
         if case.name in results:
             texts[subject] = texts.get(subject, "") + f"### {name}\n{results[case.name]}"
     for subject, text in texts.items():
-        (HERE / "golden" / f"{subject}.txt").write_text(text)
+        folder = next(it for it in FOLDERS if (it / "cases" / f"{subject}.cases").exists())
+        (folder / "golden" / f"{subject}.txt").write_text(text)
 
 
 def difference(case, golden, result):
@@ -141,13 +136,15 @@ def report(cases, goldens, results, known, limit):
 
 
 def main():
-    usage = "run [-j N] [-v] [record | check-slurm] [SUBJECT | SUBJECT/CASE]..."
+    usage = "run [-j N] [-v] [record | check-slurm | bench] [SUBJECT | SUBJECT/CASE]..."
     parser = argparse.ArgumentParser(usage=usage, description=__doc__)
     parser.add_argument("-j", type=int, default=4, metavar="N", help="clusters (default: 4)")
     parser.add_argument("-v", action="store_true", help="show whole differences")
     parser.add_argument("names", nargs="*", help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args()
     names = options.names
+    if names[:1] == ["bench"]:
+        return bench.main(names[1:])
     mode = names.pop(0) if names[:1] in (["record"], ["check-slurm"]) else "gpuvine"
     lines = (HERE / "differences.txt").read_text().splitlines()
     known = dict(line.split(": ", 1) for line in lines if line.strip())

@@ -65,8 +65,9 @@ class Daemon:
         for frame in self._request("GET", path, query, upgrade=True):
             yield frame[0], frame[1:]
 
-    def locate(self, job: str) -> tuple[str, View]:
+    def locate(self, job: str | int) -> tuple[str, View]:
         """Finds a job on any of the user's machines. Returns the path of its home's jobs, too."""
+        job = str(job)
         try:
             return "/v1/jobs", self.get(f"/v1/jobs/{quote(job, safe='')}")
         except Error as error:

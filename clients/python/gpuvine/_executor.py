@@ -132,7 +132,7 @@ def submit(
     return follow(daemon, job["id"], False, patience)
 
 
-def future(job: str, *, patience: float = PATIENCE) -> Future[Any]:
+def future(job: str | int, *, patience: float = PATIENCE) -> Future[Any]:
     """The future of an earlier job, by its id or name. `ID.7` is call 7 of a `map`."""
     daemon = Daemon.find()
     _, view = daemon.locate(job)

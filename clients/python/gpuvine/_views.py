@@ -76,20 +76,20 @@ def gpus() -> list[Gpu]:
 
 
 def logs(
-    job: str, *, stream: Literal["stdout", "stderr", "both"] = "both", tail: int | None = None
+    job: str | int, *, stream: Literal["stdout", "stderr", "both"] = "both", tail: int | None = None
 ) -> str:
     """What a job has printed until now, or the last `tail` lines of each stream."""
     return read_logs(Daemon.find(), job, stream, tail)
 
 
-def cancel(job: str, *, now: bool = False) -> None:
+def cancel(job: str | int, *, now: bool = False) -> None:
     """Cancels a job, also if it is running. `now` sends SIGKILL without a grace period."""
     daemon = Daemon.find()
     home, view = daemon.locate(job)
     daemon.post(f"{home}/{view['id']}/cancel", now=str(now).lower())
 
 
-def read_logs(daemon: Daemon, job: str, stream: str, tail: int | None = None) -> str:
+def read_logs(daemon: Daemon, job: str | int, stream: str, tail: int | None = None) -> str:
     home, view = daemon.locate(job)
     output = bytearray()
     for kind, content in daemon.frames(f"{home}/{view['id']}/logs", stream=stream, tail=tail):

@@ -168,7 +168,8 @@ impl Client {
                     || job.name == text
                     || job.number.to_string() == text
             };
-            is_meant(text) || array.is_some_and(is_meant)
+            let has_parts = job.array.is_some() || job.gang.is_some();
+            is_meant(text) || has_parts && array.is_some_and(is_meant)
         }))
     }
 

@@ -168,9 +168,14 @@ fn what_each_process_gets_is_added_up() {
 #[test]
 fn mpirun_on_several_nodes_starts_processes_on_all_of_them() {
     let text = |text: &String| String::from_utf8(BASE64.decode(text.as_bytes()).unwrap()).unwrap();
+    let line = ["-N2", "--ntasks-per-node=4", "--keep-going", "/opt/x/bin/mpirun", "./hello"];
+    let with_keeper = submit(complete(&line).unwrap()).unwrap();
+    assert!(text(&with_keeper.args[2]).contains(" __steps "));
+    assert_eq!(with_keeper.typed, with_keeper.args[5..]);
     let submitted = || {
-        let line = ["-N2", "--ntasks-per-node=4", "--keep-going", "/opt/x/bin/mpirun", "./hello"];
-        submit(complete(&line).unwrap()).unwrap()
+        let mut job = complete(&line).unwrap();
+        job.setup.uses_scripts = true;
+        submit(job).unwrap()
     };
     let submit = submitted();
     let args: Vec<String> = submit.args.iter().map(text).collect();

@@ -1,10 +1,11 @@
-//! What `sbatch`, `srun` and `salloc` have in common: their options, the partition, and where a job runs.
+//! What `sbatch`, `srun` and `salloc` have in common: their options, the partition, and where a job
+//! runs.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use super::jobs::{self, Filter, Id};
-use super::nodes::{self, ALL, PARTITION};
+use super::nodes::{self, ALL, Node, PARTITION};
 use super::{Context, Options, split_list};
 use crate::api::{ApiError, ExpectedEnd, SubmitAfter};
 use crate::cli::exit::{Exit, Failure};
@@ -94,6 +95,7 @@ pub(super) async fn apply(slurm: &mut SlurmOptions, context: &Context) -> Result
     if !ignored.is_empty() {
         context.printer.message(&format!("ignored {}", ignored.join(", ")));
     }
+    count_nodes(&mut slurm.job, context).await?;
     let JobOptions { nodes, ntasks_per_node, shares, .. } = &slurm.job;
     if let (Some(nodes @ 2..), Some(tasks), None) = (*nodes, shares.ntasks_in_all, ntasks_per_node)
         && tasks.get() > nodes + 1
@@ -124,6 +126,30 @@ pub(super) async fn apply(slurm: &mut SlurmOptions, context: &Context) -> Result
     };
     choose_partition(&mut slurm.job, &details.partition, context).await?;
     Ok(details)
+}
+
+/// A job that names no number of nodes gets the fewest on which its processes and GPUs have room.
+async fn count_nodes(job: &mut JobOptions, context: &Context) -> Result<(), Failure> {
+    let JobOptions { nodes, ntasks_per_node, shares, cpus, .. } = &*job;
+    let gpus = shares.gpus_in_all.as_ref().map_or(0, |all| all.count);
+    let tasks = shares.ntasks_in_all.map(u32::from);
+    let most = tasks.unwrap_or(gpus);
+    if nodes.is_some() || ntasks_per_node.is_some() || most <= 1 {
+        return Ok(());
+    }
+    let all = nodes::without_gpus(&context.client).await?;
+    let has_room = |count: &u32, usual_cpus: u32| {
+        let each = tasks.map_or(1, |tasks| tasks.div_ceil(*count));
+        let of_tasks = shares.gpus_per_task.as_ref().map_or(0, |it| it.count.saturating_mul(each));
+        let (cpus, needed) =
+            (cpus.unwrap_or(usual_cpus).saturating_mul(each), of_tasks.max(gpus / count));
+        let fits = |it: &&Node| it.view.cpus >= cpus && it.view.gpus_total as u32 >= needed;
+        gpus.is_multiple_of(*count) && all.iter().filter(fits).count() >= *count as usize
+    };
+    // A process gets a CPU if there are enough, also if the job names none.
+    let fewest = |cpus| (1..=most.min(all.len() as u32)).find(|count| has_room(count, cpus));
+    job.nodes = fewest(1).or_else(|| fewest(0)).filter(|count| *count > 1);
+    Ok(())
 }
 
 /// Handles the dependencies that are about the queue as it is now, and names one that differs.
@@ -231,7 +257,7 @@ pub(super) async fn try_in_place(
         return Err(ApiError::new("rejected", told).hint(hint).into());
     }
     let is_in_place = nodes.seeing.len() >= needed;
-    job.setup.is_in_place = is_in_place;
+    (job.setup.is_in_place, job.details.in_place) = (is_in_place, is_in_place);
     if is_in_place {
         in_place::confine(&mut job.options, &folder, &nodes.seeing, exports_all);
     }

@@ -187,6 +187,8 @@ pub(super) fn value(row: &Row, name: &str, style: Style) -> String {
         Path::new(&details.directory).join(name).to_string_lossy().into_owned()
     };
     match (name, part) {
+        ("jobarrayid", _) => value(row, "jobid", style),
+        ("schednodes", _) => style.text(""),
         ("jobid", Part::Element(index)) => format!("{number}_{index}"),
         ("jobid", Part::Waiting(indexes)) => format!("{number}_[{indexes}]"),
         ("jobidraw", Part::Element(index)) if Some(*index) != row.last_index => {

@@ -73,7 +73,10 @@ pub(super) async fn find(
     }
     let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
     for id in ids.iter().filter(|id| seen.insert(id.number)) {
-        jobs.extend(one(client, id.number).await?);
+        // `7_3` does not mean a job that is no array.
+        let is_whole = |it: &Id| it.number == id.number && it.indexes.is_none();
+        let found = one(client, id.number).await?;
+        jobs.extend(found.filter(|job| job.array.is_some() || ids.iter().any(is_whole)));
     }
     Ok(jobs)
 }

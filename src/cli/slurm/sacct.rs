@@ -14,7 +14,7 @@ use crate::model::command_line::StepView;
 use crate::model::exit_status::ExitStatus;
 use crate::model::time::WallTime;
 
-const OPTIONS: &str = "accounts:A= allclusters:L allocations:X allusers:a brief:b clusters:M= \
+pub(super) const OPTIONS: &str = "accounts:A= allclusters:L allocations:X allusers:a brief:b clusters:M= \
     delimiter= duplicates:D endtime:E= fields= format:o= jobs:j= name= noconvert nodelist:N= \
     noheader:n parsable:p parsable2:P partition:r= starttime:S= state:s= user:u= verbose:v";
 

@@ -74,7 +74,10 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
         return Ok(Exit::Done);
     }
     let mut child = Command::new(&command[0]);
-    let of_job = |(name, _): &&(String, String)| !OF_NODE.iter().any(|it| name[6..] == **it);
+    // Other variables, such as `LD_PRELOAD`, would let the node run code on this machine.
+    let of_job = |(name, _): &&(String, String)| {
+        name.strip_prefix("SLURM_").is_some_and(|name| !OF_NODE.contains(&name))
+    };
     child.args(&command[1..]).envs(granted.variables.iter().filter(of_job).cloned());
     let ended = async {
         let mut child = child.spawn()?;
@@ -104,7 +107,9 @@ pub(super) async fn describe(
     command: &[OsString],
     context: &Context,
 ) -> Result<Job, Failure> {
-    let details = allocation::apply(slurm, context).await?;
+    let mut details = allocation::apply(slurm, context).await?;
+    // As in Slurm: a second run would have no command.
+    details.forbids_requeue = true;
     let mut options = slurm.job.clone();
     options.files = OutputOptions::default();
     options.nodes = options.nodes.filter(|nodes| *nodes > 1);

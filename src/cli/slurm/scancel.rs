@@ -14,7 +14,7 @@ use crate::client::job::steps::Receivers;
 use crate::client::job::time_limit::warning;
 use crate::steps::messages::Request;
 
-const OPTIONS: &str = "account:A= batch:b clusters:M= full:f jobname= me name:n= nodelist:w= \
+pub(super) const OPTIONS: &str = "account:A= batch:b clusters:M= full:f jobname= me name:n= nodelist:w= \
     partition:p= quiet:Q signal:s= state:t= user:u= verbose:v";
 
 /// Options that choose jobs.

@@ -13,7 +13,7 @@ use crate::client::slurm::hostlist;
 use crate::model::array::ELEMENTS_MAX;
 use crate::steps::{host_of, tell};
 
-const OPTIONS: &str = "all:a clusters:M= details:d oneliner:o quiet:Q verbose:v";
+pub(super) const OPTIONS: &str = "all:a clusters:M= details:d oneliner:o quiet:Q verbose:v";
 
 /// The lines of `show job`: the keys, with the fields that they show.
 const JOB: [&[(&str, &str)]; 15] = [
@@ -50,7 +50,7 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         }
         ("hold" | "uhold", ids @ [_, ..]) => hold(ids, true, client).await,
         ("release", ids @ [_, ..]) => hold(ids, false, client).await,
-        ("requeue", ids @ [_, ..]) => update::requeue(ids, client).await,
+        ("requeue", ids) => update::requeue(ids, client).await,
         ("update", words) => update::update(words, client).await,
         ("ping", []) => {
             let name = client.status().await?.name;

@@ -9,28 +9,35 @@ use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
 use crate::client::slurm::hostlist;
 
-const OPTIONS: &str = "all:a clusters:M= exact:e format:o= Format:O= hide list-reasons:R local \
-    noconvert Node:N nodes:n= noheader:h partition:p= states:t= summarize:s verbose:v";
+pub(super) const OPTIONS: &str = "all:a clusters:M= exact:e format:o= Format:O= hide list-reasons:R local \
+    long:l noconvert Node:N nodes:n= noheader:h partition:p= states:t= summarize:s verbose:v";
 
-const FIELDS: [Field; 18] = [
+const FIELDS: [Field; 25] = [
     ('a', "available", "AVAIL"),
     ('c', "cpus", "CPUS"),
+    ('d', "disk", "TMP_DISK"),
     ('D', "nodes", "NODES"),
     ('e', "freemem", "FREE_MEM"),
     ('E', "reason", "REASON"),
     ('f', "features", "AVAIL_FEATURES"),
     ('F', "nodeaiot", "NODES(A/I/O/T)"),
+    ('g', "groups", "GROUPS"),
     ('G', "gres", "GRES"),
+    ('h', "oversubscribe", "OVERSUBS"),
     ('H', "timestamp", "TIMESTAMP"),
     ('l', "time", "TIMELIMIT"),
     ('m', "memory", "MEMORY"),
     ('n', "nodehost", "HOSTNAMES"),
     ('N', "nodelist", "NODELIST"),
     ('P', "partition", "PARTITION"),
+    ('r', "root", "ROOT"),
     ('R', "partitionname", "PARTITION"),
+    ('s', "size", "JOB_SIZE"),
     ('t', "statecompact", "STATE"),
     ('T', "statelong", "STATE"),
     ('u', "user", "USER"),
+    ('w', "weight", "WEIGHT"),
+    ('z', "socketcorethread", "S:C:T"),
 ];
 
 /// Fields that describe all nodes of a line together. Nodes that agree in the others share a line.
@@ -71,8 +78,8 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         groups.sort_by_key(|group| place(group.2[0]));
     }
     let lines = groups.iter().map(|(_, at, nodes)| format.line(|name| value(name, at, nodes)));
-    let header = (!options.has("noheader")).then(|| format.header());
-    print(&header.into_iter().chain(lines).collect::<Vec<_>>())
+    let header = options.has("long").then(super::squeue::now).into_iter().chain([format.header()]);
+    print(&header.filter(|_| !options.has("noheader")).chain(lines).collect::<Vec<_>>())
 }
 
 fn format(options: &Options, nodes: &[Node], partitions: &[String]) -> Result<Format, Failure> {
@@ -85,6 +92,12 @@ fn format(options: &Options, nodes: &[Node], partitions: &[String]) -> Result<Fo
     let usual = match () {
         () if options.has("list-reasons") => "%20E %9u %19H %N".into(),
         () if options.has("summarize") => format!("%{partition}P %.5a %.10l %.16F %N"),
+        () if options.has("long") && options.has("Node") => {
+            format!("%{node}N  %.6D %.{partition}P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E")
+        }
+        () if options.has("long") => {
+            format!("%{partition}P %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N")
+        }
         () if options.has("Node") => format!("%{node}N  %.6D %.{partition}P %6t"),
         () => std::env::var("SINFO_FORMAT")
             .unwrap_or_else(|_| format!("%{partition}P %.5a %.10l %.6D %.6t %N")),
@@ -100,6 +113,13 @@ fn value(name: &str, partition: &str, nodes: &[&Node]) -> String {
     match name {
         "available" => "up".into(),
         "cpus" => first.view.cpus.to_string(),
+        "disk" => "0".into(),
+        "groups" => "all".into(),
+        "oversubscribe" => "NO".into(),
+        "root" => "no".into(),
+        "size" => "1-infinite".into(),
+        "socketcorethread" => format!("1:{}:1", first.view.cpus),
+        "weight" => "1".into(),
         "features" => first.features(),
         "freemem" => (first.view.memory_free_bytes >> 20).to_string(),
         "gres" => first.gres(false),

@@ -18,16 +18,16 @@ pub(super) const LISTED_FOR: u64 = 300;
 
 pub(super) const NO_SUCH_ID: &str = "slurm_load_jobs error: Invalid job id specified";
 
-const OPTIONS: &str = "account:A= all:a array:r clusters:M= format:o= Format:O= hide job= jobs:j= \
-    local long:l me name:n= noconvert nodelist:w= noheader:h partition:p= sort:S= state= states:t= \
-    steps:s? user:u= users= verbose:v";
+pub(super) const OPTIONS: &str = "account:A= all:a array:r clusters:M= format:o= Format:O= hide job= jobs:j= \
+    local long:l me name:n= noconvert nodelist:w= noheader:h partition:p= sort:S= start state= \
+    states:t= steps:s? user:u= users= verbose:v";
 
 const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
-
+const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
 const STEPS: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 
-const FIELDS: [Field; 35] = [
+const FIELDS: [Field; 38] = [
     ('a', "account", "ACCOUNT"),
     ('A', "jobidraw", "JOBID"),
     ('b', "tres-per-node", "TRES_PER_NODE"),
@@ -59,6 +59,9 @@ const FIELDS: [Field; 35] = [
     ('u', "username", "USER"),
     ('V', "submittime", "SUBMIT_TIME"),
     ('Z', "workdir", "WORK_DIR"),
+    ('y', "nice", "NICE"),
+    ('Y', "schednodes", "SCHEDNODES"),
+    (' ', "jobarrayid", "JOBID"),
     (' ', "numtasks", "TASKS"),
     (' ', "stderr", "STDERR"),
     (' ', "stdout", "STDOUT"),
@@ -86,12 +89,16 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let how = Elements { are_joined: !options.has("array"), with_ended };
     let mut rows = jobs::rows(client, found, &ids, how).await;
     rows.retain(|row| filter.allows_row(row) && (with_ended || fields::is_active(&row.job)));
+    rows.retain(|row| !options.has("start") || fields::state(&row.job).0 == "PD");
     sort(&mut rows, &options.get("sort").unwrap_or_else(|| "P,t".into()))?;
     let mut lines = Vec::new();
     if !options.has("noheader") {
-        let now = when::local(clock::wall()).strftime("%a %b %d %H:%M:%S %Y").to_string();
-        lines.extend(options.has("long").then_some(now));
-        lines.push(format.header());
+        lines.extend(options.has("long").then(now));
+        let header = format.header();
+        lines.push(match options.has("steps") {
+            true => header.replacen(" JOBID", "STEPID", 1),
+            false => header,
+        });
     }
     for row in &rows {
         match options.has("steps") {
@@ -100,6 +107,11 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         }
     }
     print(&lines)
+}
+
+/// The first line of a long list.
+pub(super) fn now() -> String {
+    when::local(clock::wall()).strftime("%a %b %d %H:%M:%S %Y").to_string()
 }
 
 /// The lines for the steps that a job is running.
@@ -125,6 +137,7 @@ async fn steps(row: &Row, format: &Format, client: &Client) -> Vec<String> {
 fn format(options: &Options) -> Result<Format, Failure> {
     let variable = |name| std::env::var(name).ok().filter(|_| !options.has("long"));
     let usual = if options.has("long") { LONG } else { USUAL };
+    let usual = if options.has("start") { START } else { usual };
     let usual = if options.has("steps") { STEPS } else { usual };
     match (options.get("format"), options.get("Format").or_else(|| variable("SQUEUE_FORMAT2"))) {
         (Some(letters), _) => Format::of_letters(&letters, &FIELDS),

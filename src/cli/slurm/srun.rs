@@ -4,7 +4,8 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 
 use super::jobs::{self, Id};
-use super::{Context, Options, allocation, salloc, step};
+use super::step::{self, Caller};
+use super::{Context, Options, allocation, salloc};
 use crate::api::JobStatus;
 use crate::cli::exec;
 use crate::cli::exit::{Exit, Failure};
@@ -43,27 +44,26 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     let Some(program) = command.first() else {
         return Err(failed(Failure::usage("No command given to execute.")));
     };
-    let route = match options.get("jobid").or_else(|| own.clone()) {
+    let (route, caller) = match options.get("jobid").or_else(|| own.clone()) {
         None => return in_new_job(words, options, context).await,
         named if is_inside && named == own && options.has("pty") => {
             // A step would not have the terminal.
             return Err(std::process::Command::new(program).args(&command[1..]).exec().into());
         }
-        named if is_inside && named == own => Route::Socket(steps_folder()),
+        named if is_inside && named == own => (Route::Socket(steps_folder()), Caller::Inside),
         Some(named) => {
-            let job = running(&named, context).await?;
+            let (job, caller) = running(&named, context).await?;
             if options.has("pty") {
                 return in_terminal(&job, command, context).await;
             }
-            Route::Job(context.client.clone(), job, OUTSIDE_PATIENCE)
+            (Route::Job(context.client.clone(), job, OUTSIDE_PATIENCE), caller)
         }
     };
-    let is_outside = !matches!(route, Route::Socket(_));
     let ran = async {
-        let (step, wishes) = step::describe(&options, command, is_outside)?;
+        let (step, wishes) = step::describe(&options, command, caller)?;
         let mut keeper = Connection::open(route);
         let code = keeper.run(step, wishes).await;
-        if is_outside {
+        if caller != Caller::Inside {
             keeper.close().await;
         }
         code
@@ -72,14 +72,16 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
 }
 
 /// The id of the running job with this number.
-async fn running(number: &str, context: &Context) -> Result<String, Failure> {
+async fn running(number: &str, context: &Context) -> Result<(String, Caller), Failure> {
     let id = Id::parse(number)?;
     let found = jobs::find(&context.client, std::slice::from_ref(&id), None).await?.pop();
+    let is_in_place = found.as_ref().is_some_and(|job| job.details.in_place);
+    let caller = if is_in_place { Caller::InPlace } else { Caller::Elsewhere };
     let why = match (found, id.indexes.as_deref()) {
         (Some(job), Some([index])) if job.array.is_some() => {
-            return Ok(format!("{}.{index}", job.id));
+            return Ok((format!("{}.{index}", job.id), caller));
         }
-        (Some(job), None) if job.state == JobStatus::Running => return Ok(job.id),
+        (Some(job), None) if job.state == JobStatus::Running => return Ok((job.id, caller)),
         (Some(_), _) => "Job is not running",
         (None, _) => "Invalid job id specified",
     };
@@ -104,8 +106,8 @@ async fn in_new_job(
     let is_for_step = |it: &getopt::Given| OF_STEP.contains(&it.name);
     if job.setup.is_in_place && !job.options.tty && job.options.image.is_none() {
         let given = options.0.into_iter().filter(|it| is_for_step(it) || it.name == "test-only");
-        let (step, wishes) =
-            step::describe(&Options(given.collect()), command, true).map_err(Failure::usage)?;
+        let (step, wishes) = step::describe(&Options(given.collect()), command, Caller::InPlace)
+            .map_err(Failure::usage)?;
         job.setup.allocation = Some(Allocation::Held);
         let mut signals = Signals::new()?;
         let mut granted = salloc::allocate("srun", job, &slurm, &mut signals, context).await?;

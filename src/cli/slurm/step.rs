@@ -38,11 +38,21 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// Variables that a step keeps with `--export=NONE`, by their beginning.
 const OF_JOB: [&str; 5] = ["CUDA_", "GPUVINE_", "SLURM", "TMPDIR", "PATH"];
 
+/// Where `srun` is, seen from its job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    Inside,
+    /// On a machine of the job's user, whose environment the job has.
+    InPlace,
+    /// On such a machine, and the job gets only the variables that its user names.
+    Elsewhere,
+}
+
 /// The step that these options of `srun` describe.
 pub(super) fn describe(
     options: &Options,
     command: &[OsString],
-    is_outside: bool,
+    caller: Caller,
 ) -> Result<(Step, Wishes), String> {
     if let Some(option) = options.0.iter().find(|it| REFUSED.contains(&it.name)) {
         return Err(format!("{}: this option does not work here", option.typed));
@@ -52,7 +62,11 @@ pub(super) fn describe(
     }
     let program = command.first().ok_or("No command given to execute.")?;
     let mut step = step_here()?;
-    export(&mut step.variables, &options.list(&["export"]), options.has("export"));
+    let (is_outside, exported) = (caller != Caller::Inside, options.list(&["export"]));
+    if caller == Caller::Elsewhere {
+        step.variables.retain(|(name, _)| exported.iter().any(|it| name == it.as_bytes()));
+    }
+    export(&mut step.variables, &exported, options.has("export"));
     if is_outside {
         step.variables.retain(|(name, _)| is_sent(std::ffi::OsStr::from_bytes(name)));
         step.outputs = [None; 2];
@@ -65,6 +79,7 @@ pub(super) fn describe(
     match options.get("input").as_deref() {
         None | Some("all") => {}
         Some("none") => step.has_input = false,
+        Some(task) if task.parse::<u32>().is_ok() => step.reader = task.parse().ok(),
         Some(file) => {
             let opened = std::fs::File::open(file).map_err(|error| format!("{file}: {error}"))?;
             rustix::stdio::dup2_stdin(opened).map_err(|error| error.to_string())?;
@@ -143,12 +158,16 @@ fn shape(options: &Options) -> Result<Shape, String> {
         nodes: positive("nodes")?,
         named: nodes("nodelist")?,
         excluded: nodes("exclude")?,
+        skipped: options.get("relative").map_or(Ok(0), |it| {
+            it.parse().map_err(|_| wrong("relative", &it, "it is not a number from 0"))
+        })?,
         tasks: positive("ntasks")?,
         tasks_per_node: positive("ntasks-per-node")?.or(positive("tasks-per-node")?),
         gpus_in_all: gpus("gpus")?,
         gpus_per_node: gpus("gpus-per-node")?.or(gpus("gres")?),
         gpus_per_task: gpus("gpus-per-task")?,
         cpus_per_task: positive("cpus-per-task")?,
+        is_exact: ["cpus-per-task", "exact", "exclusive"].into_iter().any(|it| options.has(it)),
         overlaps: options.has("overlap"),
         is_cyclic: match distribution.as_deref().and_then(|it| it.split([':', ',']).next()) {
             None | Some("block" | "*") => false,

@@ -78,7 +78,12 @@ fn set(change: &mut JobChange, key: &str, value: &str, job: &JobView) -> Result<
 }
 
 pub(super) async fn requeue(ids: &[String], client: &Client) -> Result<Exit, Failure> {
-    for id in Id::parse_all(ids)? {
+    let ids = Id::parse_all(ids)?;
+    if ids.is_empty() || ids.iter().any(|id| id.step.is_some()) {
+        let told = Failure::usage("name the jobs to requeue, without a step");
+        return Err(told.hint("example: scontrol requeue 1234567890"));
+    }
+    for id in ids {
         let job = find(&id, client).await?;
         // The last element of an array has the id of that array, and means itself.
         let own = std::env::var("GPUVINE_JOB_ID").ok().filter(|own| own.starts_with(&job.id));

@@ -30,7 +30,8 @@ pub(crate) struct Setup {
     pub(crate) is_in_place: bool,
     /// The signal before the time limit.
     pub(crate) warning: Option<(i32, Receivers)>,
-    /// Variables of Slurm that differ from those of the node: their values, or `None` to unset them.
+    /// Variables of Slurm that differ from those of the node: their values, or `None` to unset
+    /// them.
     pub(crate) variables: Vec<(String, Option<String>)>,
     /// Set if the job has no script.
     pub(crate) allocation: Option<Allocation>,

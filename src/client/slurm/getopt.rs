@@ -69,7 +69,7 @@ pub(crate) fn scan<'a>(
         while let Some(letter) = letters.split_off_first() {
             let typed = format!("-{}", letter.escape_ascii());
             let known = table.iter().find(|known| known.letter == Some(*letter));
-            let known = *known.ok_or_else(|| format!("Slurm has no option {typed}"))?;
+            let known = *known.ok_or_else(|| format!("gpuvine knows no option {typed}"))?;
             let is_attached = known.takes_value && !letters.is_empty();
             add(known, typed, is_attached.then(|| std::mem::take(&mut letters)))?;
         }
@@ -95,6 +95,23 @@ pub(crate) fn scan_all(
     Ok((given, others))
 }
 
+/// The options of a table for people, three in a line.
+pub(crate) fn help(table: &[&'static str]) -> String {
+    let mut all: Vec<Known> =
+        table.iter().flat_map(|it| it.split_whitespace()).map(known).collect();
+    all.sort_by_key(|known| known.name);
+    let text = |it: &Known| {
+        let letter =
+            it.letter.map(|letter| format!("-{},", char::from(letter))).unwrap_or_default();
+        format!(
+            "{letter:>5} --{:22}",
+            format!("{}{}", it.name, if it.needs_value { "=" } else { "" })
+        )
+    };
+    let line = |three: &[Known]| three.iter().map(text).collect::<String>().trim_end().to_owned();
+    all.chunks(3).map(line).collect::<Vec<_>>().join("\n")
+}
+
 fn known(entry: &'static str) -> Known {
     let names = entry.trim_end_matches(['=', '?']);
     let (name, letter) = names.split_once(':').unwrap_or((names, ""));
@@ -109,7 +126,7 @@ fn find(table: &[Known], name: &str) -> Result<Known, String> {
     }
     let fitting = table.iter().filter(|known| !name.is_empty() && known.name.starts_with(name));
     match fitting.collect::<Vec<_>>()[..] {
-        [] => Err(format!("Slurm has no option --{name}")),
+        [] => Err(format!("gpuvine knows no option --{name}")),
         [known] => Ok(*known),
         ref several => {
             let names: Vec<&str> = several.iter().map(|known| known.name).collect();

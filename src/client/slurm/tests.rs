@@ -58,21 +58,22 @@ fn options_of_slurm_mean_the_same() {
 #[test]
 fn what_would_change_the_result_is_refused_by_name() {
     for (line, why) in [
-        ("-i a.txt", "-i a.txt: gpuvine has no such option"),
-        ("--test-only", "--test-only: gpuvine has no such option"),
+        ("--uid=7", "--uid 7: gpuvine has no such option"),
         ("--gres=nvme:1", "--gres nvme:1: a job gets GPUs and nothing else"),
-        ("-d singleton", "-d singleton: only afterok, afterany and afternotok"),
         ("-d afterok:1?afterok:2", "-d afterok:1?afterok:2: only afterok"),
         ("-n 0", "-n 0: it is not a number from 1"),
         ("--gre=gpu:2", "--gre could be --gres, --gres-flags"),
-        ("--nosuch", "Slurm has no option --nosuch"),
-        ("--=1", "Slurm has no option --"),
-        ("-P x", "Slurm has no option -P"),
+        ("--nosuch", "gpuvine knows no option --nosuch"),
+        ("--=1", "gpuvine knows no option --"),
+        ("-P x", "gpuvine knows no option -P"),
         ("--hold=1", "--hold takes no value"),
         ("-t", "-t needs a value"),
     ] {
         let told = options(line).unwrap_err();
         assert!(told.starts_with(why), "{told}");
+    }
+    for line in ["-i a.txt", "--test-only", "-d singleton"] {
+        assert!(options(line).unwrap().only_for_commands().is_some(), "{line}");
     }
 }
 

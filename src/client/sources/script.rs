@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn a_mistake_is_named_with_its_line() {
         for (line, why) in [
-            ("-i a.txt", "line 2: -i a.txt: gpuvine has no such option"),
+            ("--uid=7", "line 2: --uid 7: gpuvine has no such option"),
             ("'-t", "line 2: a quote is not closed"),
             ("5", "line 2: `5` is not an option"),
         ] {

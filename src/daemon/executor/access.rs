@@ -36,7 +36,9 @@ impl Executor {
             end = ends.0.next::<ToExecutor>() => return end.map(drop),
         };
         // The nodes of a job start its steps on each other.
-        let is_of_team = |found: &LocalTask| found.team.iter().any(|it| it.0 == caller.node);
+        let is_for_steps = to == AccessTo::Process { login: None };
+        let is_of_team =
+            |found: &LocalTask| is_for_steps && found.team.iter().any(|it| it.0 == caller.node);
         let found = found.filter(|it| it.is_open_to(caller.node, secret) || is_of_team(it));
         let is_running = |found: &LocalTask| found.progress.borrow().ended.is_none();
         let Some(found) = found.filter(|found| is_running(found)) else {

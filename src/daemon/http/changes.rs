@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, Request, State};
 use axum::response::{IntoResponse, Response};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::draft::{check_name, check_priority};
@@ -107,8 +107,10 @@ pub(super) async fn requeue(
         format!("job {id} has run {REQUEUES_MAX} times: submit it again")
     } else if job.state == JobStatus::Running {
         let element = job.element.map(|element| element.index);
-        tell(&api, &peer, &job, TaskChange::Requeue(element)).await?;
-        return Ok(Json(view));
+        return match tell(&api, &peer, &job, TaskChange::Requeue(element)).await? {
+            true => Ok(Json(view)),
+            false => Err(ApiError::new(ENDED, format!("job {id} has just ended"))),
+        };
     } else {
         let message = format!("{}: only running jobs can be requeued", messages::job_state(&view));
         return Err(ApiError::new(if job.state.is_ended() { ENDED } else { NOT_RUNNING }, message));
@@ -123,13 +125,13 @@ async fn started(api: &Api, peer: &Peer, job: String) -> Result<JobSnapshot, Api
     Ok(changes.borrow().clone())
 }
 
-/// Tells all nodes that run a job.
+/// Tells all nodes that run a job. Returns whether one of them still does.
 async fn tell(
     api: &Api,
     peer: &Peer,
     job: &JobSnapshot,
     change: TaskChange,
-) -> Result<(), ApiError> {
+) -> Result<bool, ApiError> {
     let mut tasks = vec![job.clone()];
     for rank in 1..job.gang.as_ref().map_or(1, |gang| gang.nodes) {
         tasks.push(find(api, peer, format!("{}.{rank}", job.task.job)).await?.job);
@@ -138,11 +140,16 @@ async fn tell(
         let node = task.started_on().ok_or_else(|| ApiError::new(NOT_RUNNING, "it is starting"))?;
         let request = ToExecutor::Change { task: task.task, change, secret: task.secret };
         let why = match timeout(ANSWERS_WITHIN, api.streams.ask_node(node.id, &request)).await {
-            Ok(Ok(ToHome::Changed | ToHome::NoAccess(NoAccess::NotRunning))) => return Ok(()),
+            Ok(Ok(ToHome::Changed)) => return Ok(true),
+            Ok(Ok(ToHome::NoAccess(NoAccess::NotRunning))) => return Ok(false),
             Ok(Ok(ToHome::NoAccess(NoAccess::Other(why)))) => why,
             _ => "it does not answer, or has an earlier version of gpuvine".to_owned(),
         };
         Err(ApiError::new(NO_ANSWER, format!("cannot change the job on {}: {why}", node.name)))
     };
-    try_join_all(tasks.iter().map(tell_one)).await.map(drop)
+    let told = join_all(tasks.iter().map(tell_one)).await;
+    let runs = told.iter().any(|it| matches!(it, Ok(true)));
+    // One task that ends for a requeue takes the others with it.
+    let is_enough = runs && matches!(change, TaskChange::Requeue(_));
+    told.into_iter().find_map(Result::err).filter(|_| !is_enough).map_or(Ok(runs), Err)
 }

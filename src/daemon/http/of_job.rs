@@ -31,8 +31,8 @@ const VERBS: [&str; 4] = ["", "cancel", "requeue", "update"];
 /// Most streams of one task to the others of its job.
 const STREAMS_MAX: usize = 2 * crate::model::gang::NODES_MAX as usize;
 
-/// Sets the user of a request that is made for a job. Returns the home of that job, with the job, if
-/// the request has to go there.
+/// Sets the user of a request that is made for a job. Returns the home of that job, with the job,
+/// if the request has to go there.
 pub(super) async fn identify(
     api: &Api,
     peer: &mut Peer,

@@ -139,7 +139,10 @@ mod tests {
         let document = serde_json::to_value(super::document().await.0).unwrap();
         let source = [include_str!("../http.rs"), include_str!("maintenance.rs")].concat();
         let paths = source.split(".route(").skip(1).filter_map(|rest| rest.split('"').nth(1));
-        let is_local = |path: &&str| !path.ends_with("{*rest}") && *path != "/v1/dial-back";
+        let is_local = |path: &&str| {
+            !path.ends_with("{*rest}")
+                && !["/v1/dial-back", "/v1/ranks/{rank}/access"].contains(path)
+        };
         let mut paths: Vec<&str> = paths.filter(is_local).collect();
         paths.sort_unstable();
         paths.dedup();

@@ -55,8 +55,8 @@ pub(super) fn listen(config: &Config) -> Result<ApiSocket> {
     ApiSocket::bind(config.paths.clone())
 }
 
-/// Opens the socket for tasks in the folder that they all see. Each needs its key there. Without the
-/// socket, only jobs with steps on several nodes fail.
+/// Opens the socket for tasks in the folder that they all see. Each needs its key there. Without
+/// the socket, only jobs with steps on several nodes fail.
 pub(in crate::daemon) async fn listen_for_tasks(folder: PathBuf) -> Option<UnixListener> {
     let listen = move || {
         fs::create_dir_all(&folder)?;
