@@ -65,11 +65,12 @@ pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
     let (name, example) = PROGRAMS.into_iter().zip(EXAMPLES).find(|(name, _)| program == *name)?;
     let done = match words.first().and_then(|word| word.to_str()) {
         Some("--version" | "-V") => print(&[format!("slurm {VERSION}")]),
-        Some("--help" | "--usage") => print(&[
-            format!("{name} of gpuvine. Its options are those of Slurm's; see docs/slurm.md."),
-            crate::client::slurm::getopt::help(options_of(name)),
-            format!("Example: {example}"),
-        ]),
+        Some("--help" | "--usage") => {
+            let mut lines = vec![format!("{name} of gpuvine; see docs/slurm.md. Its options:")];
+            lines.extend(crate::client::slurm::getopt::help(options_of(name)));
+            lines.push(format!("Example: {example}"));
+            print(&lines)
+        }
         _ => run(name, words),
     };
     Some(done.map_or_else(|failure| report(name, &failure), Exit::code))

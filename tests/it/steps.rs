@@ -108,7 +108,7 @@ async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again()
     assert_eq!(laptop.output(&["logs", "it"]).await.unwrap().trim(), "run 1");
     for line in [&["update", &job.id, "--time", "1h"][..], &["requeue", &job.id]] {
         let refused = gpuvine(laptop, line, b"").await;
-        assert!(code(&refused) == 1 && text(&refused.stderr).contains("time limit"), "{refused:?}");
+        assert!(code(&refused) == 1 && text(&refused.stderr).contains("has failed"), "{refused:?}");
     }
     server.until("the GPU is free", crate::support::all_free).await.unwrap();
     mesh.stop().await.unwrap();

@@ -21,7 +21,7 @@ STEP = """script <<END
 $(declare -f each)
 each 20 srun true
 END
-sbatch -W -N {nodes} -o time job.sh >/dev/null && cat time
+sbatch -W -N {nodes} -o time -e errors job.sh >/dev/null && cat time
 """
 # One machine keeps at most 8,000 jobs of a user, so both submit.
 SQUEUE = f"""for ((count = 0; count < {JOBS}; count++)); do
@@ -45,6 +45,7 @@ with gpuvine.Executor(gpus=0, cpus=1) as ex:
 # For each: its rounds, and the scripts for Slurm and for gpuvine. The long queue comes last.
 WORK = {
     "sbatch": (ROUNDS, ["each 20 sbatch -o /dev/null --wrap true"] * 2),
+    "sbatch-held": (ROUNDS, ["each 20 sbatch --hold --wrap true"] * 2),
     "step-on-one-node": (ROUNDS, [STEP.format(nodes=1)] * 2),
     "step-on-two-nodes": (ROUNDS, [STEP.format(nodes=2)] * 2),
     "map": (1, [MAP.format(it, calls=CALLS) for it in (WITH_SUBMITIT, WITH_EXECUTOR)]),

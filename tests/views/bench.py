@@ -231,6 +231,9 @@ def measure_page(mesh):
             page.goto("about:blank")
             start = time.monotonic()
             page.goto(link, wait_until="commit")
+            if isinstance(mesh, Simulated):
+                # Its first view is that of the links.
+                page.wait_for_function("() => location.hash == '#/' && (location.hash = '#/gpus')")
             page.wait_for_function("() => document.querySelector('.cell, .tile')")
             firsts.append((time.monotonic() - start) * 1000)
         report("page, first picture", firsts)

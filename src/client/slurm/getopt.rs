@@ -96,7 +96,7 @@ pub(crate) fn scan_all(
 }
 
 /// The options of a table for people, three in a line.
-pub(crate) fn help(table: &[&'static str]) -> String {
+pub(crate) fn help(table: &[&'static str]) -> Vec<String> {
     let mut all: Vec<Known> =
         table.iter().flat_map(|it| it.split_whitespace()).map(known).collect();
     all.sort_by_key(|known| known.name);
@@ -109,7 +109,7 @@ pub(crate) fn help(table: &[&'static str]) -> String {
         )
     };
     let line = |three: &[Known]| three.iter().map(text).collect::<String>().trim_end().to_owned();
-    all.chunks(3).map(line).collect::<Vec<_>>().join("\n")
+    all.chunks(3).map(line).collect()
 }
 
 fn known(entry: &'static str) -> Known {

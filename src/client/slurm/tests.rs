@@ -60,7 +60,7 @@ fn what_would_change_the_result_is_refused_by_name() {
     for (line, why) in [
         ("--uid=7", "--uid 7: gpuvine has no such option"),
         ("--gres=nvme:1", "--gres nvme:1: a job gets GPUs and nothing else"),
-        ("-d afterok:1?afterok:2", "-d afterok:1?afterok:2: only afterok"),
+        ("-d afterok:1?afterok:2", "-d afterok:1?afterok:2: aftercorr, `?` and"),
         ("-n 0", "-n 0: it is not a number from 1"),
         ("--gre=gpu:2", "--gre could be --gres, --gres-flags"),
         ("--nosuch", "gpuvine knows no option --nosuch"),
