@@ -13,6 +13,7 @@ PIXELS = "[...document.querySelectorAll('canvas')].map((canvas) => canvas.toData
 
 @pytest.fixture
 def link():
+    """A test names it before `page`, so that the page is closed before its server is."""
     testnet = Path(os.environ["GPUVINE_BIN"]).with_name("testnet")
     command = [testnet, "watch", "--nodes", "12"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -25,7 +26,7 @@ def expect_groups(page, *rows):
     expect(page.locator("#groups li")).to_have_text([re.compile(row) for row in rows])
 
 
-def test_the_controller_is_killed_and_going_back_shows_it_again(page, link):
+def test_the_controller_is_killed_and_going_back_shows_it_again(link, page):
     page.goto(link)
     expect_groups(page, "Follow n0.*12 nodes")
     page.get_by_role("button", name="Kill the controller").click()
@@ -43,7 +44,7 @@ def test_the_controller_is_killed_and_going_back_shows_it_again(page, link):
     expect(page.locator("tbody tr", has_text="down")).to_contain_text("n0")
 
 
-def test_the_keyboard_cuts_and_heals_the_network(page, link):
+def test_the_keyboard_cuts_and_heals_the_network(link, page):
     page.goto(link)
     expect_groups(page, "12 nodes")
     page.keyboard.press("n")
@@ -56,7 +57,7 @@ def test_the_keyboard_cuts_and_heals_the_network(page, link):
     expect(page.locator("#toggle-node")).to_have_text(re.compile("Restart n[1-9]"))
 
 
-def test_on_a_phone_a_node_is_chosen_and_the_slider_redraws_the_same_picture(page, link):
+def test_on_a_phone_a_node_is_chosen_and_the_slider_redraws_the_same_picture(link, page):
     page.set_viewport_size({"width": 390, "height": 800})
     page.goto(link)
 
@@ -79,7 +80,7 @@ def test_on_a_phone_a_node_is_chosen_and_the_slider_redraws_the_same_picture(pag
         expect(page.locator("#selected")).not_to_have_text(before)
 
 
-def test_a_report_is_drawn_on_its_way_in_slow_motion(page, link):
+def test_a_report_is_drawn_on_its_way_in_slow_motion(link, page):
     page.goto(link)
     page.get_by_role("button", name="20×").click()
     expect(page.locator("#caption")).to_contain_text("The report of")
