@@ -200,6 +200,10 @@ impl Replicas {
             (Some(home), _) if self.up.contains(&home) && followed.tries < HOME_TRIES => {
                 asked = vec![home];
             }
+            // Only its answer is final while it is up, and it may have ceased to be a holder.
+            (Some(home), _) if self.up.contains(&home) && !asked.contains(&home) => {
+                asked.push(home);
+            }
             (Some(_), _) => {}
             // Not before the latest write: it may cancel the job.
             (None, Some(entry)) if entry.is_handed_over(self.first.node) && !entry.is_busy() => {
@@ -267,7 +271,9 @@ impl Replicas {
                 out.push(Effect::Job(JobEffect::Changed(job)));
             }
             Message::Unknown { known, has_ended } if known == followed.known => {
-                followed.without_record.extend(followed.holders.all().find(|it| *it == from));
+                if is_from_home || followed.holders.all().any(|it| it == from) {
+                    followed.without_record.insert(from);
+                }
                 let is_lost =
                     followed.holders.all().all(|it| followed.without_record.contains(&it));
                 match known {

@@ -40,7 +40,14 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let stored = self.held.get(job).and_then(|it| it.accepted().zip(it.replica()));
-        let Some((ballot, replica)) = stored else {
+        // A home that has ceased to be a holder does not get its own later writes.
+        let me = self.first.node;
+        let is_outdated = |(ballot, replica): &(Ballot, &Replica)| {
+            known.is_some_and(|known| known.node == me && known > *ballot)
+                && !(replica.ended || replica.holders.nodes.contains(&me))
+                && !self.entries.contains_key(&job)
+        };
+        let Some((ballot, replica)) = stored.filter(|it| !is_outdated(it)) else {
             let unknown = Message::Unknown { known, has_ended: self.held.has_removed(job) };
             if !self.entries.contains_key(&job) {
                 out.push(Effect::Following(from, job, secret, unknown));
