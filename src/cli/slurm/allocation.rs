@@ -257,7 +257,7 @@ pub(super) async fn try_in_place(
         return Err(ApiError::new("rejected", told).hint(hint).into());
     }
     let is_in_place = nodes.seeing.len() >= needed;
-    (job.setup.is_in_place, job.details.in_place) = (is_in_place, is_in_place);
+    job.setup.is_in_place = is_in_place;
     if is_in_place {
         in_place::confine(&mut job.options, &folder, &nodes.seeing, exports_all);
     }

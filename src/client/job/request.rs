@@ -8,6 +8,7 @@ use data_encoding::BASE64;
 use super::{Job, processes, steps, time_limit};
 use crate::api::Submit;
 use crate::client::Error;
+use crate::model::command_line::Details;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
 use crate::model::machine_need::MachineNeed;
 use crate::model::task::Image;
@@ -17,6 +18,7 @@ impl Job {
     /// The request to the daemon, without files.
     pub(crate) fn request(self) -> Result<Submit, Error> {
         let Self { options: mut args, script_name, typed, is_for_slurm, starts_steps, .. } = self;
+        let details = Details { in_place: self.setup.is_in_place, ..self.details };
         processes::add_up(&mut args, starts_steps)?;
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());
@@ -72,7 +74,7 @@ impl Job {
             time_limit: time_limit::limit(args.time, args.signal)?,
             priority: args.priority.unwrap_or_default(),
             notify: args.notifications.chosen()?,
-            details: self.details,
+            details,
             ..Submit::default()
         })
     }
