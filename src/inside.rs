@@ -20,6 +20,7 @@ use serde_bytes::ByteBuf;
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
+pub(crate) use self::command::outcome;
 use self::command::{Ending, Sink};
 use self::place::Place;
 use crate::model::access::{Command, ToTask, ToUser};

@@ -33,6 +33,7 @@ use tokio::task::LocalSet;
 use self::client::{Connection, Wishes};
 use self::link::Route;
 use self::messages::{Shape, Step};
+pub(crate) use self::part::status_of;
 pub(crate) use self::place::{host_of, task_client};
 use crate::inside::steps_folder;
 

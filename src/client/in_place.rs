@@ -83,6 +83,13 @@ pub(crate) fn is_sent(name: &OsStr) -> bool {
     !is_other && !name.is_empty() && !name.contains('=')
 }
 
+/// The umask of this process. It can be read only by changing it.
+pub(crate) fn own_umask() -> u32 {
+    let mask = rustix::process::umask(rustix::fs::Mode::empty());
+    rustix::process::umask(mask);
+    u32::from(mask.bits() as u16)
+}
+
 /// A line for `sh` that takes its input from this file.
 pub(crate) fn input_from(file: &str) -> Result<String, Error> {
     Ok(format!("exec <{}", shell_word(file)?))

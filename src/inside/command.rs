@@ -291,7 +291,8 @@ async fn fail(
     Ok(Outcome::Exited { code })
 }
 
-fn outcome(status: ExitStatus) -> Outcome {
+/// How a process has ended.
+pub(crate) fn outcome(status: ExitStatus) -> Outcome {
     match (status.code(), status.signal()) {
         (Some(code), _) => Outcome::Exited { code },
         (None, signal) => Outcome::Signaled { signal: signal.unwrap_or_default() },

@@ -8,6 +8,10 @@ use super::command_line::StepView;
 /// How often a job, or an element of an array, can be requeued. Its record names each attempt.
 pub(crate) const REQUEUES_MAX: usize = 200;
 
+/// The longest time limit, about a century. The clock of a supervisor could overflow.
+#[cfg(feature = "daemon")]
+pub(crate) const SECS_MAX: u64 = u32::MAX as u64;
+
 /// New values for a job that has not ended. What is missing stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "daemon", derive(utoipa::ToSchema))]

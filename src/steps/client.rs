@@ -8,8 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use futures::stream::{StreamExt as _, select_all, unfold};
-use rustix::fs::Mode;
-use rustix::process::{Signal, umask};
+use rustix::process::Signal;
 use serde_bytes::ByteBuf;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
@@ -21,6 +20,7 @@ use super::link::{self, Link, Route};
 use super::messages::{Answer, Order, Report, Request, Started, Step};
 use super::place::identity;
 use super::{GRACE_SECS, PASSED_ON, part, tell};
+use crate::client::in_place::own_umask;
 use crate::client::job::output::{Piece, pieces};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::Output;
@@ -51,13 +51,11 @@ pub(crate) fn step_here() -> Result<Step, String> {
     let bytes = |text: std::ffi::OsString| ByteBuf::from(text.into_vec());
     let folder =
         std::env::current_dir().map_err(|error| format!("no current directory: {error}"))?;
-    let mask = umask(Mode::empty());
-    umask(mask);
     let null = File::open("/dev/null").ok().and_then(identity);
     Ok(Step {
         variables: std::env::vars_os().map(|(name, value)| (bytes(name), bytes(value))).collect(),
         folder: bytes(folder.into()),
-        umask: u32::from(mask.bits() as u16),
+        umask: own_umask(),
         has_input: identity(io::stdin()).is_some_and(|input| Some(input) != null),
         outputs: [identity(io::stdout()), identity(io::stderr())],
         ..Step::default()
@@ -218,8 +216,7 @@ impl Follower {
         mut printer: Printer,
         mut has_input: bool,
     ) -> io::Result<u8> {
-        let mut left: BTreeMap<u32, usize> =
-            (0..).zip(self.started.nodes.iter().map(|it| it.0)).collect();
+        let mut left = self.started.ranks();
         // The nodes that have not taken the last piece of input.
         let mut behind = BTreeSet::new();
         let stdin = io::stdin().as_fd().try_clone_to_owned()?;

@@ -1,6 +1,8 @@
 //! What `srun` and the keepers say to each other. Their versions may differ: a job outlives
 //! updates, so new fields need a default.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -147,6 +149,13 @@ pub(crate) struct Started {
     pub(crate) files: [Option<String>; 2],
     /// Whether the job came through one of Slurm's commands.
     pub(crate) is_slurm: bool,
+}
+
+impl Started {
+    /// The rank of the node of each process, by the number of the process.
+    pub(super) fn ranks(&self) -> BTreeMap<u32, usize> {
+        (0..).zip(self.nodes.iter().map(|it| it.0)).collect()
+    }
 }
 
 /// The processes of a step on one node.

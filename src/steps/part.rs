@@ -6,7 +6,6 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::rc::Rc;
@@ -202,8 +201,8 @@ async fn feed(
     }
 }
 
-pub(super) fn status_of(status: std::process::ExitStatus) -> ExitStatus {
-    status.code().map_or_else(|| ExitStatus::Signal(status.signal().unwrap_or(0)), ExitStatus::Code)
+pub(crate) fn status_of(status: std::process::ExitStatus) -> ExitStatus {
+    ExitStatus::from(&crate::inside::outcome(status))
 }
 
 /// Starts one process in a group of its own. `emptied` has the files that earlier ones have opened.

@@ -367,5 +367,6 @@ fn script(path: &Path, line: &str) -> io::Result<()> {
 }
 
 fn quoted(word: &Path) -> String {
-    format!("'{}'", word.to_string_lossy().replace('\'', r"'\''"))
+    // Fails only for a NUL, which no path has.
+    shlex::try_quote(&word.to_string_lossy()).unwrap_or_default().into_owned()
 }

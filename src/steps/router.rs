@@ -116,7 +116,7 @@ impl Router {
         self.next_id += u32::from(!step.is_plain);
         let facts = |rank| self.nodes.get(&rank).cloned().unwrap_or_default();
         let (parts, started) = Context { place, step }.parts(id, &shares, facts);
-        let left: BTreeMap<u32, usize> = (0..).zip(started.nodes.iter().map(|it| it.0)).collect();
+        let left = started.ranks();
         let view = StepView {
             id,
             name: shorten(printable(&step.name), 60),

@@ -23,7 +23,7 @@ use crate::signals::Signals;
 use crate::steps::client::Connection;
 use crate::steps::link::{OUTSIDE_PATIENCE, Route};
 use crate::steps::messages::{Answer, Request};
-use crate::steps::tell;
+use crate::steps::{status_of, tell};
 
 /// The waits between two looks at a job that has not started.
 const LOOKS: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(500));
@@ -92,9 +92,7 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
         }
     };
     let ended: std::io::Result<_> = ended.await;
-    let code =
-        ended.as_ref().map_or(1, |it| it.code().unwrap_or_else(|| 128 + it.signal().unwrap_or(0)))
-            as u8;
+    let code = ended.as_ref().map_or(1, |it| status_of(*it).exit_code()) as u8;
     say("Relinquishing");
     granted.release(code).await;
     ended.map_err(|error| Failure::usage(format!("{}: {error}", command[0].display())))?;

@@ -4,15 +4,13 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use rustix::fs::Mode;
-
 use super::allocation::{self, wrong_option};
 use super::{Context, print};
 use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::run::detached::follow;
 use crate::cli::{secret, wait};
-use crate::client::in_place::{input_from, redirection};
+use crate::client::in_place::{input_from, own_umask, redirection};
 use crate::client::job::{Job, JobOptions, Merge as _};
 use crate::client::project::Project;
 use crate::client::slurm::{SBATCH, SlurmOptions};
@@ -121,10 +119,8 @@ async fn describe(
         slurm.job.array.iter().map(|_| LAST_HAS_ID_OF_ARRAY.into()).collect();
     let mut job = sources::for_slurm(script.clone(), slurm.clone(), later.clone(), false)?;
     if allocation::try_in_place(&mut job, exports_all, context).await? {
-        let mask = rustix::process::umask(Mode::empty());
-        rustix::process::umask(mask);
         let files = std::mem::take(&mut job.options.files);
-        lines.splice(..0, [format!("umask {:o}", mask.bits())]);
+        lines.splice(..0, [format!("umask {:o}", own_umask())]);
         lines.push(redirection(&files)?);
         lines.extend(input);
         return Ok(Job { details, prelude: lines.join("; "), ..job });

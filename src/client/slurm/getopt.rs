@@ -36,7 +36,7 @@ pub(crate) fn scan<'a>(
     tables: &[&'static str],
     mut words: &'a [OsString],
 ) -> Result<(Vec<Given>, &'a [OsString]), String> {
-    let table: Vec<Known> = tables.iter().flat_map(|it| it.split_whitespace()).map(known).collect();
+    let table = all_known(tables);
     let mut given = Vec::new();
     while let [word, rest @ ..] = words {
         let Some(mut letters) = word.as_bytes().strip_prefix(b"-").filter(|it| !it.is_empty())
@@ -97,8 +97,7 @@ pub(crate) fn scan_all(
 
 /// The options of a table for people, three in a line.
 pub(crate) fn help(table: &[&'static str]) -> Vec<String> {
-    let mut all: Vec<Known> =
-        table.iter().flat_map(|it| it.split_whitespace()).map(known).collect();
+    let mut all = all_known(table);
     all.sort_by_key(|known| known.name);
     let text = |it: &Known| {
         let letter =
@@ -110,6 +109,10 @@ pub(crate) fn help(table: &[&'static str]) -> Vec<String> {
     };
     let line = |three: &[Known]| three.iter().map(text).collect::<String>().trim_end().to_owned();
     all.chunks(3).map(line).collect()
+}
+
+fn all_known(tables: &[&'static str]) -> Vec<Known> {
+    tables.iter().flat_map(|it| it.split_whitespace()).map(known).collect()
 }
 
 fn known(entry: &'static str) -> Known {

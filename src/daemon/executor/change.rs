@@ -3,12 +3,9 @@
 use super::{Caller, Executor};
 use crate::core::executor::ledger::Input;
 use crate::model::access::NoAccess;
-use crate::model::change::TaskChange;
+use crate::model::change::{SECS_MAX, TaskChange};
 use crate::model::stream::ToHome;
 use crate::model::task::TaskId;
-
-/// The longest time limit that a supervisor gets, about a century. Its clock could overflow.
-const SECS_MAX: u64 = u32::MAX as u64;
 
 impl Executor {
     /// `whose` is the task and the secret that the home knows.

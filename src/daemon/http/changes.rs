@@ -16,7 +16,7 @@ use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::inbox::{self, Found};
 use crate::daemon::views;
 use crate::model::access::NoAccess;
-use crate::model::change::{JobChange, REQUEUES_MAX, TaskChange};
+use crate::model::change::{JobChange, REQUEUES_MAX, SECS_MAX, TaskChange};
 use crate::model::command_line::STEPS_MAX;
 use crate::model::gang::NODES_MAX;
 use crate::model::stream::{ToExecutor, ToHome};
@@ -69,7 +69,7 @@ fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
     let has_too_many = steps.iter().any(|step| step.ranks.len() > NODES_MAX as usize);
     let wrong = if change.at_once.is_some() && job.array.is_none() {
         format!("job {} is not an array, so it has no limit on its elements", job.task.job)
-    } else if change.time_limit_secs > Some(u32::MAX.into()) {
+    } else if change.time_limit_secs > Some(SECS_MAX) {
         "a time limit must be shorter than a century: use 0 for none".to_owned()
     } else if steps.len() > STEPS_MAX || has_too_many || !steps.is_empty() && job.array.is_some() {
         format!("a job keeps at most {STEPS_MAX} steps, and an array none")

@@ -127,9 +127,11 @@ impl Stopping {
             let mut children: Vec<Pid> = tree.children(pid).collect();
             // These serve the files of a container.
             children.retain(|child| !program(*child).contains("fuse"));
-            if let Some(is_keeper) = is_keeper_or_srun(pid) {
+            if let Some(role) = step_role(pid) {
                 // The processes of steps are children of the keeper, and `srun` ends with them.
-                signal(is_keeper.then_some(pid).as_slice(), self.notice);
+                if role == StepRole::Keeper {
+                    signal(&[pid], self.notice);
+                }
                 due.extend(children.into_iter().map(|child| (child, false)));
             } else if !children.is_empty() && is_launcher(pid) {
                 due.extend(children.into_iter().map(|child| (child, true)));
@@ -206,14 +208,22 @@ fn is_shell(pid: Pid) -> bool {
     SHELLS.contains(&program(pid).as_str())
 }
 
-/// `Some(true)` for the keeper of steps, `Some(false)` for `srun`.
-fn is_keeper_or_srun(pid: Pid) -> Option<bool> {
+/// What a process of this program does for the steps of its job.
+#[derive(PartialEq, Eq)]
+enum StepRole {
+    Keeper,
+    Srun,
+}
+
+fn step_role(pid: Pid) -> Option<StepRole> {
     let line =
         (program(pid) == "gpuvine").then(|| fs::read(format!("/proc/{pid}/cmdline")))?.ok()?;
     let line = String::from_utf8_lossy(&line);
     let mut words = line.split('\0');
-    let is_srun = words.next()?.rsplit('/').next() == Some("srun");
-    (is_srun || words.next() == Some(STEPS)).then_some(!is_srun)
+    match words.next()?.rsplit('/').next() {
+        Some("srun") => Some(StepRole::Srun),
+        _ => (words.next() == Some(STEPS)).then_some(StepRole::Keeper),
+    }
 }
 
 fn is_launcher(pid: Pid) -> bool {
