@@ -123,6 +123,9 @@ def until(what, is_true):
 
 def isolate():
     """Makes the folders, the user `ada` and the host names, all visible only to this cluster."""
+    # Shared mounts are systemd's default. Without them, a supervisor that already waits for a
+    # task would miss later mounts.
+    call("mount", "--make-rshared", "/")
     for folder in (ROOT, "/run"):
         call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", folder)
     for folder in (HOME, BIN, LOGS, WORK):
