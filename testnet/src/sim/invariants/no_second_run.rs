@@ -33,8 +33,10 @@ impl Rule {
         if let Some((job, nodes)) = self.members.get(&task.job) {
             // If one cannot start, the others have to start again with it.
             let Some(started) = self.started.get(&(*job, task.attempt)) else { return true };
-            // The node of one may have forgotten that it had started.
-            if started.len() < *nodes || started.iter().any(|task| self.ran(*task).is_none()) {
+            // The node of one may have forgotten that it had started. If one is in a later attempt
+            // already, that start was checked for all.
+            let is_known = |job| self.ran(job).is_some_and(|(it, _)| it.attempt == task.attempt);
+            if started.len() < *nodes || !started.iter().copied().all(is_known) {
                 return true;
             }
             let mut tasks = started.iter().map(|job| TaskId { job: *job, ..task });
