@@ -119,6 +119,8 @@ pub struct Replicas {
     /// Whether to look once more after that: a node has come up since that time was set, and its
     /// report may not be here by then.
     looks_again: bool,
+    /// When to ask about the jobs whose URL for notifications is stored here.
+    check_urls_at: Option<Instant>,
     /// Whether this node is always on.
     stays_on: bool,
     /// The jobs that this node hands over, or has handed over.
@@ -141,6 +143,7 @@ impl Replicas {
             shown_max: SHOWN_MAX,
             look_at: None,
             looks_again: false,
+            check_urls_at: None,
             stays_on: false,
             following: Following::new(incarnation),
         }
@@ -156,7 +159,7 @@ impl Replicas {
 
     /// When it next needs [`Input::Deadline`].
     pub fn deadline(&self) -> Option<Instant> {
-        earliest([self.timers.next(), self.look_at, self.following.deadline()])
+        earliest([self.timers.next(), self.look_at, self.check_urls_at, self.following.deadline()])
     }
 
     /// The home of a job that has not ended, as far as this node knows.
@@ -402,6 +405,9 @@ impl Replicas {
             self.forget_if_ended(job);
         }
         self.ask_due(now, out);
+        if self.check_urls_at.is_some_and(|at| at <= now) {
+            self.check_urls(now);
+        }
         if self.look_at.is_some_and(|at| at <= now) {
             self.mend_and_take_over(now, out);
         }
@@ -465,6 +471,7 @@ impl Replicas {
             }
         }
         self.held.recall(me, job, register);
+        self.watch_url(job, now);
         self.look_later(now);
     }
 }

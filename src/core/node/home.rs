@@ -30,7 +30,9 @@ impl Node {
                     self.tell_the_controller(present, turn);
                 }
                 mut other => {
-                    if let jobs::Effect::Store(record) = &mut other {
+                    // A record to confirm is written as it is if its holders have lost theirs.
+                    if let jobs::Effect::Store(record) | jobs::Effect::Confirm(record) = &mut other
+                    {
                         self.add_mandate(record);
                     }
                     let Some(job) = other.job() else { continue };

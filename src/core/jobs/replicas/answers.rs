@@ -44,6 +44,7 @@ impl Replicas {
             }
             if is_write {
                 self.check_home(job, now, out);
+                self.watch_url(job, now);
                 // Jobs of this node may wait for it.
                 if let Some(succeeded) = self.end_of(job).flatten() {
                     let succeeded = Some(succeeded);

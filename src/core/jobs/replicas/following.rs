@@ -322,7 +322,14 @@ impl Replicas {
         let me = self.first.node;
         let Some(followed) = self.following.jobs.get_mut(&job) else { return };
         let Some((mut record, home_stays_on)) = read(&replica) else { return };
-        if replica.home == me || ballot.node != replica.home || record.spec.id != job {
+        if ballot.node != replica.home || record.spec.id != job {
+            return;
+        }
+        if replica.home == me {
+            // This node has taken the job back, and then got an old disk.
+            if followed.known.take_if(|known| ballot > *known).is_some() {
+                self.read_register(record, now, out);
+            }
             return;
         }
         let Some(known) = followed.known else {

@@ -12,7 +12,10 @@ use super::{Effect, JobInput, REPLACE_AFTER, Register, Replicas, Role, TAKE_OVER
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::replica::{Message, Replica};
-use crate::model::time::Instant;
+use crate::model::time::{Duration, Instant};
+
+/// How often a holder that has the URL of a job asks the job's home about it.
+const CHECK_URLS_EVERY: Duration = Duration::from_mins(10);
 
 impl Replicas {
     /// The jobs of a home that have not ended, if this node stores their records.
@@ -26,12 +29,32 @@ impl Replicas {
     pub(super) fn doubt(&mut self, home: NodeId, now: Instant) {
         let me = self.first.node;
         let at = |(job, replica)| (job, now + REPLACE_AFTER * (turn(me, replica) - 1));
-        let ended = self.ended_of(home).take(1).chain(self.held.with_url(home));
+        let ended = self.ended_of(home).take(1).chain(self.held.with_url(|it| it.home == home));
         let doubted: Vec<_> = self.jobs_of(home).chain(ended).map(at).collect();
         self.doubted.extend(doubted);
     }
 
-    /// The same for jobs that have ended, the latest first.
+    /// A register has changed here. If it has a URL, this node will check that the job still has a
+    /// home that removes it.
+    pub(super) fn watch_url(&mut self, job: JobId, now: Instant) {
+        if self.check_urls_at.is_none() && self.held.has_url(job) {
+            self.check_urls_at = Some(now + CHECK_URLS_EVERY);
+        }
+    }
+
+    /// Doubts the homes of all jobs whose URL is here. A home repeats its last write only a few
+    /// times, and not after a restart.
+    pub(super) fn check_urls(&mut self, now: Instant) {
+        let is_held = |it: &Replica| it.holders.nodes.contains(&self.first.node);
+        let jobs: Vec<JobId> = self.held.with_url(is_held).map(|(job, _)| job).collect();
+        self.check_urls_at = (!jobs.is_empty()).then(|| now + CHECK_URLS_EVERY);
+        for job in jobs.into_iter().filter(|job| !self.entries.contains_key(job)) {
+            self.doubted.entry(job).or_insert(now);
+        }
+        self.look_later(now);
+    }
+
+    /// The jobs of a home that have ended, the latest first.
     fn ended_of(&self, home: NodeId) -> impl Iterator<Item = (JobId, &Replica)> {
         let me = self.first.node;
         let is_of = move |it: &Replica| it.home == home && it.holders.nodes.contains(&me);

@@ -102,16 +102,19 @@ impl Held {
         self.families.get(&family_of(batch)).copied()
     }
 
-    /// All jobs that have not ended, with what is known of them here.
-    pub(super) fn unended(&self) -> impl Iterator<Item = (JobId, &Replica)> {
-        let replicas = self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)));
-        replicas.filter(|(_, replica)| !replica.ended)
+    /// All jobs, with what is known of them here.
+    fn all(&self) -> impl Iterator<Item = (JobId, &Replica)> {
+        self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)))
     }
 
-    /// The same with the ended jobs that have a notification left to send.
+    /// The jobs that have not ended.
+    pub(super) fn unended(&self) -> impl Iterator<Item = (JobId, &Replica)> {
+        self.all().filter(|(_, replica)| !replica.ended)
+    }
+
+    /// The same with the ended jobs that have a notification left to send, or a URL to remove here.
     pub(super) fn in_need_of_home(&self) -> impl Iterator<Item = (JobId, &Replica)> {
-        let replicas = self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)));
-        replicas.filter(|(_, replica)| !replica.ended || replica.owes_notification)
+        self.all().filter(|(job, it)| !it.ended || it.owes_notification || self.has_url(*job))
     }
 
     /// Whether this node has the URL for the notifications of a job on disk. That record may not
@@ -122,10 +125,12 @@ impl Held {
         stored.and_then(record).is_some_and(|it| it.spec.notify.is_some())
     }
 
-    /// Those jobs of a home.
-    pub(super) fn with_url(&self, home: NodeId) -> impl Iterator<Item = (JobId, &Replica)> {
-        let replicas = self.registers.iter().filter_map(|(job, it)| Some((*job, it.latest()?)));
-        replicas.filter(move |(job, replica)| replica.home == home && self.has_url(*job))
+    /// The jobs with such a URL, among those that a filter picks.
+    pub(super) fn with_url(
+        &self,
+        is_picked: impl Fn(&Replica) -> bool,
+    ) -> impl Iterator<Item = (JobId, &Replica)> {
+        self.all().filter(move |(job, replica)| is_picked(replica) && self.has_url(*job))
     }
 
     /// The jobs that have ended, the latest first.
