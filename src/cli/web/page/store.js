@@ -5,8 +5,8 @@
 import { api, toApiError } from "./api.js";
 import { userClass } from "./format.js";
 
-/** Least milliseconds between two requests of one loop. */
-const PACE = 500;
+/** Least milliseconds between two requests of one loop. A change may wait for two loops. */
+const PACE = 250;
 
 /** Milliseconds before a failed request is repeated. */
 export const RETRY = 1000;
