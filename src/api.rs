@@ -166,6 +166,9 @@ pub struct NodeView {
     /// Whether its version has `srun` built in.
     #[serde(default)]
     pub runs_steps: bool,
+    /// Whether it takes data whose small files come in packs.
+    #[serde(default)]
+    pub unpacks_data: bool,
     /// The only users whose jobs may run there; `None` for all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_users: Option<Vec<String>>,

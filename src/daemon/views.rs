@@ -138,6 +138,7 @@ pub(super) fn nodes(
             addresses: report.addresses.clone(),
             always_on: report.always_on,
             runs_steps: report.runs_steps,
+            unpacks_data: report.unpacks_data,
             allow_users: report.allow_users.clone(),
             seniority: Some(report.seniority).filter(|seniority| *seniority != NO_SENIORITY),
             priority: report.priority,

@@ -89,6 +89,9 @@ pub struct Report {
     /// Whether this program is `srun` in the node's tasks. Earlier versions need scripts for that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_steps: bool,
+    /// Whether the node takes data whose small files come in packs. Earlier versions refuse that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unpacks_data: bool,
     /// Whether tasks can share a GPU of the node. Earlier versions would give it to one alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_gpus: bool,

@@ -155,6 +155,7 @@ impl Reporting {
             asks_always: true,
             runs_gangs: true,
             runs_steps: true,
+            unpacks_data: true,
             shares_gpus: true,
             notifies: !facts.runs_no_tasks,
             always_on: Some(facts.always_on.unwrap_or(false)),

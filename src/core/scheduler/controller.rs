@@ -29,6 +29,7 @@ mod tests;
 mod unused;
 mod user_limits;
 mod wait_reasons;
+mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,6 +37,7 @@ use self::current::answer;
 use self::eligible_nodes::EligibleNodes;
 pub use self::fleet::Fleet;
 use self::fleet::is_settled;
+use self::gpus_left::GpusLeft;
 use self::reservations::Reservations;
 use self::unused::Unused;
 use self::user_limits::UserLimits;
@@ -69,9 +71,13 @@ const TOLD_MAX: usize = 256;
 /// homes repeat requests.
 const ASK_TTL: Duration = Duration::from_secs(60);
 
-/// If more requests wait, the queue is not searched for each one that arrives, but only this often.
+/// If more requests wait, the queue is not searched for each one that arrives. A repeated request
+/// waits for this time after the last search.
 const LONG_QUEUE: usize = 1_024;
 const SEARCH_EVERY: Duration = Duration::from_millis(100);
+
+/// A new request waits only so long for each request that the last search has gone through.
+const PAUSE_EACH: Duration = Duration::from_micros(4);
 
 /// An event for the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,8 +131,8 @@ struct Current {
     reservations: Reservations,
     /// When this controller last granted each GPU, and the lease number in that grant.
     granted_at: GpuMap<(LeaseSeq, Instant)>,
-    /// Whether there may be requests at the end of the queue that were never examined.
-    has_new: bool,
+    /// How many requests the last search has gone through.
+    walked: usize,
     /// When the queue was last searched, and when to do that for requests that arrived since.
     searched: Instant,
     search_at: Option<Instant>,
@@ -200,7 +206,10 @@ impl Controller {
         now: Instant,
         out: &mut Outbox<Send>,
     ) {
-        let is_request = matches!(input, Input::Received(_, Message::Request(_)));
+        let is_repeated = match &input {
+            Input::Received(_, Message::Request(request)) => Some(request.key.is_some()),
+            _ => None,
+        };
         if let Some(Current { queue, granted, unused, .. }) = &mut self.leadership {
             unused.count(granted.values(), now);
             fleet.rules.into_iter().for_each(|rules| queue.obey(rules));
@@ -220,7 +229,7 @@ impl Controller {
             Input::Elected { term, members } => self.on_elected(term, members, now),
             Input::Unlinked(node) => _ = self.lost.insert(node),
         }
-        if !(is_request && self.can_wait(now)) {
+        if !is_repeated.is_some_and(|is_repeated| self.can_wait(is_repeated, now)) {
             self.serve(fleet, now, out);
         }
         self.check();
@@ -235,7 +244,7 @@ impl Controller {
             unused: Unused::new(now),
             reservations: Reservations::default(),
             granted_at: GpuMap::default(),
-            has_new: false,
+            walked: 0,
             searched: now,
             search_at: None,
             settling: (!members.is_empty()).then(|| (members, now + SETTLE)),
@@ -361,20 +370,21 @@ impl Controller {
         request.submitter.take_if(|_| !fleet.runs_tasks(from));
         let (home, name) = fleet.user(from, request.submitter, &request.owner);
         let user = (home, name.to_owned());
-        match leadership.queue.insert(leadership.term, from, user, request, now) {
-            Ok(waiting) => leadership.has_new |= waiting.told.is_none(),
-            Err(Full) => out.push(Send(from, Message::Full { attempt })),
+        if let Err(Full) = leadership.queue.insert(leadership.term, from, user, request, now) {
+            out.push(Send(from, Message::Full { attempt }));
         }
     }
 
     /// Whether a request that has just arrived can wait until the next search, because the queue is
     /// long and was searched a moment ago.
-    fn can_wait(&mut self, now: Instant) -> bool {
+    fn can_wait(&mut self, is_repeated: bool, now: Instant) -> bool {
         let Some(leadership) = &mut self.leadership else { return false };
-        let next = leadership.searched + SEARCH_EVERY;
+        let walked = u32::try_from(leadership.walked).unwrap_or(u32::MAX);
+        let pause = if is_repeated { SEARCH_EVERY } else { SEARCH_EVERY.min(PAUSE_EACH * walked) };
+        let next = leadership.searched + pause;
         let can_wait = leadership.queue.len() > LONG_QUEUE && now < next;
         if can_wait {
-            leadership.search_at = Some(next);
+            leadership.search_at = earliest([leadership.search_at, Some(next)]);
         }
         can_wait
     }
@@ -390,30 +400,25 @@ impl Controller {
         let mut users = UserLimits::new(fleet, leadership.granted.values());
         // Requests that wait only because of their users' limits. No others wait behind them.
         let mut limited = 0;
-        let mut has_new = false;
-        let needs_all = leadership.has_new || leadership.queue.has_small();
         let has_guest_lists = fleet.alive.iter().any(|report| report.allow_users.is_some());
-        for (ahead, waiting) in leadership.in_order(fleet).enumerate() {
+        // Its reason to wait is that of others with the same need.
+        let is_usual = |waiting: &Waiting| waiting.is_usual() && !has_guest_lists;
+        let is_plain = |waiting: &Waiting, left: &GpusLeft| {
+            is_usual(waiting) && !left.reservations.is_open_to(waiting)
+        };
+        let mut walk = leadership.walk(fleet);
+        while let Some((ahead, waiting)) = walk.next(|it| {
+            left.exhausted && it.request.need.takes_whole_gpus()
+                || is_plain(it, &left) && waits.know(&it.request)
+        }) {
             let (request, home) = (&waiting.request, waiting.home);
-            let (attempt, need) = (request.attempt, &request.need);
-            if left.exhausted && ahead >= TOLD_MAX && !needs_all {
-                break;
-            }
-            let quiet = waiting.told.is_some() && ahead >= TOLD_MAX;
+            let attempt = request.attempt;
             // Only new requests can be infeasible: for those that already wait, a node existed.
             let is_new = waiting.told.is_none() && request.key.is_none();
-            // Its reason to wait is that of others with the same need.
-            let is_usual =
-                request.refused.is_empty() && request.excluded.is_empty() && !has_guest_lists;
-            let is_plain = is_usual && !left.reservations.is_open_to(waiting);
-            if quiet
-                && (left.exhausted && need.takes_whole_gpus() || is_plain && waits.know(request))
-            {
-                continue;
-            }
-            let ahead = u32::try_from(ahead - done.len() - limited).unwrap_or(u32::MAX);
+            let ahead =
+                u32::try_from(ahead.saturating_sub(done.len() + limited)).unwrap_or(u32::MAX);
             let user_limit = users.reached(waiting);
-            let known = waits.reason(waiting, is_plain, ahead, done.len());
+            let known = waits.reason(waiting, is_plain(waiting, &left), ahead, done.len());
             if let Some(reason) = known.filter(|_| !is_new && user_limit.is_none()) {
                 reasons.push((attempt, reason));
                 continue;
@@ -428,7 +433,6 @@ impl Controller {
                 continue;
             }
             if let Err(answer) = fleet.check(waiting, users.limit(waiting), is_new) {
-                has_new |= answer.is_none();
                 done.extend(answer.map(|answer| (attempt, Send(home, *answer))));
                 continue;
             }
@@ -440,12 +444,12 @@ impl Controller {
             waits.looked_at(waiting);
             let granted_at = &leadership.granted_at;
             let (wait, node) = left.wait(waiting, &untried, &fleet.alive, granted_at);
-            if is_usual {
+            if is_usual(waiting) {
                 waits.note(request, done.len(), wait);
             }
             reasons.push((attempt, wait.reason(ahead, node)));
         }
-        (leadership.reservations, leadership.has_new) = (left.reservations, has_new);
+        (leadership.walked, leadership.reservations) = (walk.length, left.reservations);
         leadership.record(granted, now);
         for (attempt, answer) in done {
             leadership.queue.remove(attempt);

@@ -13,14 +13,14 @@
 //! home.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Peekable;
 use std::ops::RangeBounds;
 
 use crate::model::control::ResourceRequest;
 use crate::model::id::{NodeId, OrderKey, Term};
 use crate::model::report::ALL_USERS;
-use crate::model::request::WaitReason;
+use crate::model::request::{Need, WaitReason};
 use crate::model::task::AttemptId;
 use crate::model::time::Instant;
 use crate::model::user_rule::UserRules;
@@ -63,6 +63,32 @@ impl Waiting {
     pub(super) fn user(&self) -> User<&str> {
         (self.user.0, &self.user.1)
     }
+
+    /// Whether no node has refused it, so that it waits for the same reason as its equals.
+    pub(super) fn is_usual(&self) -> bool {
+        self.request.refused.is_empty() && self.request.excluded.is_empty()
+    }
+
+    /// `None` until its home was told why it waits.
+    fn class(&self) -> Option<Class> {
+        self.told.as_ref().map(|_| Class {
+            user: self.user.clone(),
+            need: self.request.need.clone(),
+            other_nodes: self.request.others.len(),
+            time_limit_secs: self.request.time_limit_secs,
+            is_usual: self.is_usual(),
+        })
+    }
+}
+
+/// What waiting requests have in common that the controller passes over together.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Class {
+    user: User,
+    need: Need,
+    other_nodes: usize,
+    time_limit_secs: Option<u64>,
+    is_usual: bool,
 }
 
 /// A request's position: the lowest is served first.
@@ -87,8 +113,8 @@ pub struct Queue {
     lines: BTreeMap<Line, Requests>,
     places: BTreeMap<AttemptId, (Line, OrderKey)>,
     homes: BTreeMap<NodeId, usize>,
-    /// How many requests need no whole GPU.
-    small: usize,
+    /// The requests of each class. None is empty.
+    classes: BTreeMap<Option<Class>, BTreeSet<AttemptId>>,
     /// The next sequence number of this term.
     next: u64,
     /// The priorities of users.
@@ -125,10 +151,10 @@ impl Queue {
         // A home that does not know its key did not receive the last reason.
         let told = known.and_then(|waiting| waiting.told).filter(|_| request.key.is_some());
         *self.homes.entry(home).or_default() += 1;
-        self.small += usize::from(!request.need.takes_whole_gpus());
         let waiting = Waiting { request, home, user, key, told, asked: now };
         let (attempt, line) = (waiting.request.attempt, self.line(&waiting));
         self.places.insert(attempt, (line.clone(), key));
+        self.classes.entry(waiting.class()).or_default().insert(attempt);
         Ok(self.lines.entry(line).or_default().entry((key, attempt)).or_insert(waiting))
     }
 
@@ -166,7 +192,7 @@ impl Queue {
         if line.get().is_empty() {
             line.remove();
         }
-        self.small -= usize::from(!waiting.request.need.takes_whole_gpus());
+        self.leave_class(waiting.class(), attempt);
         if let Some(count) = self.homes.get_mut(&waiting.home) {
             *count -= 1;
             if *count == 0 {
@@ -174,6 +200,15 @@ impl Queue {
             }
         }
         Some(waiting)
+    }
+
+    fn leave_class(&mut self, class: Option<Class>, attempt: AttemptId) {
+        if let btree_map::Entry::Occupied(mut class) = self.classes.entry(class) {
+            class.get_mut().remove(&attempt);
+            if class.get().is_empty() {
+                class.remove();
+            }
+        }
     }
 
     /// Removes this home's requests for these attempts.
@@ -200,10 +235,38 @@ impl Queue {
         self.lines.get(line)?.get(&(*key, attempt))
     }
 
-    /// The waiting request of an attempt, to update what its home was told.
-    pub(super) fn find_mut(&mut self, attempt: AttemptId) -> Option<&mut Waiting> {
-        let (line, key) = self.places.get(&attempt)?;
-        self.lines.get_mut(line)?.get_mut(&(*key, attempt))
+    /// Notes what the home of a request was told.
+    pub(super) fn tell(&mut self, attempt: AttemptId, told: (WaitReason, Instant)) {
+        let Some((line, key)) = self.places.get(&attempt) else { return };
+        let waiting = self.lines.get_mut(line).and_then(|line| line.get_mut(&(*key, attempt)));
+        let Some(waiting) = waiting else { return };
+        if waiting.told.replace(told).is_none() {
+            self.classes.entry(waiting.class()).or_default().insert(attempt);
+            self.leave_class(None, attempt);
+        }
+    }
+
+    /// One request of each class, without those whose homes were told nothing yet.
+    pub(super) fn one_of_each_class(&self) -> impl Iterator<Item = &Waiting> {
+        let told = self.classes.iter().filter(|(class, _)| class.is_some());
+        told.filter_map(|(_, attempts)| self.find(*attempts.first()?))
+    }
+
+    /// The requests whose homes were told nothing yet, in any order.
+    pub(super) fn untold(&self) -> impl Iterator<Item = &Waiting> {
+        self.classes.get(&None).into_iter().flatten().filter_map(|attempt| self.find(*attempt))
+    }
+
+    /// About how many requests are ahead of the last one of a line, if users take turns.
+    pub(super) fn ahead_of_last(&self, last: &Waiting) -> usize {
+        let line = self.line(last);
+        let own = self.lines.get(&line).map_or(0, BTreeMap::len);
+        let ahead = self.lines.iter().take_while(|((priority, _), _)| *priority <= line.0);
+        let count = |((priority, _), requests): (&Line, &Requests)| match *priority == line.0 {
+            true => requests.len().min(own),
+            false => requests.len(),
+        };
+        ahead.map(count).sum::<usize>().saturating_sub(1)
     }
 
     /// All requests, in any order.
@@ -224,11 +287,6 @@ impl Queue {
     /// Whether there are no requests.
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
-    }
-
-    /// Whether a request needs no whole GPU.
-    pub(super) fn has_small(&self) -> bool {
-        self.small > 0
     }
 
     /// Whether there is more than one line, so that the GPU time of users matters.

@@ -65,6 +65,7 @@ pub(crate) fn report(number: u8, gpus: Vec<Gpu>) -> Report {
         runs_arrays: false,
         takes_files: false,
         runs_steps: false,
+        unpacks_data: false,
         gives_terminals: false,
         installs: false,
         asks_before_start: false,

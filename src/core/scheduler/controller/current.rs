@@ -3,6 +3,7 @@
 use std::ops::RangeBounds;
 
 use super::gpus_left::GpusLeft;
+use super::walk::Walk;
 use super::{ASK_TTL, Current, Fleet, Granted, Send, TOLD_MAX};
 use crate::core::scheduler::placement::TakenGpus;
 use crate::core::scheduler::queue::{GpuTime, Waiting};
@@ -18,10 +19,7 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 
 impl Current {
     /// The waiting requests, first in line first.
-    pub(super) fn in_order<'a>(
-        &'a self,
-        fleet: &'a Fleet<'_>,
-    ) -> impl Iterator<Item = &'a Waiting> {
+    pub(super) fn walk<'a>(&'a self, fleet: &'a Fleet<'_>) -> Walk<'a> {
         let mut used = GpuTime::new();
         if self.queue.is_shared() {
             used = fleet.gpu_time(self.granted.values());
@@ -30,7 +28,7 @@ impl Current {
                 *sum = sum.saturating_add(secs);
             }
         }
-        self.queue.in_order(used)
+        Walk::new(&self.queue, self.queue.in_order(used))
     }
 
     /// Starts to search the queue, unless nothing waits or the term has not settled.
@@ -109,7 +107,7 @@ impl Current {
         out: &mut Outbox<Send>,
     ) {
         for (rank, (attempt, reason)) in reasons.into_iter().enumerate() {
-            let Some(Waiting { home, key, told, .. }) = self.queue.find_mut(attempt) else {
+            let Some(Waiting { home, key, told, .. }) = self.queue.find(attempt) else {
                 continue;
             };
             match told {
@@ -119,9 +117,10 @@ impl Current {
                     self.tell_at = earliest([self.tell_at, Some(*at + TELL_EVERY)]);
                     continue;
                 }
-                _ => *told = Some((reason.clone(), now)),
+                _ => {}
             }
-            out.push(Send(*home, Message::Queued { attempt, key: *key, reason }));
+            out.push(Send(*home, Message::Queued { attempt, key: *key, reason: reason.clone() }));
+            self.queue.tell(attempt, (reason, now));
         }
     }
 }

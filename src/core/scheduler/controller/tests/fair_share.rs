@@ -69,3 +69,37 @@ fn a_long_queue_costs_little_for_each_request_and_each_grant() {
     let homes: BTreeSet<NodeId> = (0..500).map(|_| next_home(&mut scheduler)).collect();
     assert_eq!(homes.len(), 5);
 }
+
+#[test]
+fn a_new_request_costs_no_walk_through_requests_that_have_to_wait() {
+    let mut scheduler = busy(Vec::new());
+    for job in 0..2_000 {
+        scheduler.request(10, request(100 + job, 1));
+    }
+    scheduler.wait(SEARCH_EVERY);
+    let mut ask = |job, gpus| {
+        scheduler.now = scheduler.now + SEARCH_EVERY;
+        let sent = scheduler.request(10, request(job, gpus));
+        assert_eq!(scheduler.controller.leadership.as_ref().unwrap().walked, TOLD_MAX);
+        sent
+    };
+    assert_eq!(grants(&ask(5_000, 0)).len(), 1);
+    let told = ask(5_001, 1);
+    assert!(matches!(reason(&told), Some(WaitReason::Busy { ahead: 2_006, .. })), "{told:?}");
+}
+
+#[test]
+fn a_request_at_the_end_of_a_long_queue_gets_a_gpu_that_no_other_can_use() {
+    let mut scheduler = TestScheduler::new(vec![report(1, vec![gpu("a", "A100", 80)])]);
+    let named = |job, model: &str| {
+        let need = Need { gpus: 1, model: Some(model.into()), ..Need::default() };
+        ResourceRequest { need, key: Some(OrderKey { term: Term(1), seq: job }), ..request(job, 1) }
+    };
+    for job in 0..600 {
+        scheduler.request(10, named(job, "A100"));
+    }
+    assert!(grants(&scheduler.request(10, named(600, "H100"))).is_empty());
+    scheduler.fleet.push(report(2, vec![gpu("h", "H100", 80)]));
+    let sent = scheduler.handle(Input::FleetChanged(node(2)));
+    assert_eq!(grants(&sent).iter().map(|it| it.job).collect::<Vec<_>>(), [attempt(600).job]);
+}
