@@ -351,6 +351,7 @@ impl Replicas {
                 record.mandate.clone_from(&entry.record.mandate);
             }
             entry.wished_in_record = entry.wished;
+            entry.records_written += 1;
             entry.writer.write(replica(&record, me, self.stays_on));
             (entry.record, entry.current, entry.tries) = (record, waiting, 0);
             self.send(job, now, out);

@@ -347,6 +347,7 @@ pub mod testing {
             realm: Realm::ThisMachine,
             secret: 0,
             is_stored: true,
+            records_stored: 0,
             is_copy: false,
             home: "alpha".into(),
             need: Need::default(),

@@ -32,7 +32,8 @@ const NOT_HANDED_OVER: &str = "keep this machine running until `gpuvine jobs` sh
 pub(super) async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<JobView>, ApiError> {
     let mut changes = submitted.changes;
     let job = changes.borrow().task.job;
-    let stored = timeout(STORED_WITHIN, changes.wait_for(|job| job.is_stored)).await;
+    let is_stored = |job: &JobSnapshot| job.is_stored || job.records_stored > 0;
+    let stored = timeout(STORED_WITHIN, changes.wait_for(is_stored)).await;
     match stored.map(|stored| stored.map(drop)) {
         Ok(Ok(())) => {}
         // The next daemon may know the job: the client submits it again with the same key.

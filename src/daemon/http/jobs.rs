@@ -281,7 +281,10 @@ pub(super) async fn change_job(
         let stored = async {
             for _ in 0..REPLACED_MAX {
                 let mut changes = find(api, peer, record.clone()).await?.changes;
-                if changes.wait_for(|job| job.is_stored).await.is_ok() {
+                // The record that is being written may lack the change. The next one has it.
+                let next = changes.borrow().records_stored + 2;
+                let has_it = |job: &JobSnapshot| job.is_stored || job.records_stored >= next;
+                if changes.wait_for(has_it).await.is_ok() {
                     return Ok(());
                 }
             }

@@ -10,6 +10,13 @@ use crate::model::replica::{Ballot, Message, Replica};
 use crate::model::time::Instant;
 
 impl Replicas {
+    /// How many records of a job this home has stored on a majority. A busy array may always be
+    /// writing the next one, so nobody can wait until [`Self::is_writing`] is false.
+    #[doc(hidden)]
+    pub fn records_stored(&self, job: JobId) -> u64 {
+        self.entries.get(&job).map_or(0, |entry| entry.records_stored)
+    }
+
     /// Whether a job whose record this node stores has ended with neither a success nor a failure.
     pub(crate) fn was_called_off(&self, job: JobId) -> bool {
         let replica = self.held.get(job).and_then(Register::replica);
@@ -192,6 +199,7 @@ impl Replicas {
     pub(super) fn on_written(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
         let Some(entry) = self.entries.get_mut(&job) else { return };
         entry.lost_rounds = 0;
+        entry.records_stored = entry.records_written;
         let waiting = std::mem::take(&mut entry.current);
         let mut adopt = None;
         if entry.role == Role::Elect {

@@ -34,6 +34,9 @@ pub(super) struct Entry {
     pub(super) wished: u64,
     /// The same for the record that was written last.
     pub(super) wished_in_record: u64,
+    /// Counts the records that were written, and those of them that a majority has.
+    pub(super) records_written: u64,
+    pub(super) records_stored: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +64,8 @@ impl Entry {
             lost_rounds: 0,
             wished: 0,
             wished_in_record: 0,
+            records_written: 1,
+            records_stored: 0,
         }
     }
 

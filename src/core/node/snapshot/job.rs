@@ -34,6 +34,8 @@ pub struct JobSnapshot {
     pub secret: u64,
     /// Whether its latest change is on a majority of its holders.
     pub is_stored: bool,
+    /// How many of its records this home has stored on a majority. At most one more is on its way.
+    pub records_stored: u64,
     /// Name of its home.
     pub home: String,
     /// Whether that is another node, to which this one has handed it.
@@ -288,6 +290,7 @@ impl Node {
             realm: Realm::new(spec.in_mesh, spec.origin, self.me),
             secret: spec.task_secret(),
             is_stored: self.is_stored(spec.id),
+            records_stored: self.replicas.records_stored(spec.id),
             home: self.report().name.clone(),
             is_copy: record.copy_of.is_some(),
             need: spec.need.clone(),

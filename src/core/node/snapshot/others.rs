@@ -49,6 +49,7 @@ impl Snapshot {
             realm: Realm::OtherMachine,
             secret: 0,
             is_stored: true,
+            records_stored: 0,
             home: self.name(lease.home),
             is_copy: false,
             need: Need {

@@ -74,7 +74,9 @@ impl World {
             let job = (machine, self.submit_for_the_night(machine));
             let is_accepted = |world: &Self, (machine, job): Submitted| {
                 let node = world.machines[machine].node.as_ref();
-                let is_stored = node.is_some_and(|node| !node.replicas().is_writing(job));
+                let replicas = node.map(|node| node.replicas());
+                let is_stored =
+                    replicas.is_some_and(|it| !it.is_writing(job) || it.records_stored(job) > 0);
                 let is_copy = world.record(machine, job).is_some_and(|it| it.copy_of.is_some());
                 let has_ended = world.record(machine, job).is_some_and(|it| it.state.is_ended());
                 is_stored && (is_copy || has_ended || world.stays_on(machine))
