@@ -1,10 +1,12 @@
 //! Installs the packages of a job into an environment of the task's own.
 //!
 //! The environments are in the cache of the job's user, next to the caches of the installers. So
-//! these link files instead of copying them. The elements of an array share an environment.
+//! these link files instead of copying them. The elements of an array share an environment, and
+//! other jobs take over that of an earlier one (`kept.rs`).
 
 mod conda;
 mod installers;
+mod kept;
 mod poetry;
 mod pyproject;
 mod requirements;
@@ -19,9 +21,11 @@ use toml::{Table, Value};
 
 use self::installers::Installer;
 pub(crate) use self::installers::{INSTALLER, UV_MIN, find_installer};
+use self::kept::{Inventory, Key};
 use super::places::Place;
 use super::python::Python;
 use super::{PrepareError, cuda, os, output, telling, value};
+use crate::model::cbor;
 use crate::model::grant::Refusal;
 use crate::runtime::environment::gpus::CAPABILITY;
 use crate::runtime::processes::MARK;
@@ -117,12 +121,12 @@ pub(super) fn install(
     let installer = format.installer().choose(candidates)?;
     let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| can_share(list));
     let is_shared = array.is_some();
-    let name = array.or_else(|| std::env::var_os(MARK)).unwrap_or_default();
-    let mut place = Place::take(cache, name)?;
-    let installation =
-        Installation { installer, cache, list, place: place.folder.clone(), is_shared };
-    let mut variables = telling(described(list), || installation.complete(place.is_ready))?;
-    place.share()?;
+    let key = Key::of(list, &installer).filter(|_| !is_shared);
+    let mut installation = Installation { installer, cache, list, place: PathBuf::new(), is_shared };
+    let (place, mut variables) = telling(described(list), || match key {
+        Some(key) => installation.take_over(&key),
+        None => installation.in_place(array.or_else(|| std::env::var_os(MARK)).unwrap_or_default()),
+    })?;
     let prefix = installation.prefix(&variables);
     let capability = std::env::var_os(CAPABILITY);
     let can_choose = matches!(format, Format::Pyproject | Format::Requirements);
@@ -157,6 +161,43 @@ fn can_share(list: &Path) -> bool {
 }
 
 impl Installation<'_> {
+    /// Installs into the place with this name, unless another task has done that.
+    fn in_place(&mut self, name: OsString) -> Result<(Place, Variables), PrepareError> {
+        let mut place = Place::take(self.cache, name)?;
+        self.place.clone_from(&place.folder);
+        let variables = self.complete(place.is_ready)?;
+        place.share()?;
+        Ok((place, variables))
+    }
+
+    /// Uses the environment of an earlier job, if one is free and unchanged.
+    fn take_over(&mut self, key: &Key) -> Result<(Place, Variables), PrepareError> {
+        let (mut place, noted) = Place::take_free(self.cache, &key.name)?;
+        self.place.clone_from(&place.folder);
+        // The Python of the node may have been removed.
+        let python = self.environment().join("bin/python");
+        let kept = Inventory::checked(&place.folder, &noted)
+            .filter(|_| python.exists() || !python.is_symlink());
+        let is_ready = kept.is_some() && key.is_complete;
+        match kept {
+            None => place.clear()?,
+            // This task may be killed while the installer changes it.
+            Some(_) if !is_ready => place.note(&[])?,
+            Some(_) => {}
+        }
+        let variables = self.complete(is_ready)?;
+        let inventory = match kept {
+            Some(kept) if is_ready => kept,
+            kept => Inventory::take(&place.folder, kept.as_ref())?,
+        };
+        let inventory = cbor::encode(&inventory);
+        if !place.is_ready || inventory != noted {
+            place.note(&inventory)?;
+        }
+        place.keep()?;
+        Ok((place, variables))
+    }
+
     /// Installs everything unless the place is ready. Returns the variables for the command.
     fn complete(&self, is_ready: bool) -> Result<Variables, PrepareError> {
         let format = Format::of(self.list);
@@ -268,8 +309,11 @@ impl Installation<'_> {
         PrepareError::printed(self.what(), &format!("error: {said}\n"))
     }
 
-    /// Creates an empty environment with uv.
+    /// Creates an empty environment with uv, unless there is that of an earlier job.
     fn create(&self, options: &[&str]) -> Result<(), PrepareError> {
+        if self.environment().exists() {
+            return Ok(());
+        }
         let mut create = self.call(&["--quiet", "venv"]);
         self.run(create.args(options).arg(self.environment()).current_dir(self.folder()))?;
         self.equip(&self.environment())

@@ -1,5 +1,5 @@
-//! Places in the cache of a user where something is installed for one task, or for the elements of
-//! one array.
+//! Places in the cache of a user where something is installed for one task, for one task after the
+//! other, or for the elements of one array.
 //!
 //! Each task that uses a place has a shared lock on one file, so that nobody removes it. The task
 //! that fills it has an exclusive lock on a second file. No lock is ever upgraded: on NFS, two
@@ -7,7 +7,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,11 @@ const FILLING: &str = ".filling";
 /// theirs again.
 const KEEP_FOR: Duration = Duration::from_hours(1);
 
-/// How many of them a task removes before it starts.
+/// How the names of places begin that one task after the other uses, and for how long.
+const KEPT: &str = "kept-";
+pub(super) const KEPT_FOR: Duration = Duration::from_hours(24);
+
+/// How many unused places a task removes before it starts.
 const REMOVED_MAX: usize = 2;
 
 /// A folder that is locked.
@@ -49,6 +53,32 @@ pub(super) struct Place {
 impl Place {
     /// Takes the place with this name. Waits while another task prepares it.
     pub(super) fn take(cache: &Path, name: OsString) -> io::Result<Self> {
+        let mut place = Self::lock(cache, name, FlockOperation::LockExclusive)?;
+        match place.is_ready {
+            true => place.filling = None,
+            false => place.clear()?,
+        }
+        Ok(place)
+    }
+
+    /// Takes a place with this key for this task alone: one that an earlier task has used, or else
+    /// a new one. Also returns what was noted about it. It has to be cleared unless it is ready.
+    pub(super) fn take_free(cache: &Path, key: &str) -> io::Result<(Self, Vec<u8>)> {
+        let mut number = 0_u32;
+        loop {
+            let name = format!("{KEPT}{key}-{number}").into();
+            match Self::lock(cache, name, FlockOperation::NonBlockingLockExclusive) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => number += 1,
+                place => {
+                    let (mut place, mut noted) = (place?, Vec::new());
+                    place.lock.read_to_end(&mut noted)?;
+                    return Ok((place, noted));
+                }
+            }
+        }
+    }
+
+    fn lock(cache: &Path, name: OsString, how: FlockOperation) -> io::Result<Self> {
         let places = cache.join(PLACES);
         fs::create_dir_all(&places)?;
         let folder = places.join(name);
@@ -62,21 +92,29 @@ impl Place {
             }
         };
         let filling = lockable().create(true).open(beside(&folder, FILLING))?;
-        flock(&filling, FlockOperation::LockExclusive)?;
-        let is_ready = lock.metadata()?.len() > 0;
-        if !is_ready {
-            remove_unused(&places);
-            // Left behind by a task that was killed meanwhile.
-            remove(&folder)?;
-            fs::create_dir(&folder)?;
-        }
-        Ok(Self { folder, is_ready, lock, filling: (!is_ready).then_some(filling) })
+        flock(&filling, how)?;
+        Ok(Self { folder, is_ready: lock.metadata()?.len() > 0, lock, filling: Some(filling) })
+    }
+
+    /// Empties the place. A task may have been killed while it filled it, or have changed it.
+    pub(super) fn clear(&mut self) -> io::Result<()> {
+        self.note(&[])?;
+        self.folder.parent().into_iter().for_each(remove_unused);
+        remove(&self.folder)?;
+        fs::create_dir(&self.folder)
+    }
+
+    /// Replaces what the next task learns about the place. Without a note it is not ready.
+    pub(super) fn note(&mut self, note: &[u8]) -> io::Result<()> {
+        self.is_ready = !note.is_empty();
+        self.lock.set_len(0)?;
+        self.lock.write_all(note)
     }
 
     /// Lets others use the place, too.
     pub(super) fn share(&mut self) -> io::Result<()> {
         if !self.is_ready {
-            self.lock.write_all(b"ready")?;
+            self.note(b"ready")?;
         }
         self.filling = None;
         self.keep()
@@ -112,10 +150,12 @@ fn remove_unused(places: &Path) {
     for entry in fs::read_dir(places).into_iter().flatten().flatten() {
         let path = entry.path();
         let Some(folder) = path.to_str().and_then(|path| path.strip_suffix(LOCK)) else { continue };
+        let is_kept = entry.file_name().to_string_lossy().starts_with(KEPT);
+        let keep_for = if is_kept { KEPT_FOR } else { KEEP_FOR };
         let is_unused = |file: &File| {
             // An empty lock file marks a private place: it is removed once it is unlocked.
             let is_shared = file.metadata().is_ok_and(|found| found.len() > 0);
-            let is_old = unused_for(file, clock::wall()).is_ok_and(|unused| unused >= KEEP_FOR);
+            let is_old = unused_for(file, clock::wall()).is_ok_and(|unused| unused >= keep_for);
             (is_old || !is_shared) && file.try_lock().is_ok()
         };
         if let Some(_lock) = lockable().open(&path).ok().filter(is_unused) {
@@ -160,6 +200,20 @@ mod tests {
         drop(first);
         take("c");
         assert!(!folder.exists() && !Path::new(&beside(&folder, FILLING)).exists());
+    }
+
+    #[test]
+    fn a_kept_place_goes_to_one_task_at_a_time() {
+        let cache = tempfile::tempdir().unwrap();
+        let take = || Place::take_free(cache.path(), "a").unwrap();
+        let (mut first, _) = take();
+        first.note(b"first").unwrap();
+        let (second, noted) = take();
+        assert!(second.folder != first.folder && noted.is_empty());
+        let folder = first.folder.clone();
+        drop(first);
+        let (third, noted) = take();
+        assert_eq!((third.folder, &noted[..]), (folder, &b"first"[..]));
     }
 
     /// On NFS, a task keeps its shared lock while it waits for an exclusive one.

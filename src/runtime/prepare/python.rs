@@ -61,10 +61,12 @@ impl Python<'_> {
         // A string of JSON is one of Python, too.
         let advice = serde_json::Value::from(printable(advice));
         let cache = serde_json::Value::from(self.cache.to_string_lossy());
-        fs::write(
-            site.join("_gpuvine_job.py"),
-            format!("{STARTUP}\n\nstart({advice}, {cache})\n"),
-        )?;
+        let (module, code) =
+            (site.join("_gpuvine_job.py"), format!("{STARTUP}\n\nstart({advice}, {cache})\n"));
+        // With a new time, Python would compile it again.
+        if !fs::read(&module).is_ok_and(|known| known == code.as_bytes()) {
+            fs::write(module, code)?;
+        }
         fs::write(site.join("_gpuvine_job.pth"), LOAD)
     }
 }

@@ -29,6 +29,26 @@ async fn every_way_to_install_in_a_job_installs_for_that_job_alone() {
 }
 
 #[tokio::test]
+async fn the_next_job_has_the_compiled_modules_unless_a_job_has_changed_the_packages() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    let root = lab.project("kept", &[("requirements.txt", "tiny==1.0")]);
+    let look = "import importlib.util as util, os\n\
+                was_compiled = os.path.exists(util.find_spec('tiny').cached)\n\
+                import tiny; print(was_compiled, tiny.version)";
+    assert_eq!(lab.python(&root, look).await, "False 1.0");
+    assert_eq!(lab.python(&root, look).await, "True 1.0");
+    let patch = "sed -i s/1.0/7/ $(python -c 'import tiny; print(tiny.__file__)')";
+    for change in [patch, "uv pip install -q tiny==1.5", "uv pip uninstall -q tiny"] {
+        let (code, _, told) = lab.run(&root, &["sh", "-c", change]).await;
+        assert_eq!(code, 0, "{change}: {told}");
+        assert_eq!(lab.python(&root, look).await, "False 1.0", "{change}");
+    }
+    lab.project("kept", &[("requirements.txt", "tiny==1.5")]);
+    assert_eq!(lab.python(&root, look).await, "False 1.5");
+    lab.mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_job_without_a_list_has_the_packages_of_the_node() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let code = "import sys; print('\\n'.join(sys.path))";

@@ -89,6 +89,35 @@ pub(super) fn is_editable(list: &Path) -> bool {
     lines(list).iter().filter_map(|words| words.first()).any(|word| is_editable_option(word))
 }
 
+/// What a list and the files that it includes ask for, and whether all of that comes from an index.
+pub(super) fn summary(list: &Path) -> (String, bool) {
+    const OF_INDEXES: [&str; 8] = [
+        "-i",
+        "--index-url",
+        "--extra-index-url",
+        "--trusted-host",
+        "-r",
+        "--requirement",
+        "-c",
+        "--constraint",
+    ];
+    let is_place = |word: &String| {
+        let is_file = [".whl", ".zip", ".gz"].iter().any(|end| word.ends_with(end));
+        is_file || word.starts_with('.') || word.contains(['/', '$', '@'])
+    };
+    let is_of_index = |words: &Vec<String>| match words.first().map(String::as_str) {
+        Some("-e" | "--editable" | "-f" | "--find-links") => false,
+        Some("-r" | "--requirement" | "-c" | "--constraint") if words.concat().contains("://") => {
+            false
+        }
+        Some(option) if OF_INDEXES.contains(&option) => true,
+        _ => !words.iter().any(is_place),
+    };
+    let lines = lines(list);
+    let text = lines.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("\n");
+    (text, list.is_file() && lines.iter().all(is_of_index))
+}
+
 fn is_editable_option(word: &str) -> bool {
     word == "-e" || word == "--editable"
 }

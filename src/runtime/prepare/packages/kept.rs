@@ -1,0 +1,210 @@
+//! Keeps the environment of a job for the next job of its user with the same list.
+//!
+//! A new environment is quick to link, but Python then compiles every module that it imports
+//! again, which takes longer than the import. One job at a time uses a kept environment, so a job
+//! may change it. The next job then finds that out and makes a new one.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{Format, requirements};
+use crate::clock;
+use crate::model::cbor;
+use crate::model::time::{Duration, WallTime};
+use crate::runtime::prepare::places::KEPT_FOR;
+
+/// Files beside a list, or in a folder above it, that change what is installed.
+const SETTINGS: [&str; 5] =
+    [".python-version", "pyproject.toml", "setup.cfg", "setup.py", "uv.toml"];
+
+/// How the names of the variables begin that do so.
+const VARIABLES: [&str; 5] = ["CONDA", "MAMBA", "PATH", "PIP_", "UV_"];
+
+/// Words of a conda list that name other files.
+const OF_OTHER_FILES: [&str; 7] = ["-e ", "-r ", "-c ", "--", "./", "file:", "git+"];
+
+/// A folder that was changed this recently may change again without getting another time.
+const RECENT: Duration = Duration::from_secs(2);
+
+/// The environments that a list can use.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Key {
+    /// The same for all jobs that need the same packages.
+    pub(super) name: String,
+    /// Whether the name says everything. Otherwise the installer updates a kept environment: the
+    /// list has folders of the project, or files at addresses.
+    pub(super) is_complete: bool,
+}
+
+impl Key {
+    /// `None` if the installer cannot update an environment of this list.
+    pub(super) fn of(list: &Path, installer: &Path) -> Option<Self> {
+        let text = || Some(String::from_utf8_lossy(&fs::read(list).ok()?).into_owned());
+        let (wanted, is_complete) = match Format::of(list) {
+            // The rest of a script changes with each run.
+            Format::Script => (metadata(&text()?), false),
+            Format::UvLock | Format::PoetryLock | Format::Pyproject => (text()?, false),
+            Format::Requirements => requirements::summary(list),
+            Format::Conda => {
+                (text().filter(|text| !OF_OTHER_FILES.iter().any(|it| text.contains(it)))?, true)
+            }
+            Format::Pixi => return None,
+        };
+        let mut hasher = blake3::Hasher::new();
+        let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);
+        add(wanted.as_bytes());
+        add(list.as_os_str().as_bytes());
+        add(installer.as_os_str().as_bytes());
+        for folder in std::path::absolute(list).ok()?.ancestors().skip(1) {
+            SETTINGS.iter().for_each(|name| add(&fs::read(folder.join(name)).unwrap_or_default()));
+        }
+        let counts = |name: &OsStr| {
+            VARIABLES.iter().any(|start| name.as_bytes().starts_with(start.as_bytes()))
+        };
+        let mut variables: Vec<_> = std::env::vars_os().filter(|it| counts(&it.0)).collect();
+        variables.sort_unstable();
+        variables.iter().flat_map(|(name, value)| [name, value]).for_each(|it| add(it.as_bytes()));
+        Some(Self { name: hasher.finalize().to_hex()[..24].to_owned(), is_complete })
+    }
+}
+
+/// The lines of a script with its inline metadata (PEP 723).
+fn metadata(script: &str) -> String {
+    let block = script.lines().skip_while(|line| !line.contains("# /// script"));
+    block.take_while(|line| line.contains('#')).collect()
+}
+
+/// What is in the folders of an environment. Installers add and remove files, and so do `sed -i`
+/// and `patch`, so it is enough to look at folders. Compiled modules do not count.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    created: WallTime,
+    folders: Vec<Folder>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Folder(
+    /// Its path in the environment.
+    ByteBuf,
+    /// When it was changed last, in seconds and nanoseconds, unless that was just now.
+    Option<(i64, i64)>,
+    /// A checksum of the names and the inodes in it.
+    u64,
+);
+
+impl Inventory {
+    /// Lists an environment. `before` is its inventory if it was only updated.
+    pub(super) fn take(root: &Path, before: Option<&Self>) -> io::Result<Self> {
+        let (mut folders, mut rest) = (Vec::new(), vec![b".".to_vec()]);
+        while let Some(path) = rest.pop() {
+            let at = root.join(OsStr::from_bytes(&path));
+            let time = changed(&at)?;
+            let sum = checksum(&at, |name| rest.push([&path, name.as_bytes()].join(&b'/')))?;
+            folders.push(Folder(path.into(), time, sum));
+        }
+        Ok(Self { created: before.map_or_else(clock::wall, |it| it.created), folders })
+    }
+
+    /// The stored inventory of an environment with the present times, if nothing else has changed
+    /// and it is not too old. Packages without a fixed version are updated by that.
+    pub(super) fn checked(root: &Path, stored: &[u8]) -> Option<Self> {
+        let mut inventory: Self = cbor::decode(stored).ok()?;
+        let age = Duration::from_millis(clock::wall().0.checked_sub(inventory.created.0)?);
+        if age >= KEPT_FOR {
+            return None;
+        }
+        for Folder(path, known, sum) in &mut inventory.folders {
+            let at = root.join(OsStr::from_bytes(path));
+            let time = changed(&at).ok()?;
+            if (time.is_none() || time != *known) && checksum(&at, |_| {}).ok()? != *sum {
+                return None;
+            }
+            *known = time;
+        }
+        Some(inventory)
+    }
+}
+
+fn changed(folder: &Path) -> io::Result<Option<(i64, i64)>> {
+    let found = fs::symlink_metadata(folder)?;
+    let is_settled = found.ctime() + RECENT.as_secs().cast_signed() < clock::wall().secs() as i64;
+    Ok(is_settled.then(|| (found.ctime(), found.ctime_nsec())))
+}
+
+/// See [`Folder`]. Calls `on_folder` with the name of each folder in it.
+fn checksum(folder: &Path, mut on_folder: impl FnMut(&OsStr)) -> io::Result<u64> {
+    let mut sum = 0_u64;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name == "__pycache__" {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            on_folder(&name);
+        }
+        let hash = blake3::hash(&[&entry.ino().to_le_bytes(), name.as_bytes()].concat());
+        let start = hash.as_bytes().first_chunk().map_or(0, |start| u64::from_le_bytes(*start));
+        // A sum does not depend on the order of the entries.
+        sum = sum.wrapping_add(start);
+    }
+    Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_environment_is_changed_by_new_and_replaced_files_but_not_by_compiled_ones() {
+        let root = tempfile::tempdir().unwrap();
+        let (root, package) = (root.path(), root.path().join("lib/tiny"));
+        fs::create_dir_all(&package).unwrap();
+        fs::write(package.join("a.py"), "").unwrap();
+        let take = || cbor::encode(&Inventory::take(root, None).unwrap());
+        let stored = take();
+        fs::create_dir(package.join("__pycache__")).unwrap();
+        fs::write(package.join("__pycache__/a.pyc"), "").unwrap();
+        assert!(Inventory::checked(root, &stored).is_some());
+        fs::write(package.join("new"), "patched").unwrap();
+        assert!(Inventory::checked(root, &stored).is_none());
+        fs::rename(package.join("new"), package.join("a.py")).unwrap();
+        assert!(Inventory::checked(root, &stored).is_none());
+        let mut old = Inventory::checked(root, &take()).unwrap();
+        old.created.0 -= KEPT_FOR.as_millis() as u64;
+        assert!(Inventory::checked(root, &cbor::encode(&old)).is_none());
+    }
+
+    #[test]
+    fn only_what_changes_the_packages_changes_the_key() {
+        let root = tempfile::tempdir().unwrap();
+        let key = |name: &str, text: &str| {
+            fs::write(root.path().join(name), text).unwrap();
+            Key::of(&root.path().join(name), "uv".as_ref())
+        };
+        let script = |package: &str, code: &str| {
+            key("a.py", &format!("# /// script\n# dependencies = ['{package}']\n# ///\n{code}"))
+        };
+        assert_eq!(script("six", "print(1)"), script("six", "print(2)"));
+        assert_ne!(script("six", "print(1)"), script("rich", "print(1)"));
+        key("more.txt", "six");
+        let first = key("a.txt", "-r more.txt").unwrap();
+        assert!(first.is_complete);
+        key("more.txt", "rich");
+        let second = key("a.txt", "-r more.txt").unwrap();
+        key(".python-version", "3.12");
+        assert!(second != first && second != key("a.txt", "-r more.txt").unwrap());
+        for line in ["-e .", ".", "./lib", "a.whl", "a @ git+https://x/y", "-f wheels", "a==${V}"] {
+            assert!(!key("a.txt", line).unwrap().is_complete, "{line}");
+        }
+        assert!(key("a.txt", "-i https://x/simple\nsix==1.0 # a/b").unwrap().is_complete);
+        assert_eq!(key("a.yml", "dependencies:\n- pip:\n  - -e ."), None);
+    }
+}
