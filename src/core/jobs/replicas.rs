@@ -407,7 +407,7 @@ impl Replicas {
         }
         self.ask_due(now, out);
         if self.check_urls_at.is_some_and(|at| at <= now) {
-            self.check_urls(now);
+            self.check_urls(now, out);
         }
         if self.look_at.is_some_and(|at| at <= now) {
             self.mend_and_take_over(now, out);

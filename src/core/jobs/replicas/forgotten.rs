@@ -43,15 +43,37 @@ impl Replicas {
     }
 
     /// Doubts the homes of all jobs whose URL is here. A home repeats its last write only a few
-    /// times, and not after a restart.
-    pub(super) fn check_urls(&mut self, now: Instant) {
-        let is_held = |it: &Replica| it.holders.nodes.contains(&self.first.node);
-        let jobs: Vec<JobId> = self.held.with_url(is_held).map(|(job, _)| job).collect();
+    /// times, and not after a restart. If the home is gone, the register names the next one.
+    pub(super) fn check_urls(&mut self, now: Instant, out: &mut Outbox<Effect>) {
+        let jobs = self.held.with_url(|_| true).map(|(job, replica)| (job, replica.home));
+        let jobs: Vec<_> = jobs.collect();
         self.check_urls_at = (!jobs.is_empty()).then(|| now + CHECK_URLS_EVERY);
-        for job in jobs.into_iter().filter(|job| !self.entries.contains_key(job)) {
-            self.doubted.entry(job).or_insert(now);
+        for (job, home) in jobs {
+            if self.entries.contains_key(&job) {
+                continue;
+            }
+            match self.gone.contains_key(&home) {
+                true => self.read_to_relieve(job, home, now, out),
+                false => _ = self.doubted.entry(job).or_insert(now),
+            }
         }
         self.look_later(now);
+    }
+
+    /// Reads the register of a job that a former holder has with a URL. Holders take over anyway.
+    fn read_to_relieve(
+        &mut self,
+        job: JobId,
+        home: NodeId,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let is_former = |it: &&Replica| !it.holders.nodes.contains(&self.first.node);
+        let Some(record) = self.held.latest(job).filter(is_former).and_then(record) else { return };
+        self.read_register(record, now, out);
+        if let Some(entry) = self.entries.get_mut(&job) {
+            entry.relieves = Some(home);
+        }
     }
 
     /// The jobs of a home that have ended, the latest first.
