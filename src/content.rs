@@ -16,6 +16,7 @@ mod destination;
 mod fetch;
 mod incoming;
 mod link;
+mod pack;
 mod parallel;
 mod recent;
 mod selection;
@@ -26,10 +27,13 @@ mod store;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod unpack;
 mod verify;
 mod whole;
 
 use std::io;
+
+use bytesize::ByteSize;
 
 pub(crate) use self::carried::Latest;
 pub(crate) use self::checksums::Checksums;
@@ -37,9 +41,10 @@ pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source, is_link};
 pub(crate) use self::copy::{CopyError, CopyOwner};
 pub(crate) use self::destination::{Destination, Guard, Kept, Receipt};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, in_time, while_wanted};
-pub(crate) use self::parallel::map_parallel;
+pub(crate) use self::pack::{INDEX_MAX, Index, Item, PACK, Packed, packed_bytes};
+pub(crate) use self::parallel::{map_each, map_parallel};
 pub(crate) use self::selection::{SIDE_FILES, Selection, literal};
-pub(crate) use self::serve::{Request, Serve};
+pub(crate) use self::serve::{Open, Opened, Request, Serve, opener};
 pub(crate) use self::stamp::{UNFINISHED, file_time};
 pub(crate) use self::store::Store;
 pub(crate) use self::whole::Writers;
@@ -54,6 +59,15 @@ const SILENT_MAX: Duration = Duration::from_mins(1);
 /// A stream for files, which fails if the other end takes nothing any more.
 pub(crate) fn stream(stream: impl Duplex + 'static) -> TaskStream {
     impatient(stream, SILENT_MAX)
+}
+
+/// How fast a transfer is and how long it may still take, for people. Empty at its beginning.
+pub(crate) fn rate_and_rest(done: u64, left: u64, time: Duration) -> String {
+    let rate = (done as f64 / time.as_secs_f64().max(0.001)) as u64;
+    let Some(secs) = left.checked_div(rate) else { return String::new() };
+    let rest = Duration::from_secs(if secs < 120 { secs + 1 } else { secs / 60 * 60 });
+    let (rate, rest) = (ByteSize(rate).display().si(), humantime::format_duration(rest));
+    format!(", {rate}/s, about {rest} left")
 }
 
 /// The hash of a content that is in memory.

@@ -333,6 +333,11 @@ impl Client {
         self.upgrade(Method::POST, &format!("/v1/files/{manifest}"), Bytes::new()).await
     }
 
+    /// Like [`Self::files`], if this client can send so many bytes until its job has ended.
+    pub(crate) async fn lend(&self, data: FileHash, bytes: u64) -> Result<Attached, ClientError> {
+        self.upgrade(Method::POST, &format!("/v1/files/{data}?lend={bytes}"), Bytes::new()).await
+    }
+
     /// Connects to the node of a job, for the files in its folder. The messages of
     /// [`crate::model::folder`] follow.
     ///

@@ -133,8 +133,9 @@ impl Sender<'_> {
     pub(crate) async fn explain(&self, draft: Draft) -> Result<Explained, Error> {
         let Draft { submit, data, results, .. } = draft;
         let mut submit = Submit { results, ..submit };
+        let may_pack = !data.is_empty() && data::may_pack(self.client).await?;
         let read = tokio::task::spawn_blocking(move || {
-            data.iter().map(Data::describe).collect::<Result<_, _>>()
+            data.iter().map(|data| data.describe(may_pack)).collect::<Result<_, _>>()
         });
         let mut notice = Notice::new(self.progress, false);
         let read = notice.during(|| "reading the data".into(), read).await;
@@ -160,6 +161,7 @@ impl Sender<'_> {
             places: &places,
             earlier: earlier.as_ref(),
             results: None,
+            lends: false,
         };
         let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
         if let Some((results, earlier)) = results.as_mut().zip(earlier.as_ref()) {

@@ -115,6 +115,7 @@ impl<'a> TaskFiles<'a> {
                             format!("`{}` has changed meanwhile", serve.manifest.shown(index));
                         return Err(FetchError::Refused(why));
                     }
+                    Request::Borrowed => return Err(FetchError::Refused("nothing is lent".into())),
                     Request::Done => return Ok(()),
                     Request::Failed(why) => return Err(FetchError::Refused(why)),
                 }

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use super::stamp::FileTime;
 use crate::model::time::Instant;
 
-/// The folder of the store with a list of hashes for each folder with data. The store's own
-/// manifest may be removed long before the data.
+/// The folder of the store with a list of hashes for each folder with data, and the indexes of
+/// its packs. The store's own manifest may be removed long before the data.
 pub(super) const LISTS: &str = "data";
 
 /// The folders that this daemon has found intact. Cheap to clone.

@@ -7,14 +7,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
-use std::io::{self, Read, Seek as _, SeekFrom};
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use fastcdc::v2020::{ChunkData, StreamCDC};
 
 use super::hash;
-use super::serve::{Serve, Unreadable, send_bytes};
+use super::serve::{Opened, Serve, Unreadable, send_bytes};
 use crate::model::transfer::ToFetcher;
 use crate::wire::stream::{StreamError, Writer};
 
@@ -69,13 +69,14 @@ impl Serve {
     ) -> Result<Result<(), Unreadable>, StreamError> {
         let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
         let begin = move || {
-            let mut file =
+            let opened =
                 open(manifest.entries.get(index as usize).ok_or(io::ErrorKind::NotFound)?)?;
-            if file.metadata()?.len() < skip + left {
+            if let Opened::File(file) = &opened
+                && file.metadata()?.len() < skip + left
+            {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            file.seek(SeekFrom::Start(skip))?;
-            Ok(chunks(file.take(left)))
+            Ok(chunks(opened.after(skip)?.take(left)))
         };
         let mut rest = self.disk.run(begin).await;
         while left > 0 {

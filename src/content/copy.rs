@@ -124,9 +124,7 @@ impl Folders {
     ) -> Result<Copies, CopyError> {
         let merged = carried.map(|carried| with_results(manifest, carried));
         let all = merged.as_ref().unwrap_or(manifest);
-        if !Space::of(&self.root)?.has_room_for(all.bytes()) {
-            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
-        }
+        Space::of(&self.root)?.check_room(all.bytes())?;
         fs::create_dir(to)?;
         give(to, owner)?;
         let is_carried = |path: &[u8]| carried.is_some_and(|carried| carried.find(path).is_some());

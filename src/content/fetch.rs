@@ -71,6 +71,8 @@ pub(crate) struct Fetch {
     /// Whether to ask only for the changed parts of large files. That tells the other end about
     /// their earlier versions, so it must be their sender. On one machine it saves no time.
     pub(crate) wants_changes: bool,
+    /// The free space that the transfer needs, if so many bytes of a manifest are missing.
+    pub(crate) room: fn(&Manifest, u64) -> u64,
 }
 
 impl Fetch {
@@ -84,6 +86,7 @@ impl Fetch {
             left,
             is_durable: false,
             wants_changes: false,
+            room: |_, missing| missing,
         }
     }
 
@@ -141,13 +144,11 @@ impl Fetch {
         };
         if self.incoming.is_none() {
             let folders = self.store.folders.clone();
-            let manifest = Arc::clone(&manifest);
+            let (manifest, room) = (Arc::clone(&manifest), self.room);
             let prepare = move || {
                 let incoming = Incoming::new(folders.clone(), manifest)?;
-                match Space::of(&folders.root)?.has_room_for(incoming.left) {
-                    true => Ok(incoming),
-                    false => Err(io::ErrorKind::StorageFull.into()),
-                }
+                Space::of(&folders.root)?.check_room(room(&incoming.manifest, incoming.left))?;
+                Ok(incoming)
             };
             let _stays = self.store.removing.read().await;
             let incoming = self.store.disk.run(prepare).await?;

@@ -1,6 +1,7 @@
-//! Makes folders with data, which tasks only read: their files are links to stored contents.
+//! Makes folders with data, which tasks only read: their files are links to stored contents, except
+//! for those that come in packs.
 //!
-//! So data needs its disk space only once, however many tasks and users read it. In return, nobody
+//! So large files need their disk space only once, however many tasks and users read it. In return, nobody
 //! may write to these files. Tasks see them on a read-only mount. Without namespaces, only the
 //! permissions protect them.
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use rustix::fs::{AtFlags, CWD, utimensat};
 
 use super::copy::{CopyError, set_folder_times};
+use super::pack::is_pack;
 use super::stamp::timestamps;
 use super::store::{Folders, Store};
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
@@ -33,41 +35,48 @@ impl Store {
         to: &DataFolder,
         task: &str,
     ) -> Result<(), CopyError> {
-        // Otherwise a loss of power could leave damaged files there, which are not compared again.
-        if !self.saved(hash).await {
+        self.keep_contents(&manifest);
+        let is_linked = |entry: &Entry| entry.kind.content().is_some() && !is_pack(entry);
+        // Otherwise a loss of power could damage contents that other manifests name, too.
+        if manifest.entries.iter().any(is_linked) && !self.saved(hash).await {
             return Err(io::Error::other("the disk does not keep them").into());
         }
         let (folders, to) = (self.folders.clone(), to.clone());
         let mut new = to.path.clone().into_os_string();
         new.push(format!(".{task}"));
         let link = move || {
-            let mut linked = folders.link(&manifest, new.as_ref(), &to);
-            if linked.is_ok() {
-                folders.note_data(&to, &manifest)?;
-            }
-            if linked.is_err() {
-                let _ = remove_folder(new.as_ref());
-            }
+            let mut linked = match folders.link(&manifest, new.as_ref(), &to) {
+                Ok(unpacked) => Ok(folders.note_data(&to, &manifest, unpacked)?),
+                Err(error) => {
+                    let _ = remove_folder(new.as_ref());
+                    Err(error)
+                }
+            };
             if matches!(linked, Err(CopyError::Io(_))) && to.path.exists() {
                 // A task that was cancelled meanwhile has made it.
                 linked = Ok(());
             }
-            if let Err(CopyError::Missing { .. }) = linked {
-                folders.remove_manifest(hash)?;
-            }
             Ok(linked)
         };
-        self.disk.run(link).await?
+        let linked = self.disk.run(link).await?;
+        if matches!(linked, Err(CopyError::Missing { .. })) && self.saved(hash).await {
+            let folders = self.folders.clone();
+            self.disk.run(move || folders.remove_manifest(hash)).await?;
+        }
+        linked
     }
 }
 
 impl Folders {
-    fn link(&self, manifest: &Manifest, new: &Path, to: &DataFolder) -> Result<(), CopyError> {
+    /// Returns how many files were unpacked.
+    fn link(&self, manifest: &Manifest, new: &Path, to: &DataFolder) -> Result<usize, CopyError> {
         fs::create_dir(new)?;
+        let unpacked = self.unpack(manifest, new)?;
         for entry @ Entry { path, kind, .. } in &manifest.entries {
             let at = new.join(OsStr::from_bytes(path));
             match kind {
-                Kind::Folder => fs::create_dir(at)?,
+                Kind::Folder => fs::create_dir_all(at)?,
+                Kind::File { .. } if is_pack(entry) => {}
                 Kind::Link(target) => symlink(OsStr::from_bytes(target), at)?,
                 Kind::File { .. } => {
                     if !self.link_content(entry, &at)? {
@@ -77,13 +86,15 @@ impl Folders {
                 }
             }
         }
+        self.finish_unpacking(&unpacked, new)?;
         let is_folder = |entry: &&Entry| entry.kind == Kind::Folder;
         for Entry { path, .. } in manifest.entries.iter().filter(is_folder) {
             let at = new.join(OsStr::from_bytes(path));
             fs::set_permissions(at, Permissions::from_mode(0o555))?;
         }
         set_folder_times(manifest, new)?;
-        Ok(to.open_to_tasks(new)?)
+        to.open_to_tasks(new)?;
+        Ok(unpacked.files)
     }
 
     /// Links the content of an entry. Returns false if it is missing or damaged.

@@ -17,7 +17,23 @@ pub(crate) fn map_parallel<T: Sync, S: Default, R: Send, E: Send>(
     items: &[T],
     work: impl Fn(&mut S, usize, &T) -> Result<R, E> + Sync,
 ) -> Result<Vec<R>, E> {
-    let parts = Mutex::new(Some((0..).step_by(PART).zip(items.chunks(PART))));
+    map_parts(PART, items, work)
+}
+
+/// The same for items that each are much work.
+pub(crate) fn map_each<T: Sync, R: Send, E: Send>(
+    items: &[T],
+    work: impl Fn(&T) -> Result<R, E> + Sync,
+) -> Result<Vec<R>, E> {
+    map_parts(1, items, |(), _, item| work(item))
+}
+
+fn map_parts<T: Sync, S: Default, R: Send, E: Send>(
+    part: usize,
+    items: &[T],
+    work: impl Fn(&mut S, usize, &T) -> Result<R, E> + Sync,
+) -> Result<Vec<R>, E> {
+    let parts = Mutex::new(Some((0..).step_by(part).zip(items.chunks(part))));
     let next = || parts.lock().as_mut()?.next();
     let run = || {
         let (mut state, mut done) = (S::default(), Vec::new());
@@ -28,7 +44,7 @@ pub(crate) fn map_parallel<T: Sync, S: Default, R: Send, E: Send>(
         }
         Ok(done)
     };
-    let threads = match items.len() / PART {
+    let threads = match items.len() / part {
         0 | 1 => 1,
         parts => available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX).min(parts)),
     };

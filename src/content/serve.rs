@@ -4,8 +4,9 @@
 use std::collections::{HashSet, VecDeque};
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read, Seek as _, SeekFrom};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::timeout;
 
@@ -23,8 +24,33 @@ const IDLE_MAX: Duration = Duration::from_hours(1);
 /// How many frames are read at once. To wake a thread for each would take longer than to read it.
 pub(super) const FRAMES: usize = 16;
 
-/// Opens the file of an entry.
-pub(crate) type Open = Arc<dyn Fn(&Entry) -> io::Result<File> + Send + Sync>;
+/// Opens the content of an entry.
+pub(crate) type Open = Arc<dyn Fn(&Entry) -> io::Result<Opened> + Send + Sync>;
+
+/// A content that is about to be sent.
+pub(crate) enum Opened {
+    File(File),
+    /// It is made while it is read.
+    Made(Box<dyn Read + Send>),
+}
+
+/// Opens contents that are files.
+pub(crate) fn opener(open: impl Fn(&Entry) -> io::Result<File> + Send + Sync + 'static) -> Open {
+    Arc::new(move |entry| open(entry).map(Opened::File))
+}
+
+impl Opened {
+    /// The content without its first bytes.
+    pub(super) fn after(self, skip: u64) -> io::Result<Box<dyn Read + Send>> {
+        match self {
+            Self::File(file) if skip == 0 => Ok(Box::new(file)),
+            Self::File(mut file) => file.seek(SeekFrom::Start(skip)).map(|_| Box::new(file) as _),
+            Self::Made(mut made) => {
+                io::copy(&mut (&mut made).take(skip), &mut io::sink()).map(|_| made)
+            }
+        }
+    }
+}
 
 /// Answers the other end of a transfer.
 pub(crate) struct Serve {
@@ -42,6 +68,8 @@ pub(crate) enum Request {
     Contents(Contents),
     /// Nothing more: the content of this entry does not match its hash.
     Changed(u32),
+    /// Nothing yet: see [`ToSource::Borrowed`].
+    Borrowed,
     /// Nothing more: it has all files.
     Done,
     /// Nothing more: it cannot take them.
@@ -81,6 +109,7 @@ impl Serve {
                     }));
                 }
                 ToSource::Changed(index) => return Ok(Request::Changed(index)),
+                ToSource::Borrowed => return Ok(Request::Borrowed),
                 ToSource::Done => return Ok(Request::Done),
                 ToSource::Failed { why } => return Ok(Request::Failed(why)),
                 ToSource::ForJob(_)
@@ -88,6 +117,8 @@ impl Serve {
                 | ToSource::DataForJob(..)
                 | ToSource::DataForTask(..)
                 | ToSource::PermitForTask(..)
+                | ToSource::SourcesForTask(..)
+                | ToSource::Expect(..)
                 | ToSource::Permitted(_)
                 | ToSource::CarriedForJob(_)
                 | ToSource::CarriedForTask(_)
@@ -124,8 +155,18 @@ impl Serve {
     /// Sends contents. If a file cannot be read any more, tells both ends which one.
     pub(crate) async fn send(
         &self,
+        contents: Contents,
+        ends: &mut Ends,
+    ) -> Result<Result<(), Unreadable>, StreamError> {
+        self.send_counting(contents, ends, &AtomicU64::new(0)).await
+    }
+
+    /// The same, and sets `count` to the bytes that were sent so far.
+    pub(crate) async fn send_counting(
+        &self,
         Contents { entries, bytes, skip, known }: Contents,
         (_, writer): &mut Ends,
+        count: &AtomicU64,
     ) -> Result<Result<(), Unreadable>, StreamError> {
         if let [index] = entries[..]
             && !known.is_empty()
@@ -144,6 +185,7 @@ impl Serve {
             }
             let empty = writer.take_buffer();
             writer.put_data(None, sent, full);
+            count.store(sent, Ordering::Relaxed);
             sent = bytes - outgoing.left;
             // While these are sent, the next ones are read.
             ((), (outgoing, full, filled)) =
@@ -215,7 +257,7 @@ struct Outgoing {
     /// Bytes to skip in the next one.
     skip: u64,
     /// The file that is being read, and how many bytes of it are wanted.
-    file: Option<(File, u64, u32)>,
+    file: Option<(Box<dyn Read + Send>, u64, u32)>,
     /// Bytes of all that were not read yet.
     left: u64,
 }
@@ -260,15 +302,9 @@ impl Outgoing {
         let Some(entry) = self.manifest.entries.get(index as usize) else {
             return Err(self.unreadable(index, io::ErrorKind::UnexpectedEof.into()));
         };
-        let open = || {
-            let mut file = (self.open)(entry)?;
-            if skip > 0 {
-                file.seek(SeekFrom::Start(skip))?;
-            }
-            Ok(file)
-        };
         let size = entry.kind.content().map_or(0, |(_, size)| size);
-        let file = open().map_err(|error| self.unreadable(index, error))?;
+        let file = (self.open)(entry).and_then(|opened| opened.after(skip));
+        let file = file.map_err(|error| self.unreadable(index, error))?;
         self.file = Some((file, size.saturating_sub(skip), index));
         Ok(())
     }

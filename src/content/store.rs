@@ -30,7 +30,7 @@ use super::hash;
 use super::incoming::Target;
 use super::recent::Recent;
 use super::sender::{Sender, Senders};
-use super::serve::Serve;
+use super::serve::{Serve, opener};
 use super::stamp::{FileTime, file_time};
 use crate::clock;
 use crate::model::cbor;
@@ -238,6 +238,13 @@ impl Store {
         matches!(self.manifest(manifest).await, Ok(Some(_)))
     }
 
+    /// Whether so many more bytes are within its limit, and fit on its disk.
+    pub(crate) async fn can_keep(&self, bytes: u64) -> io::Result<bool> {
+        let (folders, max) = (self.folders.clone(), self.max);
+        let space = self.disk.run(move || Space::of(&folders.root)).await?;
+        Ok(bytes <= max.unwrap_or(space.size / 10) && space.has_room_for(bytes))
+    }
+
     /// The size of its disk. Nothing that is larger can be stored.
     pub(crate) async fn disk_size(&self) -> io::Result<u64> {
         let folders = self.folders.clone();
@@ -252,7 +259,7 @@ impl Store {
             None => Err(io::ErrorKind::InvalidInput.into()),
         };
         let disk = self.disk.clone();
-        Serve { bytes, manifest, open: Arc::new(open), disk }
+        Serve { bytes, manifest, open: opener(open), disk }
     }
 }
 

@@ -38,7 +38,7 @@ fn files(root: &Path, contents: &[&[u8]]) -> (FileHash, Serve) {
     let root = root.to_owned();
     let open = move |entry: &Entry| File::open(root.join(str::from_utf8(&entry.path).unwrap()));
     let disk = crate::runtime::Lane::new(1);
-    let serve = Serve { bytes, manifest: Arc::new(manifest), open: Arc::new(open), disk };
+    let serve = Serve { bytes, manifest: Arc::new(manifest), open: opener(open), disk };
     (hash(&serve.bytes), serve)
 }
 

@@ -1,9 +1,13 @@
 //! Gives tasks copies of their jobs' files, and other nodes the files that they need.
 
+mod borrowed;
 mod data;
 mod download;
+mod early;
 mod hold;
 mod peers;
+mod serving;
+mod turns;
 
 use std::io;
 use std::sync::Arc;
@@ -13,24 +17,26 @@ use bytesize::ByteSize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use self::borrowed::Lenders;
 pub(crate) use self::data::{Wanted, report_data};
 pub(crate) use self::download::name_of;
-use super::inbox::{Inbox, Request, Which};
+use self::turns::Turns;
+use super::inbox::{Inbox, Request};
 use super::links::{self, Links};
 use super::sharing::Jobs;
 use super::starting::Starting;
 use crate::clock;
 use crate::config::Config;
 use crate::content::{self, Checksums, CopyError, CopyOwner, Fetch, FetchError, Store};
+use crate::content::{packed_bytes, rate_and_rest};
 use crate::model::files::{FileHash, JobFiles, Manifest};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
 use crate::model::results::Carried;
 use crate::model::signed::Key;
-use crate::model::stream::ProtocolError;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::model::transfer::{ToFetcher, ToSource};
+use crate::model::transfer::ToSource;
 use crate::net::{self, NetError};
 use crate::runtime::{Lane, Places, Project, SharedData, TaskFiles, TaskFolder};
 use crate::wire::FILES;
@@ -75,6 +81,8 @@ pub(crate) struct Files {
     pub(super) preparing: Places,
     pub(crate) folders: FolderLanes,
     sealing: Lane,
+    turns: Turns,
+    pub(crate) lenders: Lenders,
 }
 
 /// Threads for the folders of tasks.
@@ -118,6 +126,8 @@ impl Files {
             jobs: Jobs::default(),
             preparing: Places::default(),
             sealing: Lane::new(SEALING_THREADS),
+            turns: Turns::default(),
+            lenders: Lenders::default(),
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
                 collecting: Lane::new(FOLDER_THREADS),
@@ -223,7 +233,7 @@ impl Files {
         loop {
             match store.manifest(hash).await {
                 Ok(Some(bytes)) => return store.decode(hash, bytes).await.map_err(failed),
-                Ok(None) if home == self.me => {
+                Ok(None) if home == self.me && !self.lenders.has(hash) => {
                     let why = "its files are not here any more: submit it again";
                     return Err(refuse(why, false));
                 }
@@ -231,14 +241,10 @@ impl Files {
                 Err(error) => return Err(failed(error)),
             }
             let mut fetch = Fetch::new(store.clone(), hash);
-            let left = fetch.left();
-            let tell = async {
-                loop {
-                    clock::sleep_until(Some(clock::now() + TELL_EVERY)).await;
-                    let left = ByteSize(*left.borrow()).display().si();
-                    starting.tell(format!("copying {left} from {home_name}"));
-                }
-            };
+            if matches!(first, ToSource::DataForTask(..)) {
+                fetch.room = |manifest, missing| missing.saturating_add(packed_bytes(manifest));
+            }
+            let tell = tell_progress(fetch.left(), home_name, starting);
             tokio::select! {
                 fetched = self.fetch(&mut fetch, &first, home) => fetched.map_err(|error| {
                     let why = format!("cannot copy its files from {home_name}: {error}");
@@ -257,10 +263,13 @@ impl Files {
         first: &ToSource,
         home: NodeId,
     ) -> Result<(), FetchError> {
-        if let ToSource::DataForTask(task, data) = *first
-            && self.fetch_from_peers(fetch, (task, data), home).await
-        {
-            return Ok(());
+        if let ToSource::DataForTask(task, data) = *first {
+            if let Some(lender) = self.lenders.find(data).filter(|_| home == self.me) {
+                return fetch.run(&mut lender.take().await?).await;
+            }
+            if self.fetch_from_peers(fetch, (task, data), home).await {
+                return Ok(());
+            }
         }
         let left = fetch.left();
         fetch.wants_changes = true;
@@ -302,86 +311,6 @@ impl Files {
         }
     }
 
-    /// Serves a node that asks for the files of a job.
-    pub(crate) async fn serve(
-        &self,
-        from: NodeId,
-        first: ToSource,
-        ends: &mut Ends,
-    ) -> Result<(), StreamError> {
-        let (job, task, which) = match first {
-            ToSource::ForTask(task) => (task.job, Some(task), Which::Sent),
-            ToSource::ForJob(job) => (job, None, Which::Sent),
-            ToSource::DataForTask(task, data) => (task.job, Some(task), Which::Data(data)),
-            ToSource::DataForJob(job, data) => (job, None, Which::Data(data)),
-            ToSource::CarriedForTask(task) => (task.job, Some(task), Which::Carried),
-            ToSource::CarriedBeforeForTask(task) => (task.job, Some(task), Which::CarriedBefore),
-            ToSource::CarriedForJob(job) => (job, None, Which::Carried),
-            ToSource::Carry { job, manifest } => return self.take(from, job, manifest, ends).await,
-            ToSource::PermitForTask(task, data) => {
-                return ends.1.message(&self.permit(from, task, data).await).await;
-            }
-            ToSource::Permitted(permit) => return self.serve_permitted(from, &permit, ends).await,
-            _ => return Err(ProtocolError("no job").into()),
-        };
-        let sending = if task.is_none() { self.jobs.send(job) } else { None };
-        let files =
-            self.inbox.ask(|reply| Request::FilesOf { job, task, which, from, reply }).await;
-        let found = match files.flatten() {
-            Some(hash) => {
-                if task.is_some() {
-                    // This node may have become the home just now. The other one asks again.
-                    let arrived = timeout(GONE_AFTER, self.arrived(hash)).await;
-                    arrived.map_err(|_| StreamError::Closed)?;
-                }
-                self.store.manifest(hash).await?.map(|bytes| (hash, bytes))
-            }
-            None => None,
-        };
-        let Some((hash, bytes)) = found else {
-            let why = match which {
-                // The home has changed: the other holders of a record do not get its data.
-                Which::Data(_) => {
-                    "its data is only on the machine that submitted it: submit it again"
-                }
-                _ => "the files are not there any more, or not for this node",
-            };
-            return ends.1.message(&ToFetcher::Refused { why: why.into() }).await;
-        };
-        if self.send((hash, bytes), ends).await? {
-            sending.inspect(|sending| sending.done(which == Which::Sent));
-        }
-        Ok(())
-    }
-
-    /// Sends what the other end of a stream lacks of these files. Returns whether it has all then.
-    async fn send(
-        &self,
-        (hash, bytes): (FileHash, Arc<[u8]>),
-        ends: &mut Ends,
-    ) -> Result<bool, StreamError> {
-        let manifest = self.store.decode(hash, Arc::clone(&bytes)).await?;
-        let serve = self.store.serve(bytes, manifest);
-        let damaged = loop {
-            match serve.next(ends).await? {
-                content::Request::Contents(contents) => {
-                    if let Err(error) = serve.send(contents, ends).await? {
-                        tracing::warn!(%hash, %error, "the files of a job are damaged");
-                        break error.index;
-                    }
-                }
-                content::Request::Changed(index) => break index,
-                content::Request::Done => return Ok(true),
-                content::Request::Failed(why) => {
-                    tracing::debug!(%hash, why, "a node cannot store the files of a job");
-                    return Ok(false);
-                }
-            }
-        };
-        self.store.check(hash, &serve, damaged).await?;
-        Ok(false)
-    }
-
     /// Keeps the store within its limit for as long as the daemon runs.
     async fn sweep(self) {
         loop {
@@ -392,6 +321,21 @@ impl Files {
                 tracing::warn!(%error, "cannot remove files that no job needs");
             }
         }
+    }
+}
+
+/// Tells the user how far a transfer is, of which these bytes are left. Never returns.
+async fn tell_progress(left: watch::Receiver<u64>, from: &str, starting: &Starting) {
+    let mut start = None;
+    loop {
+        clock::sleep_until(Some(clock::now() + TELL_EVERY)).await;
+        let (left, now) = (*left.borrow(), clock::now());
+        if left == 0 {
+            continue;
+        }
+        let (at_first, since) = *start.get_or_insert((left, now));
+        let rest = rate_and_rest(at_first.saturating_sub(left), left, now.since(since));
+        starting.tell(format!("copying {} from {from}{rest}", ByteSize(left).display().si()));
     }
 }
 

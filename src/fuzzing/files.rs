@@ -4,7 +4,6 @@
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path};
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -70,7 +69,8 @@ async fn fetch(manifest: ByteBuf, answers: Vec<Part>) -> bool {
 
 async fn serve(bytes: &[u8], manifest: Manifest, requests: &[Part]) -> bool {
     // It ends, unlike /dev/zero, so a file with a huge size is unreadable.
-    let open = Arc::new(|_: &_| File::open(concat!(env!("CARGO_MANIFEST_DIR"), "/LICENSE-MIT")));
+    let open =
+        crate::content::opener(|_| File::open(concat!(env!("CARGO_MANIFEST_DIR"), "/LICENSE-MIT")));
     let serve = Serve { bytes: bytes.into(), manifest: manifest.into(), open, disk: Lane::new(1) };
     let mut ends = ends(requests);
     loop {

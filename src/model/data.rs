@@ -25,6 +25,9 @@ pub struct JobData {
     pub address: Option<String>,
     /// Where it appears among the files of the job. Their manifest has an empty folder there.
     pub path: ByteBuf,
+    /// Whether its small files are in packs. Nodes of earlier versions must not get it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub packed: bool,
 }
 
 /// A folder that a new job only reads, as clients of the local API submit it.
@@ -40,6 +43,9 @@ pub struct SubmitData {
     pub path: String,
     /// How its user has named it.
     pub named: String,
+    /// Whether its manifest names packs of small files.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub packed: bool,
 }
 
 /// The name of the file at an address. `None` if that cannot be the address of a file.

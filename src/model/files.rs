@@ -320,7 +320,8 @@ pub(crate) fn is_in_or_at(path: &[u8], folder: &[u8]) -> bool {
     }
 }
 
-fn is_path(path: &[u8]) -> bool {
+/// Whether a path is relative, and stays in its folder.
+pub(crate) fn is_path(path: &[u8]) -> bool {
     path.len() <= PATH_MAX && path.split(|byte| *byte == b'/').all(is_name)
 }
 

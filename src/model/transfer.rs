@@ -41,6 +41,12 @@ pub enum ToSource {
     DataForJob(JobId, FileHash),
     /// First message: may the sender get that data from others? [`ToFetcher::Permit`] answers.
     PermitForTask(TaskId, FileHash),
+    /// First message: like [`Self::PermitForTask`], but the home also names the nodes that have
+    /// just got the data. [`ToFetcher::Sources`] or [`ToFetcher::Later`] answers.
+    SourcesForTask(TaskId, FileHash),
+    /// First message, from a home: this task will probably run on the other node, which may get the
+    /// data with these manifests already. Nothing answers.
+    Expect(TaskId, Vec<FileHash>),
     /// First message, to one of those others: the data of this permit.
     Permitted(Signed<Permit>),
     /// First message, from the home of a job whose record the other node stores: get these results
@@ -71,6 +77,9 @@ pub enum ToSource {
     },
     /// The content of this entry does not match its hash.
     Changed(u32),
+    /// From a daemon to its user, who has offered to lend the files: it keeps no copy. The requests
+    /// of a node that needs them may follow at any time.
+    Borrowed,
     /// All files have arrived.
     Done,
     /// They cannot be stored.
@@ -89,6 +98,10 @@ pub enum ToFetcher {
     Known(u64),
     /// See [`ToSource::PermitForTask`].
     Permit(Signed<Permit>),
+    /// Get the data from these nodes, or else from the home.
+    Sources(Signed<Permit>, Vec<NodeId>),
+    /// Another node is getting the data from the home. Ask again.
+    Later,
     /// The files are not here, or not for the sender.
     Refused {
         /// Why, for the user.

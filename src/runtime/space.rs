@@ -59,6 +59,15 @@ impl Space {
         self.free.checked_sub(bytes).is_some_and(|free| !Self { free, ..self }.is_full(false))
     }
 
+    /// The same, with an error for users.
+    pub(crate) fn check_room(self, bytes: u64) -> io::Result<()> {
+        if self.has_room_for(bytes) {
+            return Ok(());
+        }
+        let why = format!("no storage space for {} MiB: {self}", bytes.div_ceil(MIB));
+        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+    }
+
     /// Whether there is too little space for new tasks. A disk that was full needs twice as much,
     /// so that a node at the limit does not keep switching.
     pub(crate) fn is_full(self, was_full: bool) -> bool {

@@ -252,3 +252,115 @@ async fn a_node_gets_data_from_another_one_that_has_it() {
     }
     mesh.stop().await.unwrap();
 }
+
+/// Prints all that a program can see of a data set.
+const LIST: &str = "cd set; find . -mindepth 1 -printf '%p %y %l %T@\\n' | sort | cksum; \
+                    find . -type f | sort | xargs cat | cksum; ./0/run";
+
+/// A data set that travels in packs.
+fn many_files(root: &Path) {
+    for number in 0..5_000 {
+        let folder = root.join(format!("set/{}", number % 7));
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join(format!("é-{number}")), number.to_string()).unwrap();
+    }
+    std::fs::create_dir(root.join("set/empty")).unwrap();
+    std::fs::write(root.join("set/1/nothing"), "").unwrap();
+    std::fs::write(root.join("set/2/large"), vec![7; 2 << 20]).unwrap();
+    std::fs::write(root.join("set/0/run"), "#!/bin/sh\necho runs").unwrap();
+    let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    std::fs::set_permissions(root.join("set/0/run"), executable).unwrap();
+    symlink("../2/large", root.join("set/3/link")).unwrap();
+}
+
+#[tokio::test]
+async fn many_small_files_arrive_in_packs_and_are_repaired() {
+    let mut mesh = mesh(&[("laptop", "none"), ("alpha", "none")]).await;
+    let root = project(&mesh, "project", &[("main.py", "")]);
+    many_files(&root);
+    let compare = async |laptop: &Node| {
+        let here = std::process::Command::new("sh").args(["-c", LIST]).current_dir(&root).output();
+        let line = ["--node", "alpha", "--data", "set", "--", "sh", "-c", LIST];
+        let output = run(laptop, &root, &line).await;
+        assert_eq!(text(&output.stdout), text(&here.unwrap().stdout), "{output:?}");
+        text(&output.stderr)
+    };
+    let told = compare(&mesh.nodes[0]).await;
+    assert!(told.contains("set/: sent 5003 files, "), "{told}");
+    let stored = crate::files::files_in(&mesh.nodes[1].dir.join("files/contents"));
+    assert!(stored.len() < 50, "{}", stored.len());
+    let told = compare(&mesh.nodes[0]).await;
+    assert!(told.contains("nothing to send: 5003 files are unchanged"), "{told}");
+
+    // The disk damages a file and its pack while the daemon is off.
+    let alpha = mesh.node("alpha").unwrap();
+    alpha.kill().await.unwrap();
+    let caches = std::fs::read_dir(alpha.dir.join("tasks/caches")).unwrap().flatten();
+    let file = caches.map(|it| it.path().join("3/é-3")).find(|it| it.exists()).unwrap();
+    for file in stored.iter().chain([&file]) {
+        std::fs::set_permissions(file, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+            .unwrap();
+        std::fs::write(file, "x").unwrap();
+    }
+    alpha.start(None).await.unwrap();
+    mesh.settle().await.unwrap();
+    compare(&mesh.nodes[0]).await;
+
+    std::fs::write(root.join("set/4/é-4"), "changed").unwrap();
+    let told = compare(&mesh.nodes[0]).await;
+    assert!(told.contains(" unchanged)"), "{told}");
+    mesh.stop().await.unwrap();
+}
+
+/// Has a content with so many bytes.
+fn has_content(node: &Node, bytes: u64) -> bool {
+    let stored = crate::files::files_in(&node.dir.join("files/contents"));
+    stored.iter().any(|file| file.metadata().is_ok_and(|found| found.len() == bytes))
+}
+
+#[tokio::test]
+async fn a_node_gets_the_data_of_its_next_job_while_its_gpu_is_in_use() {
+    let mesh = mesh(&[("laptop", "none"), ("alpha", "sim:1xA100-80G")]).await;
+    let (laptop, alpha) = (&mesh.nodes[0], &mesh.nodes[1]);
+    let root = project(&mesh, "project", &[("set/x", &"1".repeat(12_345))]);
+    let first = alpha.output(&["submit", "-G1", "--", "sleep", "1000"]).await.unwrap();
+    let runs = |view: &View| crate::support::all_free(view).is_none().then_some(());
+    laptop.until("the GPU is in use", runs).await.unwrap();
+    let start = tokio::time::Instant::now();
+    let mut next =
+        laptop.gpuvine(&["run", "-q", "-G1", "--data", "set", "--", "wc", "-c", "set/x"]);
+    let next = next.current_dir(&root).stdout(Stdio::piped()).spawn().unwrap();
+    while !has_content(alpha, 12_345) {
+        // A request takes some time, and fails when the daemon is gone.
+        alpha.output(&["status"]).await.unwrap();
+        assert!(start.elapsed() < testnet::live::mesh::PATIENCE, "the data has not arrived");
+    }
+    alpha.output(&["cancel", first.trim()]).await.unwrap();
+    assert_eq!(text(&next.wait_with_output().await.unwrap().stdout), "12345 set/x\n");
+    mesh.stop().await.unwrap();
+}
+
+/// The laptop has no room in its store, so the command itself sends the data.
+#[tokio::test]
+async fn large_data_leaves_no_copy_on_the_machine_of_its_user() {
+    let mut mesh = Mesh::empty().unwrap();
+    std::fs::create_dir(mesh.root().join("laptop")).unwrap();
+    std::fs::write(mesh.root().join("laptop/config.toml"), "files_max_bytes = 10000\n").unwrap();
+    for name in ["laptop", "alpha", "beta"] {
+        mesh.add(&program(), name, &["--gpus", "none"]).await.unwrap();
+    }
+    mesh.settle().await.unwrap();
+    let laptop = &mesh.nodes[0];
+    let root = project(&mesh, "project", &[("set/x", &"1".repeat(12_345))]);
+    let count = async |place: &[&str]| {
+        let line = [place, &["--data", "set", "--", "wc", "-c", "set/x"]].concat();
+        let output = run(laptop, &root, &line).await;
+        assert!(text(&output.stdout).contains("12345 set/x\n"), "{output:?}");
+        text(&output.stderr)
+    };
+    let (told, _) = tokio::join!(count(&["--node", "alpha"]), count(&["--node", "beta"]));
+    assert!(told.contains("1 file, 12.3 kB, which must stay unchanged"), "{told}");
+    assert!(!has_content(laptop, 12_345));
+    count(&["--node", "laptop"]).await;
+    mesh.stop().await.unwrap();
+}

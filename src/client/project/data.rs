@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use data_encoding::BASE64;
 
+use super::packs::{PackedData, needs_packs};
 use super::upload::{End, Sent, TRIES, Upload, not_sent, receipt};
 use super::{LeftOut, Project, Scan, hashed, only_places, scan_data};
-use crate::api::{Submit, SubmitData, SubmitFiles};
+use crate::api::client::Client;
+use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
 use crate::content::hash;
 use crate::model::cbor;
@@ -43,14 +45,28 @@ impl Data {
     }
 
     /// How a submission would name it. Reads the files, but sends nothing.
-    pub(in crate::client) fn describe(&self) -> Result<SubmitData, Error> {
-        let (manifest, address) = match &self.from {
-            Source::Folder(from) => (hash(&cbor::encode(&hashed(from, scan_data(from)?)?)), None),
-            Source::Address(address) => (hash(address.as_bytes()), Some(address.clone())),
+    pub(in crate::client) fn describe(&self, may_pack: bool) -> Result<SubmitData, Error> {
+        let (manifest, is_packed) = match &self.from {
+            Source::Folder(from) if may_pack && needs_packs(from)? => {
+                (hash(&cbor::encode(&PackedData::read(from)?.manifest)), true)
+            }
+            Source::Folder(from) => (hash(&cbor::encode(&hashed(from, scan_data(from)?)?)), false),
+            Source::Address(address) => (hash(address.as_bytes()), false),
         };
-        let path = BASE64.encode(self.at.as_os_str().as_bytes());
-        Ok(SubmitData { manifest: manifest.to_string(), address, path, named: self.named.clone() })
+        Ok(self.submitted(manifest, is_packed))
     }
+
+    fn submitted(&self, manifest: FileHash, packed: bool) -> SubmitData {
+        let address = if let Source::Address(it) = &self.from { Some(it.clone()) } else { None };
+        let (path, named) = (BASE64.encode(self.at.as_os_str().as_bytes()), self.named.clone());
+        SubmitData { manifest: manifest.to_string(), address, path, named, packed }
+    }
+}
+
+/// Whether all nodes can take data in packs.
+pub(in crate::client) async fn may_pack(client: &Client) -> Result<bool, Error> {
+    let nodes = client.until_answered(async |client| client.nodes().await).await?;
+    Ok(nodes.iter().all(|node| node.unpacks_data || node.state.has_left()))
 }
 
 /// Finds out which folders the user means, and where they appear in the job.
@@ -142,8 +158,8 @@ fn is_in(project: Option<&Project>, at: &Path) -> bool {
     project.is_some_and(|project| project.root.join(at).symlink_metadata().is_ok())
 }
 
-/// What was sent.
-type SentFolder = (FileHash, Arc<Manifest>, Vec<u32>, Vec<LeftOut>);
+/// The manifest of what was sent, and what to tell the user. `None` if there were no files.
+type SentFolder = (FileHash, Option<String>);
 
 impl Upload<'_> {
     /// Sends the project of a new job, and what it reads. Returns what was sent of the project.
@@ -158,7 +174,7 @@ impl Upload<'_> {
             None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
         };
         submit.files.clone_from(&sent.files);
-        submit.data = self.send_data(data).await?;
+        submit.data = Self { lends: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
     }
 
@@ -166,7 +182,6 @@ impl Upload<'_> {
     async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Error> {
         let mut submitted = Vec::new();
         for one @ Data { named, from, at } in data {
-            let path = BASE64.encode(at.as_os_str().as_bytes());
             let from = match from {
                 Source::Folder(from) => from,
                 Source::Address(address) => {
@@ -175,15 +190,16 @@ impl Upload<'_> {
                         let at = printable(&at.to_string_lossy());
                         self.progress.message(&format!("{named} is {at} in the job"));
                     }
-                    submitted.push(one.describe()?);
+                    submitted.push(one.describe(false)?);
                     continue;
                 }
             };
-            let (hash, manifest, sent, left_out) =
-                self.send_folder(from, || scan_data(from)).await?;
-            let Some(receipt) =
-                receipt(&manifest, &sent, &left_out, |_| true).filter(|_| manifest.bytes() > 0)
-            else {
+            let is_packed = needs_packs(from)? && may_pack(self.client).await?;
+            let (hash, receipt) = match is_packed {
+                true => self.send_packed(from).await?,
+                false => self.send_folder(from, || scan_data(from)).await?,
+            };
+            let Some(receipt) = receipt else {
                 return Err(Error::usage(format!("--data {named}: there are no files in it")));
             };
             if !self.quiet {
@@ -195,10 +211,21 @@ impl Upload<'_> {
                 };
                 self.progress.message(&told);
             }
-            let (manifest, named) = (hash.to_string(), named.clone());
-            submitted.push(SubmitData { manifest, address: None, path, named });
+            submitted.push(one.submitted(hash, is_packed));
         }
         Ok(submitted)
+    }
+
+    /// Sends the data in a folder as packs.
+    async fn send_packed(self, root: &Path) -> Result<SentFolder, Error> {
+        self.until_sent(async |upload| {
+            let folder = root.to_owned();
+            let mut data = upload.reading(root, move || PackedData::read(&folder)).await?;
+            let manifest = std::mem::take(&mut data.manifest);
+            let sent = upload.send_contents(manifest, data.opener()).await?;
+            Ok(described(sent, &data.left_out, |path| data.files_in(path)))
+        })
+        .await
     }
 
     /// The files of a job without a project: only the places for its data. Results need such a
@@ -219,21 +246,44 @@ impl Upload<'_> {
         root: &Path,
         scan: impl Fn() -> Result<Scan, Error>,
     ) -> Result<SentFolder, Error> {
+        self.until_sent(async |upload| {
+            let found = scan()?;
+            let left_out = found.left_out.clone();
+            Ok(described(upload.send_files(root, found).await?, &left_out, |_| 1))
+        })
+        .await
+    }
+
+    /// Tries again if a file has changed, or the connection was lost.
+    async fn until_sent(
+        self,
+        send: impl AsyncFn(&Self) -> Result<Result<SentFolder, ApiError>, Error>,
+    ) -> Result<SentFolder, Error> {
         let upload = Self { max: u64::MAX, earlier: None, ..self };
         let mut why = not_sent("");
         for _ in 0..TRIES {
-            let found = scan()?;
-            let left_out = found.left_out.clone();
-            let (hash, manifest, end) = upload.send_files(root, found).await?;
-            match end {
-                End::Done(sent) => return Ok((hash, manifest, sent, left_out)),
-                End::Again(error) => why = error,
-                // There is no limit.
-                End::TooMuch(_) => {}
+            match send(&upload).await? {
+                Ok(sent) => return Ok(sent),
+                Err(error) => why = error,
             }
         }
         Err(why.into())
     }
+}
+
+/// How a transfer without a limit has ended. See [`receipt`] for `files_in`.
+fn described(
+    (hash, manifest, end): (FileHash, Arc<Manifest>, End),
+    left_out: &[LeftOut],
+    files_in: impl Fn(&[u8]) -> usize,
+) -> Result<SentFolder, ApiError> {
+    let sent = match &end {
+        End::Done(sent) => Some(sent.as_slice()),
+        End::Lent => None,
+        End::Again(error) => return Err(error.clone()),
+        End::TooMuch(_) => return Err(not_sent("they are too large")),
+    };
+    Ok((hash, receipt(&manifest, sent, left_out, files_in).filter(|_| manifest.bytes() > 0)))
 }
 
 #[cfg(test)]

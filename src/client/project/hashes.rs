@@ -26,7 +26,7 @@ const SECOND: i128 = 1_000_000_000;
 const FORGOTTEN_AFTER: Duration = Duration::from_hours(90 * 24);
 
 /// Names one version of a file: the hash of its path and its stamp.
-type Version = [u8; 32];
+pub(super) type Version = [u8; 32];
 
 /// The hashes of an earlier time. In their file, each follows its version.
 type Known = HashMap<Version, FileHash>;
@@ -46,9 +46,15 @@ pub(in crate::client) fn unread<'a>(root: &Path, scan: &'a Scan, min: u64) -> Ve
 /// The hashes of the last time, and where they are kept.
 fn remembered(root: &Path, scan: &Scan) -> (Option<PathBuf>, Known) {
     let cache = cache(root).filter(|_| scan.bytes() >= REMEMBERED_MIN);
-    let bytes = cache.as_ref().and_then(|cache| fs::read(cache).ok()).unwrap_or_default();
+    let known = known(cache.as_deref());
+    (cache, known)
+}
+
+/// Reads the hashes of an earlier time.
+pub(super) fn known(cache: Option<&Path>) -> Known {
+    let bytes = cache.and_then(|cache| fs::read(cache).ok()).unwrap_or_default();
     let (pairs, _) = bytes.as_chunks().0.as_chunks();
-    (cache, pairs.iter().map(|[version, hash]| (*version, FileHash(*hash))).collect())
+    pairs.iter().map(|[version, hash]| (*version, FileHash(*hash))).collect()
 }
 
 fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Version {
@@ -57,7 +63,7 @@ fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Ver
 }
 
 /// Whether the next change of a file is certain to give it another stamp.
-fn is_settled(stamp: &Stamp, now: i128) -> bool {
+pub(super) fn is_settled(stamp: &Stamp, now: i128) -> bool {
     let is_coarse = stamp.changed % SECOND == 0 || stamp.modified % SECOND == 0;
     // A write sets the time when it begins. This allows for 50 MB in a second.
     let recent =
@@ -125,12 +131,12 @@ pub(in crate::client) fn caches() -> Option<PathBuf> {
 }
 
 /// Where the hashes of a project are remembered.
-fn cache(root: &Path) -> Option<PathBuf> {
+pub(super) fn cache(root: &Path) -> Option<PathBuf> {
     let name = hash(&root.as_os_str().to_owned().into_vec()).to_string();
     Some(caches()?.join("gpuvine").join(&name[..16]))
 }
 
-fn remember(cache: &Path, known: &[u8]) -> io::Result<()> {
+pub(super) fn remember(cache: &Path, known: &[u8]) -> io::Result<()> {
     let Some(folder) = cache.parent() else { return Ok(()) };
     fs::create_dir_all(folder)?;
     for entry in fs::read_dir(folder)? {

@@ -2,6 +2,7 @@
 
 mod accents;
 mod earlier;
+mod stream;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 pub(in crate::client) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
+pub(super) use self::stream::{has_more_than, stream_data};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
 use crate::content::map_parallel;
@@ -201,6 +203,8 @@ struct Search<'a> {
 /// A folder in which files are searched.
 struct Folder {
     at: PathBuf,
+    /// Relative to the project. Set when it is listed.
+    path: Vec<u8>,
     rules: Rc<Rules>,
     /// Why all that is in it is left out, except for data.
     left_out: Option<&'static str>,
@@ -212,21 +216,12 @@ fn list(
     earlier: Option<&Earlier>,
     is_project: bool,
 ) -> Result<Scan, Error> {
-    let rules = if is_project { Rules::of_git(root) } else { Rules::of_data(root) };
-    let mut search = Search {
-        root,
-        is_project,
-        data: data.iter().map(|data| root.join(data)).collect(),
-        earlier,
-        scan: Scan::default(),
-        folders: vec![Folder { at: root.to_owned(), rules, left_out: None }],
-        files: Vec::new(),
-        results_seen: 0,
-        has_followed: false,
-    };
+    let mut search = Search::new(root, data, earlier, is_project);
     let mut listed = 0;
-    while let Some(folder) = search.folders.pop() {
-        search.list(folder)?;
+    while let Some(mut folder) = search.folders.pop() {
+        for entry in search.entries(&mut folder)? {
+            search.add(&folder, entry)?;
+        }
         listed += 1;
         if listed % OPEN_MAX == 0 {
             search.scan.add_files(&std::mem::take(&mut search.files))?;
@@ -244,24 +239,37 @@ fn list(
     Ok(scan)
 }
 
-impl Search<'_> {
-    fn list(&mut self, mut folder: Folder) -> Result<(), Error> {
+impl<'a> Search<'a> {
+    fn new(root: &'a Path, data: &[&Path], earlier: Option<&'a Earlier>, is_project: bool) -> Self {
+        let rules = if is_project { Rules::of_git(root) } else { Rules::of_data(root) };
+        Self {
+            root,
+            is_project,
+            data: data.iter().map(|data| root.join(data)).collect(),
+            earlier,
+            scan: Scan::default(),
+            folders: vec![Folder { at: root.to_owned(), path: Vec::new(), rules, left_out: None }],
+            files: Vec::new(),
+            results_seen: 0,
+            has_followed: false,
+        }
+    }
+
+    /// Lists a folder, and adds the rules in it.
+    fn entries(&self, folder: &mut Folder) -> Result<Vec<DirEntry>, Error> {
         let entries = fs::read_dir(&folder.at).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        let Some(entries) = unless_gone(&folder.at, entries)? else { return Ok(()) };
+        let entries = unless_gone(&folder.at, entries)?.unwrap_or_default();
         let has = |name: &str| entries.iter().any(|entry| entry.file_name() == name);
         let has_git = self.is_project && has(GIT);
         folder.rules = Rules::in_folder(&folder.rules, &folder.at, has(OWN), has_git);
         let inside = folder.at.strip_prefix(self.root).unwrap_or(&folder.at);
-        for entry in entries {
-            let name = accents::composed(&folder.at, entry.file_name());
-            let path = join(inside.as_os_str().as_bytes(), name.as_bytes());
-            self.add(&folder, path, entry)?;
-        }
-        Ok(())
+        folder.path = inside.as_os_str().as_bytes().to_vec();
+        Ok(entries)
     }
 
-    /// Adds what has this path in the project, or notes why it is left out.
-    fn add(&mut self, folder: &Folder, path: Vec<u8>, entry: DirEntry) -> Result<(), Error> {
+    /// Adds an entry of a folder, or notes why it is left out.
+    fn add(&mut self, folder: &Folder, entry: DirEntry) -> Result<(), Error> {
+        let path = join(&folder.path, accents::composed(&folder.at, entry.file_name()).as_bytes());
         let at = entry.path();
         let Some(mut kind) = unless_gone(&at, entry.file_type())? else { return Ok(()) };
         let has_data = self.data.iter().any(|data| data.starts_with(&at));
@@ -272,7 +280,7 @@ impl Search<'_> {
         match self.decide(folder, &path, &at, kind) {
             None => return Ok(()),
             Some(Decision::LeaveOut(why)) if has_data => {
-                self.folders.push(Folder { at, rules, left_out: Some(why) });
+                self.folders.push(Folder { at, path: Vec::new(), rules, left_out: Some(why) });
                 return Ok(());
             }
             Some(Decision::LeaveOut(why)) => {
@@ -310,7 +318,7 @@ impl Search<'_> {
             let Some(found) = unless_gone(&at, at.metadata())? else { return Ok(()) };
             let at = self.root.join(OsStr::from_bytes(&path));
             self.scan.found.push(Found::new(path, &found));
-            self.folders.push(Folder { at, rules, left_out: None });
+            self.folders.push(Folder { at, path: Vec::new(), rules, left_out: None });
         } else if kind.is_file() {
             self.files.push((path, entry));
         } else {
@@ -385,7 +393,7 @@ fn too_many(root: &Path, is_project: bool) -> Error {
     let told = format!("{} has more than {ENTRIES_MAX} files", root.display());
     Error::usage(told).hint(match is_project {
         true => format!("leave some out with {OWN}, or send none with --no-upload"),
-        false => "pack them into fewer files, for example with tar".into(),
+        false => "more need this version of gpuvine on all nodes: update them".into(),
     })
 }
 

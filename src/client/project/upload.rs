@@ -2,23 +2,28 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use data_encoding::BASE64;
 
+use super::lending::lend;
 use super::{Chosen, Earlier, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
 use crate::api::client::{Client, ClientError};
 use crate::api::{ApiError, SubmitFiles};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
-use crate::content::{self, Request, Serve, hash};
+use crate::clock;
+use crate::content::{self, Open, Request, Serve, hash, opener, rate_and_rest};
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::text::printable;
+use crate::model::time::Duration;
 use crate::runtime::Lane;
 use crate::wire::stream::{StreamError, split};
 
@@ -30,6 +35,10 @@ const LARGEST: usize = 5;
 
 /// How many of the paths that are left out are named.
 const NAMED: usize = 3;
+
+/// When the user first hears how far a transfer is, and the longest time between two such lines.
+const TELL_FIRST: Duration = Duration::from_secs(1);
+const TELL_MAX: Duration = Duration::from_secs(30);
 
 /// How the files get to the daemon.
 #[derive(Clone, Copy)]
@@ -47,6 +56,8 @@ pub(in crate::client) struct Upload<'a> {
     pub(in crate::client) earlier: Option<&'a Earlier>,
     /// The earlier results that a scan has found.
     pub(in crate::client) results: Option<&'a Chosen>,
+    /// Whether the daemon may do without a copy, see `lending.rs`.
+    pub(in crate::client) lends: bool,
 }
 
 /// What a job has of its project.
@@ -62,6 +73,8 @@ pub(in crate::client) struct Sent {
 pub(in crate::client) enum End {
     /// The daemon has all files; these entries were sent.
     Done(Vec<u32>),
+    /// Nodes will get the files from this process.
+    Lent,
     /// These entries have more bytes than allowed.
     TooMuch(Vec<u32>),
     /// The project has changed, or the connection was lost.
@@ -105,6 +118,8 @@ impl Upload<'_> {
                     self.max = u64::MAX;
                 }
                 End::Again(error) => why = error,
+                // A project is not offered for that.
+                End::Lent => {}
             }
         }
         Err(why.into())
@@ -132,22 +147,56 @@ impl Upload<'_> {
         found: Scan,
     ) -> Result<(FileHash, Arc<Manifest>, End), Error> {
         let folder = root.to_owned();
-        let read = tokio::task::spawn_blocking(move || Sources::read(folder, found));
+        let (sources, manifest) = self.reading(root, move || Sources::read(folder, found)).await?;
+        let open = opener(move |entry| std::fs::File::open(sources.find(&entry.path)));
+        self.send_contents(manifest, open).await
+    }
+
+    /// Does work that reads the files in a folder.
+    pub(super) async fn reading<T: Send + 'static>(
+        &self,
+        root: &Path,
+        read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let what = || format!("reading the files in {}", printable(&root.to_string_lossy()));
+        let read = tokio::task::spawn_blocking(read);
         let read = Notice::new(self.progress, self.quiet).during(what, read).await;
-        let (sources, manifest) = read.map_err(std::io::Error::other)??;
-        let manifest = Arc::new(manifest);
+        read.map_err(std::io::Error::other)?
+    }
+
+    /// Sends what the daemon lacks of the contents of a manifest, once.
+    pub(super) async fn send_contents(
+        &self,
+        manifest: Manifest,
+        open: Open,
+    ) -> Result<(FileHash, Arc<Manifest>, End), Error> {
         manifest.check().map_err(|error| Error::usage(error.to_string()))?;
-        let bytes: Arc<[u8]> = cbor::encode(&*manifest).into();
+        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
         let hash = hash(&bytes);
-        let serve = serve(sources, bytes, Arc::clone(&manifest));
+        let serve = Serve { bytes, manifest: Arc::new(manifest), open, disk: Lane::new(1) };
+        let serve = Arc::new(serve);
         let end = self.offer(&serve, hash).await?;
-        Ok((hash, manifest, end))
+        Ok((hash, Arc::clone(&serve.manifest), end))
+    }
+
+    /// Tells the user from time to time how far a transfer of so many bytes is. Never returns.
+    async fn tell_progress(&self, all: u64, sent: &AtomicU64) -> Infallible {
+        let (start, mut pause) = (clock::now(), TELL_FIRST);
+        loop {
+            clock::sleep_until((!self.quiet).then(|| clock::now() + pause)).await;
+            let sent = sent.load(Ordering::Relaxed);
+            let rest = rate_and_rest(sent, all.saturating_sub(sent), clock::now().since(start));
+            self.progress.message(&format!("sending {}: {} done{rest}", size(all), size(sent)));
+            pause = TELL_MAX.min(pause * 4);
+        }
     }
 
     /// Offers the files to the daemon, and sends those that it asks for.
-    async fn offer(&self, serve: &Serve, hash: FileHash) -> Result<End, Error> {
-        let offer = async |client: &Client| client.files(hash).await;
+    async fn offer(&self, serve: &Arc<Serve>, hash: FileHash) -> Result<End, Error> {
+        let offer = async |client: &Client| match self.lends {
+            true => client.lend(hash, serve.manifest.bytes()).await,
+            false => client.files(hash).await,
+        };
         let stream = self.client.until_answered(offer).await.map_err(explain)?;
         let mut ends = split(content::stream(stream));
         let mut sent = Vec::new();
@@ -162,10 +211,12 @@ impl Upload<'_> {
                     if counted.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
                         return Ok(End::TooMuch(sent));
                     }
-                    let bytes = contents.bytes;
-                    let what = || format!("sending {}", size(bytes));
-                    let sending = serve.send(contents, &mut ends);
-                    match Notice::new(self.progress, self.quiet).during(what, sending).await {
+                    let (bytes, count) = (contents.bytes, AtomicU64::new(0));
+                    let sent = tokio::select! {
+                        sent = serve.send_counting(contents, &mut ends, &count) => sent,
+                        never = self.tell_progress(bytes, &count) => match never {},
+                    };
+                    match sent {
                         Ok(Ok(())) => {}
                         Ok(Err(unreadable)) => {
                             return Ok(End::Again(changed(&unreadable.to_string())));
@@ -176,6 +227,10 @@ impl Upload<'_> {
                 Ok(Request::Changed(index)) => {
                     let path = serve.manifest.shown(index);
                     return Ok(End::Again(changed(&format!("`{path}` has changed meanwhile"))));
+                }
+                Ok(Request::Borrowed) => {
+                    lend(self.client, hash, serve, ends);
+                    return Ok(End::Lent);
                 }
                 Ok(Request::Done) => return Ok(End::Done(sent)),
                 Ok(Request::Failed(why)) => return Err(ApiError::new("not_sent", why).into()),
@@ -226,27 +281,38 @@ impl Upload<'_> {
     /// Tells the user how many files and bytes were sent, and what not.
     fn tell(&self, project: &Project, manifest: &Manifest, sent: &[u32], left_out: &[LeftOut]) {
         if !self.quiet {
-            let receipt = receipt(manifest, sent, left_out, |path| self.counts(path));
+            let receipt = receipt(manifest, Some(sent), left_out, |path| self.counts(path).into());
             receipt.iter().for_each(|told| self.progress.message(told));
             self.warn(&project.root, left_out);
         }
     }
 }
 
-/// What was sent of the files that count, and what was left out. `None` if there was nothing.
+/// What was sent, and what was left out. `None` if there was nothing. `files_in` says how many of
+/// the user's files an entry stands for. Without `sent`, they are lent.
 pub(in crate::client) fn receipt(
     manifest: &Manifest,
-    sent: &[u32],
+    sent: Option<&[u32]>,
     left_out: &[LeftOut],
-    counts: impl Fn(&[u8]) -> bool,
+    files_in: impl Fn(&[u8]) -> usize,
 ) -> Option<String> {
-    let size_of = |entry: &Entry| Some(entry.kind.content().filter(|_| counts(&entry.path))?.1);
-    let all = manifest.entries.iter().filter_map(size_of).count();
-    let sizes = sent.iter().filter_map(|index| size_of(manifest.entries.get(*index as usize)?));
-    let bytes: u64 = sizes.clone().sum();
-    let sent = sizes.count();
+    let counted = |entry: &Entry| {
+        let (_, size) = entry.kind.content()?;
+        Some((files_in(&entry.path), size)).filter(|(files, _)| *files > 0)
+    };
+    let all: usize = manifest.entries.iter().filter_map(counted).map(|it| it.0).sum();
+    let is_lent = sent.is_none();
+    let sent = sent
+        .into_iter()
+        .flatten()
+        .filter_map(|index| counted(manifest.entries.get(*index as usize)?));
+    let (sent, bytes) = sent.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     let files = if sent == 1 { "file" } else { "files" };
     let told = match (sent, all - sent) {
+        _ if is_lent => {
+            let (files, bytes) = (if all == 1 { "file" } else { "files" }, size(manifest.bytes()));
+            format!("{all} {files}, {bytes}, which must stay unchanged until the job has started")
+        }
         (0, 0) => "no files to send".to_owned(),
         (0, 1) => "nothing to send: 1 file is unchanged".to_owned(),
         (0, unchanged) => format!("nothing to send: {unchanged} files are unchanged"),
@@ -293,12 +359,6 @@ fn changed(why: &str) -> ApiError {
     not_sent(why).hint("if it changes all the time, leave it out: add it to .gpuvineignore")
 }
 
-/// Serves the files of a project from its folder.
-fn serve(sources: Sources, bytes: Arc<[u8]>, manifest: Arc<Manifest>) -> Serve {
-    let open = move |entry: &Entry| std::fs::File::open(sources.find(&entry.path));
-    Serve { bytes, manifest, open: Arc::new(open), disk: Lane::new(1) }
-}
-
 /// The largest of these files. Those in the same folder of the project count together.
 fn largest(files: &[(&[u8], u64)]) -> String {
     let mut sizes: BTreeMap<String, u64> = BTreeMap::new();
@@ -340,7 +400,7 @@ mod tests {
         let receipt = |sent: &[u32]| {
             let found = scan(root, &[], None).unwrap();
             let left_out = found.left_out.clone();
-            receipt(&hashed(root, found).unwrap(), sent, &left_out, |_| true)
+            receipt(&hashed(root, found).unwrap(), Some(sent), &left_out, |_| 1)
         };
         assert_eq!(receipt(&[]), None);
         std::os::unix::fs::symlink("/mnt/x", root.join("x")).unwrap();

@@ -154,7 +154,10 @@ impl Source {
             let path = aliases.get(entry.path.as_slice()).unwrap_or(&entry.path);
             open_file_below(&self.top.folder, path, self.owner).map(|(file, _)| file)
         };
-        (hash, Serve { bytes, manifest: Arc::new(manifest), open: Arc::new(open), disk })
+        (
+            hash,
+            Serve { bytes, manifest: Arc::new(manifest), open: crate::content::opener(open), disk },
+        )
     }
 }
 

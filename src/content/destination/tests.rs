@@ -192,7 +192,7 @@ async fn files_that_would_fill_the_disk_are_refused() {
     let manifest = Manifest::from(vec![entry]);
     let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
     let hash = hash(&bytes);
-    let open = Arc::new(|_: &Entry| File::open("/dev/null"));
+    let open = crate::content::opener(|_| File::open("/dev/null"));
     let serve = Serve { bytes, manifest: manifest.into(), open, disk: Lane::new(1) };
     let refused = send(&(hash, serve), &to).await;
     assert!(matches!(refused, Err(FetchError::Disk(_))), "{refused:?}");
@@ -227,7 +227,7 @@ async fn only_what_was_asked_for_arrives() {
         let manifest = Manifest::from(entries);
         let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
         let hash = hash(&bytes);
-        let open = Arc::new(|_: &Entry| File::open("/dev/null"));
+        let open = crate::content::opener(|_| File::open("/dev/null"));
         let told = format!("{manifest:?}");
         let serve = Serve { bytes, manifest: manifest.into(), open, disk: Lane::new(1) };
         let refused = send(&(hash, serve), &to).await;

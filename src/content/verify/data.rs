@@ -14,12 +14,13 @@ use std::path::{Path, PathBuf};
 
 use crate::clock;
 use crate::content::checked::{Check, LISTS};
+use crate::content::pack::{Index, is_pack};
 use crate::content::stamp::{FileTime, file_time};
 use crate::content::store::{Folders, Store};
-use crate::content::{Selection, Source, hash, hash_file, map_parallel};
+use crate::content::{Selection, Source, hash, hash_file, map_each, map_parallel};
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
-use crate::model::time::Duration;
+use crate::model::time::{Duration, Instant};
 use crate::runtime::DataFolder;
 
 const READ_ALL_AFTER: Duration = Duration::from_hours(24);
@@ -27,6 +28,12 @@ const READ_ALL_AFTER: Duration = Duration::from_hours(24);
 /// Looking for changes takes at most one part in so many of the time, unless it is this quick.
 const SHARE: u32 = 100;
 const QUICK: Duration = Duration::from_millis(100);
+
+/// About how long that takes for one file.
+const LOOK: Duration = Duration::from_micros(2);
+
+/// How the name of the folder ends that has the indexes of a data set's packs, beside its list.
+const INDEXES: &str = "packs";
 
 impl Store {
     /// Whether a folder has the files of the manifest with this hash. If not, the damaged contents
@@ -48,14 +55,15 @@ impl Folders {
         }
         let at = self.time()?;
         let manifest = self.list_of(hash, data)?;
-        let damaged = map_parallel(&manifest.entries, |(), _, entry| {
-            io::Result::Ok(damage(&data.path, entry, before.map(|check| check.at)))
-        })?;
+        let since = before.map(|check| check.at);
+        let (packs, files): (Vec<_>, Vec<_>) = manifest.entries.iter().partition(|it| is_pack(it));
+        let mut damaged =
+            map_parallel(&files, |(), _, entry| io::Result::Ok(damage(&data.path, entry, since)))?;
+        damaged.extend(map_each(&packs, |it| io::Result::Ok(self.pack_damage(data, it, since)))?);
         let damaged: Vec<FileHash> = damaged.into_iter().flatten().collect();
         if damaged.is_empty() {
-            let took = clock::now().since(now);
-            let is_quick = before.is_none() || took < QUICK;
-            let look_again = if is_quick { now } else { now + took * SHARE };
+            let took = if before.is_some() { clock::now().since(now) } else { Duration::ZERO };
+            let look_again = next_look(now, took);
             let read_again = before.map_or(now + READ_ALL_AFTER, |check| check.read_again);
             self.checked.0.lock().insert(data.path.clone(), Check { at, look_again, read_again });
             return Ok(true);
@@ -70,17 +78,48 @@ impl Folders {
         Ok(false)
     }
 
-    /// A new folder has the files of this manifest.
+    /// A new folder has the files of this manifest, of which so many were in packs.
     pub(in crate::content) fn note_data(
         &self,
         data: &DataFolder,
         manifest: &Manifest,
+        unpacked: usize,
     ) -> io::Result<()> {
         self.save_list(data, manifest)?;
+        for entry in manifest.entries.iter().filter(|entry| is_pack(entry)) {
+            let Some((pack, _)) = entry.kind.content() else { continue };
+            let path = self.index_path(data, pack);
+            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            fs::write(path, self.index(pack)?.bytes())?;
+        }
         let now = clock::now();
-        let check = Check { at: self.time()?, look_again: now, read_again: now + READ_ALL_AFTER };
+        let look_again = next_look(now, LOOK * u32::try_from(unpacked).unwrap_or(u32::MAX));
+        let check = Check { at: self.time()?, look_again, read_again: now + READ_ALL_AFTER };
         self.checked.0.lock().insert(data.path.clone(), check);
         Ok(())
+    }
+
+    /// Like [`damage`]: the content of a pack, if the files in the folder do not make it again.
+    fn pack_damage(
+        &self,
+        data: &DataFolder,
+        entry: &Entry,
+        since: Option<FileTime>,
+    ) -> Option<FileHash> {
+        let (content, size) = entry.kind.content()?;
+        let is_intact = || {
+            let index = Index::read(&mut File::open(self.index_path(data, content))?)?;
+            let items = index.items()?;
+            let mut files = items.iter().filter(|item| item.size().is_some());
+            let is_known = since.is_some()
+                && files.all(|item| is_unchanged(&item.at(&data.path), since) == Some(true));
+            io::Result::Ok(is_known || hash_file(index.pack(&data.path)?)? == (content, size))
+        };
+        (!is_intact().unwrap_or(false)).then_some(content)
+    }
+
+    fn index_path(&self, data: &DataFolder, pack: FileHash) -> PathBuf {
+        self.list_path(data).with_extension(INDEXES).join(pack.to_string())
     }
 
     fn time(&self) -> io::Result<FileTime> {
@@ -114,10 +153,10 @@ impl Folders {
     /// Also forgets the folders that were removed.
     fn save_list(&self, data: &DataFolder, manifest: &Manifest) -> io::Result<()> {
         for list in fs::read_dir(self.root.join(LISTS))?.flatten() {
-            let folder = data.path.with_file_name(list.file_name());
+            let folder = data.path.with_file_name(list.file_name()).with_extension("");
             if !folder.exists() {
                 self.checked.0.lock().remove(&folder);
-                let _ = fs::remove_file(list.path());
+                let _ = fs::remove_file(list.path()).or_else(|_| fs::remove_dir_all(list.path()));
             }
         }
         let list = cbor::encode(manifest);
@@ -132,10 +171,18 @@ impl Folders {
 fn damage(folder: &Path, entry: &Entry, since: Option<FileTime>) -> Option<FileHash> {
     let (content, size) = entry.kind.content()?;
     let path = folder.join(OsStr::from_bytes(&entry.path));
-    let is_intact = fs::symlink_metadata(&path).is_ok_and(|found| {
-        let is_known = since.is_some_and(|since| (found.ctime(), found.ctime_nsec()) < since);
-        let read = || File::open(&path).and_then(hash_file).is_ok_and(|it| it == (content, size));
-        found.is_file() && (is_known || read())
-    });
+    let read = || File::open(&path).and_then(hash_file).is_ok_and(|it| it == (content, size));
+    let is_intact = is_unchanged(&path, since).is_some_and(|is_known| is_known || read());
     (!is_intact).then_some(content)
+}
+
+/// Whether a file was not changed since this time. `None` if there is no such file.
+fn is_unchanged(file: &Path, since: Option<FileTime>) -> Option<bool> {
+    let found = fs::symlink_metadata(file).ok().filter(fs::Metadata::is_file)?;
+    Some(since.is_some_and(|since| (found.ctime(), found.ctime_nsec()) < since))
+}
+
+/// When to look for changes again, if that takes so long.
+fn next_look(now: Instant, takes: Duration) -> Instant {
+    if takes < QUICK { now } else { now + takes * SHARE }
 }

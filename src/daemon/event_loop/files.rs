@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 
 use super::EventLoop;
-use crate::core::jobs::JobState;
+use crate::core::jobs::{JobRecord, JobState};
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::carrying::{carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
 use crate::model::replica::Holders;
+use crate::model::request::WaitReason;
 use crate::model::task::TaskId;
 
 impl EventLoop {
@@ -32,7 +33,7 @@ impl EventLoop {
     }
 
     /// The manifest of a job, if this node may get its files: it runs this task of the job, or
-    /// stores the job's record.
+    /// stores the job's record. It may get the data already while it is reserved for the task.
     pub(super) fn files_of(
         &self,
         job: JobId,
@@ -46,6 +47,7 @@ impl EventLoop {
                 let executor = match &record.state {
                     JobState::Starting { grant } => grant.node,
                     JobState::Running { place, .. } => place.node,
+                    _ if matches!(which, Which::Data(_)) => self.reserved_for(record)?,
                     _ => return None,
                 };
                 let spec = record.spec.task.as_ref()?;
@@ -71,6 +73,27 @@ impl EventLoop {
         };
         let action = Action::FetchFiles { needed_by: &needed_by };
         Principal::Peer(from, Rights::NONE).may(action).then_some(manifest)
+    }
+
+    /// The other node that the controller keeps for a waiting job of this home, if it may run it.
+    fn reserved_for(&self, record: &JobRecord) -> Option<NodeId> {
+        let JobState::Waiting { reason: WaitReason::Busy { reserved, .. } } = record.state else {
+            return None;
+        };
+        let is_other = |node: &NodeId| *node != self.node.id() && record.copy_of.is_none();
+        reserved.filter(is_other).filter(|node| self.node.may_run_tasks(*node))
+    }
+
+    /// Tells the node that is reserved for a job which data the job reads.
+    pub(super) fn announce_data(&self, job: JobId) {
+        let Some(record) = self.node.jobs().find(job) else { return };
+        let Some(node) = self.reserved_for(record) else { return };
+        let data = record.spec.task.iter().flat_map(|task| &task.data);
+        let data: Vec<_> = data.filter(|it| it.address.is_none()).map(|it| it.manifest).collect();
+        let knows_how = self.node.directory().get(node).is_some_and(|it| it.report().unpacks_data);
+        if knows_how && !data.is_empty() {
+            self.streams.executor.launcher.job_files.announce(node, record.task(), data);
+        }
     }
 
     /// The results of a running task that the next attempt of its job gets.

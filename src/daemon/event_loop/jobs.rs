@@ -188,6 +188,7 @@ impl EventLoop {
         self.changed_jobs.add(job);
         self.changed();
         self.carry(job);
+        self.announce_data(job);
         self.notifier.on_changed(job, &self.node);
         let Some(record) = self.node.jobs().find(job) else { return };
         if record.state.is_ended() && !self.node.is_stored(job) {
@@ -376,6 +377,9 @@ fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<
     }
     if !command.data.is_empty() && !can(|report| report.data.is_some()) {
         return Some("the data of jobs");
+    }
+    if command.data.iter().any(|data| data.packed) && !can(|report| report.unpacks_data) {
+        return Some("data with many files");
     }
     if command.terminal && !can(|report| report.gives_terminals) {
         return Some("terminals for commands");

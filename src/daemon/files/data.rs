@@ -9,7 +9,7 @@ use crate::core::node::Input;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::starting::Starting;
 use crate::model::data::JobData;
-use crate::model::files::{Entry, Kind, Manifest};
+use crate::model::files::{Entry, FileHash, Kind, Manifest};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
 use crate::model::task::{TaskId, TaskSpec};
@@ -68,6 +68,11 @@ impl Files {
         prepared
     }
 
+    /// Waits while this data is on its way from this home, so that it is sent only once.
+    pub(super) async fn place_for_data(&self, data: FileHash, home: NodeId) -> impl Send + use<> {
+        self.preparing.part(&format!("data {data} of {home}"), 1).take().await
+    }
+
     /// The program that installs the packages of the job, if this node has none.
     async fn installer(&self, wanted: &Wanted<'_>) -> Option<JobData> {
         let manifest = wanted.command.installer?;
@@ -81,7 +86,7 @@ impl Files {
         let lane = self.folders.of(wanted.home, wanted.user).files;
         let has_one = lane.run(look).await.unwrap_or_default();
         let path = INSTALLER.as_bytes().to_vec().into();
-        (!has_one).then_some(JobData { manifest, address: None, path })
+        (!has_one).then_some(JobData { manifest, address: None, path, packed: false })
     }
 
     async fn get_data(
@@ -110,7 +115,9 @@ impl Files {
             }
             let first = ToSource::DataForTask(wanted.task, data.manifest);
             let (home, home_name) = (wanted.home, wanted.home_name);
+            let place = self.place_for_data(data.manifest, home).await;
             let manifest = self.manifest(first, data.manifest, home, home_name, starting).await;
+            drop(place);
             let manifest = manifest.map_err(or_elsewhere)?;
             starting.tell("writing its data to the disk".into());
             let task = wanted.task.to_string();

@@ -8,7 +8,9 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::Files;
+use crate::clock;
 use crate::content::{Fetch, Store, in_time};
+use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::inbox::{Request, Which};
 use crate::model::files::FileHash;
@@ -22,6 +24,9 @@ use crate::wire::stream::{Ends, StreamError};
 /// Most nodes that are asked before the home.
 const ASKED_MAX: usize = 3;
 
+/// How often a node asks while another one gets the data from the home.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
+
 /// A node that sends fewer bytes in a second is far away or busy. The home may be faster.
 const RATE_MIN: u64 = 5_000_000;
 
@@ -30,19 +35,45 @@ const FIRST_SECS: u64 = 5;
 const LATER_SECS: u64 = 60;
 
 impl Files {
-    /// Gets the data of a task from nodes that report it. Returns whether all of it is here then.
+    /// Gets the data of a task from nodes that report it, or that its home names. Returns whether
+    /// all of it is here then.
     pub(super) async fn fetch_from_peers(
         &self,
         fetch: &mut Fetch,
         (task, data): (TaskId, FileHash),
         home: NodeId,
     ) -> bool {
-        let mut peers = self.nodes_with(data).await;
-        peers.retain(|node| *node != home);
-        if peers.is_empty() {
+        let Some(mesh) = self.inbox.ask(Request::Snapshot).await else { return false };
+        let has_data = |node: &NodeId| *node != home && reports(&mesh, *node, data);
+        let peers: Vec<_> = self.links.borrow().open.iter().copied().filter(has_data).collect();
+        if !peers.is_empty()
+            && let Some(ToFetcher::Permit(permit)) =
+                self.ask(home, ToSource::PermitForTask(task, data)).await
+            && self.fetch_from_any(fetch, &permit, peers).await
+        {
+            return true;
+        }
+        let home_report = mesh.nodes.get(&home).map(|home| home.report());
+        if !home_report.is_some_and(|report| report.unpacks_data && !report.stays_on()) {
             return false;
         }
-        let Some(permit) = self.ask_permit(home, task, data).await else { return false };
+        loop {
+            match self.ask(home, ToSource::SourcesForTask(task, data)).await {
+                Some(ToFetcher::Later) => clock::sleep_until(Some(clock::now() + ASK_AGAIN)).await,
+                Some(ToFetcher::Sources(permit, peers)) => {
+                    return self.fetch_from_any(fetch, &permit, peers).await;
+                }
+                _ => return false,
+            }
+        }
+    }
+
+    async fn fetch_from_any(
+        &self,
+        fetch: &mut Fetch,
+        permit: &Signed<Permit>,
+        mut peers: Vec<NodeId>,
+    ) -> bool {
         // Different nodes ask different ones first.
         peers.sort_by_key(|node| (*node < self.me, *node));
         for node in peers.into_iter().take(ASKED_MAX) {
@@ -52,35 +83,25 @@ impl Files {
             tokio::select! {
                 fetched = fetched => match fetched {
                     Ok(()) => return true,
-                    Err(error) => tracing::debug!(%task, ?node, %error, "cannot get data"),
+                    Err(error) => tracing::debug!(?node, %error, "cannot get data"),
                 },
-                _ = slow => tracing::debug!(%task, ?node, "a node sends data too slowly"),
+                _ = slow => tracing::debug!(?node, "a node sends data too slowly"),
             }
         }
         false
     }
 
-    /// The nodes with a link that report this data.
-    async fn nodes_with(&self, data: FileHash) -> Vec<NodeId> {
-        let Some(mesh) = self.inbox.ask(Request::Snapshot).await else { return Vec::new() };
-        let has_data = |node: &NodeId| {
-            let reported = mesh.nodes.get(node).and_then(|node| node.report().data.as_ref());
-            reported.is_some_and(|all| all.contains(&data.into()))
-        };
-        self.links.borrow().open.iter().copied().filter(has_data).collect()
+    async fn ask(&self, home: NodeId, question: ToSource) -> Option<ToFetcher> {
+        in_time(self.connect(home, &question).await.ok()?.0.message()).await.ok()
     }
 
-    async fn ask_permit(
-        &self,
-        home: NodeId,
-        task: TaskId,
-        data: FileHash,
-    ) -> Option<Signed<Permit>> {
-        let mut ends = self.connect(home, &ToSource::PermitForTask(task, data)).await.ok()?;
-        match in_time(ends.0.message()).await {
-            Ok(ToFetcher::Permit(permit)) => Some(permit),
-            _ => None,
-        }
+    /// Answers a node that asks where to get data.
+    pub(super) async fn sources(&self, from: NodeId, task: TaskId, data: FileHash) -> ToFetcher {
+        let ToFetcher::Permit(permit) = self.permit(from, task, data).await else {
+            return refused();
+        };
+        let nodes = self.turns.ask(data, from, clock::now());
+        nodes.map_or(ToFetcher::Later, |nodes| ToFetcher::Sources(permit, nodes))
     }
 
     /// Answers a node that asks for a permit.
@@ -109,6 +130,12 @@ impl Files {
             None => ends.1.message(&refused()).await,
         }
     }
+}
+
+/// Whether a node says that it has this data.
+pub(super) fn reports(mesh: &Snapshot, node: NodeId, data: FileHash) -> bool {
+    let reported = mesh.nodes.get(&node).and_then(|node| node.report().data.as_ref());
+    reported.is_some_and(|all| all.contains(&data.into()))
 }
 
 /// Returns if a transfer does not begin, or becomes too slow. `left` are its missing bytes.

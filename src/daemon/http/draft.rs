@@ -255,7 +255,7 @@ fn job_data(submit: &Submit) -> Result<Vec<JobData>, ApiError> {
             let message = "an address of data names no file, or another one".to_owned();
             return Err(ApiError::new("bad_data", message));
         }
-        Ok(JobData { manifest, address, path: decoded(&data.path)? })
+        Ok(JobData { manifest, address, path: decoded(&data.path)?, packed: data.packed })
     });
     data.collect()
 }

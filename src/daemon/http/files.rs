@@ -1,7 +1,8 @@
 //! The files of new jobs, which clients send before they submit them.
 
-use axum::extract::{ConnectInfo, Path, State};
+use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::Response;
+use serde::Deserialize;
 
 use super::attach::Upgrade;
 use super::{Api, Peer};
@@ -12,11 +13,21 @@ use crate::model::files::FileHash;
 use crate::model::task::TaskSpec;
 use crate::wire::stream::split;
 
-/// Asks the client for the files of a manifest that are not here.
+/// Data with more bytes is not copied if its user lends it.
+const COPIED_MAX: u64 = 1_000_000_000;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Offered {
+    /// Set if the client can send the files later, too: their bytes.
+    lend: Option<u64>,
+}
+
+/// Asks the client for the files of a manifest that are not here, unless it borrows them.
 pub(super) async fn receive(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(manifest): Path<String>,
+    Query(Offered { lend }): Query<Offered>,
     upgrade: Upgrade,
 ) -> Result<Response, ApiError> {
     api.check(&peer.user, Action::Submit)?;
@@ -25,14 +36,29 @@ pub(super) async fn receive(
         let message = format!("cannot read which files are here: {error}");
         ApiError::new("not_stored", message)
     })?;
+    let borrows = match lend.filter(|_| may_lend(&peer)) {
+        Some(bytes) if bytes > COPIED_MAX || !store.can_keep(bytes).await.unwrap_or(true) => {
+            !matches!(store.manifest(manifest).await, Ok(Some(_)))
+        }
+        _ => false,
+    };
     Ok(upgrade.accept(async move |stream| {
         let Some(stream) = stream else { return };
         let mut ends = split(content::stream(stream));
+        if borrows {
+            return api.streams.executor.launcher.job_files.lenders.keep(manifest, ends).await;
+        }
         if let Err(error) = Fetch::new(store, manifest).run(&mut ends).await {
             tracing::debug!(%error, "the files of a job did not arrive");
         }
         ends.1.close().await;
     }))
+}
+
+/// A lender does not prove that it has the files, and nodes may have them from another user of this
+/// machine. The daemon's own user can read all that it stores anyway.
+fn may_lend(peer: &Peer) -> bool {
+    peer.uid() == Some(rustix::process::geteuid().as_raw())
 }
 
 pub(super) fn parse_hash(text: &str) -> Result<FileHash, ApiError> {
@@ -59,7 +85,10 @@ impl Api {
                 Ok(store) => matches!(store.manifest(manifest).await, Ok(Some(_))),
                 Err(_) => false,
             };
-            if !is_here {
+            let lenders = &self.streams.executor.launcher.job_files.lenders;
+            let is_data = command.data.iter().any(|data| data.manifest == manifest);
+            let is_lent = is_data && !detached && may_lend(peer) && lenders.has(manifest);
+            if !is_here && !is_lent {
                 let message = format!("the files {manifest} are not here");
                 return Err(ApiError::new("no_files", message).hint("send them again"));
             }

@@ -122,7 +122,8 @@ pub(super) fn install(
     let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| can_share(list));
     let is_shared = array.is_some();
     let key = Key::of(list, &installer).filter(|_| !is_shared);
-    let mut installation = Installation { installer, cache, list, place: PathBuf::new(), is_shared };
+    let mut installation =
+        Installation { installer, cache, list, place: PathBuf::new(), is_shared };
     let (place, mut variables) = telling(described(list), || match key {
         Some(key) => installation.take_over(&key),
         None => installation.in_place(array.or_else(|| std::env::var_os(MARK)).unwrap_or_default()),

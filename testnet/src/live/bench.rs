@@ -10,6 +10,8 @@ mod idle;
 pub(super) mod losses;
 mod streams;
 pub(super) mod submissions;
+mod transfers;
+mod work;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -47,6 +49,8 @@ pub(crate) struct Arguments {
     /// How long to measure the idle mesh; 0 to skip it.
     #[arg(long, default_value_t = 20, value_name = "SECONDS")]
     seconds: u64,
+    #[command(flatten)]
+    work: work::Arguments,
     /// Print only the figures, as one JSON value.
     #[arg(long)]
     json: bool,
@@ -54,6 +58,10 @@ pub(crate) struct Arguments {
 
 /// Starts the mesh and runs all benchmarks.
 pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> {
+    if !arguments.work.work.is_empty() {
+        let figures = work::measure(program, &arguments.work, &Talk::new(arguments.json)).await?;
+        return show(&figures, arguments.json, "");
+    }
     ensure!(arguments.nodes >= 3, "--nodes {}: at least 3 nodes are needed", arguments.nodes);
     ensure!(arguments.tasks > 0, "--tasks 0: must be at least 1");
     ensure!(arguments.elements >= arrays::GPUS, "--elements: must be at least {}", arrays::GPUS);
@@ -63,7 +71,7 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
 }
 
 async fn measure(program: &Program, arguments: &Arguments) -> Result<Vec<Figure>> {
-    let Arguments { nodes, tasks, kills, mib, elements, seconds, json } = *arguments;
+    let Arguments { nodes, tasks, kills, mib, elements, seconds, json, .. } = *arguments;
     let talk = Talk::new(json);
     let bytes = mib << 20;
     talk.title(&format!("Starting a mesh of {nodes} daemons"));
@@ -81,8 +89,6 @@ async fn measure(program: &Program, arguments: &Arguments) -> Result<Vec<Figure>
     let mut figures = floors::measure(mesh.root(), bytes).await?;
     let bare_mib_s = streams::libp2p(bytes).await?;
     figures.push(Figure::new("floor: copy over a libp2p stream", bare_mib_s, "MiB/s"));
-    let by_hand_mib_s = streams::by_hand(&mesh.root().join("by-hand"), bytes).await?;
-    figures.push(Figure::new("floor: pipe, file, libp2p stream, pipe", by_hand_mib_s, "MiB/s"));
     figures.push(join.promise("at most 1,000 ms"));
 
     talk.step(&format!("{tasks} tasks, one at a time"));
@@ -103,12 +109,10 @@ async fn measure(program: &Program, arguments: &Arguments) -> Result<Vec<Figure>
     talk.step(&format!("{mib} MiB of output and of input"));
     let output_mib_s = submissions::output(&mesh.nodes[0], bytes).await?;
     let input_mib_s = submissions::input(&mesh.nodes[0], bytes).await?;
-    let share = |floor: f64| output_mib_s / floor * 100.0;
+    let share = output_mib_s / bare_mib_s * 100.0;
     figures.extend([
         Figure::new("output of a task", output_mib_s, "MiB/s"),
-        Figure::new("output, of a bare libp2p stream", share(bare_mib_s), "%"),
-        Figure::new("output, of the same steps by hand", share(by_hand_mib_s), "%")
-            .promise("at least 80 %"),
+        Figure::new("output, of a bare libp2p stream", share, "%"),
         Figure::new("input of a task", input_mib_s, "MiB/s"),
     ]);
 

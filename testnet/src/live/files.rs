@@ -116,7 +116,7 @@ fn file(folder: &Path, number: usize) -> PathBuf {
 }
 
 /// Creates files that cannot be compressed.
-fn create(folder: &Path, files: usize, size: usize, seed: u64) -> Result<()> {
+pub(super) fn create(folder: &Path, files: usize, size: usize, seed: u64) -> Result<()> {
     let mut random = ChaCha12Rng::seed_from_u64(seed);
     let mut bytes = vec![0; size];
     for number in 0..files {
@@ -137,7 +137,7 @@ fn prepare(folder: &Path, files: usize) -> std::io::Result<()> {
 }
 
 /// Runs a command and returns how many milliseconds it took.
-async fn time(mut command: Command) -> Result<f64> {
+pub(super) async fn time(mut command: Command) -> Result<f64> {
     let watch = Stopwatch::start();
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output().await;

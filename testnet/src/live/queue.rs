@@ -36,8 +36,11 @@ pub(crate) struct Arguments {
 
 /// Starts a mesh whose only GPU is in use, and measures.
 pub(crate) async fn run(program: &Program, &Arguments { jobs, json }: &Arguments) -> Result<()> {
+    show(&measure(program, jobs, &Talk::new(json)).await?, json, "")
+}
+
+pub(super) async fn measure(program: &Program, jobs: usize, talk: &Talk) -> Result<Vec<Figure>> {
     ensure!(jobs > 0, "--jobs 0: must be at least 1");
-    let talk = Talk::new(json);
     let homes: Vec<_> = (0..jobs.div_ceil(JOBS_EACH)).map(|it| format!("home{it}")).collect();
     let mut nodes = vec![("first", "none"), ("gpu", "sim:1xA100-80G")];
     nodes.extend(homes.iter().map(|name| (name.as_str(), "none")));
@@ -75,7 +78,7 @@ pub(crate) async fn run(program: &Program, &Arguments { jobs, json }: &Arguments
     ];
     // Its jobs end with it.
     drop(mesh);
-    show(&figures, json, "")
+    Ok(figures.into())
 }
 
 /// Runs some jobs without a GPU, one at a time.

@@ -96,7 +96,7 @@ fn streams() -> Vec<Route> {
             .with::<u16>(&["port"]),
         get("/v1/jobs/{job}/elements", "Learn which elements of an array have output"),
         post("/v1/jobs/{job}/folder", "Connect to the folder of a job"),
-        post("/v1/files/{manifest}", "Offer the files of a new job"),
+        post("/v1/files/{manifest}", "Offer the files of a new job").with::<u64>(&["lend"]),
     ];
     routes.into_iter().map(Route::upgrades).collect()
 }

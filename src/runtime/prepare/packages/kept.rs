@@ -28,7 +28,11 @@ const SETTINGS: [&str; 5] =
 const VARIABLES: [&str; 5] = ["CONDA", "MAMBA", "PATH", "PIP_", "UV_"];
 
 /// Words of a conda list that name other files.
-const OF_OTHER_FILES: [&str; 7] = ["-e ", "-r ", "-c ", "--", "./", "file:", "git+"];
+const OF_OTHER_FILES: [&str; 6] = ["-e ", "-r ", "-c ", "--", "./", "file:"];
+
+/// Signs of a package that may have other code under the same version. An installer would leave
+/// the one that is installed.
+const MOVING: [&str; 6] = ["git+", "git =", "-f ", "find-links", "${", "/archive/"];
 
 /// A folder that was changed this recently may change again without getting another time.
 const RECENT: Duration = Duration::from_secs(2);
@@ -39,7 +43,7 @@ pub(super) struct Key {
     /// The same for all jobs that need the same packages.
     pub(super) name: String,
     /// Whether the name says everything. Otherwise the installer updates a kept environment: the
-    /// list has folders of the project, or files at addresses.
+    /// list has folders or files of the project.
     pub(super) is_complete: bool,
 }
 
@@ -57,6 +61,10 @@ impl Key {
             }
             Format::Pixi => return None,
         };
+        let is_locked = matches!(Format::of(list), Format::UvLock | Format::PoetryLock);
+        if !is_locked && MOVING.iter().any(|sign| wanted.contains(sign)) {
+            return None;
+        }
         let mut hasher = blake3::Hasher::new();
         let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);
         add(wanted.as_bytes());
@@ -201,10 +209,13 @@ mod tests {
         let second = key("a.txt", "-r more.txt").unwrap();
         key(".python-version", "3.12");
         assert!(second != first && second != key("a.txt", "-r more.txt").unwrap());
-        for line in ["-e .", ".", "./lib", "a.whl", "a @ git+https://x/y", "-f wheels", "a==${V}"] {
+        for line in ["-e .", ".", "./lib", "a.whl", "a @ https://x/y"] {
             assert!(!key("a.txt", line).unwrap().is_complete, "{line}");
         }
         assert!(key("a.txt", "-i https://x/simple\nsix==1.0 # a/b").unwrap().is_complete);
+        for line in ["a @ git+https://x/y", "-fwheels", "a==${V}"] {
+            assert_eq!(key("a.txt", line), None, "{line}");
+        }
         assert_eq!(key("a.yml", "dependencies:\n- pip:\n  - -e ."), None);
     }
 }

@@ -91,26 +91,14 @@ pub(super) fn is_editable(list: &Path) -> bool {
 
 /// What a list and the files that it includes ask for, and whether all of that comes from an index.
 pub(super) fn summary(list: &Path) -> (String, bool) {
-    const OF_INDEXES: [&str; 8] = [
-        "-i",
-        "--index-url",
-        "--extra-index-url",
-        "--trusted-host",
-        "-r",
-        "--requirement",
-        "-c",
-        "--constraint",
-    ];
     let is_place = |word: &String| {
         let is_file = [".whl", ".zip", ".gz"].iter().any(|end| word.ends_with(end));
-        is_file || word.starts_with('.') || word.contains(['/', '$', '@'])
+        is_file || word.starts_with('.') || word.contains(['/', '@'])
     };
     let is_of_index = |words: &Vec<String>| match words.first().map(String::as_str) {
-        Some("-e" | "--editable" | "-f" | "--find-links") => false,
-        Some("-r" | "--requirement" | "-c" | "--constraint") if words.concat().contains("://") => {
-            false
-        }
-        Some(option) if OF_INDEXES.contains(&option) => true,
+        Some("-i" | "--index-url" | "--extra-index-url") => true,
+        Some("-r" | "--requirement" | "-c" | "--constraint") => !words.concat().contains("://"),
+        Some(option) if is_editable_option(option) => false,
         _ => !words.iter().any(is_place),
     };
     let lines = lines(list);

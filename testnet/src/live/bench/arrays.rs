@@ -65,7 +65,7 @@ fn memory(mesh: &Mesh) -> Result<f64> {
 }
 
 /// Runs `true` as often, on one thread for each GPU. Returns how many milliseconds it took.
-fn processes(count: usize) -> Result<f64> {
+pub(super) fn processes(count: usize) -> Result<f64> {
     let run = |first: usize| -> Result<()> {
         for _ in (first..count).step_by(GPUS) {
             let mut command = Command::new("true");

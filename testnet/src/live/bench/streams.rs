@@ -1,8 +1,5 @@
 //! Plain copies over TCP and over a libp2p stream, for comparison.
 
-use std::io::Write as _;
-use std::path::Path;
-use std::process::Stdio;
 use std::task::Poll;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -14,7 +11,6 @@ use libp2p::core::upgrade::Version;
 use libp2p::core::{Endpoint, Transport as _};
 use libp2p::{PeerId, identity, tcp, tls, yamux};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
-use tokio::process::Command;
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
 
 use crate::stopwatch::Stopwatch;
@@ -35,43 +31,6 @@ pub(super) async fn tcp(bytes: u64) -> Result<f64> {
 pub(super) async fn libp2p(bytes: u64) -> Result<f64> {
     let (near, far) = connect().await?;
     copy(near, far, bytes).await
-}
-
-/// Does with as few steps as possible what gpuvine does with the output of a task: reads it from a
-/// pipe, keeps it in a file, sends it over a libp2p stream, and writes it to a pipe. Returns MiB
-/// per second.
-pub(super) async fn by_hand(file: &Path, bytes: u64) -> Result<f64> {
-    let (mut near, far) = connect().await?;
-    let watch = Stopwatch::start();
-    let count = bytes.to_string();
-    let mut task =
-        Command::new("head").args(["-c", &count, "/dev/zero"]).stdout(Stdio::piped()).spawn()?;
-    let mut user = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let mut output = task.stdout.take().context("`head` has no standard output")?;
-    let mut log = std::fs::File::create(file)?;
-    let writer = tokio::spawn(async move {
-        let mut piece = vec![0; PIECE];
-        loop {
-            let len = output.read(&mut piece).await?;
-            if len == 0 {
-                break;
-            }
-            log.write_all(&piece[..len])?;
-            near.write_all(&piece[..len]).await?;
-        }
-        near.flush().await?;
-        anyhow::Ok(near)
-    });
-    let mut far = BufReader::with_capacity(PIECE, far.take(bytes));
-    let mut stdin = user.stdin.take().context("`cat` has no standard input")?;
-    let came = tokio::io::copy_buf(&mut far, &mut stdin).await?;
-    ensure!(came == bytes, "the copy ended after {came} bytes");
-    drop(stdin);
-    ensure!(user.wait().await?.success() && task.wait().await?.success(), "a process failed");
-    let seconds = watch.ms() / 1_000.0;
-    drop(writer.await.context("the writer panicked")??);
-    std::fs::remove_file(file)?;
-    Ok(bytes as f64 / f64::from(1 << 20) / seconds)
 }
 
 /// Opens a stream between two ends in this process.

@@ -1,0 +1,111 @@
+//! Answers other nodes that ask for the files of a job.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+
+use super::{Files, GONE_AFTER};
+use crate::content;
+use crate::daemon::inbox::{Request, Which};
+use crate::model::files::FileHash;
+use crate::model::id::NodeId;
+use crate::model::stream::ProtocolError;
+use crate::model::transfer::{ToFetcher, ToSource};
+use crate::wire::stream::{Ends, StreamError};
+
+impl Files {
+    /// Serves a node that asks for the files of a job.
+    pub(crate) async fn serve(
+        &self,
+        from: NodeId,
+        first: ToSource,
+        ends: &mut Ends,
+    ) -> Result<(), StreamError> {
+        let (job, task, which) = match first {
+            ToSource::ForTask(task) => (task.job, Some(task), Which::Sent),
+            ToSource::ForJob(job) => (job, None, Which::Sent),
+            ToSource::DataForTask(task, data) => (task.job, Some(task), Which::Data(data)),
+            ToSource::DataForJob(job, data) => (job, None, Which::Data(data)),
+            ToSource::CarriedForTask(task) => (task.job, Some(task), Which::Carried),
+            ToSource::CarriedBeforeForTask(task) => (task.job, Some(task), Which::CarriedBefore),
+            ToSource::CarriedForJob(job) => (job, None, Which::Carried),
+            ToSource::Carry { job, manifest } => return self.take(from, job, manifest, ends).await,
+            ToSource::PermitForTask(task, data) => {
+                return ends.1.message(&self.permit(from, task, data).await).await;
+            }
+            ToSource::SourcesForTask(task, data) => {
+                return ends.1.message(&self.sources(from, task, data).await).await;
+            }
+            ToSource::Expect(task, data) => {
+                self.expect(from, task, data);
+                return Ok(());
+            }
+            ToSource::Permitted(permit) => return self.serve_permitted(from, &permit, ends).await,
+            _ => return Err(ProtocolError("no job").into()),
+        };
+        let sending = if task.is_none() { self.jobs.send(job) } else { None };
+        let files =
+            self.inbox.ask(|reply| Request::FilesOf { job, task, which, from, reply }).await;
+        let files = files.flatten();
+        let turn = files.and_then(|hash| self.turns.begin(hash, from));
+        let found = match files {
+            Some(hash) => {
+                if task.is_some() {
+                    // This node may have become the home just now. The other one asks again.
+                    let arrived = timeout(GONE_AFTER, self.arrived(hash)).await;
+                    arrived.map_err(|_| StreamError::Closed)?;
+                }
+                self.store.manifest(hash).await?.map(|bytes| (hash, bytes))
+            }
+            None => None,
+        };
+        let is_done = match (found, files.and_then(|hash| self.lenders.find(hash))) {
+            (Some(found), _) => self.send(found, ends).await?,
+            (None, Some(lender)) => lender.pass_on(ends).await?,
+            (None, None) => return ends.1.message(&not_here(which)).await,
+        };
+        if is_done {
+            turn.into_iter().for_each(|mut turn| turn.is_done = true);
+            sending.inspect(|sending| sending.done(which == Which::Sent));
+        }
+        Ok(())
+    }
+
+    /// Sends what the other end of a stream lacks of these files. Returns whether it has all then.
+    pub(super) async fn send(
+        &self,
+        (hash, bytes): (FileHash, Arc<[u8]>),
+        ends: &mut Ends,
+    ) -> Result<bool, StreamError> {
+        let manifest = self.store.decode(hash, Arc::clone(&bytes)).await?;
+        let serve = self.store.serve(bytes, manifest);
+        let damaged = loop {
+            match serve.next(ends).await? {
+                content::Request::Contents(contents) => {
+                    if let Err(error) = serve.send(contents, ends).await? {
+                        tracing::warn!(%hash, %error, "the files of a job are damaged");
+                        break error.index;
+                    }
+                }
+                content::Request::Changed(index) => break index,
+                content::Request::Borrowed => return Err(ProtocolError("nothing is lent").into()),
+                content::Request::Done => return Ok(true),
+                content::Request::Failed(why) => {
+                    tracing::debug!(%hash, why, "a node cannot store the files of a job");
+                    return Ok(false);
+                }
+            }
+        };
+        self.store.check(hash, &serve, damaged).await?;
+        Ok(false)
+    }
+}
+
+fn not_here(which: Which) -> ToFetcher {
+    let why = match which {
+        // The home has changed: the other holders of a record do not get its data.
+        Which::Data(_) => "its data is only on the machine that submitted it: submit it again",
+        _ => "the files are not there any more, or not for this node",
+    };
+    ToFetcher::Refused { why: why.into() }
+}

@@ -1,0 +1,143 @@
+//! The work of `bench --work` that moves many bytes.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use futures::future::try_join_all;
+use tokio::process::Command;
+
+use super::work::{Bench, compared};
+use crate::figures::Figure;
+use crate::live::files::time;
+
+/// Copies the current folder to one beside it.
+const RSYNC: &str = r#"rsync -a --delete -e "$SSH" ./ "127.0.0.1:$PWD.copy/""#;
+
+/// Seconds that each job of [`busy`] works, and how many there are.
+const WORK_SECS: u32 = 10;
+const JOBS: u32 = 10;
+
+/// Times two commands. Each begins with an idle disk, and they take turns in being the first.
+async fn both(round: u64, commands: [Command; 2], times: &mut [Vec<f64>; 2]) -> Result<()> {
+    let mut both: Vec<_> = commands.into_iter().zip(times).collect();
+    both.rotate_left(round as usize % 2);
+    for (command, times) in both {
+        tokio::task::spawn_blocking(rustix::fs::sync).await?;
+        times.push(time(command).await?);
+    }
+    Ok(())
+}
+
+pub(super) async fn project(bench: &Bench<'_>) -> Result<Vec<Figure>> {
+    let mut times = Default::default();
+    for round in 0..bench.rounds {
+        let project = bench.create(&format!("project-{round}"), 20_000, (1 << 30) / 20_000).await?;
+        let run = bench.run(&project, &["--upload-max=1TB", "--", "true"]);
+        both(round, [run, bench.shell(&project, RSYNC)], &mut times).await?;
+    }
+    compared("a new project", "rsync", times)
+}
+
+pub(super) async fn data(bench: &Bench<'_>, files: usize) -> Result<Vec<Figure>> {
+    let (mut first, mut second) = (Default::default(), Default::default());
+    let mut most_mib = 0.0_f64;
+    for round in 0..bench.rounds {
+        let name = format!("set-{round}");
+        let set = bench.create(&name, files, 4_000).await?;
+        // Newer files are read for each submission: they might change without a trace.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        for times in [&mut first, &mut second] {
+            let run = bench.run(bench.mesh.root(), &["--no-upload", "--data", &name, "--", "true"]);
+            let peak = bench.mesh.root().join("peak");
+            both(round, [with_peak(&run, &peak), bench.shell(&set, RSYNC)], times).await?;
+            most_mib = most_mib.max(std::fs::read_to_string(peak)?.trim().parse::<f64>()? / 1024.0);
+        }
+    }
+    let daemons = bench.mesh.nodes.iter().map(|node| most_kib(node.pid()));
+    let daemons = daemons.collect::<Result<Vec<_>>>()?.into_iter().fold(0.0, f64::max);
+    let mut figures = compared(&format!("data with {files} files"), "rsync", first)?;
+    figures.extend(compared("the same again", "rsync", second)?);
+    figures.push(Figure::new("most memory of gpuvine run", most_mib, "MiB"));
+    figures.push(Figure::new("most memory of a daemon", daemons / 1024.0, "MiB"));
+    Ok(figures)
+}
+
+/// The same command under GNU time, which writes its most KiB of memory to a file.
+fn with_peak(command: &Command, file: &Path) -> Command {
+    let (command, mut timed) = (command.as_std(), Command::new("/usr/bin/time"));
+    timed.args(["-f", "%M", "-o"]).arg(file).arg(command.get_program()).args(command.get_args());
+    timed.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    timed.current_dir(command.get_current_dir().unwrap_or(file));
+    timed
+}
+
+/// The most memory that a process has had.
+fn most_kib(pid: Option<u32>) -> Result<f64> {
+    let path = format!("/proc/{}/status", pid.context("a daemon has ended")?);
+    let text = std::fs::read_to_string(&path)?;
+    let value = text.lines().find_map(|it| it.strip_prefix("VmHWM:")?.split_whitespace().next());
+    Ok(value.with_context(|| format!("{path} has no VmHWM"))?.parse()?)
+}
+
+pub(super) async fn result(bench: &Bench<'_>) -> Result<Vec<Figure>> {
+    let mut times = Default::default();
+    for round in 0..bench.rounds {
+        let project = bench.create(&format!("project-{round}"), 1, 1).await?;
+        let make = "head -c 1G /dev/urandom";
+        let run = bench.run(&project, &["--out=new", "--", "sh", "-c", &format!("{make} > new")]);
+        let by_hand = format!(
+            r#"$SSH 127.0.0.1 "{make} > $PWD.new"; rsync -e "$SSH" "127.0.0.1:$PWD.new" other"#
+        );
+        both(round, [run, bench.shell(&project, &by_hand)], &mut times).await?;
+    }
+    compared("a result of 1 GiB", "ssh and rsync", times)
+}
+
+/// The jobs are attached, so the node gets their data only when it needs it.
+pub(super) async fn busy(bench: &Bench<'_>) -> Result<Vec<Figure>> {
+    let script = format!("date +%s.%N; sleep {WORK_SECS}; date +%s.%N");
+    let mut runs = Vec::new();
+    for number in 0..JOBS {
+        let name = format!("set-{number}");
+        bench.create(&name, 50, 10_000_000).await?;
+        let line = ["--no-upload", "--data", &name, "--", "sh", "-c", &script];
+        let mut run = bench.run(bench.mesh.root(), &line);
+        runs.push(async move { run.kill_on_drop(true).output().await });
+    }
+    let mut times = Vec::new();
+    for output in try_join_all(runs).await? {
+        let told = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "a job has failed: {}", told.trim());
+        for line in String::from_utf8_lossy(&output.stdout).lines() {
+            times.push(line.parse::<f64>()?);
+        }
+    }
+    let worked: f64 = times.as_chunks().0.iter().map(|[start, end]| end - start).sum();
+    let all =
+        times.iter().copied().fold(0.0, f64::max) - times.iter().copied().fold(f64::MAX, f64::min);
+    let share = Figure::new("the GPU works, after the first start", worked / all * 100.0, "%");
+    Ok(vec![share.promise("at least 95 %")])
+}
+
+pub(super) async fn spread(bench: &Bench<'_>) -> Result<Vec<Figure>> {
+    const BYTES: usize = 2_000_000_000;
+    bench.create("set", 200, BYTES / 200).await?;
+    let before = sent_by(bench).await?;
+    let line = ["--no-upload", "--data", "set", "--nodes", "4", "--", "true"];
+    let took = time(bench.run(bench.mesh.root(), &line)).await?;
+    let copies = (sent_by(bench).await? - before) / BYTES as f64;
+    Ok(vec![
+        Figure::new("2 GB to four nodes", took, "ms"),
+        Figure::new("left the laptop", copies * 100.0, "%").promise("at most 120 %"),
+    ])
+}
+
+/// The bytes that the first daemon has sent over its open TCP connections, by the kernel's count.
+async fn sent_by(bench: &Bench<'_>) -> Result<f64> {
+    let pid = format!("pid={},", bench.mesh.nodes[0].pid().context("the daemon has ended")?);
+    let listed = Command::new("ss").arg("-OHtinp").output().await.context("cannot run ss")?;
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    let words = listed.lines().filter(|line| line.contains(&pid)).flat_map(str::split_whitespace);
+    Ok(words.filter_map(|word| word.strip_prefix("bytes_acked:")?.parse::<f64>().ok()).sum())
+}

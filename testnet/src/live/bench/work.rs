@@ -1,0 +1,208 @@
+//! Real work through gpuvine, in turn with what people do without it: rsync over SSH, and a virtual
+//! environment on the server.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::{Args, ValueEnum};
+use tokio::process::Command;
+
+use super::{arrays, transfers};
+use crate::figures::Figure;
+use crate::live::command::distribution;
+use crate::live::files::{create, time};
+use crate::live::mesh::{Mesh, Program};
+use crate::live::queue;
+use crate::live::talk::Talk;
+
+/// The project of the short jobs: files, and the bytes of each.
+const PROJECT: (usize, usize) = (725, 8_000);
+
+const ELEMENTS: usize = 3_000;
+
+/// What to compare.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(super) struct Arguments {
+    /// Compare real work with doing it by hand, in place of the usual measurements.
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    pub(super) work: Vec<Work>,
+    /// How often to do each work.
+    #[arg(long, default_value_t = 3, value_name = "N")]
+    rounds: u64,
+    /// For `packages`: the list to install.
+    #[arg(long, value_name = "FILE")]
+    requirements: Option<PathBuf>,
+    /// For `packages`: the script.
+    #[arg(long, default_value = "import torch; from transformers import Trainer")]
+    code: String,
+    /// For `data`: the number of files of 4 kB.
+    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    files: usize,
+    /// For `queue`: the number of jobs that wait.
+    #[arg(long, default_value_t = 100_000, value_name = "N")]
+    jobs: usize,
+    /// How `rsync` connects to 127.0.0.1 without a password.
+    #[arg(long, default_value = "ssh -o BatchMode=yes", value_name = "COMMAND")]
+    ssh: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Work {
+    /// A script with a list of packages, after its first run.
+    Packages,
+    /// Short jobs in a project that has not changed.
+    Unchanged,
+    /// An array in that project, on four nodes.
+    Array,
+    /// A project of 1 GiB in 20,000 files.
+    Project,
+    /// A data set with many small files, twice.
+    Data,
+    /// A result of 1 GiB.
+    Result,
+    /// Ten jobs with 500 MB of data each, for one GPU.
+    Busy,
+    /// Four nodes that need the same 2 GB.
+    Spread,
+    /// A short job while many wait.
+    Queue,
+}
+
+/// A mesh whose first node submits, and how to measure on it.
+pub(super) struct Bench<'a> {
+    pub(super) mesh: Mesh,
+    pub(super) rounds: u64,
+    ssh: &'a str,
+}
+
+pub(super) async fn measure(
+    program: &Program,
+    arguments: &Arguments,
+    talk: &Talk,
+) -> Result<Vec<Figure>> {
+    let Arguments { rounds, requirements, code, files, jobs, ssh, .. } = arguments;
+    let mut figures = Vec::new();
+    for work in &arguments.work {
+        talk.step(&format!("{work:?}").to_lowercase());
+        let servers: &[_] = match work {
+            Work::Queue => {
+                figures.extend(queue::measure(program, *jobs, talk).await?);
+                continue;
+            }
+            Work::Array | Work::Spread => &["a", "b", "c", "d"].map(|it| (it, "sim:2xA100-80G")),
+            _ => &[("a", "sim:1xA100-80G")],
+        };
+        let mesh = Mesh::start(program, &[&[("laptop", "none")], servers].concat()).await?;
+        let bench = Bench { mesh, rounds: *rounds, ssh };
+        figures.extend(match work {
+            Work::Packages => {
+                let list = requirements.as_deref().context("name a list: --requirements FILE")?;
+                bench.packages(list, code).await?
+            }
+            Work::Unchanged => bench.unchanged().await?,
+            Work::Array => bench.array().await?,
+            Work::Project => transfers::project(&bench).await?,
+            Work::Data => transfers::data(&bench, *files).await?,
+            Work::Result => transfers::result(&bench).await?,
+            Work::Busy => transfers::busy(&bench).await?,
+            Work::Spread | Work::Queue => transfers::spread(&bench).await?,
+        });
+        bench.mesh.stop().await?;
+    }
+    Ok(figures)
+}
+
+/// The figures of two ways to do the same work, and their ratio.
+pub(super) fn compared(
+    what: &str,
+    other: &str,
+    [own, theirs]: [Vec<f64>; 2],
+) -> Result<Vec<Figure>> {
+    let own = distribution(&format!("{what}: gpuvine"), own)?;
+    let theirs = distribution(&format!("{what}: {other}"), theirs)?;
+    let ratio = Figure::new(format!("{what}: ratio"), own.value / theirs.value * 100.0, "%");
+    Ok(vec![own, theirs, ratio])
+}
+
+impl Bench<'_> {
+    /// `gpuvine run` in a folder.
+    pub(super) fn run(&self, folder: &Path, line: &[&str]) -> Command {
+        let mut run = self.mesh.nodes[0].gpuvine(&[&["run", "-q"], line].concat());
+        run.current_dir(folder).env("XDG_CACHE_HOME", self.mesh.root().join("cache"));
+        run
+    }
+
+    /// A line for `sh` in a folder. `$SSH` is the command that connects to this machine.
+    pub(super) fn shell(&self, folder: &Path, line: &str) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", line]).env("SSH", self.ssh).current_dir(folder);
+        shell
+    }
+
+    /// Creates a folder with so many files of this size.
+    pub(super) async fn create(&self, name: &str, files: usize, size: usize) -> Result<PathBuf> {
+        let folder = self.mesh.root().join(name);
+        std::fs::create_dir_all(&folder)?;
+        let seed = name.bytes().fold(0_u64, |seed, byte| seed.wrapping_mul(131) ^ u64::from(byte));
+        let to = folder.clone();
+        tokio::task::spawn_blocking(move || create(&to, files, size, seed)).await??;
+        Ok(folder)
+    }
+
+    /// Times two commands in turn, after one run of each.
+    async fn in_turn(&self, times: u64, both: impl Fn() -> [Command; 2]) -> Result<[Vec<f64>; 2]> {
+        let mut all = [Vec::new(), Vec::new()];
+        for round in 0..=self.rounds * times {
+            for (command, times) in both().into_iter().zip(&mut all) {
+                let took = time(command).await?;
+                times.extend((round > 0).then_some(took));
+            }
+        }
+        Ok(all)
+    }
+
+    async fn packages(&self, list: &Path, code: &str) -> Result<Vec<Figure>> {
+        let project = self.create("project", 0, 0).await?;
+        let read = std::fs::copy(list, project.join("requirements.txt"));
+        read.with_context(|| format!("cannot read {}", list.display()))?;
+        std::fs::write(project.join("script.py"), code)?;
+        std::fs::write(project.join("empty.py"), "")?;
+        // The same Python and the same index as in a job.
+        let install = "export PATH=/usr/local/bin:/usr/bin:/bin:$PATH; uv -q venv ../kept; \
+                       uv -q pip install --python ../kept -r requirements.txt";
+        time(self.shell(&project, install)).await?;
+        let names = std::env::vars().map(|(name, _)| name);
+        let passed: Vec<_> =
+            names.filter(|it| it.starts_with("UV_") || it == "SSL_CERT_FILE").collect();
+        let mut figures = Vec::new();
+        for (what, script) in [("a script", "script.py"), ("an empty script", "empty.py")] {
+            let options = passed.iter().flat_map(|name| ["-e", name]);
+            let line: Vec<&str> = options.chain(["--", "python", script]).collect();
+            let by_hand = format!("../kept/bin/python {script}");
+            let both = || [self.run(&project, &line), self.shell(&project, &by_hand)];
+            figures.extend(compared(what, "a kept environment", self.in_turn(1, both).await?)?);
+        }
+        Ok(figures)
+    }
+
+    async fn unchanged(&self) -> Result<Vec<Figure>> {
+        let project = self.create("project", PROJECT.0, PROJECT.1).await?;
+        let lines = [&["--", "true"][..], &["--no-upload", "--", "true"]];
+        let times = self.in_turn(20, || lines.map(|line| self.run(&project, line))).await?;
+        compared("an unchanged project", "without files", times)
+    }
+
+    async fn array(&self) -> Result<Vec<Figure>> {
+        let project = self.create("project", PROJECT.0, PROJECT.1).await?;
+        let indexes = format!("0-{}", ELEMENTS - 1);
+        let mut times = [Vec::new(), Vec::new()];
+        for _ in 0..self.rounds {
+            let submit = self.run(&project, &["--name=all", "--array", &indexes, "--", "true"]);
+            let wait = self.mesh.nodes[0].gpuvine(&["wait", "all"]);
+            times[0].push(time(submit).await? + time(wait).await?);
+            times[1].push(tokio::task::spawn_blocking(|| arrays::processes(ELEMENTS)).await??);
+        }
+        compared("an array in a project", "bare processes", times)
+    }
+}
