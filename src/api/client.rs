@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod changes;
 mod explain;
+mod files;
 mod homes;
 pub(crate) mod in_place;
 mod maintenance;
@@ -33,7 +34,6 @@ use super::{
     Addresses, ApiError, Changes, ErrorBody, GpuView, JobView, NO_ANSWER, NodeView, STOPPING,
     Status, Submit, Why,
 };
-use crate::model::files::FileHash;
 use crate::model::time::Duration;
 
 /// Largest response in bytes; enough for a list of thousands of GPUs.
@@ -322,20 +322,6 @@ impl Client {
     pub async fn leave(&self) -> Result<(), ClientError> {
         let _: Value = self.exchange(Method::POST, "/v1/leave", Bytes::new()).await?;
         Ok(())
-    }
-
-    /// Offers the files of a job. The daemon asks for those that it lacks over the returned stream,
-    /// with the messages of [`crate::model::transfer`].
-    ///
-    /// # Errors
-    /// See [`Client::status`].
-    pub async fn files(&self, manifest: FileHash) -> Result<Attached, ClientError> {
-        self.upgrade(Method::POST, &format!("/v1/files/{manifest}"), Bytes::new()).await
-    }
-
-    /// Like [`Self::files`], if this client can send so many bytes until its job has ended.
-    pub(crate) async fn lend(&self, data: FileHash, bytes: u64) -> Result<Attached, ClientError> {
-        self.upgrade(Method::POST, &format!("/v1/files/{data}?lend={bytes}"), Bytes::new()).await
     }
 
     /// Connects to the node of a job, for the files in its folder. The messages of

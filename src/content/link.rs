@@ -1,9 +1,9 @@
 //! Makes folders with data, which tasks only read: their files are links to stored contents, except
 //! for those that come in packs.
 //!
-//! So large files need their disk space only once, however many tasks and users read it. In return, nobody
-//! may write to these files. Tasks see them on a read-only mount. Without namespaces, only the
-//! permissions protect them.
+//! So large files need their disk space only once, however many tasks and users read them. In
+//! return, nobody may write to these files. Tasks see them on a read-only mount. Without
+//! namespaces, only the permissions protect them.
 
 use std::ffi::OsStr;
 use std::fs::{self, Permissions};

@@ -254,7 +254,8 @@ async fn a_node_gets_data_from_another_one_that_has_it() {
 }
 
 /// Prints all that a program can see of a data set.
-const LIST: &str = "cd set; find . -mindepth 1 -printf '%p %y %l %T@\\n' | sort | cksum; \
+const LIST: &str = "cd set; export LC_ALL=C; \
+                    find . -type d -print -o -printf '%p %y %l %T@\\n' | sort | cksum; \
                     find . -type f | sort | xargs cat | cksum; ./0/run";
 
 /// A data set that travels in packs.

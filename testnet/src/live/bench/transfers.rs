@@ -1,7 +1,6 @@
 //! The work of `bench --work` that moves many bytes.
 
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
@@ -45,8 +44,6 @@ pub(super) async fn data(bench: &Bench<'_>, files: usize) -> Result<Vec<Figure>>
     for round in 0..bench.rounds {
         let name = format!("set-{round}");
         let set = bench.create(&name, files, 4_000).await?;
-        // Newer files are read for each submission: they might change without a trace.
-        tokio::time::sleep(Duration::from_secs(2)).await;
         for times in [&mut first, &mut second] {
             let run = bench.run(bench.mesh.root(), &["--no-upload", "--data", &name, "--", "true"]);
             let peak = bench.mesh.root().join("peak");

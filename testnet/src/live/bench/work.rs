@@ -129,7 +129,7 @@ impl Bench<'_> {
     /// `gpuvine run` in a folder.
     pub(super) fn run(&self, folder: &Path, line: &[&str]) -> Command {
         let mut run = self.mesh.nodes[0].gpuvine(&[&["run", "-q"], line].concat());
-        run.current_dir(folder).env("XDG_CACHE_HOME", self.mesh.root().join("cache"));
+        run.current_dir(folder);
         run
     }
 
