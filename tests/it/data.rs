@@ -347,7 +347,8 @@ async fn large_data_leaves_no_copy_on_the_machine_of_its_user() {
     let mut mesh = Mesh::empty().unwrap();
     std::fs::create_dir(mesh.root().join("laptop")).unwrap();
     std::fs::write(mesh.root().join("laptop/config.toml"), "files_max_bytes = 10000\n").unwrap();
-    for name in ["laptop", "alpha", "beta"] {
+    mesh.add(&program(), "laptop", &crate::support::LAPTOP).await.unwrap();
+    for name in ["alpha", "beta"] {
         mesh.add(&program(), name, &["--gpus", "none"]).await.unwrap();
     }
     mesh.settle().await.unwrap();

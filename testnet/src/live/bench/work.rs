@@ -85,7 +85,7 @@ pub(super) async fn measure(
     let mut figures = Vec::new();
     for work in &arguments.work {
         talk.step(&format!("{work:?}").to_lowercase());
-        let servers: &[_] = match work {
+        let servers: &[(&str, &str)] = match work {
             Work::Queue => {
                 figures.extend(queue::measure(program, *jobs, talk).await?);
                 continue;
@@ -93,7 +93,12 @@ pub(super) async fn measure(
             Work::Array | Work::Spread => &["a", "b", "c", "d"].map(|it| (it, "sim:2xA100-80G")),
             _ => &[("a", "sim:1xA100-80G")],
         };
-        let mesh = Mesh::start(program, &[&[("laptop", "none")], servers].concat()).await?;
+        let mut mesh = Mesh::empty()?;
+        mesh.add(program, "laptop", &["--gpus", "none", "--always-on", "false"]).await?;
+        for (name, gpus) in servers {
+            mesh.add(program, name, &["--gpus", gpus]).await?;
+        }
+        mesh.settle().await?;
         let bench = Bench { mesh, rounds: *rounds, ssh };
         figures.extend(match work {
             Work::Packages => {
