@@ -177,12 +177,12 @@ impl Bench<'_> {
         let install = "export PATH=/usr/local/bin:/usr/bin:/bin:$PATH; uv -q venv ../kept; \
                        uv -q pip install --python ../kept -r requirements.txt";
         time(self.shell(&project, install)).await?;
-        let names = std::env::vars().map(|(name, _)| name);
-        let passed: Vec<_> =
-            names.filter(|it| it.starts_with("UV_") || it == "SSL_CERT_FILE").collect();
+        let passed =
+            std::env::vars().filter(|it| it.0.starts_with("UV_") || it.0 == "SSL_CERT_FILE");
+        let passed: Vec<_> = passed.map(|(name, value)| format!("{name}={value}")).collect();
         let mut figures = Vec::new();
         for (what, script) in [("a script", "script.py"), ("an empty script", "empty.py")] {
-            let options = passed.iter().flat_map(|name| ["-e", name]);
+            let options = passed.iter().flat_map(|variable| ["-e", variable]);
             let line: Vec<&str> = options.chain(["--", "python", script]).collect();
             let by_hand = format!("../kept/bin/python {script}");
             let both = || [self.run(&project, &line), self.shell(&project, &by_hand)];
