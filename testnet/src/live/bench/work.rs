@@ -142,6 +142,8 @@ impl Bench<'_> {
     pub(super) fn shell(&self, folder: &Path, line: &str) -> Command {
         let mut shell = Command::new("sh");
         shell.args(["-ec", line]).env("SSH", self.ssh).current_dir(folder);
+        // A job does not have it. With it, Python would compile all modules for each run.
+        shell.env_remove("PYTHONDONTWRITEBYTECODE");
         shell
     }
 
