@@ -13,6 +13,7 @@ mod gang;
 mod notified;
 mod preparing;
 mod recall;
+mod rendezvous;
 mod request;
 mod restart;
 mod room;
@@ -188,8 +189,8 @@ impl Jobs {
                 self.on_cancel_element(array, index, hard, now, at, out);
             }
             Input::Carried { task, manifest } => self.on_carried(task, manifest, out),
-            Input::ConfirmHome { task, at, rendezvous } => {
-                self.on_confirm_home(task, at, rendezvous, now, out);
+            Input::ConfirmHome { task, at: asked, rendezvous } => {
+                self.on_confirm_home(task, asked, rendezvous, (now, at), out);
             }
             Input::Controller(leadership) => self.on_controller(leadership, now, out),
             Input::Copy(record) => self.on_copy(*record, now, at, out),

@@ -9,13 +9,10 @@
 //! The job itself is the task with rank 0. The others are jobs that users do not see. Other code
 //! handles them like any job; only their record is a part of that of the first.
 
-use core::net::IpAddr;
-
 use super::{ATTEMPTS_MAX, AVOIDED, Effect, Entry, Jobs, REQUEST};
 use crate::core::jobs::{Blocked, EarlierAttempt, JobRecord, JobState, Place, Rejection};
 use crate::model::control::{EXCLUDED_MAX, Message};
 use crate::model::exit_status::ExitStatus;
-use crate::model::gang::Rendezvous;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
@@ -115,60 +112,6 @@ impl Jobs {
         Some(Effect::Store(Box::new(record)))
     }
 
-    /// A node asks whether it may start a task. Returns true if it has to wait for the others, or
-    /// if all were answered.
-    pub(super) fn waits_for_others(
-        &mut self,
-        task: TaskId,
-        (at, rendezvous): (Instant, Rendezvous),
-        now: Instant,
-        out: &mut Outbox<Effect>,
-    ) -> bool {
-        let Some(entry) = self.entry(task) else {
-            // An offer that was late: its attempt was given up.
-            let is_known = self.find(task.job).is_some_and(|record| record.spec.gang.is_some());
-            out.extend(is_known.then_some(Effect::Abandon { task }));
-            return is_known;
-        };
-        let Some((job, _)) = entry.record.spec.member() else { return false };
-        let earlier = entry.asked.take().map(|(_, rendezvous)| rendezvous);
-        let is_known = rendezvous != Rendezvous::default();
-        let rendezvous = if is_known { rendezvous } else { earlier.unwrap_or_default() };
-        entry.asked = Some((at, rendezvous));
-        let Some(first) = self.jobs.get(&job) else { return true };
-        if first.record.has_started_together() {
-            return false;
-        }
-        let ids = std::iter::once(job).chain(first.record.spec.other_tasks());
-        let asked = ids.map(|id| {
-            let entry = self.jobs.get(&id)?;
-            let (at, rendezvous) = entry.asked.as_ref()?;
-            Some((entry.record.task(), *at, rendezvous))
-        });
-        let asked: Option<Vec<(TaskId, Instant, &Rendezvous)>> = asked.collect();
-        let Some(asked) = asked else { return true };
-        let Some(Rendezvous { port: Some(port), addresses }) = asked.first().map(|it| it.2) else {
-            return true;
-        };
-        let can_all_use =
-            |address: &&IpAddr| asked.iter().all(|it| it.2.addresses.contains(address));
-        let (port, address) = (*port, addresses.iter().find(can_all_use).copied());
-        let asked: Vec<(TaskId, Instant)> = asked.iter().map(|it| (it.0, it.1)).collect();
-        if let Some(Entry { record, .. }) = self.jobs.get_mut(&job).map(Box::as_mut) {
-            // Before the first task starts, so that a later home knows that it may have.
-            let gang = record.gang.get_or_insert_default();
-            (gang.port, gang.address) = (Some(port), address);
-            out.push(Effect::Store(Box::new(record.clone())));
-        }
-        for (task, at) in asked {
-            if let Some(entry) = self.jobs.get_mut(&task.job) {
-                entry.confirmed_at = now;
-            }
-            out.push(Effect::HomeConfirmed { task, at });
-        }
-        true
-    }
-
     /// A task of a job over several nodes was refused, or its node was lost. If none of them has
     /// started, all are given up and the job waits again. Returns whether that was done.
     pub(super) fn gives_up_together(
@@ -192,7 +135,7 @@ impl Jobs {
             }
             _ => refusal,
         };
-        if self.find(job).is_some_and(JobRecord::has_started_together) {
+        if self.may_have_started(job) {
             let Some(refusal) = refusal else { return false };
             let why = match refusal {
                 Refusal::CannotStart { why, .. } => why.clone(),

@@ -12,7 +12,7 @@ use crate::model::gang::Rendezvous;
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
 use crate::model::task::{Outcome, TaskId};
-use crate::model::time::Instant;
+use crate::model::time::{Instant, WallTime};
 
 /// After so many attempts to reach its node, about a minute, a cancelled job ends without it.
 const CANCEL_TRIES: u32 = 12;
@@ -43,10 +43,10 @@ impl Jobs {
         task: TaskId,
         at: Instant,
         rendezvous: Rendezvous,
-        now: Instant,
+        (now, wall): (Instant, WallTime),
         out: &mut Outbox<Effect>,
     ) {
-        if self.waits_for_others(task, (at, rendezvous), now, out) {
+        if self.waits_for_others(task, (at, rendezvous), (now, wall), out) {
             return;
         }
         let Some(entry) = self.entry(task) else { return };

@@ -474,3 +474,21 @@ fn tasks_give_their_gpus_back_if_their_start_cannot_be_stored() {
     let later = home.pass(Duration::from_secs(1));
     assert!(later.contains(&Effect::Attach { task: waits, node: node(8) }), "{later:?}");
 }
+
+/// The home's disk was set back, so it offers an attempt again whose start it had allowed. One node
+/// runs its task, and the other one has forgotten it.
+#[test]
+fn a_task_does_not_wait_for_others_that_run_already() {
+    for rank in [0, 1] {
+        let mut home = waiting(false);
+        let (tasks, grants) = ([task(1), other(&home, 1)], grants(&home, 1));
+        let (running, late) = (tasks[rank], tasks[1 - rank]);
+        home.hear(grants);
+        home.handle(Input::Accepted { task: running, since: AT });
+        assert_eq!(confirmed(&home.handle(asks(running, None))), [running]);
+        let effects = home.handle(asks(late, PORT));
+        assert!(confirmed(&effects).is_empty());
+        assert!(effects.contains(&Effect::Abandon { task: late }), "{effects:?}");
+        assert!(effects.contains(&Effect::Stop { task: running, now: false }), "{effects:?}");
+    }
+}
