@@ -93,7 +93,7 @@ impl Node {
             let others = self.directory.alive().filter(|report| !holders.contains(&report.node));
             let others = others.filter(|report| is_wanted(report) && can_hold(report));
             let mut others: Vec<NodeId> = others.map(|report| report.node).collect();
-            others.sort_unstable_by_key(|node| distance(*node, what.job.bits().rotate_left(4)));
+            others.sort_unstable_by_key(|node| lot(*node, what.job));
             holders.extend(others);
         }
         holders.truncate(if holders.len() < HOLDERS { 1 } else { HOLDERS });
@@ -190,6 +190,31 @@ impl Node {
     }
 }
 
+/// Orders the nodes anew for each job. By [`distance`] alone, a node whose id is far from the
+/// others would hold several times its share of the jobs, and be full when they are not.
+fn lot(node: NodeId, job: JobId) -> u64 {
+    let mix = |bits: u64| (bits ^ bits >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mix(mix(distance(node, job.bits())))
+}
+
 fn distance(node: NodeId, to: u64) -> u64 {
     node.0.first_chunk().map_or(0, |start| u64::from_le_bytes(*start)) ^ to
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::signed::Key;
+
+    #[test]
+    fn each_node_holds_about_as_many_jobs_as_the_others() {
+        let nodes = (0..15).map(|seed| Key::from_seed(&[seed; 32]).id());
+        let mut held: Vec<(NodeId, u32)> = nodes.map(|node| (node, 0)).collect();
+        for number in 0..7_500_u64 {
+            let job = JobId::from_bits(number.wrapping_mul(0x2545_f491_4f6c_dd1d));
+            held.sort_unstable_by_key(|(node, _)| lot(*node, job));
+            held[..2].iter_mut().for_each(|(_, jobs)| *jobs += 1);
+        }
+        assert!(held.iter().all(|(_, jobs)| (850..1_150).contains(jobs)), "{held:?}");
+    }
 }
