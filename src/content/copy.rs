@@ -21,8 +21,7 @@ use crate::clock;
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
 use crate::model::time::Duration;
 use crate::runtime::{
-    Account, Copied, Copies, FOLDER, Given, Project, SECOND, Space, Spare, modified,
-    take_spare_copy,
+    Account, Copied, Copies, FOLDER, Given, Project, SECOND, Space, Spare, SpareSet, modified,
 };
 
 /// Bytes that are read at once.
@@ -141,7 +140,9 @@ impl Folders {
             _ => Given::Copy(made.modified),
         });
         let given: Vec<Given> = given.collect();
-        let last = made.iter().map(|made| made.changed).max().unwrap_or_default();
+        // Folders are not compared by their times.
+        let files = all.entries.iter().zip(&made).filter(|(entry, _)| entry.kind != Kind::Folder);
+        let last = files.map(|(_, made)| made.changed).max().unwrap_or_default();
         let mut times = HashSet::new();
         if given.iter().any(|given| matches!(given, Given::Copy(time) if !times.insert(*time))) {
             wait_for_tick(to, last);
@@ -168,6 +169,8 @@ impl Folders {
         // For manifests of earlier versions. Not a time that a write of the task can give a file.
         let now = (clock::wall().secs().cast_signed() - 1) * SECOND;
         let permissions = to.metadata()?.permissions();
+        let spare = owner.spare.as_deref().and_then(SpareSet::claim);
+        let spare = spare.as_ref();
         // Folders that are taken from the last task, with all that is in them.
         let mut taken = HashSet::new();
         for (Entry { path, kind, .. }, copied) in manifest.entries.iter().zip(copied) {
@@ -176,7 +179,7 @@ impl Folders {
             }
             let at = to.join(OsStr::from_bytes(path));
             let is_in_taken = taken.contains(split(path).0);
-            if is_in_taken || copied.is_some_and(|copied| owner.take_spare(copied, &at)) {
+            if is_in_taken || spare.zip(*copied).is_some_and(|(set, it)| set.take(it, &at)) {
                 taken.insert(path.as_slice());
                 // That task may have changed them.
                 fs::set_permissions(at, permissions.clone())?;
@@ -187,8 +190,9 @@ impl Folders {
         let made = map_parallel(&manifest.entries, |Copier { buffer, folder }, _, entry| {
             buffer.resize(PIECE, 0);
             let parent = split(&entry.path).0;
-            if !taken.contains(parent) {
-                self.copy_entry(entry, to, owner, buffer)?;
+            let is_old = taken.contains(parent);
+            if !is_old {
+                self.copy_entry(entry, to, (owner, spare), buffer)?;
             }
             let (_, open) = match folder {
                 Some(known) if known.0 == parent => known,
@@ -197,14 +201,14 @@ impl Folders {
                     File::open(to.join(OsStr::from_bytes(parent)))?.into(),
                 )),
             };
-            let made = finish_entry(entry, open, now)?;
+            let made = finish_entry(entry, open, now, is_old)?;
             if entry.kind.content().is_none_or(|content| content.1 == made.size) {
                 return Ok(made);
             }
             // A spare copy was damaged.
             fs::remove_file(to.join(OsStr::from_bytes(&entry.path)))?;
-            self.copy_entry(entry, to, &CopyOwner { spare: None, ..owner.clone() }, buffer)?;
-            Ok::<_, CopyError>(finish_entry(entry, open, now)?)
+            self.copy_entry(entry, to, (owner, None), buffer)?;
+            Ok::<_, CopyError>(finish_entry(entry, open, now, false)?)
         })?;
         set_folder_times(manifest, to)?;
         Ok(made)
@@ -214,13 +218,14 @@ impl Folders {
         &self,
         Entry { path, kind, .. }: &Entry,
         to: &Path,
-        owner: &CopyOwner,
+        (owner, spare): (&CopyOwner, Option<&SpareSet>),
         buffer: &mut [u8],
     ) -> Result<(), CopyError> {
         let at = to.join(OsStr::from_bytes(path));
+        let is_taken = |copied| spare.is_some_and(|set| set.take(copied, &at));
         match (kind, copied_as(kind)) {
             (Kind::Link(target), _) => symlink(OsStr::from_bytes(target), &at)?,
-            (Kind::File { size, .. }, Some(copied)) if !owner.take_spare(copied, &at) => {
+            (Kind::File { size, .. }, Some(copied)) if !is_taken(copied) => {
                 let mut options = File::options();
                 let new = options.write(true).create_new(true).mode(copied.1).open(&at)?;
                 if !self.copy_content(copied.0, *size, &new, buffer)? {
@@ -303,14 +308,19 @@ fn wait_for_tick(folder: &Path, time: FileTime) {
     }
 }
 
-/// Sets the modification time of a copy in this folder: `now` if its entry has none.
-fn finish_entry(entry: &Entry, folder: &OwnedFd, now: i64) -> io::Result<Made> {
-    let name = split(&entry.path).1;
-    if entry.kind != Kind::Folder {
-        let times = timestamps(entry.modified.unwrap_or(now));
-        utimensat(folder, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-    }
-    let found = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
+/// Sets the modification time of a copy in this folder: `now` if its entry has none. One that an
+/// earlier task has left in its folder (`is_old`) usually has it already.
+fn finish_entry(entry: &Entry, folder: &OwnedFd, now: i64, is_old: bool) -> io::Result<Made> {
+    let (name, time) = (split(&entry.path).1, entry.modified.unwrap_or(now));
+    let look = || statat(folder, name, AtFlags::SYMLINK_NOFOLLOW);
+    let found = match is_old.then(look).transpose()? {
+        Some(found) if modified(&found) == time => found,
+        _ if entry.kind == Kind::Folder => look()?,
+        _ => {
+            utimensat(folder, name, &timestamps(time), AtFlags::SYMLINK_NOFOLLOW)?;
+            look()?
+        }
+    };
     let (inode, changed) = changed(&found);
     Ok(Made { inode, changed, modified: modified(&found), size: found.st_size.cast_unsigned() })
 }
@@ -352,12 +362,6 @@ pub(crate) struct CopyOwner {
     pub(crate) account: Option<Account>,
     /// The folder with copies that earlier tasks of the user have left.
     pub(crate) spare: Option<PathBuf>,
-}
-
-impl CopyOwner {
-    fn take_spare(&self, copied: Copied, to: &Path) -> bool {
-        self.spare.as_ref().is_some_and(|spare| take_spare_copy(spare, copied, to))
-    }
 }
 
 /// Gives a new file, link or folder to the account of a task.

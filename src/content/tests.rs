@@ -479,8 +479,8 @@ async fn a_spare_copy_of_another_size_is_not_used() {
     let Place { store, root, source } = &place();
     let (manifest, serve) = files(source, &[b"whole"]);
     transfer(&mut Fetch::new(store.clone(), manifest), &serve).await.0.unwrap();
-    let spare = source.join(format!("latest/{}.600", hash(b"whole")));
-    fs::create_dir(source.join("latest")).unwrap();
+    let spare = source.join(format!("1/{}.600", hash(b"whole")));
+    fs::create_dir(source.join("1")).unwrap();
     fs::write(&spare, "wh").unwrap();
     let (to, owner) =
         (root.path().join("copy"), CopyOwner { spare: Some(source.clone()), account: None });

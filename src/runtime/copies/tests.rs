@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use super::*;
 use crate::model::files::FileHash;
 use crate::runtime::folders::make;
-use crate::runtime::spare_copies::{FOLDER, spare_folder, take};
+use crate::runtime::spare_copies::{FOLDER, SpareSet, spare_folder};
 
 /// A task that has copies of these files. A path that ends with `/` is a folder.
 fn task(root: &Path, paths: &[&str]) -> PathBuf {
@@ -111,7 +111,8 @@ fn only_unchanged_copies_are_for_the_next_task() {
     // Before the fix, results that were written with `cp -p` were removed.
     assert_eq!(fs::read(project.join("written")).unwrap(), b"WRITTEN");
     let to = root.path().join("next");
-    let take = |at: usize| take(&spare_folder(&user), copied(at), &to);
+    let set = SpareSet::claim(&spare_folder(&user)).unwrap();
+    let take = |at: usize| set.take(copied(at), &to);
     assert_eq!([0, 1, 3, 2, 2].map(take), [false, false, false, true, false]);
     assert_eq!(fs::read(&to).unwrap(), b"same");
 }
@@ -141,7 +142,8 @@ fn a_folder_in_which_nothing_has_changed_is_kept_as_a_whole() {
     let left = |path: &str| fs::read_dir(project.join(path)).unwrap().count();
     assert_eq!(["", "more", "new"].map(left), [2, 1, 1]);
     let to = root.path().join("next");
-    let take = |at: usize| take(&spare_folder(&user), copied(at), &to);
+    let set = SpareSet::claim(&spare_folder(&user)).unwrap();
+    let take = |at: usize| set.take(copied(at), &to);
     assert_eq!([0, 2, 3, 6, 7, 9].map(take), [false; 6], "changed, or in a whole folder");
     assert!(take(4));
     assert_eq!(fs::read_dir(to.join("in")).unwrap().count(), 1);

@@ -22,6 +22,10 @@ const BATCHES_MAX: usize = 256;
 /// Batches of one array that wait for GPUs, at least. More do if many are running.
 const WAITING_MIN: usize = 8;
 
+/// The last batches of an array get smaller, but not below this part of the usual size. Each one
+/// needs a lease, a supervisor and the files of the project.
+const LEAST_PART: u32 = 4;
+
 /// Ended batches that a home remembers for each job that it may keep, to find the output of their
 /// elements.
 const ENDED_EACH: usize = 10;
@@ -179,7 +183,8 @@ impl Jobs {
             // Enough for all to be busy until the end.
             let share = progress.open() / (2 * live.max(WAITING_MIN) as u32);
             let room = if may_restart { progress.room_to_retry(taken) } else { BATCH_MAX };
-            let size = batch_size(pace).min(share).min(room).max(1);
+            let most = batch_size(pace);
+            let size = share.clamp(most / LEAST_PART, most).min(room).max(1);
             let Some(elements) = progress.take(size) else { return };
             let id = progress.next_id(array);
             let Some(mut record) = entry.record.batch(id, elements) else { return };
