@@ -14,7 +14,7 @@ use crate::model::files::{Entry, FileHash, Kind, Manifest};
 use crate::model::time::Duration;
 
 /// Hashes are remembered only for projects with more bytes: others are read as fast.
-const REMEMBERED_MIN: u64 = 8 * 1024 * 1024;
+const REMEMBERED_MIN: u64 = 1024 * 1024;
 
 /// A file that was changed this recently may change again without getting another time. Most file
 /// systems count in ticks of some milliseconds, and some in seconds, or in two.
