@@ -320,7 +320,7 @@ impl EventLoop {
             Request::Jobs { all, reply } => {
                 let mut jobs = self.node.job_snapshots(now);
                 if all {
-                    jobs.extend(self.node.snapshot(now).jobs_of_others());
+                    jobs.extend(self.node.snapshot_of_nodes(now).jobs_of_others());
                 }
                 drop(reply.send(jobs));
             }
@@ -341,7 +341,11 @@ impl EventLoop {
                 }
             }
             Request::Need { need, node, reply } => drop(reply.send(self.need(need, node))),
-            Request::Snapshot(to) => drop(to.send(self.member_filter.snapshot(&self.node, now))),
+            Request::Snapshot(reply) => {
+                drop(
+                    reply.send(self.member_filter.with_expelled(self.node.snapshot_of_nodes(now))),
+                );
+            }
             Request::Status(reply) => {
                 if let Some(status) = self.status(now) {
                     drop(reply.send(status));
@@ -378,7 +382,7 @@ impl EventLoop {
 
     /// The mesh, without a controller if this node was expelled.
     fn mesh_of_member(&self, now: Instant) -> Snapshot {
-        let mut snapshot = self.member_filter.snapshot(&self.node, now);
+        let mut snapshot = self.member_filter.with_expelled(self.node.snapshot(now));
         // It believes that it leads a mesh of its own.
         snapshot.controller.take_if(|_| self.diagnostics.is_expelled());
         snapshot

@@ -101,7 +101,7 @@ pub(crate) enum Request {
     Resolve { name: String, reply: oneshot::Sender<Result<NodeId, ApiError>> },
     /// A user reconnects after a restart of this daemon. Their input continues at this offset.
     Resume { job: JobId, from: u64, input: UserInput },
-    /// Everything that users can see, except the jobs.
+    /// Everything that users can see, except the jobs and their numbers.
     Snapshot(oneshot::Sender<Snapshot>),
     /// The state of this node.
     Status(oneshot::Sender<Status>),

@@ -29,7 +29,6 @@ use crate::model::id::NodeId;
 use crate::model::limits::NODES_MAX;
 use crate::model::report::Report;
 use crate::model::signed::Signed;
-use crate::model::time::Instant;
 use crate::net::Findings;
 
 /// Maximum number of claims that are held back. Later ones are dropped; they are sent again.
@@ -83,8 +82,7 @@ impl MemberFilter {
     }
 
     /// What users see of the mesh. The core knows only that an expelled machine has no rights.
-    pub(super) fn snapshot(&self, node: &Node, now: Instant) -> Snapshot {
-        let mut snapshot = node.snapshot(now);
+    pub(super) fn with_expelled(&self, mut snapshot: Snapshot) -> Snapshot {
         for expelled in self.policy.all_expelled() {
             if let Some(node) = snapshot.nodes.get_mut(&expelled) {
                 node.state = NodeStatus::Expelled;

@@ -234,6 +234,21 @@ impl NodeSnapshot {
 impl Node {
     /// Everything that users can see now.
     pub fn snapshot(&self, now: Instant) -> Snapshot {
+        let runs = |job: &JobRecord| match job.state {
+            JobState::Running { .. } => true,
+            _ => self.has_running_batch(job.spec.id),
+        };
+        let waits = |job: &JobRecord| matches!(job.state, JobState::Waiting { .. }) && !runs(job);
+        Snapshot {
+            jobs_waiting: self.jobs.iter().filter(|job| waits(job)).count(),
+            jobs_running: self.jobs.iter().filter(|job| runs(job)).count(),
+            ..self.snapshot_of_nodes(now)
+        }
+    }
+
+    /// The same without the numbers of jobs. Counting them would slow down each submission on a
+    /// home with thousands.
+    pub(crate) fn snapshot_of_nodes(&self, now: Instant) -> Snapshot {
         let node = |(id, entry): (NodeId, &Entry)| {
             let snapshot = NodeSnapshot {
                 report: entry.signed().clone(),
@@ -245,11 +260,6 @@ impl Node {
             (id, snapshot)
         };
         let claim = self.election.claim().filter(|_| !self.election.is_vacant());
-        let runs = |job: &JobRecord| match job.state {
-            JobState::Running { .. } => true,
-            _ => self.has_running_batch(job.spec.id),
-        };
-        let waits = |job: &JobRecord| matches!(job.state, JobState::Waiting { .. }) && !runs(job);
         let leases = self.directory.alive().flat_map(Report::leases);
         let leased = leases.filter(|lease| lease.home != self.me).map(|lease| lease.shown_job());
         Snapshot {
@@ -258,8 +268,8 @@ impl Node {
             nodes: self.directory.iter().map(node).collect(),
             links: self.neighbours.links().len(),
             expected: self.expected(now).map(NodeRef::of).collect(),
-            jobs_waiting: self.jobs.iter().filter(|job| waits(job)).count(),
-            jobs_running: self.jobs.iter().filter(|job| runs(job)).count(),
+            jobs_waiting: 0,
+            jobs_running: 0,
             queue: self.controller.waiting(),
             leased_here: leased.filter(|job| self.jobs.find(*job).is_some()).collect(),
         }

@@ -61,7 +61,9 @@ impl Replicas {
             self.gone.contains_key(&replica.home)
                 && replica.holders.nodes.contains(&self.first.node)
         };
-        let replicas = self.held.in_need_of_home().map(|(_, replica)| replica).filter(is_orphan);
+        // Usually no home is gone, and there may be tens of thousands of records.
+        let held = (!self.gone.is_empty()).then(|| self.held.in_need_of_home());
+        let replicas = held.into_iter().flatten().map(|(_, replica)| replica).filter(is_orphan);
         replicas.take(SHOWN_MAX).filter_map(|replica| Some((replica.home, record(replica)?)))
     }
 
