@@ -98,15 +98,23 @@ async fn one(client: &Client, number: u64) -> Result<Option<JobView>, Failure> {
 
 /// This node is asked for its own jobs: the list of the mesh lacks one that was just submitted.
 async fn all(client: &Client, since: Option<String>) -> Result<Vec<JobView>, Failure> {
-    let mut jobs = client.until_answered(async |client| client.jobs(false).await).await?;
+    let own = client.until_answered(async |client| client.jobs(false).await);
+    let (own, others) = tokio::join!(own, of_other_homes(client, since));
+    let mut jobs = own?;
     let own: HashSet<String> = jobs.iter().map(|job| job.id.clone()).collect();
-    let except_home = Some(client.status().await?.name);
+    jobs.extend(others?.into_iter().filter(|job| !own.contains(&job.id)));
+    Ok(jobs)
+}
+
+async fn of_other_homes(client: &Client, since: Option<String>) -> Result<Vec<JobView>, Failure> {
+    let mut jobs = Vec::new();
+    let except_home = Some(client.until_answered(async |it| it.status().await).await?.name);
     let state = since.is_none().then(|| "active".into());
     let limit = Some(1_000);
     let mut query = JobsQuery { state, except_home, since, limit, ..JobsQuery::default() };
     loop {
         let page = client.mesh_jobs(&query).await?;
-        jobs.extend(page.jobs.into_iter().map(|it| it.job).filter(|job| !own.contains(&job.id)));
+        jobs.extend(page.jobs.into_iter().map(|it| it.job));
         query.page = page.next;
         if query.page.is_none() {
             for silent in page.silent {
