@@ -144,6 +144,8 @@ class Simulated:
         say("the simulation submits its jobs")
         while ask(lab, "n001", "/watch/frame")["simulated"] < (20 + jobs / 1000) * 1e6:
             time.sleep(1)
+        # At full speed, the work of all nodes fills the one thread that also answers the views.
+        ask(lab, "n001", "/watch/clock", {"speed": 0.05})
 
     def link(self):
         return self.watch.stdout.strip()

@@ -10,7 +10,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::player::Player;
-use super::tables;
+use super::tables::Tables;
 use super::workload::Setup;
 use crate::sim::world::World;
 use crate::stopwatch::Stopwatch;
@@ -49,8 +49,8 @@ pub(super) struct State {
     progress: watch::Sender<Progress>,
     /// The state of the player for which `progress` has its version, and since when.
     shown: (Option<(u64, u64)>, Stopwatch),
-    /// The board of that version, once somebody has asked for it.
-    board: Option<(Board, WallTime)>,
+    /// The tables that somebody has asked for last, and their version.
+    tables: Option<(Tables, u64)>,
 }
 
 impl State {
@@ -67,12 +67,13 @@ impl State {
 
     /// The board and its time.
     pub(super) fn board(&mut self) -> Result<(&mut Board, WallTime), ApiError> {
-        let known = match self.board.take() {
-            Some(known) => known,
-            None => (tables::board(self.world())?, self.world().wall()),
+        let version = self.version();
+        let tables = match self.tables.take() {
+            Some((tables, of)) if of == version => tables,
+            earlier => Tables::of(self.world(), earlier.map(|(tables, _)| tables))?,
         };
-        let (board, at) = self.board.insert(known);
-        Ok((board, *at))
+        let (tables, _) = self.tables.insert((tables, version));
+        Ok((&mut tables.board, tables.at))
     }
 
     /// Answers requests and simulates, until all senders are gone.
@@ -113,7 +114,6 @@ impl State {
         let state = self.player.state();
         if is_due && state.is_some() && state != self.shown.0 {
             self.shown = (state, Stopwatch::start());
-            self.board = None;
             version += 1;
         }
         let next = Progress { version, is_settled };
@@ -134,7 +134,7 @@ impl Simulation {
         let (sender, progress) = watch::channel(Progress::default());
         std::thread::Builder::new().name("simulation".into()).spawn(move || {
             let (player, shown) = (Player::new(setup), (None, Stopwatch::start()));
-            State { player, progress: sender, shown, board: None }.serve(&received);
+            State { player, progress: sender, shown, tables: None }.serve(&received);
         })?;
         Ok(Self { requests, progress })
     }

@@ -2,11 +2,14 @@
 //!
 //! The simulation has no load of GPUs, so there is none in any answer.
 
+use std::collections::BTreeMap;
+
 use gpuvine::api::ApiError;
 use gpuvine::api::history::{History, HistoryQuery, NodeHistory, Tenure};
 use gpuvine::core::node::Node;
 use gpuvine::core::node::snapshot::JobSnapshot;
 use gpuvine::daemon::board::{Access, Board, HomeJobs, ListedJob};
+use gpuvine::model::id::JobId;
 use gpuvine::model::time::WallTime;
 
 use crate::sim::machine::{Machine, Process};
@@ -16,29 +19,70 @@ use crate::sim::world::World;
 pub(super) const ACCESS: Access<'static> = Access { may_access: &|_, _, _| true, is_admin: true };
 
 /// The board of the last node that runs, with the jobs of the homes that it can reach.
-pub(super) fn board(world: &World) -> Result<Board, ApiError> {
-    let Some((viewer, node)) = running(world).next_back() else {
-        return Err(ApiError::new("no_answer", "all daemons are killed; restart one"));
-    };
-    let (now, wall) = (world.now, world.wall());
-    let mut board = Board::new(format!("seed {}", world.options.seed), node.snapshot(now), wall);
-    let listed = |job: &JobSnapshot| {
-        ListedJob::of(job, world.tempers.get(&job.task.job).and_then(|it| it.limit_secs))
-    };
-    for (index, machine) in world.machines.iter().enumerate() {
-        match machine.node.as_ref().filter(|_| !world.network.is_blocked(viewer, index)) {
-            Some(home) => {
-                let jobs = home.job_snapshots(now).iter().map(listed).collect();
-                let news = HomeJobs { is_whole: true, jobs, ..HomeJobs::default() };
-                board.on_jobs(machine.id, news, wall);
+pub(super) struct Tables {
+    pub(super) board: Board,
+    pub(super) at: WallTime,
+    viewer: usize,
+    /// The jobs that the board has of each machine; `None` if that does not answer.
+    told: Vec<Option<BTreeMap<JobId, JobSnapshot>>>,
+}
+
+impl Tables {
+    /// As in a daemon, an earlier board is told only the jobs that have changed. It is dropped if
+    /// it would remember something that a new one does not, so that a replay shows the same.
+    pub(super) fn of(world: &World, earlier: Option<Self>) -> Result<Self, ApiError> {
+        let Some((viewer, node)) = running(world).next_back() else {
+            return Err(ApiError::new("no_answer", "all daemons are killed; restart one"));
+        };
+        let (now, at) = (world.now, world.wall());
+        let home = |index: usize| {
+            world.machines[index].node.as_ref().filter(|_| !world.network.is_blocked(viewer, index))
+        };
+        let homes: Vec<Option<&Node>> = (0..world.machines.len()).map(home).collect();
+        let goes_on = |it: &Self| {
+            let answered = it.told.iter().map(Option::is_some);
+            it.viewer == viewer && it.at < at && answered.eq(homes.iter().map(Option::is_some))
+        };
+        let (mut board, mut told) = match earlier.filter(goes_on) {
+            Some(Self { mut board, told, .. }) => {
+                board.on_snapshot(node.snapshot(now), at);
+                (board, told)
             }
             None => {
-                board.on_jobs_failed(machine.id, "does not answer");
-                board.on_load(machine.id, None, wall);
+                let mesh = format!("seed {}", world.options.seed);
+                (Board::new(mesh, node.snapshot(now), at), vec![None; homes.len()])
             }
+        };
+        for ((machine, home), told) in world.machines.iter().zip(homes).zip(&mut told) {
+            let Some(home) = home else {
+                board.on_jobs_failed(machine.id, "does not answer");
+                board.on_load(machine.id, None, at);
+                continue;
+            };
+            board.on_jobs(machine.id, changes(world, home, told), at);
         }
+        Ok(Self { board, at, viewer, told })
     }
-    Ok(board)
+}
+
+/// The jobs of a home that differ from those in `told`, which is brought up to date.
+fn changes(
+    world: &World,
+    home: &Node,
+    told: &mut Option<BTreeMap<JobId, JobSnapshot>>,
+) -> HomeJobs {
+    let mut news = HomeJobs { is_whole: told.is_none(), ..HomeJobs::default() };
+    let mut before = told.take().unwrap_or_default();
+    let told = told.insert(BTreeMap::new());
+    for job in home.job_snapshots(world.now) {
+        let id = job.task.job;
+        if before.remove(&id).as_ref() != Some(&job) {
+            let limit = world.tempers.get(&id).and_then(|it| it.limit_secs);
+            news.jobs.push(ListedJob::of(&job, limit));
+        }
+        told.insert(id, job);
+    }
+    HomeJobs { forgotten: before.into_keys().collect(), ..news }
 }
 
 fn running(world: &World) -> impl DoubleEndedIterator<Item = (usize, &Node)> {
