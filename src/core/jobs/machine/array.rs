@@ -26,6 +26,10 @@ const WAITING_MIN: usize = 8;
 /// needs a lease, a supervisor and the files of the project.
 const LEAST_PART: u32 = 4;
 
+/// That does not leave an array with fewer batches than this. Users of a small one want each end at
+/// once, and hear of it only when its batch has ended.
+const FEWEST_BATCHES: u32 = 32;
+
 /// Ended batches that a home remembers for each job that it may keep, to find the output of their
 /// elements.
 const ENDED_EACH: usize = 10;
@@ -170,6 +174,7 @@ impl Jobs {
             let Some(entry) = self.jobs.get_mut(&array) else { return };
             let (spec, is_cancelled) = (&entry.record.spec, entry.record.cancelled);
             let may_restart = spec.may_restart();
+            let elements = spec.array.as_ref().map_or(0, |array| array.indexes.len());
             let at_once = spec.array.as_ref().and_then(|array| array.at_once);
             let most = at_once.map_or(BATCHES_MAX, |at_once| BATCHES_MAX.min(at_once as usize));
             if !entry.may_start()
@@ -184,7 +189,8 @@ impl Jobs {
             let share = progress.open() / (2 * live.max(WAITING_MIN) as u32);
             let room = if may_restart { progress.room_to_retry(taken) } else { BATCH_MAX };
             let most = batch_size(pace);
-            let size = share.clamp(most / LEAST_PART, most).min(room).max(1);
+            let least = (most / LEAST_PART).min(elements / FEWEST_BATCHES);
+            let size = share.clamp(least, most).min(room).max(1);
             let Some(elements) = progress.take(size) else { return };
             let id = progress.next_id(array);
             let Some(mut record) = entry.record.batch(id, elements) else { return };
