@@ -20,11 +20,13 @@ pub(super) struct Walk<'a> {
     untold: BTreeSet<AttemptId>,
     /// Set when only these new requests are left, the first one last.
     new: Option<Vec<&'a Waiting>>,
+    /// Set when the rest of the queue cannot be left out, so that its classes are not asked again.
+    is_whole: bool,
 }
 
 impl<'a> Walk<'a> {
     pub(super) const fn new(queue: &'a Queue, order: InOrder<'a>) -> Self {
-        Self { queue, order, length: 0, untold: BTreeSet::new(), new: None }
+        Self { queue, order, length: 0, untold: BTreeSet::new(), new: None, is_whole: false }
     }
 
     /// The next request to examine, and how many are ahead of it. Behind the front of the queue,
@@ -35,9 +37,10 @@ impl<'a> Walk<'a> {
         must_wait: impl Fn(&Waiting) -> bool,
     ) -> Option<(usize, &'a Waiting)> {
         loop {
-            let looks = self.length > 0 && self.length.is_multiple_of(TOLD_MAX);
+            let looks = !self.is_whole && self.length > 0 && self.length.is_multiple_of(TOLD_MAX);
             if self.new.is_none() && looks && self.queue.one_of_each_class().all(&must_wait) {
                 self.new = self.only_new();
+                self.is_whole = self.new.is_none();
             }
             if let Some(new) = &mut self.new {
                 let waiting = new.pop()?;
