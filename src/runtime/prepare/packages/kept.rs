@@ -27,6 +27,9 @@ const SETTINGS: [&str; 5] =
 /// How the names of the variables begin that do so.
 const VARIABLES: [&str; 5] = ["CONDA", "MAMBA", "PATH", "PIP_", "UV_"];
 
+/// How the names of those end that name files with more to obey.
+const OF_FILES: [&str; 3] = ["_CONFIG_FILE", "_CONSTRAINT", "_OVERRIDE"];
+
 /// Words of a conda list that name other files.
 const OF_OTHER_FILES: [&str; 6] = ["-e ", "-r ", "-c ", "--", "./", "file:"];
 
@@ -56,13 +59,21 @@ impl Key {
             Format::Script => (metadata(&text()?), false),
             Format::UvLock | Format::PoetryLock | Format::Pyproject => (text()?, false),
             Format::Requirements => requirements::summary(list),
-            Format::Conda => {
-                (text().filter(|text| !OF_OTHER_FILES.iter().any(|it| text.contains(it)))?, true)
-            }
+            Format::Conda => (text().filter(|text| !names_other_files(text))?, true),
             Format::Pixi => return None,
         };
         let is_locked = matches!(Format::of(list), Format::UvLock | Format::PoetryLock);
-        if !is_locked && MOVING.iter().any(|sign| wanted.contains(sign)) {
+        let counts = |name: &OsStr| {
+            VARIABLES.iter().any(|start| name.as_bytes().starts_with(start.as_bytes()))
+        };
+        let mut variables: Vec<_> = std::env::vars_os().filter(|it| counts(&it.0)).collect();
+        variables.sort_unstable();
+        let path = std::path::absolute(list).ok()?;
+        let settings = path.ancestors().skip(1).flat_map(|it| SETTINGS.map(|name| it.join(name)));
+        let settings: Vec<Vec<u8>> = settings.map(|it| fs::read(it).unwrap_or_default()).collect();
+        let has_links = variables.iter().any(|(name, value)| links_into(name, value, &path))
+            || settings.iter().any(|text| String::from_utf8_lossy(text).contains("find-links"));
+        if !is_locked && (has_links || MOVING.iter().any(|sign| wanted.contains(sign))) {
             return None;
         }
         let mut hasher = blake3::Hasher::new();
@@ -70,17 +81,38 @@ impl Key {
         add(wanted.as_bytes());
         add(list.as_os_str().as_bytes());
         add(installer.as_os_str().as_bytes());
-        for folder in std::path::absolute(list).ok()?.ancestors().skip(1) {
-            SETTINGS.iter().for_each(|name| add(&fs::read(folder.join(name)).unwrap_or_default()));
+        settings.iter().for_each(|text| add(text));
+        for (name, value) in &variables {
+            add(name.as_bytes());
+            add(value.as_bytes());
+            if OF_FILES.iter().any(|end| name.as_bytes().ends_with(end.as_bytes())) {
+                let files = value.to_str()?.split_whitespace();
+                files
+                    .for_each(|file| add(&fs::read(path.with_file_name(file)).unwrap_or_default()));
+            }
         }
-        let counts = |name: &OsStr| {
-            VARIABLES.iter().any(|start| name.as_bytes().starts_with(start.as_bytes()))
-        };
-        let mut variables: Vec<_> = std::env::vars_os().filter(|it| counts(&it.0)).collect();
-        variables.sort_unstable();
-        variables.iter().flat_map(|(name, value)| [name, value]).for_each(|it| add(it.as_bytes()));
         Some(Self { name: hasher.finalize().to_hex()[..24].to_owned(), is_complete })
     }
+}
+
+/// Whether a variable makes installers look for wheels in the project of this list. A site's folder
+/// with wheels counts as an index.
+fn links_into(name: &OsStr, value: &OsStr, list: &Path) -> bool {
+    let is_of_project = |place: &str| {
+        let is_beside = list.parent().is_some_and(|folder| Path::new(place).starts_with(folder));
+        is_beside || !place.starts_with('/') && !place.starts_with("http")
+    };
+    let value = value.to_string_lossy();
+    let mut places = value.split([' ', ',']).filter(|place| !place.is_empty());
+    name.as_bytes().ends_with(b"FIND_LINKS") && places.any(is_of_project)
+}
+
+/// Whether a conda list installs something from the project, or from a URL through pip.
+fn names_other_files(list: &str) -> bool {
+    let of_pip = list.split_once("pip:").map_or("", |(_, rest)| rest);
+    let items = of_pip.lines().take_while(|line| !line.starts_with(char::is_alphabetic));
+    let mut words = items.flat_map(|line| line.split([' ', '[', ']', ',', '"', '\'']));
+    OF_OTHER_FILES.iter().any(|it| list.contains(it)) || words.any(requirements::is_place)
 }
 
 /// The lines of a script with its inline metadata (PEP 723).
@@ -94,6 +126,8 @@ fn metadata(script: &str) -> String {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Inventory {
     created: WallTime,
+    /// Environments are not flushed, so after another boot their files may be empty.
+    boot: String,
     folders: Vec<Folder>,
 }
 
@@ -103,7 +137,7 @@ struct Folder(
     ByteBuf,
     /// When it was changed last, in seconds and nanoseconds, unless that was just now.
     Option<(i64, i64)>,
-    /// A checksum of the names and the inodes in it.
+    /// A checksum of the names, the inodes and the times of the files in it.
     u64,
 );
 
@@ -117,7 +151,8 @@ impl Inventory {
             let sum = checksum(&at, |name| rest.push([&path, name.as_bytes()].join(&b'/')))?;
             folders.push(Folder(path.into(), time, sum));
         }
-        Ok(Self { created: before.map_or_else(clock::wall, |it| it.created), folders })
+        let created = before.map_or_else(clock::wall, |it| it.created);
+        Ok(Self { created, boot: clock::boot(), folders })
     }
 
     /// The stored inventory of an environment with the present times, if nothing else has changed
@@ -125,7 +160,7 @@ impl Inventory {
     pub(super) fn checked(root: &Path, stored: &[u8]) -> Option<Self> {
         let mut inventory: Self = cbor::decode(stored).ok()?;
         let age = Duration::from_millis(clock::wall().0.checked_sub(inventory.created.0)?);
-        if age >= KEPT_FOR {
+        if age >= KEPT_FOR || inventory.boot != clock::boot() {
             return None;
         }
         for Folder(path, known, sum) in &mut inventory.folders {
@@ -155,10 +190,16 @@ fn checksum(folder: &Path, mut on_folder: impl FnMut(&OsStr)) -> io::Result<u64>
         if name == "__pycache__" {
             continue;
         }
+        // A new file often gets the inode of one that was just removed.
+        let mut numbers = [entry.ino().cast_signed(), 0, 0];
         if entry.file_type()?.is_dir() {
             on_folder(&name);
+        } else {
+            let found = entry.metadata()?;
+            (numbers[1], numbers[2]) = (found.mtime(), found.mtime_nsec());
         }
-        let hash = blake3::hash(&[&entry.ino().to_le_bytes(), name.as_bytes()].concat());
+        let numbers = numbers.map(i64::to_le_bytes);
+        let hash = blake3::hash(&[numbers.as_flattened(), name.as_bytes()].concat());
         let start = hash.as_bytes().first_chunk().map_or(0, |start| u64::from_le_bytes(*start));
         // A sum does not depend on the order of the entries.
         sum = sum.wrapping_add(start);
@@ -185,6 +226,12 @@ mod tests {
         assert!(Inventory::checked(root, &stored).is_none());
         fs::rename(package.join("new"), package.join("a.py")).unwrap();
         assert!(Inventory::checked(root, &stored).is_none());
+        let stored = take();
+        let file = fs::File::options().write(true).open(package.join("a.py")).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+        assert!(Inventory::checked(root, &stored).is_none(), "the same name and inode");
+        let rebooted = Inventory { boot: "other".into(), ..Inventory::take(root, None).unwrap() };
+        assert!(Inventory::checked(root, &cbor::encode(&rebooted)).is_none());
         let mut old = Inventory::checked(root, &take()).unwrap();
         old.created.0 -= KEPT_FOR.as_millis() as u64;
         assert!(Inventory::checked(root, &cbor::encode(&old)).is_none());
@@ -216,6 +263,15 @@ mod tests {
         for line in ["a @ git+https://x/y", "-fwheels", "a==${V}"] {
             assert_eq!(key("a.txt", line), None, "{line}");
         }
-        assert_eq!(key("a.yml", "dependencies:\n- pip:\n  - -e ."), None);
+        let conda = |pip: &str| key("a.yml", &format!("dependencies:\n- pip:{pip}\nprefix: /a/b"));
+        for pip in ["\n  - -e .", "\n  - .", "\n  - '.[dev]'", "\n  - libs/a", " [six, a.whl]"] {
+            assert_eq!(conda(pip), None, "{pip}");
+        }
+        assert!(conda("\n  - six==1.0").is_some());
+        key("uv.toml", "find-links = ['wheels']");
+        assert_eq!(key("a.txt", "six"), None);
+        let links = |to: &str| links_into("UV_FIND_LINKS".as_ref(), to.as_ref(), "/p/a".as_ref());
+        let places = ["wheels", "/site,/p/dist", "/site", "https://x/y"];
+        assert_eq!(places.map(links), [true, true, false, false]);
     }
 }

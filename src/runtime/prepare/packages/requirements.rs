@@ -91,19 +91,21 @@ pub(super) fn is_editable(list: &Path) -> bool {
 
 /// What a list and the files that it includes ask for, and whether all of that comes from an index.
 pub(super) fn summary(list: &Path) -> (String, bool) {
-    let is_place = |word: &String| {
-        let is_file = [".whl", ".zip", ".gz"].iter().any(|end| word.ends_with(end));
-        is_file || word.starts_with('.') || word.contains(['/', '@'])
-    };
     let is_of_index = |words: &Vec<String>| match words.first().map(String::as_str) {
-        Some("-i" | "--index-url" | "--extra-index-url") => true,
+        Some("-i" | "--index-url" | "--extra-index-url") => words.concat().contains("http"),
         Some("-r" | "--requirement" | "-c" | "--constraint") => !words.concat().contains("://"),
         Some(option) if is_editable_option(option) => false,
-        _ => !words.iter().any(is_place),
+        _ => !words.iter().any(|word| is_place(word)),
     };
     let lines = lines(list);
     let text = lines.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("\n");
     (text, list.is_file() && lines.iter().all(is_of_index))
+}
+
+/// Whether a word of a list names a file, a folder or a URL, and not a package of an index.
+pub(super) fn is_place(word: &str) -> bool {
+    let is_file = [".whl", ".zip", ".gz"].iter().any(|end| word.ends_with(end));
+    is_file || word.starts_with('.') || word.contains(['/', '@'])
 }
 
 fn is_editable_option(word: &str) -> bool {
