@@ -25,6 +25,7 @@ from mesh import until
 
 HOMES = 10
 ROUNDS = 7
+SUBMISSION_MICROS = 100_000
 
 
 def say(text):
@@ -153,6 +154,10 @@ class Simulated:
     @contextlib.contextmanager
     def job(self, name):
         self.change(name)
+        # A real submission is answered when the job is stored, and that takes simulated time.
+        at = ask(self.lab, "n001", "/watch/frame")["wanted"] + SUBMISSION_MICROS
+        ask(self.lab, "n001", "/watch/clock", {"at": at})
+        ask(self.lab, "n001", "/watch/frame?settled=true")
         yield
 
     def change(self, name="small"):
@@ -228,14 +233,16 @@ def measure_page(mesh):
     link = mesh.link()
     with open_browser() as browser:
         page = browser.new_page(viewport={"width": 1280, "height": 800})
+        if isinstance(mesh, Simulated):
+            # Its link leads to the picture of the links. The page remembers the key.
+            page.goto(link)
+            page.wait_for_function("() => location.hash == '#/'")
+            link = link.split("#")[0] + "#/gpus"
         firsts = []
         for _ in range(ROUNDS):
             page.goto("about:blank")
             start = time.monotonic()
             page.goto(link, wait_until="commit")
-            if isinstance(mesh, Simulated):
-                # Its first view is that of the links.
-                page.wait_for_function("() => location.hash == '#/' && (location.hash = '#/gpus')")
             page.wait_for_function("() => document.querySelector('.cell, .tile')")
             firsts.append((time.monotonic() - start) * 1000)
         report("page, first picture", firsts)

@@ -278,8 +278,11 @@ impl Node {
     /// The jobs of this home, the newest last. There may be thousands. Also those of homes that are
     /// gone, as they were last known here, until another node has taken them over.
     pub fn job_snapshots(&self, now: Instant) -> Vec<JobSnapshot> {
+        // Snapshots are large, so it is much faster to sort the records.
+        let mut records: Vec<&JobRecord> = self.jobs.iter().collect();
+        records.sort_by_cached_key(|record| (record.spec.submitted, record.spec.id));
         let mut jobs: Vec<JobSnapshot> =
-            self.jobs.iter().map(|record| self.job_snapshot(record, now)).collect();
+            records.into_iter().map(|record| self.job_snapshot(record, now)).collect();
         let orphans = self.replicas.orphans();
         for (home, record) in orphans.filter(|(_, it)| self.jobs.find(it.spec.id).is_none()) {
             let home = self.node_ref(home, now).name;

@@ -24,7 +24,7 @@ pub(super) struct Tables {
     pub(super) at: WallTime,
     viewer: usize,
     /// The jobs that the board has of each machine; `None` if that does not answer.
-    told: Vec<Option<BTreeMap<JobId, JobSnapshot>>>,
+    told: Vec<Option<Vec<JobSnapshot>>>,
 }
 
 impl Tables {
@@ -66,21 +66,15 @@ impl Tables {
 }
 
 /// The jobs of a home that differ from those in `told`, which is brought up to date.
-fn changes(
-    world: &World,
-    home: &Node,
-    told: &mut Option<BTreeMap<JobId, JobSnapshot>>,
-) -> HomeJobs {
+fn changes(world: &World, home: &Node, told: &mut Option<Vec<JobSnapshot>>) -> HomeJobs {
     let mut news = HomeJobs { is_whole: told.is_none(), ..HomeJobs::default() };
-    let mut before = told.take().unwrap_or_default();
-    let told = told.insert(BTreeMap::new());
-    for job in home.job_snapshots(world.now) {
-        let id = job.task.job;
-        if before.remove(&id).as_ref() != Some(&job) {
-            let limit = world.tempers.get(&id).and_then(|it| it.limit_secs);
-            news.jobs.push(ListedJob::of(&job, limit));
+    let before = told.take().unwrap_or_default();
+    let mut before: BTreeMap<JobId, _> = before.iter().map(|job| (job.task.job, job)).collect();
+    for job in told.insert(home.job_snapshots(world.now)).iter() {
+        if before.remove(&job.task.job) != Some(job) {
+            let limit = world.tempers.get(&job.task.job).and_then(|it| it.limit_secs);
+            news.jobs.push(ListedJob::of(job, limit));
         }
-        told.insert(id, job);
     }
     HomeJobs { forgotten: before.into_keys().collect(), ..news }
 }
