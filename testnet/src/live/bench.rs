@@ -13,6 +13,8 @@ pub(super) mod submissions;
 mod transfers;
 mod work;
 
+use std::path::PathBuf;
+
 use anyhow::{Result, ensure};
 use clap::Args;
 
@@ -49,6 +51,9 @@ pub(crate) struct Arguments {
     /// How long to measure the idle mesh; 0 to skip it.
     #[arg(long, default_value_t = 20, value_name = "SECONDS")]
     seconds: u64,
+    /// Measure this `gpuvine`, for example an installed or an earlier one.
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
     #[command(flatten)]
     work: work::Arguments,
     /// Print only the figures, as one JSON value.
@@ -58,6 +63,9 @@ pub(crate) struct Arguments {
 
 /// Starts the mesh and runs all benchmarks.
 pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> {
+    let named = arguments.program.as_deref().map(std::path::absolute).transpose()?;
+    let named = named.map(|path| Program { path, prefix: Vec::new() });
+    let program = named.as_ref().unwrap_or(program);
     if !arguments.work.work.is_empty() {
         let figures = work::measure(program, &arguments.work, &Talk::new(arguments.json)).await?;
         return show(&figures, arguments.json, "");

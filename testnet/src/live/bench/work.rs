@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::{Args, ValueEnum};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::process::Command;
 
 use super::{arrays, transfers};
@@ -14,11 +15,15 @@ use crate::live::files::{create, time};
 use crate::live::mesh::{Mesh, Program};
 use crate::live::queue;
 use crate::live::talk::Talk;
+use crate::stopwatch::Stopwatch;
 
 /// The project of the short jobs: files, and the bytes of each.
 const PROJECT: (usize, usize) = (725, 8_000);
 
 const ELEMENTS: usize = 3_000;
+
+/// How many short jobs are timed together, and how many of them are in flight.
+const BURST: (usize, usize) = (200, 8);
 
 /// What to compare.
 #[derive(Debug, Args)]
@@ -42,13 +47,15 @@ pub(super) struct Arguments {
     /// For `queue`: the number of jobs that wait.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     jobs: usize,
-    /// How `rsync` connects to 127.0.0.1 without a password.
+    /// How `ssh` and `rsync` connect to 127.0.0.1 without a password.
     #[arg(long, default_value = "ssh -o BatchMode=yes", value_name = "COMMAND")]
     ssh: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Work {
+    /// `true`, alone and eight at a time, beside SSH over an open connection.
+    Short,
     /// A script with a list of packages, after its first run.
     Packages,
     /// Short jobs in a project that has not changed.
@@ -105,6 +112,7 @@ pub(super) async fn measure(
                 let list = requirements.as_deref().context("name a list: --requirements FILE")?;
                 bench.packages(list, code).await?
             }
+            Work::Short => bench.short().await?,
             Work::Unchanged => bench.unchanged().await?,
             Work::Array => bench.array().await?,
             Work::Project => transfers::project(&bench).await?,
@@ -190,6 +198,39 @@ impl Bench<'_> {
             let both = || [self.run(&project, &line), self.shell(&project, &by_hand)];
             figures.extend(compared(what, "a kept environment", self.in_turn(1, both).await?)?);
         }
+        Ok(figures)
+    }
+
+    async fn short(&self) -> Result<Vec<Figure>> {
+        let (root, socket) = (self.mesh.root(), self.mesh.root().join("ssh"));
+        let ssh = |words: &[&str]| {
+            let mut given = self.ssh.split_whitespace();
+            let mut ssh = Command::new(given.next().unwrap_or_default());
+            ssh.args(given).arg("-S").arg(&socket).args(words);
+            ssh
+        };
+        // It stays in the background, and would keep a pipe open.
+        let mut open = ssh(&["-MNf", "-o", "ControlPersist=60", "127.0.0.1"]);
+        ensure!(open.status().await?.success(), "--ssh {}: cannot connect", self.ssh);
+        let both =
+            || [self.run(root, &["-G0", "--no-upload", "--", "true"]), ssh(&["127.0.0.1", "true"])];
+        let mut figures = compared("a short job", "SSH", self.in_turn(100, both).await?)?;
+        let mut times = [Vec::new(), Vec::new()];
+        for _ in 0..self.rounds {
+            for (side, times) in times.iter_mut().enumerate() {
+                let commands = (0..BURST.0).filter_map(|_| both().into_iter().nth(side));
+                let watch = Stopwatch::start();
+                let running = stream::iter(commands).map(time).buffer_unordered(BURST.1);
+                running.try_for_each(async |_| Ok(())).await?;
+                times.push(watch.ms());
+            }
+        }
+        figures.extend(compared(
+            &format!("{} jobs, {} in flight", BURST.0, BURST.1),
+            "SSH",
+            times,
+        )?);
+        time(ssh(&["-O", "exit", "127.0.0.1"])).await?;
         Ok(figures)
     }
 
