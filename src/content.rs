@@ -41,7 +41,7 @@ pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source, is_link};
 pub(crate) use self::copy::{CopyError, CopyOwner};
 pub(crate) use self::destination::{Destination, Guard, Kept, Receipt};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, in_time, while_wanted};
-pub(crate) use self::pack::{INDEX_MAX, Index, Item, PACK, Packed, packed_bytes};
+pub(crate) use self::pack::{INDEX_MAX, ITEMS_MAX, Index, Item, PACK, Packed, packed_bytes};
 pub(crate) use self::parallel::{map_each, map_parallel};
 pub(crate) use self::selection::{SIDE_FILES, Selection, literal};
 pub(crate) use self::serve::{Open, Opened, Request, Serve, opener};

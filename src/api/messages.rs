@@ -176,6 +176,11 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         }
         JobReason::NoController => no_controller(&job.need),
         JobReason::NodeDown { node } => format!("{} does not answer", node.name),
+        JobReason::NoDirectory { nodes } if job.directory.is_empty() => format!(
+            "the directory of `--data node:` does not exist on {}, or tasks cannot access it, and \
+             no other node is suitable",
+            list(nodes.iter().map(|node| node.name.as_str())),
+        ),
         JobReason::NoDirectory { nodes } => format!(
             "directory {} does not exist on {}, or tasks cannot access it: -D must name a \
              directory on the node that runs the job, and no other node is suitable",
@@ -337,6 +342,9 @@ fn refusal(refusal: &Refusal, directory: &str) -> String {
     match refusal {
         Refusal::CannotStart { why, .. } | Refusal::CannotReach { why, .. } => why.clone(),
         Refusal::MayNotSubmit => denied(Denied::NoSubmitRole),
+        Refusal::NoDirectory if directory.is_empty() => {
+            "the directory of `--data node:` does not exist there, or tasks cannot access it".into()
+        }
         Refusal::NoDirectory => {
             format!("directory {directory} does not exist there, or tasks cannot access it")
         }

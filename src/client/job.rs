@@ -156,7 +156,8 @@ pub(crate) struct JobOptions {
     #[arg(long)]
     pub(crate) no_upload: bool,
     /// Give the job this directory, too, also if git ignores it, or a file that the node downloads;
-    /// read-only. The node keeps it for your next jobs. Can be repeated
+    /// read-only. The node keeps it for your next jobs. `node:/PATH` names a directory that nodes
+    /// have. Can be repeated
     #[arg(long, value_name = "DIR|URL")]
     pub(crate) data: Vec<PathBuf>,
     /// Share this directory or file with the job: it finds what is there, and its changes come

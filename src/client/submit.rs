@@ -133,7 +133,7 @@ impl Sender<'_> {
     pub(crate) async fn explain(&self, draft: Draft) -> Result<Explained, Error> {
         let Draft { submit, data, results, .. } = draft;
         let mut submit = Submit { results, ..submit };
-        let may_pack = !data.is_empty() && data::may_pack(self.client).await?;
+        let may_pack = !data.is_empty() && data::without_packs(self.client).await?.is_none();
         let read = tokio::task::spawn_blocking(move || {
             data.iter().map(|data| data.describe(may_pack)).collect::<Result<_, _>>()
         });

@@ -25,6 +25,9 @@ use crate::model::text::printable_bytes;
 /// How the names of packs begin. Files with such names never travel.
 pub(crate) const PACK: &str = ".gpuvine-pack-";
 
+/// Most files, folders and links of one data set.
+pub(crate) const ITEMS_MAX: usize = 20_000_000;
+
 /// Most bytes of an index.
 pub(crate) const INDEX_MAX: usize = 2 * 1024 * 1024;
 

@@ -105,6 +105,11 @@ pub(super) struct Folders {
     pub(super) opened: FileTime,
 }
 
+/// Most bytes of a store on this disk, if its settings say `max`.
+pub(super) fn limit(max: Option<u64>, disk: Space) -> u64 {
+    max.unwrap_or(disk.size / 10)
+}
+
 impl Store {
     /// Opens the store in this folder, or creates it.
     pub(crate) fn open(root: PathBuf, max: Option<u64>) -> io::Result<Self> {
@@ -242,7 +247,7 @@ impl Store {
     pub(crate) async fn can_keep(&self, bytes: u64) -> io::Result<bool> {
         let (folders, max) = (self.folders.clone(), self.max);
         let space = self.disk.run(move || Space::of(&folders.root)).await?;
-        Ok(bytes <= max.unwrap_or(space.size / 10) && space.has_room_for(bytes))
+        Ok(bytes <= limit(max, space) && space.has_room_for(bytes))
     }
 
     /// The size of its disk. Nothing that is larger can be stored.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use super::store::{Folders, Store};
+use super::store::{Folders, Store, limit};
 use crate::clock;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest};
@@ -38,8 +38,7 @@ impl Store {
         let arriving = Arc::clone(&self.arriving);
         let arriving = move || arriving.lock().iter().filter_map(Weak::upgrade).collect();
         let sweep = move || {
-            let max =
-                max.map_or_else(|| Ok(Space::of(&folders.root)?.size / 10), io::Result::Ok)?;
+            let max = limit(max, Space::of(&folders.root)?);
             folders.sweep(&needed, arriving, max, clock::wall())
         };
         self.disk.run(sweep).await

@@ -15,7 +15,7 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, fchmod, futimens, openat, utimensat};
 
 use super::copy::CopyError;
-use super::pack::{Index, Item, Packed, is_pack, packed_bytes};
+use super::pack::{ITEMS_MAX, Index, Item, Packed, is_pack};
 use super::parallel::map_each;
 use super::stamp::timestamps;
 use super::store::Folders;
@@ -24,6 +24,9 @@ use crate::runtime::Space;
 
 /// Bytes of a pack that are read at once.
 const PIECE: usize = 1024 * 1024;
+
+/// The unit in which most file systems give space to files and folders.
+const BLOCK: u64 = 4096;
 
 /// A data set whose packs have their files, but not yet their links.
 pub(super) struct Unpacked {
@@ -35,8 +38,8 @@ pub(super) struct Unpacked {
 impl Folders {
     /// Creates the files and the folders of all packs in a manifest.
     pub(super) fn unpack(&self, manifest: &Manifest, to: &Path) -> Result<Unpacked, CopyError> {
-        Space::of(&self.root)?.check_room(packed_bytes(manifest))?;
         let packs: Vec<&Entry> = manifest.entries.iter().filter(|it| is_pack(it)).collect();
+        self.check_room(&packs, Space::of(&self.root)?)?;
         let counts = map_each(&packs, |entry| {
             let Some((content, _)) = entry.kind.content() else { return Ok((None, 0)) };
             let unpacked = self.open(content).and_then(|pack| unpack(pack, content, to));
@@ -51,6 +54,24 @@ impl Folders {
         })?;
         let files = counts.iter().map(|(_, files)| files).sum();
         Ok(Unpacked { unfinished: counts.iter().filter_map(|it| it.0).collect(), files })
+    }
+
+    /// Refuses packs whose files would fill the disk. Tiny files take many times their bytes.
+    fn check_room(&self, packs: &[&Entry], space: Space) -> io::Result<()> {
+        let needs = map_each(packs, |entry| {
+            let index = entry.kind.content().and_then(|(pack, _)| self.index(pack).ok());
+            // A damaged pack is noticed when it is unpacked.
+            let items = index.and_then(|index| index.items().ok()).unwrap_or_default();
+            let blocks = items.iter().map(|item| item.size().map_or(1, |it| it.div_ceil(BLOCK)));
+            io::Result::Ok((items.len(), blocks.fold(0, u64::saturating_add)))
+        })?;
+        let items: usize = needs.iter().map(|(items, _)| items).sum();
+        if items > ITEMS_MAX {
+            return Err(io::Error::other(format!("the data has more than {ITEMS_MAX} files")));
+        }
+        let blocks = needs.iter().map(|(_, blocks)| *blocks).fold(0, u64::saturating_add);
+        space.check_files(items as u64)?;
+        space.check_room(blocks.saturating_mul(BLOCK))
     }
 
     /// The index of a stored pack.
@@ -144,8 +165,8 @@ mod tests {
     use crate::content::{Store, hash};
     use crate::model::files::Kind;
 
-    /// Unpacks packs without file contents into `data`.
-    fn unpack_all(root: &Path, packs: &[&[(&str, Packed)]]) -> Result<(), CopyError> {
+    /// Stores packs without file contents.
+    fn store(root: &Path, packs: &[&[(&str, Packed)]]) -> (Folders, Vec<Entry>) {
         let folders = Store::open(root.join("store"), None).unwrap().folders;
         let entries = packs.iter().enumerate().map(|(number, items)| {
             let item =
@@ -157,7 +178,14 @@ mod tests {
             let kind = Kind::File { hash, size, executable: false, private: false };
             Entry::new(format!("{PACK}{number}"), kind)
         });
-        let unpacked = folders.unpack(&entries.collect::<Vec<_>>().into(), &root.join("data"))?;
+        let entries = entries.collect();
+        (folders, entries)
+    }
+
+    /// Unpacks such packs into `data`.
+    fn unpack_all(root: &Path, packs: &[&[(&str, Packed)]]) -> Result<(), CopyError> {
+        let (folders, entries) = store(root, packs);
+        let unpacked = folders.unpack(&entries.into(), &root.join("data"))?;
         Ok(folders.finish_unpacking(&unpacked, &root.join("data"))?)
     }
 
@@ -171,6 +199,19 @@ mod tests {
             assert!(matches!(refused, Err(CopyError::Io(_))), "{refused:?}");
             assert!(root.path().join("data/out").symlink_metadata().is_err());
         }
+    }
+
+    #[test]
+    fn tiny_files_need_a_block_and_an_inode_each() {
+        let root = tempfile::tempdir().unwrap();
+        let (folders, entries) = store(root.path(), &[&vec![("a", Packed::File(1)); 1_000]]);
+        let check = |free, files| {
+            let space = Space { free, size: free, files: Some(files) };
+            folders.check_room(&[&entries[0]], space).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(5 << 20, 2_000), Ok(()));
+        assert!(check(3 << 20, 2_000).unwrap_err().starts_with("no storage space for 4 MiB"));
+        assert!(check(5 << 20, 900).unwrap_err().starts_with("no room for 1000 files"));
     }
 
     #[test]

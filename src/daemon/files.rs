@@ -18,8 +18,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::borrowed::Lenders;
-pub(crate) use self::data::{Wanted, report_data};
+pub(crate) use self::data::{Place, Wanted, places, report_data};
 pub(crate) use self::download::name_of;
+use self::early::EarlyData;
 use self::turns::Turns;
 use super::inbox::{Inbox, Request};
 use super::links::{self, Links};
@@ -38,7 +39,7 @@ use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
 use crate::net::{self, NetError};
-use crate::runtime::{Lane, Places, Project, SharedData, TaskFiles, TaskFolder};
+use crate::runtime::{Lane, Places, Project, TaskFiles, TaskFolder};
 use crate::wire::FILES;
 use crate::wire::stream::{Ends, StreamError, split};
 
@@ -82,6 +83,7 @@ pub(crate) struct Files {
     pub(crate) folders: FolderLanes,
     sealing: Lane,
     turns: Turns,
+    early: EarlyData,
     pub(crate) lenders: Lenders,
 }
 
@@ -127,6 +129,7 @@ impl Files {
             preparing: Places::default(),
             sealing: Lane::new(SEALING_THREADS),
             turns: Turns::default(),
+            early: EarlyData::default(),
             lenders: Lenders::default(),
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
@@ -142,7 +145,7 @@ impl Files {
     pub(crate) async fn prepare(
         &self,
         (task, files, carried): (TaskId, &JobFiles, Option<&Carried>),
-        (data, is_isolated): (&[SharedData], bool),
+        places: &[Place],
         (home, home_name): (NodeId, &str),
         owner: &CopyOwner,
         starting: &Starting,
@@ -153,7 +156,7 @@ impl Files {
                 let first = ToSource::ForTask(task);
                 let mut manifest =
                     self.manifest(first, files.manifest, home, home_name, starting).await?;
-                data::make_places(&mut manifest, data, is_isolated)?;
+                data::make_places(&mut manifest, places)?;
                 let carried = self.carried(&mut earlier, home, home_name, starting).await?;
                 if !manifest.has_folder(&files.folder) {
                     return Err(refuse("the folder to start in is not one of its files", false));
@@ -316,7 +319,8 @@ impl Files {
         loop {
             self.store.has_grown().await;
             let needed = self.inbox.ask(Request::FilesInUse).await;
-            let Some(needed) = needed else { return };
+            let Some(mut needed) = needed else { return };
+            needed.extend(self.early.needed());
             if let Err(error) = self.store.sweep(needed).await {
                 tracing::warn!(%error, "cannot remove files that no job needs");
             }
@@ -331,6 +335,9 @@ async fn tell_progress(left: watch::Receiver<u64>, from: &str, starting: &Starti
         clock::sleep_until(Some(clock::now() + TELL_EVERY)).await;
         let (left, now) = (*left.borrow(), clock::now());
         if left == 0 {
+            if start.is_none() {
+                starting.tell(format!("waiting for {from}, which may send to another node first"));
+            }
             continue;
         }
         let (at_first, since) = *start.get_or_insert((left, now));

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::keys::TaskKeys;
 use super::accounts::Accounts;
-use super::files::{Files, Wanted};
+use super::files::{Files, Wanted, places};
 use super::gpus::Gpus;
 use super::history::History;
 use super::inbox::Inbox;
@@ -33,7 +33,7 @@ use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::stream::{Offer, Progress};
-use crate::model::task::{Outcome, TaskId};
+use crate::model::task::{Outcome, TaskId, TaskSpec};
 use crate::model::time::{Duration, Instant};
 use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
@@ -104,7 +104,7 @@ impl Launcher {
         starting: Arc<Starting>,
     ) -> Result<Arc<LocalTask>, Refusal> {
         let task = record.task;
-        let has_directory = accepted.offer.command.chdir.is_some();
+        let has_directory = accepted.offer.command.node_folders().next().is_some();
         let is_first = accepted.offer.team.as_ref().is_some_and(|team| team.rank == 0);
         let port = if is_first { self.ports.reserve(task) } else { None };
         let nodes = accepted.offer.team.iter().flat_map(|team| &team.nodes);
@@ -207,8 +207,8 @@ impl Launcher {
                 let files = (record.task, files, offer.command.carried.as_ref());
                 let owner = CopyOwner { account, spare };
                 self.files.copies_collected().await;
-                let places = (data.as_slice(), self.backend.supervisors.isolates());
-                let copied = self.job_files.prepare(files, places, home, &owner, starting);
+                let places = places(&offer.command, &data, self.backend.supervisors.isolates());
+                let copied = self.job_files.prepare(files, &places, home, &owner, starting);
                 let mut project = copied.await.map_err(StartError::Refused)?;
                 project.seen_at = offer.command.project_path().cloned().unwrap_or_default();
                 Some(project)
@@ -257,7 +257,7 @@ impl Launcher {
         let team = offer.team.take();
         let Reached { mut addresses, first, interface } = match &team {
             // Once the home has agreed, the others run.
-            Some(_) if self.lacks(offer.command.chdir.as_ref()).await => {
+            Some(_) if self.lacks(&offer.command).await => {
                 return Err(Refusal::NoDirectory);
             }
             Some(team) => team::reach_all(team).await?,
@@ -277,15 +277,19 @@ impl Launcher {
         Ok((Some(at), team.zip(agreed.port).map(context)))
     }
 
-    /// Whether a directory is certainly missing. If its file system does not answer, or others may
-    /// not see it, the start of the task finds out.
-    async fn lacks(&self, directory: Option<&ByteBuf>) -> bool {
-        let Some(directory) = directory else { return false };
-        let path = PathBuf::from(OsStr::from_bytes(directory));
-        let look = self.directories.run(move || match path.metadata() {
-            Ok(found) => Ok(!found.is_dir()),
-            Err(error) => Ok(matches!(error.kind(), NotFound | NotADirectory)),
-        });
+    /// Whether a folder that a task needs is certainly missing. If its file system does not answer,
+    /// or others may not see it, the start of the task finds out.
+    async fn lacks(&self, command: &TaskSpec) -> bool {
+        let paths: Vec<PathBuf> =
+            command.node_folders().map(|path| OsStr::from_bytes(path).into()).collect();
+        if paths.is_empty() {
+            return false;
+        }
+        let is_missing = |path: &PathBuf| match path.metadata() {
+            Ok(found) => !found.is_dir(),
+            Err(error) => matches!(error.kind(), NotFound | NotADirectory),
+        };
+        let look = self.directories.run(move || Ok(paths.iter().any(is_missing)));
         matches!(timeout(DIRECTORY_FOUND_WITHIN, look).await, Ok(Ok(true)))
     }
 

@@ -15,12 +15,16 @@ pub const DATA_REPORTED_MAX: usize = 16;
 /// Longest address of data, in bytes.
 pub const ADDRESS_MAX: usize = 8 * 1024;
 
+/// How the address of a folder begins that nodes have themselves.
+#[cfg(feature = "daemon")]
+pub(crate) const ON_NODE: &str = "node:";
+
 /// A folder that a job only reads, as part of its [`TaskSpec`](super::task::TaskSpec).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JobData {
     /// Names the manifest of what is in it. If it has an address, the hash of that.
     pub manifest: FileHash,
-    /// Where the node downloads the only file in it.
+    /// Where the node downloads the only file in it, or `node:` and a folder that the node has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// Where it appears among the files of the job. Their manifest has an empty folder there.
@@ -36,7 +40,8 @@ pub struct JobData {
 pub struct SubmitData {
     /// The BLAKE3 hash of its manifest, in hexadecimal digits; or of its address.
     pub manifest: String,
-    /// The node downloads a file from here (http or https), which is then the only one.
+    /// The node downloads a file from here (http or https), which is then the only one. Or
+    /// `node:` and the absolute path of a folder that the node has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// Where it appears among the files of the job, in base64. They have an empty folder there.
@@ -56,6 +61,21 @@ pub fn name_at(address: &str) -> Option<&str> {
     let is_name = !matches!(name, "" | "." | "..") && name.len() <= 255;
     let is_plain = address.len() <= ADDRESS_MAX && address.bytes().all(|it| it.is_ascii_graphic());
     (is_name && is_plain).then_some(name)
+}
+
+/// The path in an address such as `node:/mnt/imagenet`. `None` if it is another kind of address.
+#[cfg(feature = "daemon")]
+pub(crate) fn node_folder(address: &str) -> Option<&str> {
+    let is_plain = address.len() <= ADDRESS_MAX && !address.contains(char::is_control);
+    address.strip_prefix(ON_NODE).filter(|path| path.starts_with('/') && is_plain)
+}
+
+#[cfg(feature = "daemon")]
+impl JobData {
+    /// The folder of the node that this is. Nothing is sent then: the task gets a link to it.
+    pub(crate) fn node_folder(&self) -> Option<&str> {
+        self.address.as_deref().and_then(node_folder)
+    }
 }
 
 /// Names data in reports and requests, which all members see: the start of its manifest's hash.

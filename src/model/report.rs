@@ -89,7 +89,8 @@ pub struct Report {
     /// Whether this program is `srun` in the node's tasks. Earlier versions need scripts for that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_steps: bool,
-    /// Whether the node takes data whose small files come in packs. Earlier versions refuse that.
+    /// Whether the node takes data whose small files come in packs, or is in a folder of its own,
+    /// gets data before a task starts, and tells others where to get it. Earlier versions do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unpacks_data: bool,
     /// Whether tasks can share a GPU of the node. Earlier versions would give it to one alone.

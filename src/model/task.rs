@@ -82,6 +82,13 @@ impl TaskSpec {
         data.map(|data| data.manifest).chain(self.installer)
     }
 
+    /// The folders that a node must have to run it: the one to start in, and those with its data.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn node_folders(&self) -> impl Iterator<Item = &[u8]> {
+        let data = self.data.iter().filter_map(JobData::node_folder).map(str::as_bytes);
+        self.chdir.iter().map(|chdir| chdir.as_slice()).chain(data)
+    }
+
     /// The path that its project has on the user's machine, as the job claims. The first value
     /// counts, so that `-e` can replace the one that the command line adds.
     #[cfg(feature = "daemon")]

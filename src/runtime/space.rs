@@ -68,6 +68,15 @@ impl Space {
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
+    /// Like [`Self::check_room`], for a number of new files.
+    pub(crate) fn check_files(self, count: u64) -> io::Result<()> {
+        let Some(left) = self.files.filter(|left| count > left.saturating_sub(FILES_MIN)) else {
+            return Ok(());
+        };
+        let why = format!("no room for {count} files: the disk has {left} free inodes");
+        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+    }
+
     /// Whether there is too little space for new tasks. A disk that was full needs twice as much,
     /// so that a node at the limit does not keep switching.
     pub(crate) fn is_full(self, was_full: bool) -> bool {

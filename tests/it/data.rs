@@ -33,6 +33,7 @@ async fn share(mesh: &Mesh) {
         (".gitignore", "data/\n"),
         ("data/other", "not sent"),
         ("data/set/.gitignore", "*"),
+        ("data/set/__pycache__/a.pyc", "1"),
         ("data/set/x", "12345"),
         ("main.py", ""),
     ];
@@ -46,6 +47,7 @@ async fn share(mesh: &Mesh) {
     assert!(!lines.contains(&"uncovered") && !lines.contains(&"remounted"), "{lines:?}");
     let expected = "data/set/: sent 2 files, 6 B";
     assert!(told.contains(expected) && told.contains("left out 8 B: data/other"), "{told}");
+    assert!(told.contains("left out 1 B: __pycache__/ (not data)"), "{told}");
     let second = run(alpha, &root, &spoil).await;
     assert_eq!(second.stdout, first.stdout, "{}", text(&second.stderr));
     assert!(text(&second.stderr).contains("nothing to send: 2 files are unchanged"));
@@ -364,5 +366,30 @@ async fn large_data_leaves_no_copy_on_the_machine_of_its_user() {
     assert!(told.contains("1 file, 12.3 kB, which must stay unchanged"), "{told}");
     assert!(!has_content(laptop, 12_345));
     count(&["--node", "laptop"]).await;
+    mesh.stop().await.unwrap();
+}
+
+/// All nodes of a test see the same folders, so the one that is missing is missing on all.
+#[tokio::test]
+async fn data_that_nodes_have_is_named_and_not_sent() {
+    let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let (root, set) = (project(&mesh, "project", &[("a", "")]), tempfile::tempdir().unwrap());
+    let folder = set.path().join("birds 2");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(folder.join("x"), "1".repeat(12_345)).unwrap();
+    let named = format!("node:{}", folder.display());
+    for nodes in ["--nodes=1", "--nodes=2"] {
+        let read =
+            run(alpha, &root, &[nodes, "--data", &named, "--", "wc", "-c", "birds 2/x"]).await;
+        assert!(text(&read.stdout).contains("12345 birds 2/x\n"), "{read:?}");
+        assert!(text(&read.stderr).contains("is birds 2/ in the job"), "{read:?}");
+        let missing = run(alpha, &root, &[nodes, "--data", "node:/no/such", "--", "true"]).await;
+        assert!(text(&missing.stderr).contains("`--data node:` does not exist on"), "{missing:?}");
+    }
+    assert!(!mesh.nodes.iter().any(|node| has_content(node, 12_345)));
+    assert!(folder.join("x").exists());
+    let relative = run(alpha, &root, &["--data", "node:birds", "--", "true"]).await;
+    assert!(text(&relative.stderr).contains("by its whole path"), "{relative:?}");
     mesh.stop().await.unwrap();
 }

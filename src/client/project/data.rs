@@ -14,7 +14,7 @@ use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
 use crate::content::hash;
 use crate::model::cbor;
-use crate::model::data::name_at;
+use crate::model::data::{ON_NODE, name_at, node_folder};
 use crate::model::files::{FileHash, Manifest};
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
@@ -34,7 +34,7 @@ pub(in crate::client) struct Data {
 enum Source {
     /// A folder of this machine.
     Folder(PathBuf),
-    /// An address, from which nodes download one file.
+    /// An address, from which nodes download one file, or that of a folder which they have.
     Address(String),
 }
 
@@ -63,10 +63,11 @@ impl Data {
     }
 }
 
-/// Whether all nodes can take data in packs.
-pub(in crate::client) async fn may_pack(client: &Client) -> Result<bool, Error> {
+/// The name of a node that cannot take data in packs, if there is one. It counts also while it is
+/// down: it could come back and get the job.
+pub(in crate::client) async fn without_packs(client: &Client) -> Result<Option<String>, Error> {
     let nodes = client.until_answered(async |client| client.nodes().await).await?;
-    Ok(nodes.iter().all(|node| node.unpacks_data || node.state.has_left()))
+    Ok(nodes.into_iter().find(|it| !it.unpacks_data && !it.state.has_left()).map(|it| it.name))
 }
 
 /// Finds out which folders the user means, and where they appear in the job.
@@ -83,8 +84,10 @@ pub(in crate::client) fn find(
     for path in named {
         let data = find_one(path, &current, home.as_deref(), project)?;
         if let Some(other) = found.iter().find(|it| is_within(&it.at, &data.at)) {
-            let told = format!("--data {}: it is already there as a part of", data.named);
-            return Err(Error::usage(format!("{told} --data {}", other.named)));
+            let at = printable(&data.at.to_string_lossy());
+            let told = format!("--data {}: its place in the job, {at}/, is taken by", data.named);
+            let hint = "if they differ, link to one in the project under another name";
+            return Err(Error::usage(format!("{told} --data {}", other.named)).hint(hint));
         }
         found.push(data);
     }
@@ -103,19 +106,18 @@ fn find_one(
 ) -> Result<Data, Error> {
     let named = printable(&path.to_string_lossy());
     let refuse = |why: &dyn std::fmt::Display| Error::usage(format!("--data {named}: {why}"));
-    if named.contains("://") {
-        // `sets.tar.gz` is found as `sets/sets.tar.gz`.
-        let place = name_at(&named).and_then(|name| name.split('.').find(|it| !it.is_empty()));
-        let Some(at) = place.map(PathBuf::from) else {
-            return Err(refuse(&"this is not the address of a file on a web server"));
-        };
+    if named.starts_with(ON_NODE) || named.contains("://") {
+        let at = place_of_address(&named).map_err(|why| refuse(&why))?;
         if is_in(project, &at) {
             let name = printable(&at.to_string_lossy());
             return Err(refuse(&format!("the project has a `{name}` of its own")));
         }
         return Ok(Data { from: Source::Address(named.clone()), named, at });
     }
-    let from = current.join(path).canonicalize().map_err(|error| refuse(&error))?;
+    let from = current.join(path).canonicalize().map_err(|error| match path.is_absolute() {
+        true => refuse(&error).hint(format!("if the nodes have it: --data {ON_NODE}{named}")),
+        false => refuse(&error),
+    })?;
     let is_too_wide = |folder: &Path| {
         home.is_some_and(|home| home.starts_with(folder))
             || folder.join(".ssh").exists()
@@ -132,7 +134,8 @@ fn find_one(
         }));
     }
     if is_too_wide(&from) {
-        return Err(refuse(&"it contains private files: name the directory with your data"));
+        let why = "it contains private files, such as a home or `.ssh`";
+        return Err(refuse(&why).hint("name the directory with your data"));
     }
     // In a project, `data` is often a link to another disk. The job finds it with the same path.
     let is_above = path.components().any(|part| part == Component::ParentDir);
@@ -152,6 +155,23 @@ fn find_one(
         return Err(refused.hint(format!("link to it in the project: ln -s {named} NAME")));
     }
     Ok(Data { named, from: Source::Folder(from), at })
+}
+
+/// Where a job finds what is at an address.
+fn place_of_address(address: &str) -> Result<PathBuf, &'static str> {
+    if address.starts_with(ON_NODE) {
+        let path = node_folder(address).map(Path::new);
+        if path.is_some_and(|path| path.starts_with("/tmp") || path.starts_with("/dev/shm")) {
+            return Err("each task has a /tmp and a /dev/shm of its own; keep the data elsewhere");
+        }
+        let name = path.and_then(Path::file_name);
+        return name
+            .map(Into::into)
+            .ok_or("name a directory by its whole path: node:/mnt/imagenet");
+    }
+    // `sets.tar.gz` is found as `sets/sets.tar.gz`.
+    let name = name_at(address).and_then(|name| name.split('.').find(|it| !it.is_empty()));
+    name.map(Into::into).ok_or("this is not the address of a file on a web server")
 }
 
 fn is_in(project: Option<&Project>, at: &Path) -> bool {
@@ -178,6 +198,17 @@ impl Upload<'_> {
         Ok(sent)
     }
 
+    /// Whether all nodes can take this data in packs. Tells the user if not.
+    async fn may_pack(&self, named: &str) -> Result<bool, Error> {
+        let Some(node) = without_packs(self.client).await? else { return Ok(true) };
+        self.progress.message(&format!(
+            "{named}: its files travel one by one, and have a lower limit, because {} has an \
+             earlier version; update or expel that node",
+            printable(&node)
+        ));
+        Ok(false)
+    }
+
     /// Sends what the job reads, and tells the user where it finds that.
     async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Error> {
         let mut submitted = Vec::new();
@@ -194,7 +225,7 @@ impl Upload<'_> {
                     continue;
                 }
             };
-            let is_packed = needs_packs(from)? && may_pack(self.client).await?;
+            let is_packed = needs_packs(from)? && self.may_pack(named).await?;
             let (hash, receipt) = match is_packed {
                 true => self.send_packed(from).await?,
                 false => self.send_folder(from, || scan_data(from)).await?,
@@ -321,6 +352,8 @@ mod tests {
             ("../..", "it contains private files"),
             ("/", "it contains private files"),
             ("missing", "No such file"),
+            ("node:/tmp/set", "each task has a /tmp"),
+            ("node:/sets/src", "the project has a `src` of its own"),
             ("https://example.com/src.tar", "the project has a `src` of its own"),
             ("s3://set/x.tar", "this is not the address of a file"),
         ] {

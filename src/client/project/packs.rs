@@ -16,14 +16,11 @@ use super::rules::OWN;
 use super::scan::{Found, LeftOut, Scan, What, has_more_than, stream_data};
 use crate::client::Error;
 use crate::clock;
-use crate::content::{INDEX_MAX, Index, Item, Open, Opened, PACK, Packed};
+use crate::content::{INDEX_MAX, ITEMS_MAX, Index, Item, Open, Opened, PACK, Packed};
 use crate::content::{hash, hash_file, map_each};
 use crate::model::files::{Entry, Kind, Manifest, split};
 
-/// Most files, folders and links of one data set.
-const ITEMS_MAX: usize = 20_000_000;
-
-/// A data set with no more of them has no packs.
+/// A data set with no more files, folders and links has no packs.
 const UNPACKED_MAX: usize = 4_096;
 
 /// Files of at least this size stay entries of the manifest, until it has so many. A node stores

@@ -287,6 +287,8 @@ impl<'a> Search<'a> {
                 if self.is_project && why.is_empty() && entry.file_name() == ".git" {
                     self.scan.repositories.push(split(&path).0.to_vec());
                 }
+                // Users compare data with its checksums, and would miss anything.
+                let why = if why.is_empty() && !self.is_project { "not data" } else { why };
                 self.leave_out(&path, at, kind, why.to_owned());
                 return Ok(());
             }

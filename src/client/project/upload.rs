@@ -311,7 +311,7 @@ pub(in crate::client) fn receipt(
     let told = match (sent, all - sent) {
         _ if is_lent => {
             let (files, bytes) = (if all == 1 { "file" } else { "files" }, size(manifest.bytes()));
-            format!("{all} {files}, {bytes}, which must stay unchanged until the job has started")
+            format!("{all} {files}, {bytes}, which must stay unchanged until the job has ended")
         }
         (0, 0) => "no files to send".to_owned(),
         (0, 1) => "nothing to send: 1 file is unchanged".to_owned(),

@@ -19,6 +19,7 @@ use crate::content::stamp::{FileTime, file_time};
 use crate::content::store::{Folders, Store};
 use crate::content::{Selection, Source, hash, hash_file, map_each, map_parallel};
 use crate::model::cbor;
+use crate::model::data::JobData;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::time::{Duration, Instant};
 use crate::runtime::DataFolder;
@@ -36,17 +37,17 @@ const LOOK: Duration = Duration::from_micros(2);
 const INDEXES: &str = "packs";
 
 impl Store {
-    /// Whether a folder has the files of the manifest with this hash. If not, the damaged contents
+    /// Whether a folder has the files of the manifest of this data. If not, the damaged contents
     /// are missing from then on, and the folder is set aside for the tasks that still read it.
-    pub(crate) async fn check_data(&self, hash: FileHash, data: &DataFolder) -> io::Result<bool> {
-        let folders = self.folders.clone();
-        let data = data.clone();
-        self.disk.run(move || folders.check_data(hash, &data)).await
+    pub(crate) async fn check_data(&self, of: &JobData, data: &DataFolder) -> io::Result<bool> {
+        let (folders, data) = (self.folders.clone(), data.clone());
+        let (hash, is_packed) = (of.manifest, of.packed);
+        self.disk.run(move || folders.check_data(hash, is_packed, &data)).await
     }
 }
 
 impl Folders {
-    fn check_data(&self, hash: FileHash, data: &DataFolder) -> io::Result<bool> {
+    fn check_data(&self, hash: FileHash, is_packed: bool, data: &DataFolder) -> io::Result<bool> {
         let now = clock::now();
         let before = self.checked.0.lock().get(&data.path).copied();
         let before = before.filter(|check| now < check.read_again);
@@ -54,7 +55,10 @@ impl Folders {
             return Ok(true);
         }
         let at = self.time()?;
-        let manifest = self.list_of(hash, data)?;
+        // Packs are not flushed before they are unpacked, so a loss of power can leave only files.
+        let Some(manifest) = self.list_of(hash, data, !is_packed)? else {
+            return self.set_aside(data).map(|()| false);
+        };
         let since = before.map(|check| check.at);
         let (packs, files): (Vec<_>, Vec<_>) = manifest.entries.iter().partition(|it| is_pack(it));
         let mut damaged =
@@ -72,10 +76,13 @@ impl Folders {
         for content in damaged {
             let _ = self.check(hash, content);
         }
+        self.set_aside(data).map(|()| false)
+    }
+
+    fn set_aside(&self, data: &DataFolder) -> io::Result<()> {
         self.checked.0.lock().remove(&data.path);
         let _ = fs::remove_file(self.list_path(data));
-        fs::rename(&data.path, data.path.with_extension(format!("damaged-{}", clock::wall().0)))?;
-        Ok(false)
+        fs::rename(&data.path, data.path.with_extension(format!("damaged-{}", clock::wall().0)))
     }
 
     /// A new folder has the files of this manifest, of which so many were in packs.
@@ -131,15 +138,21 @@ impl Folders {
     }
 
     /// What a folder should have. For a download, and for data that an earlier version has stored,
-    /// that is what it has when this is first called.
-    fn list_of(&self, named: FileHash, data: &DataFolder) -> io::Result<Manifest> {
+    /// that is what it has when this is first called, if that `is_trusted`.
+    fn list_of(
+        &self,
+        named: FileHash,
+        data: &DataFolder,
+        is_trusted: bool,
+    ) -> io::Result<Option<Manifest>> {
         let saved = fs::read(self.list_path(data)).unwrap_or_default();
         let saved = saved.split_first_chunk().filter(|(sum, list)| hash(list).0 == **sum);
         if let Some(manifest) = saved.and_then(|(_, list)| cbor::decode(list).ok()) {
-            return Ok(manifest);
+            return Ok(Some(manifest));
         }
         let manifest = match self.manifest(named)? {
             Some(bytes) => cbor::decode(&bytes).map_err(io::Error::other)?,
+            None if !is_trusted => return Ok(None),
             None => {
                 let source = Source::new(OwnedFd::from(File::open(&data.path)?).into());
                 let mut found = source.find(&Selection::everything()).map_err(io::Error::other)?;
@@ -147,7 +160,7 @@ impl Folders {
             }
         };
         self.save_list(data, &manifest)?;
-        Ok(manifest)
+        Ok(Some(manifest))
     }
 
     /// Also forgets the folders that were removed.
@@ -185,4 +198,22 @@ fn is_unchanged(file: &Path, since: Option<FileTime>) -> Option<bool> {
 /// When to look for changes again, if that takes so long.
 fn next_look(now: Instant, takes: Duration) -> Instant {
     if takes < QUICK { now } else { now + takes * SHARE }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unpacked_files_without_their_list_are_not_trusted() {
+        for is_packed in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let folders = Store::open(root.path().join("store"), None).unwrap().folders;
+            let data = DataFolder { path: root.path().join("data"), group: None };
+            fs::create_dir(&data.path).unwrap();
+            fs::write(data.path.join("emptied"), "").unwrap();
+            assert_eq!(folders.check_data(hash(b"lost"), is_packed, &data).unwrap(), !is_packed);
+            assert_eq!(data.path.exists(), !is_packed);
+        }
+    }
 }

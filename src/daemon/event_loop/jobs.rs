@@ -381,6 +381,10 @@ fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<
     if command.data.iter().any(|data| data.packed) && !can(|report| report.unpacks_data) {
         return Some("data with many files");
     }
+    let is_on_node = command.data.iter().any(|data| data.node_folder().is_some());
+    if is_on_node && !can(|report| report.unpacks_data) {
+        return Some("data of its own");
+    }
     if command.terminal && !can(|report| report.gives_terminals) {
         return Some("terminals for commands");
     }

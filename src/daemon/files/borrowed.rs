@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use crate::model::files::FileHash;
@@ -23,10 +23,12 @@ const FREE_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Lenders(Arc<Mutex<BTreeMap<FileHash, Weak<Lender>>>>);
 
 /// The streams over which one data set can be got. It lasts while one of them is open.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Lender {
-    ask: mpsc::Sender<oneshot::Sender<Ends>>,
-    asked: tokio::sync::Mutex<mpsc::Receiver<oneshot::Sender<Ends>>>,
+    /// How to ask for each idle stream. The newest one is used first: an older one may be that of a
+    /// command that was suspended.
+    idle: Mutex<Vec<oneshot::Sender<oneshot::Sender<Ends>>>>,
+    added: Notify,
 }
 
 impl Lenders {
@@ -44,8 +46,7 @@ impl Lenders {
             let mut all = self.0.lock();
             all.retain(|_, lender| lender.strong_count() > 0);
             all.get(&data).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let (ask, asked) = mpsc::channel(1);
-                let lender = Arc::new(Lender { ask, asked: asked.into() });
+                let lender = Arc::<Lender>::default();
                 all.insert(data, Arc::downgrade(&lender));
                 lender
             })
@@ -54,7 +55,7 @@ impl Lenders {
             return;
         }
         let asked = tokio::select! {
-            asked = async { lender.asked.lock().await.recv().await } => asked,
+            asked = lender.add() => asked.ok(),
             // The user sends nothing before a request.
             _ = ends.0.next::<IgnoredAny>() => None,
         };
@@ -66,14 +67,32 @@ impl Lenders {
 }
 
 impl Lender {
+    fn add(&self) -> oneshot::Receiver<oneshot::Sender<Ends>> {
+        let (ask, asked) = oneshot::channel();
+        let mut idle = self.idle.lock();
+        idle.retain(|ask| !ask.is_closed());
+        idle.push(ask);
+        self.added.notify_one();
+        asked
+    }
+
     /// Waits for a stream to the user.
     pub(super) async fn take(&self) -> Result<Ends, StreamError> {
-        let (asked, stream) = oneshot::channel();
         let take = async {
-            self.ask.send(asked).await.ok()?;
-            stream.await.ok()
+            loop {
+                let Some(ask) = self.idle.lock().pop() else {
+                    self.added.notified().await;
+                    continue;
+                };
+                let (asked, stream) = oneshot::channel();
+                // If its user is gone, `stream` ends at once.
+                let _ = ask.send(asked);
+                if let Ok(ends) = stream.await {
+                    return ends;
+                }
+            }
         };
-        timeout(FREE_WITHIN, take).await.ok().flatten().ok_or(StreamError::Closed)
+        timeout(FREE_WITHIN, take).await.map_err(|_| StreamError::Closed)
     }
 
     /// Connects a node to the user. Returns whether the node has all files in the end. The user
@@ -105,5 +124,34 @@ impl Lender {
             is_done = requests => is_done,
             lost = answers => lost,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::stream::{pipe, split};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_newest_stream_of_a_user_who_is_there_is_used_first() {
+        let (lenders, data) = (Lenders::default(), FileHash([1; 32]));
+        let mut users = Vec::new();
+        for _ in 0..3 {
+            let ((near, far), lenders) = (pipe(), lenders.clone());
+            tokio::spawn(async move { lenders.keep(data, split(near)).await });
+            let mut user = split(far);
+            assert_eq!(user.0.message::<ToSource>().await.unwrap(), ToSource::Borrowed);
+            users.push(user);
+        }
+        drop(users.pop());
+        // With a paused clock, this returns when the other tasks wait.
+        let _ = timeout(FREE_WITHIN, std::future::pending::<()>()).await;
+        let lender = lenders.find(data).unwrap();
+        for user in users.iter_mut().rev() {
+            lender.take().await.unwrap().1.message(&ToSource::Done).await.unwrap();
+            let heard = timeout(FREE_WITHIN, user.0.message::<ToSource>()).await;
+            assert_eq!(heard.unwrap().unwrap(), ToSource::Done);
+        }
+        assert!(lender.take().await.is_err());
     }
 }

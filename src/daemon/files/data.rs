@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde_bytes::ByteBuf;
+
 use super::download::download;
 use super::{Files, REPAIRS_MAX, disk_error, refuse};
 use crate::content::CopyError;
@@ -50,11 +52,13 @@ impl Files {
         }
         let prepare = async {
             let mut all = wanted.command.data.clone();
+            all.retain(|data| data.node_folder().is_none());
             all.extend(self.installer(&wanted).await);
             let mut shared = Vec::new();
             for data in &all {
                 let folder = tasks.data_folder(wanted.user, wanted.account, data.manifest);
                 self.get_data(data, &folder, &wanted, tasks, starting).await?;
+                self.early.forget(data.manifest);
                 shared.push(SharedData::new(folder, data.path.clone()));
             }
             Ok(shared)
@@ -103,7 +107,7 @@ impl Files {
         let _place = self.preparing.part(&name, 1).take().await;
         for _ in 0..REPAIRS_MAX {
             if tasks.has_data(folder, wanted.account).await.map_err(disk_error)?
-                && self.store.check_data(data.manifest, folder).await.map_err(disk_error)?
+                && self.store.check_data(data, folder).await.map_err(disk_error)?
             {
                 return Ok(());
             }
@@ -141,14 +145,30 @@ fn or_elsewhere(refusal: Refusal) -> Refusal {
     }
 }
 
-/// Checks that the files of a job have an empty folder for its data. If tasks are not isolated,
-/// nothing can be mounted there, and it becomes a link to the data.
-pub(super) fn make_places(
-    manifest: &mut Arc<Manifest>,
-    data: &[SharedData],
-    is_isolated: bool,
-) -> Result<(), Refusal> {
-    for data in data {
+/// Where a task finds one folder with data among its files.
+pub(crate) struct Place {
+    at: ByteBuf,
+    /// Set if it is a link, and not a folder on which the data is mounted.
+    link: Option<ByteBuf>,
+}
+
+/// The places for the data that is `shared` with a task, and for the folders of the node that it
+/// names. If tasks are not isolated, nothing can be mounted.
+pub(crate) fn places(command: &TaskSpec, shared: &[SharedData], is_isolated: bool) -> Vec<Place> {
+    let of_shared = |data: &SharedData| Place {
+        at: data.at.clone(),
+        link: (!is_isolated).then(|| data.folder.clone()),
+    };
+    let of_node = |data: &JobData| {
+        let link = Some(data.node_folder()?.as_bytes().to_vec().into());
+        Some(Place { at: data.path.clone(), link })
+    };
+    shared.iter().map(of_shared).chain(command.data.iter().filter_map(of_node)).collect()
+}
+
+/// Checks that the files of a job have an empty folder at each place, and makes the links.
+pub(super) fn make_places(manifest: &mut Arc<Manifest>, places: &[Place]) -> Result<(), Refusal> {
+    for data in places {
         let manifest = Arc::make_mut(manifest);
         let find = |entry: &Entry| entry.path.cmp(&data.at);
         if data.at == INSTALLER.as_bytes()
@@ -166,8 +186,8 @@ pub(super) fn make_places(
         let Some(place) = place.filter(|place| place.kind == Kind::Folder && is_empty) else {
             return Err(refuse("there is no place for its data among its files", false));
         };
-        if !is_isolated {
-            place.kind = Kind::Link(data.folder.clone());
+        if let Some(link) = &data.link {
+            place.kind = Kind::Link(link.clone());
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::Files;
+use super::turns::Advice;
 use crate::clock;
 use crate::content::{Fetch, Store, in_time};
 use crate::core::node::snapshot::Snapshot;
@@ -54,7 +55,7 @@ impl Files {
             return true;
         }
         let home_report = mesh.nodes.get(&home).map(|home| home.report());
-        if !home_report.is_some_and(|report| report.unpacks_data && !report.stays_on()) {
+        if !home_report.is_some_and(|report| report.unpacks_data) {
             return false;
         }
         loop {
@@ -100,8 +101,17 @@ impl Files {
         let ToFetcher::Permit(permit) = self.permit(from, task, data).await else {
             return refused();
         };
-        let nodes = self.turns.ask(data, from, clock::now());
-        nodes.map_or(ToFetcher::Later, |nodes| ToFetcher::Sources(permit, nodes))
+        let Some(mesh) = self.inbox.ask(Request::Snapshot).await else { return refused() };
+        let stays_on = mesh.nodes.get(&self.me).is_some_and(|me| me.report().stays_on());
+        // A user who lends data has only a few streams for it.
+        if stays_on && !self.lenders.has(data) {
+            return ToFetcher::Sources(permit, Vec::new());
+        }
+        match self.turns.ask(data, from, clock::now()) {
+            Advice::Wait => ToFetcher::Later,
+            Advice::FromHere => ToFetcher::Sources(permit, Vec::new()),
+            Advice::From(nodes) => ToFetcher::Sources(permit, nodes),
+        }
     }
 
     /// Answers a node that asks for a permit.

@@ -5,13 +5,19 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::{Files, GONE_AFTER};
+use crate::clock;
 use crate::content;
 use crate::daemon::inbox::{Request, Which};
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::stream::ProtocolError;
+use crate::model::time::Duration;
 use crate::model::transfer::{ToFetcher, ToSource};
 use crate::wire::stream::{Ends, StreamError};
+
+/// How often a home checks that a node still needs the data that it is getting. The job may be
+/// cancelled, or start on another node, which would wait for its turn.
+const CHECKED_EVERY: Duration = Duration::from_secs(2);
 
 impl Files {
     /// Serves a node that asks for the files of a job.
@@ -44,9 +50,10 @@ impl Files {
             _ => return Err(ProtocolError("no job").into()),
         };
         let sending = if task.is_none() { self.jobs.send(job) } else { None };
-        let files =
-            self.inbox.ask(|reply| Request::FilesOf { job, task, which, from, reply }).await;
-        let files = files.flatten();
+        let allowed = async || {
+            self.inbox.ask(|reply| Request::FilesOf { job, task, which, from, reply }).await?
+        };
+        let files = allowed().await;
         let turn = files.and_then(|hash| self.turns.begin(hash, from));
         let found = match files {
             Some(hash) => {
@@ -59,10 +66,26 @@ impl Files {
             }
             None => None,
         };
-        let is_done = match (found, files.and_then(|hash| self.lenders.find(hash))) {
-            (Some(found), _) => self.send(found, ends).await?,
-            (None, Some(lender)) => lender.pass_on(ends).await?,
-            (None, None) => return ends.1.message(&not_here(which)).await,
+        let send = async {
+            match (found, files.and_then(|hash| self.lenders.find(hash))) {
+                (Some(found), _) => self.send(found, ends).await,
+                (None, Some(lender)) => lender.pass_on(ends).await,
+                (None, None) => ends.1.message(&not_here(which)).await.map(|()| false),
+            }
+        };
+        let withdrawn = async {
+            loop {
+                let is_data_of_task = task.is_some() && matches!(which, Which::Data(_));
+                clock::sleep_until(is_data_of_task.then(|| clock::now() + CHECKED_EVERY)).await;
+                if allowed().await.is_none() {
+                    return;
+                }
+            }
+        };
+        // The other node keeps what it has got of a dropped transfer.
+        let is_done = tokio::select! {
+            is_done = send => is_done?,
+            () = withdrawn => false,
         };
         if is_done {
             turn.into_iter().for_each(|mut turn| turn.is_done = true);

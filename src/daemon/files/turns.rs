@@ -31,6 +31,15 @@ struct Turn {
     done: BTreeMap<NodeId, Instant>,
 }
 
+/// Where a node should get a data set.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Advice {
+    /// It is the turn of another node.
+    Wait,
+    FromHere,
+    From(Vec<NodeId>),
+}
+
 /// A node that is getting a data set.
 pub(super) struct Getting {
     turns: Turns,
@@ -40,9 +49,7 @@ pub(super) struct Getting {
 }
 
 impl Turns {
-    /// The nodes from which a node should get the data. None of them, if it is its turn to get it
-    /// from here. `None` if it has to wait for another node.
-    pub(super) fn ask(&self, data: FileHash, node: NodeId, now: Instant) -> Option<Vec<NodeId>> {
+    pub(super) fn ask(&self, data: FileHash, node: NodeId, now: Instant) -> Advice {
         let mut all = self.0.lock();
         all.retain(|_, turn| {
             turn.next.take_if(|(_, until)| *until <= now);
@@ -51,14 +58,16 @@ impl Turns {
         });
         let turn = all.entry(data).or_default();
         turn.done.remove(&node);
-        if turn.done.is_empty() {
-            let next = turn.next.iter().map(|(next, _)| next);
-            if next.chain(&turn.getting).any(|other| *other != node) {
-                return None;
-            }
-            turn.next = Some((node, now + BEGINS_WITHIN));
+        if !turn.done.is_empty() {
+            return Advice::From(turn.done.keys().copied().collect());
         }
-        Some(turn.done.keys().copied().collect())
+        let next = turn.next.iter().map(|(next, _)| next);
+        if next.chain(&turn.getting).any(|other| *other != node) {
+            return Advice::Wait;
+        }
+        // To ask again does not make its turn longer.
+        turn.next.get_or_insert((node, now + BEGINS_WITHIN));
+        Advice::FromHere
     }
 
     /// A node begins to get the data from here. `None` if no node has asked for its turn.
@@ -95,14 +104,14 @@ mod tests {
     async fn nodes_wait_for_the_first_one_unless_it_is_gone() {
         let (turns, data) = (Turns::default(), FileHash([1; 32]));
         let ask = |number, later| turns.ask(data, node(number), clock::now() + later);
-        assert_eq!(ask(1, Duration::ZERO), Some(Vec::new()));
-        assert_eq!(ask(2, Duration::ZERO), None);
+        assert_eq!(ask(1, Duration::ZERO), Advice::FromHere);
+        assert_eq!(ask(2, Duration::ZERO), Advice::Wait);
         let first = turns.begin(data, node(1));
-        assert_eq!(ask(2, BEGINS_WITHIN), None);
+        assert_eq!(ask(2, BEGINS_WITHIN), Advice::Wait);
         drop(first);
-        assert_eq!(ask(2, BEGINS_WITHIN), Some(Vec::new()));
+        assert_eq!(ask(2, BEGINS_WITHIN), Advice::FromHere);
         turns.begin(data, node(2)).unwrap().is_done = true;
-        assert_eq!(ask(3, Duration::ZERO), Some(vec![node(2)]));
-        assert_eq!(ask(3, NAMED_FOR), Some(Vec::new()));
+        assert_eq!(ask(3, Duration::ZERO), Advice::From(vec![node(2)]));
+        assert_eq!(ask(3, NAMED_FOR), Advice::FromHere);
     }
 }

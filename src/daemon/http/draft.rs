@@ -14,7 +14,7 @@ use crate::daemon::files::name_of;
 use crate::daemon::inbox::Draft;
 use crate::model::array::Array;
 use crate::model::contact::ContactLimit;
-use crate::model::data::{DATA_MAX, JobData};
+use crate::model::data::{DATA_MAX, JobData, node_folder};
 use crate::model::files::JobFiles;
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::gang::{Gang, NODES_MAX};
@@ -251,7 +251,12 @@ fn job_data(submit: &Submit) -> Result<Vec<JobData>, ApiError> {
     let data = submit.data.iter().map(|data| {
         let manifest = parse_hash(&data.manifest)?;
         let address = data.address.clone();
-        if address.as_ref().is_some_and(|address| name_of(address, manifest).is_none()) {
+        let is_on_node = address.as_deref().and_then(node_folder).is_some();
+        if is_on_node && submit.image.is_some() {
+            let message = "--data node: does not work with --image".to_owned();
+            return Err(ApiError::new("bad_data", message).hint("name a directory of this machine"));
+        }
+        if !is_on_node && address.as_ref().is_some_and(|it| name_of(it, manifest).is_none()) {
             let message = "an address of data names no file, or another one".to_owned();
             return Err(ApiError::new("bad_data", message));
         }

@@ -240,13 +240,12 @@ fn launch(
     let os = OsStr::from_bytes;
     let work = Path::new(os(&start.folder)).join(WORK);
     let chdir = command.chdir.as_ref().map(|chdir| Path::new(os(chdir)));
-    let directory = chdir.unwrap_or(&work);
-    let found = fs::metadata(directory).is_ok_and(|found| found.is_dir());
-    if !found || access(directory, Access::EXEC_OK).is_err() {
-        if chdir.is_some() {
-            return Err(Refusal::NoDirectory);
-        }
-        let directory = directory.display();
+    let can_enter = |folder: &Path| folder.is_dir() && access(folder, Access::EXEC_OK).is_ok();
+    if !command.node_folders().all(|folder| can_enter(Path::new(os(folder)))) {
+        return Err(Refusal::NoDirectory);
+    }
+    if chdir.is_none() && !can_enter(&work) {
+        let directory = work.display();
         let why = format!("the user that runs tasks on the node cannot enter {directory}");
         return Err(Refusal::CannotStart { why, elsewhere: true });
     }
