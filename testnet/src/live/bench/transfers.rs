@@ -38,12 +38,12 @@ pub(super) async fn project(bench: &Bench<'_>) -> Result<Vec<Figure>> {
     compared("a new project", "rsync", times)
 }
 
-pub(super) async fn data(bench: &Bench<'_>, files: usize) -> Result<Vec<Figure>> {
+pub(super) async fn data(bench: &Bench<'_>, files: usize, size: usize) -> Result<Vec<Figure>> {
     let (mut first, mut second) = (Default::default(), Default::default());
     let mut most_mib = 0.0_f64;
     for round in 0..bench.rounds {
         let name = format!("set-{round}");
-        let set = bench.create(&name, files, 4_000).await?;
+        let set = bench.create(&name, files, size).await?;
         for times in [&mut first, &mut second] {
             let run = bench.run(bench.mesh.root(), &["--no-upload", "--data", &name, "--", "true"]);
             let peak = bench.mesh.root().join("peak");

@@ -41,9 +41,12 @@ pub(super) struct Arguments {
     /// For `packages`: the script.
     #[arg(long, default_value = "import torch; from transformers import Trainer")]
     code: String,
-    /// For `data`: the number of files of 4 kB.
+    /// For `data`: the number of files.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     files: usize,
+    /// For `data`: the bytes of each.
+    #[arg(long, default_value_t = 4_000, value_name = "N")]
+    file_bytes: usize,
     /// For `queue`: the number of jobs that wait.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     jobs: usize,
@@ -116,7 +119,7 @@ pub(super) async fn measure(
             Work::Unchanged => bench.unchanged().await?,
             Work::Array => bench.array().await?,
             Work::Project => transfers::project(&bench).await?,
-            Work::Data => transfers::data(&bench, *files).await?,
+            Work::Data => transfers::data(&bench, *files, arguments.file_bytes).await?,
             Work::Result => transfers::result(&bench).await?,
             Work::Busy => transfers::busy(&bench).await?,
             Work::Spread | Work::Queue => transfers::spread(&bench).await?,
