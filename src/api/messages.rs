@@ -176,17 +176,9 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         }
         JobReason::NoController => no_controller(&job.need),
         JobReason::NodeDown { node } => format!("{} does not answer", node.name),
-        JobReason::NoDirectory { nodes } if job.directory.is_empty() => format!(
-            "the directory of `--data node:` does not exist on {}, or tasks cannot access it, and \
-             no other node is suitable",
-            list(nodes.iter().map(|node| node.name.as_str())),
-        ),
-        JobReason::NoDirectory { nodes } => format!(
-            "directory {} does not exist on {}, or tasks cannot access it: -D must name a \
-             directory on the node that runs the job, and no other node is suitable",
-            job.directory,
-            list(nodes.iter().map(|node| node.name.as_str())),
-        ),
+        JobReason::NoDirectory { nodes } => {
+            no_directory(&job.directory, &list(nodes.iter().map(|node| node.name.as_str())))
+        }
         JobReason::NoMajority { nodes } => format!(
             "{} must come back first: most nodes that store this job do not answer",
             nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(" or "),
@@ -335,6 +327,18 @@ pub fn node_problems(report: &Report) -> impl Iterator<Item = String> {
     let drained = report.drained.as_deref().map(drained);
     let problems = report.gpus_note.iter().chain(&report.disk_full).chain(&report.isolation);
     drained.into_iter().chain(problems.cloned())
+}
+
+/// These nodes lack a job's working directory, or if it has none, one with its data.
+fn no_directory(directory: &str, nodes: &str) -> String {
+    let missing = format!("does not exist on {nodes}, or tasks cannot access it");
+    match directory {
+        "" => format!("the directory of `--data node:` {missing}, and no other node is suitable"),
+        _ => format!(
+            "directory {directory} {missing}: -D must name a directory on the node that runs the \
+             job, and no other node is suitable"
+        ),
+    }
 }
 
 /// Why a node refused a job. `directory` is the job's working directory.

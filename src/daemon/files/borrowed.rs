@@ -23,12 +23,18 @@ const FREE_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Lenders(Arc<Mutex<BTreeMap<FileHash, Weak<Lender>>>>);
 
 /// The streams over which one data set can be got. It lasts while one of them is open.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Lender {
     /// How to ask for each idle stream. The newest one is used first: an older one may be that of a
     /// command that was suspended.
     idle: Mutex<Vec<oneshot::Sender<oneshot::Sender<Ends>>>>,
     added: Notify,
+}
+
+impl std::fmt::Debug for Lender {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Lender").finish_non_exhaustive()
+    }
 }
 
 impl Lenders {

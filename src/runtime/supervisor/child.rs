@@ -249,7 +249,7 @@ fn launch(
         let why = format!("the user that runs tasks on the node cannot enter {directory}");
         return Err(Refusal::CannotStart { why, elsewhere: true });
     }
-    let mut private = work.clone();
+    let mut private = work;
     if let Some(index) = index {
         private.push(index.to_string());
         match make_dir(&private) {
