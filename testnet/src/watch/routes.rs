@@ -99,7 +99,8 @@ async fn jobs(State(it): State<Simulation>, query: Parameters<JobsQuery>) -> Ans
     let Query(query) = query?;
     let page = it.ask(move |state| {
         let (board, at) = state.board()?;
-        board.jobs(&query, &ACCESS, at)
+        // No events are served. The board's own cursor depends on how the clock has got here.
+        Ok(JobPage { cursor: format!("{}-0", at.0), ..board.jobs(&query, &ACCESS, at)? })
     });
     Ok(Json(page.await?))
 }
