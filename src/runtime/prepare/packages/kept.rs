@@ -4,6 +4,7 @@
 //! again, which takes longer than the import. One job at a time uses a kept environment, so a job
 //! may change it. The next job then finds that out and makes a new one.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
@@ -36,6 +37,9 @@ const OF_OTHER_FILES: [&str; 6] = ["-e ", "-r ", "-c ", "--", "./", "file:"];
 /// Signs of a package that may have other code under the same version. An installer would leave
 /// the one that is installed.
 const MOVING: [&str; 6] = ["git+", "git =", "-f ", "find-links", "${", "/archive/"];
+
+/// The folders in which Python keeps compiled modules.
+const COMPILED: &str = "__pycache__";
 
 /// A folder that was changed this recently may change again without getting another time.
 const RECENT: Duration = Duration::from_secs(2);
@@ -143,12 +147,23 @@ struct Folder(
 
 impl Inventory {
     /// Lists an environment. `before` is its inventory if it was only updated.
+    ///
+    /// Folders that the update has changed lose their compiled modules. Python would use them for
+    /// a new source with the same size that was written in the same second.
     pub(super) fn take(root: &Path, before: Option<&Self>) -> io::Result<Self> {
+        let known = before.iter().flat_map(|it| &it.folders);
+        let known: HashMap<&[u8], u64> = known.map(|it| (it.0.as_slice(), it.2)).collect();
         let (mut folders, mut rest) = (Vec::new(), vec![b".".to_vec()]);
         while let Some(path) = rest.pop() {
             let at = root.join(OsStr::from_bytes(&path));
             let time = changed(&at)?;
             let sum = checksum(&at, |name| rest.push([&path, name.as_bytes()].join(&b'/')))?;
+            if known.get(path.as_slice()).is_some_and(|known| *known != sum) {
+                match fs::remove_dir_all(at.join(COMPILED)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                    _ => {}
+                }
+            }
             folders.push(Folder(path.into(), time, sum));
         }
         let created = before.map_or_else(clock::wall, |it| it.created);
@@ -187,7 +202,7 @@ fn checksum(folder: &Path, mut on_folder: impl FnMut(&OsStr)) -> io::Result<u64>
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        if name == "__pycache__" {
+        if name == COMPILED {
             continue;
         }
         // A new file often gets the inode of one that was just removed.
@@ -235,6 +250,22 @@ mod tests {
         let mut old = Inventory::checked(root, &take()).unwrap();
         old.created.0 -= KEPT_FOR.as_millis() as u64;
         assert!(Inventory::checked(root, &cbor::encode(&old)).is_none());
+    }
+
+    #[test]
+    fn an_update_removes_the_compiled_modules_of_what_it_has_changed() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |package: &str, name: &str| root.path().join(package).join(name);
+        for package in ["own", "other"] {
+            fs::create_dir_all(path(package, COMPILED)).unwrap();
+            fs::write(path(package, "a.py"), "one").unwrap();
+        }
+        let before = Inventory::take(root.path(), None).unwrap();
+        fs::write(path("own", "new"), "two").unwrap();
+        fs::rename(path("own", "new"), path("own", "a.py")).unwrap();
+        let after = Inventory::take(root.path(), Some(&before)).unwrap();
+        assert!(!path("own", COMPILED).exists() && path("other", COMPILED).exists());
+        assert!(Inventory::checked(root.path(), &cbor::encode(&after)).is_some());
     }
 
     #[test]
