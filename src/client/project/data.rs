@@ -106,7 +106,8 @@ fn find_one(
 ) -> Result<Data, Error> {
     let named = printable(&path.to_string_lossy());
     let refuse = |why: &dyn std::fmt::Display| Error::usage(format!("--data {named}: {why}"));
-    if named.starts_with(ON_NODE) || named.contains("://") {
+    let is_on_node = named.starts_with(ON_NODE) && !current.join(path).exists();
+    if is_on_node || named.contains("://") {
         let at = place_of_address(&named).map_err(|why| refuse(&why))?;
         if is_in(project, &at) {
             let name = printable(&at.to_string_lossy());
@@ -341,6 +342,8 @@ mod tests {
         let at = |path: &str| find(path).unwrap().at.to_str().unwrap().to_owned();
         assert_eq!(at("../data/a/"), "data/a");
         assert_eq!(at("DISK/big"), "big");
+        fs::create_dir_all(project.root.join("src/node:1")).unwrap();
+        assert_eq!(at("node:1"), "src/node:1");
         assert_eq!(at("https://example.com/set.tar.gz?key=1"), "set");
         let linked = project.root.join("linked");
         assert_eq!(at(linked.to_str().unwrap()), "linked");
