@@ -160,6 +160,11 @@ impl Writer {
         }
     }
 
+    /// The write of the value in [`Progress::Read`].
+    pub(super) fn ballot_of_read(&self) -> Option<Ballot> {
+        self.read.as_ref().map(|(ballot, _)| *ballot)
+    }
+
     /// The nodes that hold the register.
     pub fn holders(&self) -> &Holders {
         &self.holders

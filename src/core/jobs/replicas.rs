@@ -119,6 +119,8 @@ pub struct Replicas {
     /// Whether to look once more after that: a node has come up since that time was set, and its
     /// report may not be here by then.
     looks_again: bool,
+    /// How many jobs have got other holders since the last look.
+    moved: usize,
     /// When to ask about the jobs whose URL for notifications is stored here.
     check_urls_at: Option<Instant>,
     /// Whether this node is always on.
@@ -143,6 +145,7 @@ impl Replicas {
             shown_max: SHOWN_MAX,
             look_at: None,
             looks_again: false,
+            moved: 0,
             check_urls_at: None,
             stays_on: false,
             following: Following::new(incarnation),

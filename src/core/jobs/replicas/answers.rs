@@ -1,7 +1,7 @@
 //! Answers questions of other homes, and follows the answers of holders.
 
 use super::record::read;
-use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, REPEAT};
+use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, REPEAT, REPLACE_AFTER};
 use super::{Register, Replicas, Role, record};
 use crate::core::jobs::JobRecord;
 use crate::model::id::{JobId, NodeId};
@@ -143,11 +143,11 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let me = self.first.node;
-        if let Some(latest) = latest.as_ref().filter(|_| self.entries.contains_key(&job))
+        if let Some(ballot) = self.entries.get(&job).and_then(|it| it.writer.ballot_of_read())
+            && let Some(latest) = &latest
             && let Some(record) = self.record_to_follow(job, latest)
         {
-            // Any write that its home tells is later.
-            let ballot = Ballot { number: 0, node: latest.home, ..self.first };
+            let ballot = Ballot { node: latest.home, ..ballot };
             self.held.learn(me, job, latest.clone());
             self.become_follower(record, ballot, now, out);
             return;
@@ -173,6 +173,10 @@ impl Replicas {
                     && self.held.has_url(job);
             let Some(mut record) = record(&latest).filter(|it| may_be_home && it.spec.id == job)
             else {
+                if !latest.ended && latest.holders.nodes.contains(&me) {
+                    // That home may have an old disk, too, and no other holder may ask it.
+                    self.doubted.insert(job, now + REPLACE_AFTER);
+                }
                 self.held.learn(me, job, latest);
                 self.step_down(job, out);
                 self.look_later(now);

@@ -19,18 +19,12 @@ impl Replicas {
 
     /// Replaces holders that are gone, and becomes the home of jobs whose home is gone.
     pub(super) fn mend_and_take_over(&mut self, now: Instant, out: &mut Outbox<Effect>) {
-        self.look_at = None;
+        (self.look_at, self.moved) = (None, 0);
         let mut is_left = std::mem::take(&mut self.looks_again);
         let is_idle = |(job, entry): (&JobId, &Entry)| (!entry.is_busy()).then_some(*job);
         let idle: Vec<JobId> = self.entries.iter().filter_map(is_idle).collect();
-        let mut changed = 0;
         for job in idle {
             is_left |= self.mend_holders(job, now, out);
-            changed += usize::from(self.is_writing(job));
-            if changed >= TAKE_OVER_MAX {
-                is_left = true;
-                break;
-            }
         }
         let me = self.first.node;
         let mut due = Vec::new();
@@ -155,6 +149,12 @@ impl Replicas {
         {
             return;
         }
+        // All jobs of a lost holder at once would fill the links, and nodes would seem dead.
+        self.look_at.get_or_insert(now + REPLACE_AFTER);
+        if self.moved >= TAKE_OVER_MAX && !is_urgent {
+            return;
+        }
+        self.moved += 1;
         holders.before = std::mem::replace(&mut holders.nodes, nodes);
         entry.former.extend(holders.before.iter().filter(|node| !holders.nodes.contains(node)));
         entry.former.retain(|node| !holders.nodes.contains(node));

@@ -8,6 +8,7 @@ use crate::core::jobs::tests::spec;
 use crate::core::jobs::{ArrayProgress, JobSpec, JobState, Jobs, Place, Rejection};
 use crate::model::array::{Array, ElementEnd, Indexes};
 use crate::model::exit_status::ExitStatus;
+use crate::model::following::Message as Told;
 use crate::model::grant::Grant;
 use crate::model::id::{Attempt, GpuUuid, LeaseSeq, OrderKey, Term};
 use crate::model::limits::LINK_FRAME_MAX;
@@ -393,6 +394,75 @@ fn a_home_looks_for_holders_again_after_the_last_node_has_come_up() {
     choices(Input::NodeUp(node(2)), start + REPLACE_AFTER / 2);
     let looks = [1, 2, 3].map(|times| choices(Input::Deadline, start + REPLACE_AFTER * times));
     assert_eq!(looks, [1, 1, 0]);
+}
+
+#[test]
+fn the_jobs_of_a_lost_holder_get_another_one_a_few_at_a_time() {
+    let (mut replicas, mut out) = (Replicas::new(node(ME), Incarnation(1)), Outbox::new());
+    let ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
+    let mut handle = |input, now| {
+        replicas.handle(input, now, &mut out);
+        out.drain().collect::<Vec<_>>()
+    };
+    for job in (1..=600).map(JobId::from_bits) {
+        let mut record = record();
+        record.spec.id = job;
+        handle(Input::Job(job, JobEffect::Store(Box::new(record))), Instant::ZERO);
+        for holder in [ME, 1, 2].map(node) {
+            handle(Input::Received(holder, job, Message::Accepted { ballot }), Instant::ZERO);
+        }
+    }
+    handle(Input::NodeUp(node(1)), Instant::ZERO);
+    handle(Input::NodeDown(node(2)), Instant::ZERO);
+    let moved = [1, 2, 3].map(|times| {
+        let now = Instant::ZERO + REPLACE_AFTER * times;
+        let asked = handle(Input::Deadline, now).into_iter().filter_map(|effect| match effect {
+            Effect::Choose(job, _) => Some(Input::Holders(job, [ME, 1, 3].map(node).to_vec())),
+            _ => None,
+        });
+        asked.filter(|choice| !handle(choice.clone(), now).is_empty()).count()
+    });
+    assert_eq!(moved, [256, 256, 88]);
+}
+
+/// A node that has read the register of a job from the holders 1 and 2. They have the write number
+/// 7 of the home 1.
+fn after_reading(record: &JobRecord) -> Replicas {
+    let (mut replicas, mut out) = (Replicas::new(node(ME), Incarnation(1)), Outbox::new());
+    let (job, ballot) = (record.spec.id, replicas.first);
+    replicas.read_register(Box::new(record.clone()), Instant::ZERO, &mut out);
+    let written = Ballot { number: 7, node: node(1), ..ballot };
+    for holder in [1, 2, ME].map(node) {
+        let accepted = Some((written, replica(record, node(1), true)));
+        let answer = Message::Promise { ballot, accepted };
+        replicas.handle(Input::Received(holder, job, answer), Instant::ZERO, &mut out);
+    }
+    replicas
+}
+
+#[test]
+fn a_late_message_does_not_replace_the_record_that_a_submitter_has_read() {
+    let mut record = record();
+    record.spec.secret = 5;
+    record.holders.nodes = [1, 2, 3].map(node).to_vec();
+    let mut replicas = after_reading(&record);
+    let is_copied = [6, 8].map(|number| {
+        let ballot = Ballot { number, node: node(1), incarnation: Incarnation(1) };
+        let replica = Some(Box::new(replica(&record, node(1), true)));
+        let told = Told::Record { ballot, replica, wished: 0, is_answer: false };
+        let mut out = Outbox::new();
+        replicas.handle(Input::Following(node(1), spec().id, 5, told), Instant::ZERO, &mut out);
+        out.drain().any(|effect| matches!(effect, Effect::Tell(JobInput::Copy(_))))
+    });
+    assert_eq!(is_copied, [false, true]);
+}
+
+/// That home may have an old disk, like this node.
+#[test]
+fn a_holder_asks_a_home_of_which_it_has_only_read() {
+    let mut record = record();
+    record.spec.origin = Some(node(4));
+    assert!(after_reading(&record).doubted.contains_key(&spec().id));
 }
 
 /// An array whose record is as large as it can get: what it runs, elements that have failed, that
