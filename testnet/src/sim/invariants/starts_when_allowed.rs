@@ -66,7 +66,8 @@ impl Rule {
 
     fn see_record(&mut self, record: &JobRecord) -> Result<(), String> {
         let (job, start) = (record.spec.id, &record.spec.start);
-        if record.held {
+        // A home stores a cancellation at once, with a hold that its holders have not confirmed.
+        if record.held && !record.cancelled {
             self.held.insert(job);
         }
         if record.state.is_ended() {
