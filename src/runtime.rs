@@ -67,7 +67,7 @@ pub(crate) use self::programs::{
 };
 pub(crate) use self::protocol::Start;
 pub(crate) use self::recovery::Recovered;
-pub(crate) use self::space::Space;
+pub(crate) use self::space::{NoRoom, Space};
 pub(crate) use self::spare_copies::{Copied, FOLDER, Spare, SpareSet, spare_folder};
 pub use self::supervisor::supervisor_main;
 pub(crate) use self::supervisor_pool::SupervisorPool;

@@ -33,7 +33,16 @@ impl Store {
     /// If the store is larger than its limit, removes the contents that were not used for the
     /// longest time, but none of these manifests, nor of those that are arriving.
     pub(crate) async fn sweep(&self, needed: BTreeSet<FileHash>) -> io::Result<()> {
-        let (folders, max) = (self.folders.clone(), self.max);
+        self.sweep_to(self.max, needed).await
+    }
+
+    /// The same as if the limit were zero.
+    pub(crate) async fn empty(&self, needed: BTreeSet<FileHash>) -> io::Result<()> {
+        self.sweep_to(Some(0), needed).await
+    }
+
+    async fn sweep_to(&self, max: Option<u64>, needed: BTreeSet<FileHash>) -> io::Result<()> {
+        let folders = self.folders.clone();
         let _alone = self.removing.write().await;
         let arriving = Arc::clone(&self.arriving);
         let arriving = move || arriving.lock().iter().filter_map(Weak::upgrade).collect();

@@ -6,6 +6,7 @@ mod download;
 mod early;
 mod hold;
 mod peers;
+mod room;
 mod serving;
 mod turns;
 
@@ -22,7 +23,7 @@ pub(crate) use self::data::{Place, Wanted, places, report_data};
 pub(crate) use self::download::name_of;
 use self::early::EarlyData;
 use self::turns::Turns;
-use super::inbox::{Inbox, Request};
+use super::inbox::Inbox;
 use super::links::{self, Links};
 use super::sharing::Jobs;
 use super::starting::Starting;
@@ -39,7 +40,7 @@ use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
 use crate::net::{self, NetError};
-use crate::runtime::{Lane, Places, Project, TaskFiles, TaskFolder};
+use crate::runtime::{Lane, NoRoom, Places, Project, TaskFiles, TaskFolder};
 use crate::wire::FILES;
 use crate::wire::stream::{Ends, StreamError, split};
 
@@ -84,6 +85,8 @@ pub(crate) struct Files {
     sealing: Lane,
     turns: Turns,
     early: EarlyData,
+    /// The space that a task has lacked last.
+    lack: watch::Sender<Option<NoRoom>>,
     pub(crate) lenders: Lenders,
 }
 
@@ -106,7 +109,7 @@ impl FolderLanes {
 }
 
 impl Files {
-    /// Opens the store in the state folder, and keeps it within its limit.
+    /// Opens the store in the state folder.
     pub(crate) fn open(
         config: &Config,
         key: &Key,
@@ -118,7 +121,7 @@ impl Files {
         let store = Store::open(folder.clone(), config.files_max_bytes)
             .with_context(|| format!("cannot create {}", folder.display()))?;
         let (net, links, inbox) = (net.clone(), links.clone(), inbox.clone());
-        let files = Self {
+        Ok(Self {
             store,
             me: key.id(),
             key: Arc::new(key.clone()),
@@ -130,14 +133,13 @@ impl Files {
             sealing: Lane::new(SEALING_THREADS),
             turns: Turns::default(),
             early: EarlyData::default(),
+            lack: watch::Sender::default(),
             lenders: Lenders::default(),
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
                 collecting: Lane::new(FOLDER_THREADS),
             },
-        };
-        tokio::spawn(files.clone().sweep());
-        Ok(files)
+        })
     }
 
     /// Copies the files of a task's job, with places for its data. Gets from its home what is not
@@ -176,6 +178,7 @@ impl Files {
                         tracing::warn!(%task, path, "getting a damaged file again");
                     }
                     Err(CopyError::Io(error)) => {
+                        self.note_lack(&error);
                         return Err(refuse(format!("cannot copy its files: {error}"), true));
                     }
                 }
@@ -250,6 +253,9 @@ impl Files {
             let tell = tell_progress(fetch.left(), home_name, starting);
             tokio::select! {
                 fetched = self.fetch(&mut fetch, &first, home) => fetched.map_err(|error| {
+                    if let FetchError::Disk(error) = &error {
+                        self.note_lack(error);
+                    }
                     let why = format!("cannot copy its files from {home_name}: {error}");
                     refuse(why, matches!(error, FetchError::Disk(_) | FetchError::Stream(_)))
                 })?,
@@ -311,19 +317,6 @@ impl Files {
             }
             Err(error @ NetError::Unsupported) => Err(FetchError::Refused(error.to_string())),
             Err(error) => Err(StreamError::from(io::Error::other(error)).into()),
-        }
-    }
-
-    /// Keeps the store within its limit for as long as the daemon runs.
-    async fn sweep(self) {
-        loop {
-            self.store.has_grown().await;
-            let needed = self.inbox.ask(Request::FilesInUse).await;
-            let Some(mut needed) = needed else { return };
-            needed.extend(self.early.needed());
-            if let Err(error) = self.store.sweep(needed).await {
-                tracing::warn!(%error, "cannot remove files that no job needs");
-            }
         }
     }
 }

@@ -16,13 +16,20 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::account::Account;
-use super::caches::{CACHES, DATA, make_root, name_for, touch};
+use super::caches::{CACHES, DATA, make_root, name_for, touch, unused_for};
 use super::copies::PROJECT;
 use super::folder::{make_dir, open_append};
-use super::folders::WORK;
+use super::folders::{WORK, remove};
+use super::space::Space;
 use super::task_files::TaskFiles;
+use crate::clock;
 use crate::model::data::DataId;
 use crate::model::files::FileHash;
+use crate::model::time::Duration;
+
+/// Data that was used more recently does not give way to other data: a task that is about to start
+/// may have it.
+const GIVES_WAY_AFTER: Duration = Duration::from_mins(10);
 
 /// What a task only reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,7 +157,7 @@ impl TaskFiles {
         DataFolder { path: self.root.join(CACHES).join(name), group }
     }
 
-    /// Whether a folder with data exists. If it does, it is not removed during the next hour.
+    /// Whether a folder with data exists. If it does, it stays for [`GIVES_WAY_AFTER`].
     pub(crate) async fn has_data(
         &self,
         folder: &DataFolder,
@@ -175,6 +182,32 @@ impl TaskFiles {
     pub(crate) async fn data(&self) -> Vec<DataId> {
         let root = self.root.join(CACHES);
         self.disk.run(move || Ok(find(&root))).await.unwrap_or_default()
+    }
+
+    /// Removes the data that no task has read for longest, until so many bytes fit on the disk.
+    pub(crate) async fn make_room(&self, bytes: u64) -> io::Result<()> {
+        let root = self.root.clone();
+        let make = move || {
+            let is_data =
+                |it: &fs::DirEntry| it.file_name().as_bytes().starts_with(DATA.as_bytes());
+            let unused = |entry: fs::DirEntry| {
+                let folder = File::open(entry.path()).ok()?;
+                let since = unused_for(&folder, clock::wall()).ok()?;
+                let is_free = since >= GIVES_WAY_AFTER && folder.try_lock().is_ok();
+                is_free.then(|| (since, entry.path(), folder))
+            };
+            while !Space::of(&root)?.has_room_for(bytes) {
+                let all = fs::read_dir(root.join(CACHES)).into_iter().flatten().flatten();
+                let oldest = all.filter(is_data).filter_map(unused).max_by_key(|it| it.0);
+                let Some((_, path, _lock)) = oldest else { break };
+                remove(&path)?;
+                tracing::info!(path = %path.display(), "removed data to make room for a job");
+            }
+            Ok(())
+        };
+        let made = self.disk.run(make).await;
+        self.data_removed.notify_one();
+        made
     }
 
     /// Waits until data was removed, because no task has read it for some time.
@@ -204,7 +237,7 @@ fn find(root: &Path) -> Vec<DataId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::time::{Duration, WallTime};
+    use crate::model::time::WallTime;
     use crate::runtime::caches::sweep;
 
     #[tokio::test]
@@ -234,7 +267,7 @@ mod tests {
         let lock = File::open(task.join(shared.place())).unwrap();
         lock.lock_shared().unwrap();
         let sweep = |later: Duration, free_min| {
-            let now = WallTime(crate::clock::wall().0 + later.as_millis() as u64);
+            let now = WallTime(clock::wall().0 + later.as_millis() as u64);
             sweep(&files.root, now, Duration::from_hours(7 * 24), free_min)
         };
         // Nothing that is in use is replaced by an empty folder, as a cache would be.

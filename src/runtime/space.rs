@@ -25,6 +25,26 @@ pub(crate) struct Space {
     pub(crate) files: Option<u64>,
 }
 
+/// Says that so many bytes do not fit on a disk.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("no storage space for {} MiB: {space}", bytes.div_ceil(MIB))]
+pub(crate) struct NoRoom {
+    pub(crate) bytes: u64,
+    space: Space,
+}
+
+impl NoRoom {
+    /// What is behind an error of [`Space::check_room`].
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        error.get_ref()?.downcast_ref().copied()
+    }
+
+    /// Whether they would fit if the disk were empty.
+    pub(crate) fn can_be_made(&self) -> bool {
+        Space { free: self.space.size, ..self.space }.has_room_for(self.bytes)
+    }
+}
+
 impl Space {
     /// Queries the file system of a folder. Blocks until it answers.
     pub(crate) fn of(folder: &Path) -> io::Result<Self> {
@@ -64,8 +84,7 @@ impl Space {
         if self.has_room_for(bytes) {
             return Ok(());
         }
-        let why = format!("no storage space for {} MiB: {self}", bytes.div_ceil(MIB));
-        Err(io::Error::new(io::ErrorKind::StorageFull, why))
+        Err(io::Error::new(io::ErrorKind::StorageFull, NoRoom { bytes, space: self }))
     }
 
     /// Like [`Self::check_room`], for a number of new files.

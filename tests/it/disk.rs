@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use gpuvine::api::{GpuStatus, NodeStatus};
 use testnet::live::mesh::{Mesh, Node, View};
 
+use crate::files::{project, run};
 use crate::support::{Fifo, code, gpuvine, mesh, noise, program, skipped, text};
 
 /// Starts alpha without GPUs, and beta with its state folder on a small disk. `None` if this
@@ -181,4 +182,39 @@ async fn jobs_and_logs_say_when_files_were_removed_and_why() {
     assert_eq!(code(&output), 1);
     assert!(text(&output.stderr).contains(&why), "{}", text(&output.stderr));
     mesh.stop().await.unwrap();
+}
+
+/// The disk is far from full, so the earlier data would otherwise stay for `keep_for`.
+#[tokio::test]
+async fn unused_data_gives_way_to_a_job_that_needs_its_room() {
+    let Some((mesh, _disk)) = with_small_disk(64).await else { return };
+    let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);
+    let root = project(&mesh, "project", &[("main.py", "")]);
+    for (name, mebibytes, unused_for) in [("old", 24, 30), ("newer", 8, 20), ("large", 40, 0)] {
+        let folder = mesh.root().join(name);
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(folder.join("x"), vec![mebibytes as u8; mebibytes << 20]).unwrap();
+        let count = format!("wc -c < {name}/x");
+        let line = ["--node", "beta", "--data", folder.to_str().unwrap(), "--", "sh", "-c", &count];
+        let ran = run(alpha, &root, &line).await;
+        assert_eq!(text(&ran.stdout), format!("{}\n", mebibytes << 20), "{}", text(&ran.stderr));
+        // Not before the task has let go of it: the daemon renews the time of what is in use.
+        for data in data_of(beta) {
+            std::fs::File::open(data).unwrap().lock().unwrap();
+        }
+        let mut age = std::process::Command::new("find");
+        age.args([beta.dir.join("files"), beta.dir.join("tasks/caches")]).args(["-mmin", "-5"]);
+        let time = format!("{unused_for} minutes ago");
+        assert!(age.args(["-exec", "touch", "-chd", &time, "{}", "+"]).status().unwrap().success());
+    }
+    let size = |data: PathBuf| data.join("x").metadata().unwrap().len() >> 20;
+    let mut kept: Vec<u64> = data_of(beta).map(size).collect();
+    kept.sort_unstable();
+    assert_eq!(kept, [8, 40]);
+    mesh.stop().await.unwrap();
+}
+
+fn data_of(node: &Node) -> impl Iterator<Item = PathBuf> {
+    let caches = std::fs::read_dir(node.dir.join("tasks/caches")).unwrap().flatten();
+    caches.filter(|it| it.file_name().to_string_lossy().starts_with("data-")).map(|it| it.path())
 }

@@ -130,7 +130,10 @@ impl Files {
                 Err(CopyError::Missing { path, .. }) => {
                     tracing::warn!(task, path, "a file of the data is missing");
                 }
-                Err(CopyError::Io(error)) => return Err(disk_error(error)),
+                Err(CopyError::Io(error)) => {
+                    self.note_lack(&error);
+                    return Err(disk_error(error));
+                }
             }
         }
         Err(refuse("its data is damaged again and again: check the disk", true))

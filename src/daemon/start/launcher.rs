@@ -58,6 +58,7 @@ pub(super) async fn launcher(
         variables: config.task_env.clone(),
     };
     tokio::spawn(archive(config, &launcher));
+    tokio::spawn(launcher.job_files.clone().keep_room(launcher.files.clone()));
     tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
     tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
     Ok((Arc::new(launcher), isolation))
