@@ -208,6 +208,13 @@ impl Jobs {
         }
         self.wait_again(task.job, 1, now, out);
         self.wait_to_store(task.job, now);
+        // The other batches of an array are in the same record, and each would keep GPUs idle.
+        let asks = |it: &JobId| self.jobs.get(it).is_some_and(|it| it.is_requesting());
+        let batches = self.batches(job).filter(|it| it.spec.id != task.job && asks(&it.spec.id));
+        for attempt in batches.map(|batch| batch.attempt).collect::<Vec<_>>() {
+            out.push(Effect::Control(Message::Withdraw { attempt }));
+            self.wait_to_store(attempt.job, now);
+        }
     }
 
     /// Waits for GPUs again. Asks at once after the first failure, with a delay after later ones.

@@ -387,3 +387,16 @@ fn elements_that_no_node_can_prepare_fail() {
     assert_eq!(home.progress().failure(0), Some(ExitStatus::Code(125)));
     assert_eq!(home.progress().failed, 1);
 }
+
+#[test]
+fn an_array_whose_record_is_not_stored_gives_all_its_places_back() {
+    let (mut home, asked) = array(100);
+    let granted = Grant { job: asked[0].job, ..grant(1).value().clone() };
+    home.hear(Message::Granted(Key::from_seed(&[CONTROLLER; 32]).sign(granted)));
+    let effects = home.handle(Input::NotOffered { task: asked[0].task(0) });
+    assert!(asked.len() > 1 && requests(&effects).is_empty());
+    for attempt in asked {
+        assert!(effects.contains(&Effect::Control(Message::Withdraw { attempt })), "{attempt}");
+        assert_eq!(home.jobs.blocked(attempt.job), Some(&Blocked::NotStored));
+    }
+}
