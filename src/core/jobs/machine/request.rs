@@ -15,8 +15,13 @@ use crate::model::signed::Signed;
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// The time between two requests that do not fit into the first message to a new controller. If
-/// thousands are sent at once, most are dropped.
-const PRESENT_EVERY: Duration = Duration::from_millis(1);
+/// thousands are sent at once, most are dropped. This is about the pace at which a full home
+/// repeats its requests anyway.
+const PRESENT_EVERY: Duration = Duration::from_millis(2);
+
+/// The tries that these requests count as, so that they are repeated after the longest wait. A
+/// controller that falls behind would otherwise get more and more of them, and seem dead.
+const PRESENT_TRIES: u32 = 4;
 
 impl Jobs {
     pub(super) fn on_controller(
@@ -78,6 +83,7 @@ impl Jobs {
             }
         }
         for (number, job) in (1..).zip(waiting) {
+            self.jobs.entry(job).and_modify(|entry| entry.tries = PRESENT_TRIES);
             self.set_due(job, Some(now + PRESENT_EVERY * number));
         }
         out.push(Effect::Present(requests));

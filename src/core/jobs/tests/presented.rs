@@ -48,10 +48,14 @@ fn a_new_controller_gets_the_front_of_a_long_queue_first() {
     let Some(Effect::Present(first)) = effects.last() else { panic!("it presents itself") };
     let mut sent: Vec<JobId> = first.iter().map(|request| request.attempt.job).collect();
     assert_eq!(sent.remove(1), JobId::from_bits(7));
-    for _ in 0..8 {
+    let at_once = sent.len();
+    // The others come once in this time, although the controller answers none.
+    for _ in 0..100 {
         let next = requests(&home.pass(Duration::from_millis(100)));
-        assert!(next.len() <= 100);
-        sent.extend(next.iter().map(|attempt| attempt.job));
+        let next = next.iter().map(|attempt| attempt.job).filter(|it| jobs[at_once..].contains(it));
+        let before = sent.len();
+        sent.extend(next);
+        assert!(sent.len() - before <= 50);
     }
     assert_eq!(sent, jobs);
 }
