@@ -36,10 +36,16 @@ pub(crate) struct Arguments {
 
 /// Starts a mesh whose only GPU is in use, and measures.
 pub(crate) async fn run(program: &Program, &Arguments { jobs, json }: &Arguments) -> Result<()> {
-    show(&measure(program, jobs, &Talk::new(json)).await?, json, "")
+    show(&measure(program, jobs, true, &Talk::new(json)).await?, json, "")
 }
 
-pub(super) async fn measure(program: &Program, jobs: usize, talk: &Talk) -> Result<Vec<Figure>> {
+/// With `kills`, it also measures how long the next controller takes to know all jobs.
+pub(super) async fn measure(
+    program: &Program,
+    jobs: usize,
+    kills: bool,
+    talk: &Talk,
+) -> Result<Vec<Figure>> {
     ensure!(jobs > 0, "--jobs 0: must be at least 1");
     let homes: Vec<_> = (0..jobs.div_ceil(JOBS_EACH)).map(|it| format!("home{it}")).collect();
     let mut nodes = vec![("first", "none"), ("gpu", "sim:1xA100-80G")];
@@ -64,21 +70,23 @@ pub(super) async fn measure(program: &Program, jobs: usize, talk: &Talk) -> Resu
     let each = (memory.iter().sum::<f64>() - before) * 1024.0 / jobs as f64;
     let full = short_jobs(&format!("a short job while {jobs} wait"), &mesh.nodes[1]).await?;
 
-    talk.step("killing the controller");
-    let watch = Stopwatch::start();
-    mesh.node(&controller)?.kill().await?;
-    all_queued(&mesh, jobs).await?;
-    let figures = [
+    let mut figures = vec![
         Figure::new(format!("submit {jobs} jobs that wait"), rate, "/s"),
         Figure::of("memory of a daemon", memory, "MiB").context("there are no daemons")?,
         Figure::new("memory for a job, on all nodes together", each, "KiB"),
         empty,
         full,
-        Figure::new("a new controller knows all jobs", watch.ms(), "ms"),
     ];
+    if kills {
+        talk.step("killing the controller");
+        let watch = Stopwatch::start();
+        mesh.node(&controller)?.kill().await?;
+        all_queued(&mesh, jobs).await?;
+        figures.push(Figure::new("a new controller knows all jobs", watch.ms(), "ms"));
+    }
     // Its jobs end with it.
     drop(mesh);
-    Ok(figures.into())
+    Ok(figures)
 }
 
 /// Runs some jobs without a GPU, one at a time.

@@ -97,7 +97,7 @@ pub(super) async fn measure(
         talk.step(&format!("{work:?}").to_lowercase());
         let servers: &[(&str, &str)] = match work {
             Work::Queue => {
-                figures.extend(queue::measure(program, *jobs, talk).await?);
+                figures.extend(queue::measure(program, *jobs, false, talk).await?);
                 continue;
             }
             Work::Array | Work::Spread => &["a", "b", "c", "d"].map(|it| (it, "sim:2xA100-80G")),
