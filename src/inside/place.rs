@@ -68,7 +68,11 @@ impl Place {
                     // It is an error to enter the same one again.
                     command.args((of("self") != of(&process.to_string())).then_some(option));
                 }
-                command.args(["--root", "--wd", "--preserve-credentials", "--"]).arg(program);
+                // A root on FUSE, as Apptainer makes it, cannot be opened from outside. It is that
+                // of the mount namespace then.
+                command
+                    .args(fs::File::open(format!("/proc/{process}/root")).ok().map(|_| "--root"));
+                command.args(["--wd", "--preserve-credentials", "--"]).arg(program);
                 command.env_clear().envs(variables.iter().cloned());
                 command
             }
