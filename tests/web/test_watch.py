@@ -26,9 +26,17 @@ def expect_groups(page, *rows):
     expect(page.locator("#groups li")).to_have_text([re.compile(row) for row in rows])
 
 
+def pause_at(page, seconds):
+    page.locator("#time").fill(str(seconds * 1_000_000))
+    expect(page.locator("#clock")).to_have_text(f"0:{seconds:02}.000")
+
+
 def test_the_controller_is_killed_and_going_back_shows_it_again(link, page):
     page.goto(link)
+    # One step before a kill just after the first election, no node has a controller.
+    pause_at(page, 10)
     expect_groups(page, "Follow n0.*12 nodes")
+    page.get_by_role("button", name="Play", exact=True).click()
     page.get_by_role("button", name="Kill the controller").click()
     expect_groups(page, "Follow n1.*11 nodes", "Killed1 node")
     expect(page.get_by_role("button", name="Restart n0")).to_be_visible()
@@ -62,8 +70,7 @@ def test_on_a_phone_a_node_is_chosen_and_the_slider_redraws_the_same_picture(lin
     page.goto(link)
 
     def pixels_at(seconds):
-        page.locator("#time").fill(str(seconds * 1_000_000))
-        expect(page.locator("#clock")).to_have_text(f"0:{seconds:02}.000")
+        pause_at(page, seconds)
         page.evaluate("new Promise(requestAnimationFrame)")
         return page.evaluate(PIXELS)
 
