@@ -143,7 +143,9 @@ impl Context<'_> {
                     files: patterns.map(|it| it.filter(|it| !is_shared(it)).map(file)),
                 }
             };
-            let is_gathered = place.setup.is_in_place && share.rank != place.rank;
+            // The lines of processes that write to one file would mix, unless `srun` joins them.
+            let is_alone = shares.len() == 1 && share.tasks.len() == 1;
+            let is_gathered = place.setup.is_in_place && (share.rank != place.rank || !is_alone);
             let inherits = [0, 1].map(|at| {
                 let is_of_task =
                     step.outputs[at].is_some() && step.outputs[at] == place.outputs[at];

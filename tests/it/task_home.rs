@@ -322,6 +322,8 @@ async fn two_jobs_on_one_node_get_different_ports_for_torchrun() {
 /// SIGINT would end, as with a `DataLoader`.
 const TRAINER: &str = r#"
 import multiprocessing, signal, sys, time
+# Trainers share their output, and `print` writes the end of a line separately.
+say = lambda line: sys.stdout.write(line + "\n")
 def work(pipe):
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     while True:
@@ -334,7 +336,7 @@ signals = []
 if sys.argv[1] == "TERM":
     signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
 try:
-    print("ready")
+    say("ready")
     while not signals:
         time.sleep(0.01)
 except KeyboardInterrupt:
@@ -343,7 +345,7 @@ for _ in range(50):
     near.send("batch")
     near.recv()
     time.sleep(0.01)
-print("saved after", len(signals))
+say(f"saved after {len(signals)}")
 "#;
 
 /// Passes SIGTERM on to the whole process group of its command, as the real one does.
