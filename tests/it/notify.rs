@@ -14,6 +14,7 @@ use gpuvine::api::{JobStatus, JobView, NotificationStatus};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use testnet::live::mesh::{Mesh, Node, View};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio::sync::{mpsc, oneshot};
@@ -164,6 +165,22 @@ async fn a_webhook_hears_of_the_start_and_then_of_the_end_or_the_failure() {
     let attached: Value = serde_json::from_slice(&gpuvine(alpha, &line, b"").await.stdout).unwrap();
     server.accept(attached["id"].as_str().unwrap(), "fail").await;
     server.assert_silent();
+}
+
+#[tokio::test]
+async fn a_status_counts_although_the_rest_of_the_answer_is_lost() {
+    let mesh = mesh(&[("alpha", GPU)]).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let job = submit(&mesh.nodes[0], &["--notify", &url], "true").await;
+    for _event in ["start", "end"] {
+        let (mut stream, _) = timeout(POSTED_WITHIN, listener.accept()).await.unwrap().unwrap();
+        stream.readable().await.unwrap();
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut").await.unwrap();
+        stream.shutdown().await.unwrap();
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.unwrap();
+    }
+    assert_eq!(done(&mesh.nodes[0], &job).await, ["start sent", "end sent"]);
 }
 
 #[tokio::test]

@@ -47,36 +47,37 @@ pub(super) async fn post(
     account: Option<&Account>,
     node: &str,
 ) -> Result<(), Failure> {
-    let (answer, error) = match timeout(ANSWER_WITHIN, call(message, account)).await {
-        Ok(Ok(ended)) => ended,
-        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
-            let why = format!("{node} has no curl: install it there in /usr/bin or /usr/local/bin");
-            return Err(Failure::temporary(&why));
-        }
-        Ok(Err(error)) => return Err(Failure::temporary(&format!("cannot run curl: {error}"))),
-        Err(_elapsed) => {
-            return Err(Failure::temporary(&format!("no answer in {} s", ANSWER_WITHIN.as_secs())));
-        }
+    let mut answer = None;
+    let called = timeout(ANSWER_WITHIN, call(message, account, &mut answer)).await;
+    // A receiver that has sent its status has the message, even if the rest of its answer is lost.
+    let Some(answer) = answer else {
+        return Err(Failure::temporary(&match called {
+            Ok(Ok(why)) => why,
+            Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
+                format!("{node} has no curl: install it there in /usr/bin or /usr/local/bin")
+            }
+            Ok(Err(error)) => format!("cannot run curl: {error}"),
+            Err(_elapsed) => format!("no answer in {} s", ANSWER_WITHIN.as_secs()),
+        }));
     };
     let answered = format!("the server answered with status {}", answer.status);
-    match (error, answer.status) {
-        (Some(why), _) => Err(Failure::temporary(&why)),
-        (None, 200..=299) => Ok(()),
+    match answer.status {
+        200..=299 => Ok(()),
         _ if answer.is_temporary() => {
             let retry_after = Some(answer.retry_after.unwrap_or_default());
             Err(Failure { retry_after, ..Failure::permanent(&answered) })
         }
-        (None, 300..=399) => Err(Failure::permanent(&format!("{answered}: use the final URL"))),
+        300..=399 => Err(Failure::permanent(&format!("{answered}: use the final URL"))),
         _ => Err(Failure::permanent(&format!("{answered}: check the URL"))),
     }
 }
 
-/// Returns the answer, and the error of curl if it has failed. The status of such a call may be
-/// that of a proxy.
+/// Sets `heard` as soon as the receiver's headers are complete. Returns how curl has ended.
 async fn call(
     message: &Message,
     account: Option<&Account>,
-) -> io::Result<(Answer, Option<String>)> {
+    heard: &mut Option<Answer>,
+) -> io::Result<String> {
     let agent = concat!("gpuvine/", env!("CARGO_PKG_VERSION"));
     // `data` would read a file if the body began with `@`.
     let settings = [("url", &*message.address), ("data-raw", &message.body), ("user-agent", agent)];
@@ -88,16 +89,19 @@ async fn call(
         // If it has ended already, it says why.
         let _ = input.write_all(settings.as_bytes()).await;
     }
-    let (mut answer, mut why) = (Answer::default(), None);
+    let (mut answer, mut why, mut is_posted) = (Answer::default(), None, false);
     if let Some(printed) = child.stderr.take() {
         let mut lines = BufReader::new(printed.take(PRINTED_MAX)).split(b'\n');
         while let Some(line) = lines.next_segment().await? {
             let line = String::from_utf8_lossy(&line);
-            answer.hear(&line);
+            // An earlier answer is that of a proxy to CONNECT.
+            is_posted |= line.starts_with("> POST ");
+            if is_posted && answer.hear(&line) && answer.status >= 200 {
+                *heard = Some(std::mem::take(&mut answer));
+            }
             why = curl::error_in(&line).map(str::to_owned).or(why);
         }
     }
     let status = child.wait().await?;
-    let why = why.unwrap_or_else(|| format!("curl has ended with {status}"));
-    Ok((answer, (!status.success()).then_some(why)))
+    Ok(why.unwrap_or_else(|| format!("curl has ended with {status}")))
 }
