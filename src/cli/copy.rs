@@ -21,7 +21,7 @@ use crate::client::task_files::{TaskFiles, files_of, not_copied, received};
 use crate::clock;
 use crate::content::{Destination, Selection, Source, literal};
 use crate::model::results::Wanted;
-use crate::model::text::printable;
+use crate::model::text::{escape_glob, printable};
 use crate::runtime::Lane;
 
 #[derive(Debug, clap::Args)]
@@ -225,7 +225,7 @@ async fn put(
         || from.ends_with(".");
     let (top, pattern) = match (all.parent(), all.file_name()) {
         (Some(parent), Some(name)) if !is_whole => {
-            (parent.to_owned(), globset::escape(&name.to_string_lossy()))
+            (parent.to_owned(), escape_glob(&name.to_string_lossy()))
         }
         _ => (PathBuf::from(from), String::new()),
     };

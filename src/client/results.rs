@@ -29,7 +29,7 @@ use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
 use crate::model::results::{Wanted, pause_after};
-use crate::model::text::printable;
+use crate::model::text::{escape_glob, printable};
 use crate::runtime::Lane;
 
 /// How the names of SQLite databases end.
@@ -358,12 +358,12 @@ fn pattern(named: &str, root: &Path, folder: &Path, data: &[&Path]) -> Result<St
     let path = match Path::new(named).strip_prefix(root) {
         Ok(inside) => resolve(b"", inside.as_os_str().as_bytes()),
         Err(_) => {
-            let folder = globset::escape(&folder.to_string_lossy());
+            let folder = escape_glob(&folder.to_string_lossy());
             resolve(folder.as_bytes(), named.as_bytes())
         }
     };
     let path = path.and_then(|path| String::from_utf8(path).ok()).ok_or_else(outside)?;
-    let is_data = |at: &&Path| Path::new(&path).starts_with(globset::escape(&at.to_string_lossy()));
+    let is_data = |at: &&Path| Path::new(&path).starts_with(escape_glob(&at.to_string_lossy()));
     if data.iter().any(is_data) {
         let named = printable(named);
         let told = format!("--out {named}: --data names it too, and a job can only read its data");

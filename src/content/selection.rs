@@ -156,6 +156,7 @@ pub(crate) fn bad_name(path: &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::text::escape_glob;
 
     fn selection(patterns: &[&str]) -> Selection {
         let patterns: Vec<String> = patterns.iter().map(|it| (*it).to_owned()).collect();
@@ -200,6 +201,17 @@ mod tests {
         let names = |path: &str| selection.names(path.as_bytes());
         assert!(names("exp") && names("exp/runs") && names("logs"));
         assert!(!names("exp/runs/1") && !names("logs/a.txt"));
+    }
+
+    #[test]
+    fn an_escaped_path_means_only_itself() {
+        let paths = [r"a\b", "ab", "a*", "a[b]", "a{b,c}", r"a\", r"a\*", "a?"];
+        for path in paths {
+            let selection = selection(&[&escape_glob(path)]);
+            let meant: Vec<_> =
+                paths.into_iter().filter(|it| selection.has(it.as_bytes())).collect();
+            assert_eq!(meant, [path]);
+        }
     }
 
     #[test]

@@ -92,6 +92,12 @@ pub(crate) fn name_order(name: &str) -> (String, usize, String) {
     (prefix.into(), name.len(), name.into())
 }
 
+/// The pattern of files that means only this path.
+#[cfg(feature = "daemon")]
+pub(crate) fn escape_glob(path: &str) -> String {
+    globset::escape(path).replace('\\', r"\\")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,9 +7,10 @@ use serde_bytes::ByteBuf;
 
 use super::below::open_below;
 use super::copies::{Copies, DEPTH_MAX, GIT};
+use super::environment::team::HOST_FILE;
 use super::task_folder::TaskFolder;
 use crate::model::files::{is_in_or_at, join};
-use crate::model::text::printable_bytes;
+use crate::model::text::{escape_glob, printable_bytes};
 
 /// With this variable, the supervisor adds the names to the task's standard error. An attached
 /// client sets it: to ask the node after each job would slow short ones down.
@@ -58,6 +59,9 @@ impl Search<'_> {
                 continue;
             };
             let inside = join(path, name);
+            if self.task.copies.is_none() && inside == HOST_FILE.as_bytes() {
+                continue;
+            }
             let is_unchanged = |copies: &Copies| copies.has_unchanged(&inside, &about);
             let (is_written, end) = match FileType::from_raw_mode(about.st_mode) {
                 FileType::Directory if depth < DEPTH_MAX => {
@@ -85,7 +89,7 @@ pub(crate) fn tell_written(job: &str, paths: &[ByteBuf]) -> Option<String> {
     let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
     let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
     let quoted = |word: &str| shlex::try_quote(word).map(String::from).unwrap_or_default();
-    let from = |name: &String| quoted(&format!("{job}:{}", globset::escape(name)));
+    let from = |name: &String| quoted(&format!("{job}:{}", escape_glob(name)));
     let first = quoted(names.first()?.trim_end_matches('/'));
     Some(format!(
         "the job has written {}{more} on its node; to get that: gpuvine cp {} . (or next time: \

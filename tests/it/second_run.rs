@@ -253,6 +253,15 @@ async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     mesh.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn the_list_of_the_nodes_is_no_file_that_the_job_has_written() {
+    let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
+    let line = ["run", "--no-upload", "-G0", "-N2", "--", "touch", "model"];
+    let told = text(&gpuvine(&mesh.nodes[0], mesh.root(), &line).await.stderr);
+    assert!(told.contains("the job has written model on its node"), "{told}");
+    mesh.stop().await.unwrap();
+}
+
 /// A new database with the log of the old one is corrupt.
 #[tokio::test]
 async fn a_database_travels_with_its_side_files() {

@@ -23,6 +23,7 @@ use crate::client::task_files::{TaskFiles, not_copied};
 use crate::content::{Destination, Selection};
 use crate::model::folder::ListedKind;
 use crate::model::results::Wanted;
+use crate::model::text::escape_glob;
 
 /// The largest file in bytes. It is copied to the temporary folder, and then into the browser's
 /// memory.
@@ -80,7 +81,7 @@ async fn copy(client: &Client, job: &str, path: &str) -> Result<File, Failure> {
         let told = format!("`{path}` has {}, more than {}", size(entry.size), size(FILE_MAX));
         return Err(ApiError::new("too_large", told).hint("copy it with `gpuvine cp`").into());
     }
-    let patterns = vec![globset::escape(name)];
+    let patterns = vec![escape_glob(name)];
     let selection = Selection::new(&patterns).map_err(|it| Failure::usage(it.to_string()))?;
     let staging = Staging::new()?;
     let destination =
