@@ -78,6 +78,9 @@ pub struct Tenure {
     pub owner: String,
     /// The indexes of the GPUs.
     pub gpus: Vec<u32>,
+    /// Their UUIDs. The MIG slices of a card have the same index.
+    #[serde(default)]
+    pub gpu_uuids: Vec<String>,
     /// When it got them.
     pub since: String,
     /// When it gave them back; `None` while it has them.

@@ -283,6 +283,25 @@ async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
 }
 
 #[tokio::test]
+async fn bars_of_80_columns_are_redrawn_and_a_missing_start_is_named() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let bars = r"for n in $(seq 1500); do printf '\r\033[Atrain%75s\neval%76s' $n $n; done";
+    submit(&mesh.nodes[0], "wide", &[], bars).await;
+    is_in_state(&mesh.nodes[0], "wide", JobStatus::Succeeded).await;
+    let Some(tmux) = Tmux::open(&mesh, "").await else { return };
+    tmux.sees(&["ENDED 1"]).await;
+    tmux.types("/wide\r");
+    tmux.sees(&["l log"]).await;
+    tmux.types("l");
+    tmux.sees(&["end of the output; the start is in `gpuvine logs`"]).await;
+    tmux.resize(80, 24);
+    let bars = format!("\ntrain{0:75}\neval{0:76}\n", 1500);
+    let is_redrawn = |screen: &str| screen.contains(&bars) && screen.matches("train").count() == 1;
+    tmux.until("both bars once", is_redrawn).await;
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn each_rank_and_each_element_has_its_own_log() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

@@ -45,3 +45,12 @@ def test_a_stream_without_output_has_no_pane(shared, page):
     expect(stderr.last).to_have_text("3000")
     expect(stderr.first).to_contain_text("earlier output is left out")
     expect(page.locator(".screen")).to_have_count(1)
+
+
+def test_redraws_do_not_erase_the_note_that_earlier_output_is_left_out(shared, page):
+    bars = r"for n in $(seq 3000); do printf '\r\033[A\033[2Ktrain %s\neval' $n; done"
+    job = shared.submit("desk", "redraws", "", "sh", "-c", bars)
+    shared.on("desk", "wait", job).output()
+    open_job(page, shared.web("desk"), job)
+    left_out = "[earlier output is left out; see `gpuvine logs`]"
+    expect(lines_of(page, "stdout")).to_have_text([left_out, "train 3000", "eval"])

@@ -186,7 +186,9 @@ fn log_title(detail: &JobDetail) -> String {
 fn draw_log(buffer: &mut Buffer, mut area: Rect, detail: &mut JobDetail) {
     let mut title = log_title(detail);
     let log = &mut detail.log;
-    take_left(&mut area, 1);
+    // Programs draw 80 columns into a pipe. In fewer, their bars wrap and cannot be redrawn.
+    let margin = (area.width != 80).into();
+    take_left(&mut area, margin);
     let (header, columns) = (take_top(&mut area, 1), usize::from(area.width).saturating_sub(1));
     let (large, small) = log.panes();
     let mut large_area = area;
@@ -208,6 +210,9 @@ fn draw_log(buffer: &mut Buffer, mut area: Rect, detail: &mut JobDetail) {
         (0, None) => {}
         (0, Some(note)) => title = format!("{title}: {note}"),
         (lines, _) => title = format!("{title}: {} below; G follows", count(lines, "line")),
+    }
+    if log.stream(large).is_cut {
+        title += "; the start is in `gpuvine logs`";
     }
     Pen::new(buffer, header, 0).label(&title, columns, BOLD);
     if log.is_empty() {

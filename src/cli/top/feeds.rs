@@ -214,6 +214,12 @@ impl Feed {
             match reader.next().await? {
                 Frame::Stdout(bytes) => self.send(Update::Log(Output::Stdout, bytes)).await,
                 Frame::Stderr(bytes) => self.send(Update::Log(Output::Stderr, bytes)).await,
+                // The output of an element may begin behind that of others.
+                Frame::OutputStart(start) if found.job.array.is_none() => {
+                    for output in Output::ALL.into_iter().filter(|it| start.next.get(*it) > 0) {
+                        self.send(Update::LogCut(output)).await;
+                    }
+                }
                 Frame::Gap(gap) => {
                     let line = format!("\ngpuvine: {}\n", messages::gap(&gap));
                     self.send(Update::Log(gap.output, line.into())).await;

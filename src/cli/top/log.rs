@@ -86,6 +86,8 @@ impl Log {
 #[derive(Default)]
 pub(super) struct Stream {
     bytes: Vec<u8>,
+    /// Whether earlier output is missing.
+    pub(super) is_cut: bool,
     /// How many bytes at the end the emulator has not seen. It runs only for a picture, so a flood
     /// of output is skipped.
     unseen: usize,
@@ -110,6 +112,7 @@ impl Stream {
             let cut = self.bytes.len() - KEPT;
             let line_end = self.bytes[cut..].iter().take(KEPT / 2).position(|it| *it == b'\r');
             self.bytes.drain(..cut + line_end.unwrap_or(0));
+            self.is_cut = true;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Which nodes and GPUs are listed, and the sums over them.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::canvas::width;
 use crate::api::GpuStatus;
@@ -120,6 +120,8 @@ impl Totals {
             totals.nodes += 1;
             totals.silent += usize::from(node.is_silent);
             totals.node_width = totals.node_width.max(width(&node.name));
+            // The MIG slices of a card have its index, and each reports the power of all.
+            let mut cards = BTreeSet::new();
             for gpu in &node.gpus {
                 totals.gpus += 1;
                 totals.free += usize::from(gpu.state == GpuStatus::Free);
@@ -128,7 +130,8 @@ impl Totals {
                 if !node.is_silent {
                     load += usize::from(gpu.utilization.unwrap_or(0));
                     measured += usize::from(gpu.utilization.is_some());
-                    totals.watts += u64::from(gpu.power_watts.unwrap_or(0));
+                    let watts = gpu.power_watts.filter(|_| cards.insert(gpu.index));
+                    totals.watts += u64::from(watts.unwrap_or(0));
                 }
                 if let Some(job) = gpu.jobs.first() {
                     *users.entry(&job.owner).or_default() += 1;

@@ -159,6 +159,8 @@ pub(super) enum Update {
     Cancelled(String, Result<JobView, String>),
     LogStart,
     Log(Output, Bytes),
+    /// The log does not begin with the first line of this stream.
+    LogCut(Output),
     LogEnd(String),
 }
 
@@ -327,6 +329,7 @@ impl State {
             (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),
             (Update::LogStart, Page::Job(detail)) => detail.log.clear(),
             (Update::Log(to, bytes), Page::Job(detail)) => detail.log.stream(to).push(&bytes),
+            (Update::LogCut(of), Page::Job(detail)) => detail.log.stream(of).is_cut = true,
             (Update::LogEnd(why), Page::Job(detail)) => detail.log.note = Some(why),
             // The user has left the job's page.
             _ => {}

@@ -189,7 +189,7 @@ fn page_hints(pen: &mut Pen<'_>, state: &State) {
             keys.extend(state.target().map(|_| ("l", "log")));
         }
         Page::Job(detail) if detail.is_log_only => keys.extend([("esc", "back"), ("↑↓", "scroll")]),
-        Page::Job(_) => keys.extend([("esc", "back"), ("l", "whole log")]),
+        Page::Job(_) => keys.extend([("esc", "back"), ("l", "only the log")]),
         Page::Node(_) => keys.push(("esc", "back")),
     }
     if let Page::Job(detail) = &state.page {

@@ -61,6 +61,7 @@ fn tenure((slice, is_running): (Slice, bool)) -> Tenure {
     Tenure {
         job: slice.job.to_string(),
         gpus: slice.gpus.iter().map(|gpu| gpu.card.index).collect(),
+        gpu_uuids: slice.gpus.iter().map(|gpu| gpu.card.uuid.0.clone()).collect(),
         since: format!("{:.3}", slice.since),
         until: (!is_running).then(|| format!("{:.3}", slice.until)),
         name: slice.name,

@@ -120,7 +120,8 @@ fn tenure(machine: &Machine, process: &Process) -> Tenure {
         job: lease.task.job.to_string(),
         name: lease.name.clone(),
         owner: lease.owner.clone(),
-        gpus: gpus.map(|gpu| gpu.index).collect(),
+        gpus: gpus.clone().map(|gpu| gpu.index).collect(),
+        gpu_uuids: gpus.map(|gpu| gpu.uuid.0.clone()).collect(),
         since: format!("{:.3}", lease.since),
         until: process.gone.map(|gone| format!("{gone:.3}")),
     }

@@ -122,9 +122,11 @@ function summary(state) {
   const { mesh } = state;
   const gpus = members(mesh).flatMap((node) => node.gpus);
   const free = gpus.filter((gpu) => kindOf(gpu) === "free");
-  const live = members(mesh).flatMap((node) => (node.is_silent ? [] : node.gpus));
-  const loads = live.flatMap((gpu) => gpu.utilization ?? []);
-  const watts = sum(live.map((gpu) => gpu.power_watts ?? 0));
+  const live = members(mesh).filter((node) => !node.is_silent);
+  const loads = live.flatMap((node) => node.gpus.flatMap((gpu) => gpu.utilization ?? []));
+  // The MIG slices of a card have its index, and each reports the power of the whole card.
+  const cards = live.map((node) => new Map(node.gpus.map((it) => [it.index, it.power_watts ?? 0])));
+  const watts = sum(cards.flatMap((ofNode) => [...ofNode.values()]));
   const power =
     watts < 1000 ? `${watts} W` : `${(watts / 1000).toFixed(watts < 100_000 ? 1 : 0)} kW`;
   const byModel = tally(free.map((gpu) => [shortModel(gpu.model), 1]));

@@ -10,6 +10,9 @@ import { follow } from "./store.js";
 
 const HEIGHT = 120;
 
+/** Half the width of a label of the time axis, in pixels. */
+const LABEL_HALF = 25;
+
 /** Colours that are readable on the light and on the dark background. */
 const COLOURS = "#7c6cf0 #e8862e #22a6c3 #e0559c #3aa872 #b39b1c #4c86f0 #a8785a".split(" ");
 
@@ -189,7 +192,11 @@ class Chart {
           size: 22,
           space: 70,
           grid: { show: false },
-          values: (_plot, ticks, _axis, _space, step) => timeLabels(ticks, step),
+          values: (plot, ticks, _axis, space, step) => {
+            // A label is centred on its tick, and would be cut off at the right edge.
+            const last = (plot.scales.x.max ?? Infinity) - (LABEL_HALF * step) / space;
+            return timeLabels(ticks, step).map((label, at) => (ticks[at] > last ? "" : label));
+          },
         },
         {
           ...axis,

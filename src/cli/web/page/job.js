@@ -133,7 +133,7 @@ function details(job, words, now) {
     ["GPUs", job.gang ? gpusWanted(job) : gpusOf(job)],
     ["Elements", elements],
     ["In the queue", job.position && `place ${job.position}`],
-    ["Submitted", job.submitted && `${at(job.submitted)} on ${job.home}`],
+    ["Submitted", job.submitted && `${at(job.submitted)}, kept by ${job.home}`],
     ["Expected start", ahead(job.expected_start)],
     [
       "Started",

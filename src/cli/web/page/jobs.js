@@ -100,7 +100,7 @@ function loadsByJob({ mesh }) {
   const loads = new Map();
   for (const { jobs, utilization } of mesh.nodes.flatMap((it) => (it.is_silent ? [] : it.gpus))) {
     if (utilization === null) continue;
-    for (const [id] of jobs.map((job) => job.id.split("."))) {
+    for (const { id } of jobs) {
       loads.set(id, [...(loads.get(id) ?? []), utilization]);
     }
   }

@@ -87,7 +87,8 @@ function taskField(job, task) {
 }
 
 /**
- * Reads the log to its end. After a lost connection or a hidden tab, it continues where it was.
+ * Reads the log to its end. After a lost connection or a hidden tab, it continues where it was,
+ * or with the last lines if it has missed more.
  * @param {string} task
  * @param {Log} log
  * @param {AbortSignal} signal
@@ -102,10 +103,11 @@ async function followLog(task, log, signal) {
   log.screens = screens;
   notify();
   /** @type {Record<string, number>} */
-  let query = { tail: TAIL };
+  let next = {};
   while (!signal.aborted && !log.hasEnded) {
     const visible = await whileVisible(signal);
     try {
+      const query = { ...next, tail: TAIL };
       const response = await request(jobPath(task, "log"), { query, signal: visible });
       for await (const piece of jsonLines(response)) {
         if (piece.error) throw new ApiError(piece.error);
@@ -114,7 +116,7 @@ async function followLog(task, log, signal) {
           notify();
         }
         await show(screens, piece);
-        query = piece.next ?? query;
+        next = piece.next ?? next;
         log.hasEnded = piece.ended;
       }
     } catch (error) {

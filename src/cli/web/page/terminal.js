@@ -131,9 +131,18 @@ export class Screen {
   }
 
   /** @param {string} text A message that is not from the job, on a line of its own. */
-  note(text) {
+  async note(text) {
+    const line = `[${text.replace(/\p{Cc}/gu, " ")}]`;
+    if (this.isEmpty) {
+      // In the terminal, the next redraw of a progress bar would erase it.
+      const row = Object.assign(document.createElement("div"), { textContent: line });
+      row.style.color = paletteColour(8);
+      this.element.insertBefore(document.createElement("div"), this.#past).append(row);
+      this.isEmpty = false;
+      return;
+    }
     const start = this.#terminal.buffer.active.cursorX > 0 ? "\n" : "";
-    return this.write(`${start}\x1b[0;90m[${text.replace(/\p{Cc}/gu, " ")}]\x1b[0m\n`);
+    await this.write(`${start}\x1b[0;90m${line}\x1b[0m\n`);
   }
 
   #isAtEnd() {

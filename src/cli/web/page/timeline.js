@@ -46,9 +46,12 @@ export const timeline = {
     const history = follow(
       signal,
       (state) => {
-        // Each request goes to all nodes, so a large mesh is not asked after every change.
-        const change = state.mesh.nodes.length <= NODES_PER_PAGE && state.mesh.jobs_version;
-        return [rangeOf(state), change, Math.floor(state.now / 15_000)];
+        // Each node reads the whole range for each request, so only a short range of a small mesh
+        // is asked for after every change.
+        const isShort = RANGES[rangeOf(state)].hours <= 24;
+        const isCheap = isShort && state.mesh.nodes.length <= NODES_PER_PAGE;
+        const pace = isShort ? 15_000 : 5 * MINUTE;
+        return [rangeOf(state), isCheap && state.mesh.jobs_version, Math.floor(state.now / pace)];
       },
       /** @returns {Promise<History>} */
       (state, signal) => {
@@ -151,6 +154,36 @@ function runsOf(rows) {
 }
 
 /**
+ * Finds the rows of each tenure. Those that share a GPU at some time divide its row among them.
+ * @param {MeshNode} node
+ * @param {Tenure[]} tenures In the order of their starts.
+ */
+function arrange(node, tenures) {
+  const rowOf = (/** @type {Tenure} */ tenure, /** @type {number} */ at) => {
+    const row = node.gpus.findIndex((gpu) => gpu.uuid === tenure.gpu_uuids[at]);
+    // The card may have been replaced since.
+    return row >= 0 ? row : node.gpus.findIndex((gpu) => gpu.index === tenure.gpus[at]);
+  };
+  /** @type {Map<string, number[]>} For each set of rows, until when each of its parts is taken. */
+  const taken = new Map();
+  const all = tenures.map((tenure) => {
+    const rows = tenure.gpus.map((_, at) => rowOf(tenure, at));
+    const isOver = (/** @type {number} */ end) => end <= Date.parse(tenure.since);
+    const before = taken.get(String(rows)) ?? [];
+    const ends = before.every(isOver) ? [] : before;
+    const part = ends.some(isOver) ? ends.findIndex(isOver) : ends.length;
+    ends[part] = tenure.until ? Date.parse(tenure.until) : Infinity;
+    taken.set(String(rows), ends);
+    return { tenure, rows, part, ends };
+  });
+  return all.map(({ tenure, rows, part, ends }) => {
+    const height = (/** @type {number} */ rows) => rows / ends.length;
+    const runs = runsOf(rows).map(([row, rows]) => [row + part * height(rows), height(rows)]);
+    return { ...tenure, runs };
+  });
+}
+
+/**
  * @param {MeshNode} node
  * @param {Tenure[]} tenures
  * @param {Scale} scale
@@ -158,12 +191,12 @@ function runsOf(rows) {
 function lane(node, tenures, { now, place }) {
   const indexes = node.gpus.map((gpu) => gpu.index);
   const limits = new Map(node.gpus.flatMap((gpu) => gpu.jobs.map((job) => [job.id, job.ends_by])));
-  const bars = tenures.flatMap(({ job, name, owner, gpus, since, until }) => {
+  const bars = arrange(node, tenures).flatMap(({ job, name, owner, gpus, since, until, runs }) => {
     const [from, to] = [place(Date.parse(since)), place(until ? Date.parse(until) : now)];
     const limit = !until && limits.get(job);
     const time = `${clock(since, now)} to ${until ? clock(until, now) : "now"}, ${between(since, until ?? now)}`;
     const title = `${name} of ${owner}\n${count(gpus.length, "GPU")}, ${time}${limit ? `\nends by ${clock(limit, now)}` : ""}`;
-    return runsOf(gpus.map((gpu) => indexes.indexOf(gpu))).flatMap(([row, rows]) => {
+    return runs.flatMap(([row, rows]) => {
       const props = { key: `${job} ${since} ${row}`, class: userClass(owner), title };
       const link = {
         ...props,

@@ -112,6 +112,7 @@ export interface Tenure {
   name: string;
   owner: string;
   gpus: number[];
+  gpu_uuids: string[];
   since: string;
   until: string | null;
 }
