@@ -133,6 +133,12 @@ pub struct EventJob {
     pub state: JobStatus,
     /// The name of the node on which it runs or ran.
     pub node: Option<String>,
+    /// The names of all its nodes, if it has several, and otherwise that one.
+    #[serde(default)]
+    pub nodes: Vec<String>,
+    /// The attempt that has started or ended, from 1. It is 0 for a submission.
+    #[serde(default)]
+    pub attempt: u64,
     /// Its exit code, once it has ended.
     pub exit_code: Option<i32>,
 }

@@ -109,6 +109,11 @@ pub(crate) async fn run(
         job: args.job.clone(),
         owner: args.user.clone(),
     };
+    // A restarted daemon repeats its latest events, also those before the user's cursor.
+    let earlier = match args.follow && args.cursor.is_some() {
+        true => client.events(&EventsQuery { cursor: None, ..query.clone() }).await?.events,
+        false => Vec::new(),
+    };
     let mut printed = VecDeque::new();
     loop {
         let answer = match query.wait {
@@ -126,6 +131,7 @@ pub(crate) async fn run(
         };
         let is_last = !args.follow && (events.is_empty() || query.cursor.is_none());
         events.retain(|event| args.has_type_of(event) && !printed.contains(event));
+        events.retain(|event| query.cursor.is_some() || !earlier.contains(event));
         let is_closed = logs::write(stdout(), lines(&events, &cursor, printer.json)?.as_bytes())?;
         if is_last || is_closed {
             return Ok(Exit::Done);
@@ -189,13 +195,16 @@ fn lines(events: &[Event], cursor: &str, is_json: bool) -> io::Result<String> {
 }
 
 fn local_time(text: &str) -> String {
-    let Ok(time) = text.parse::<WallTime>().map(when::local) else { return text.into() };
-    format!("{} {:02}:{:02}:{:02}", time.date(), time.hour(), time.minute(), time.second())
+    text.parse::<WallTime>().map_or_else(|_| text.into(), when::local_text)
 }
 
 fn describe(what: &What) -> String {
     let named = |job: &EventJob| format!("job {} ({}) of {}", job.id, job.name, job.owner);
-    let on = |job: &EventJob| job.node.as_ref().map(|it| format!(" on {it}")).unwrap_or_default();
+    let on = |job: &EventJob| {
+        let nodes = messages::list(&job.nodes);
+        let place = if nodes.is_empty() { nodes } else { format!(" on {nodes}") };
+        if job.attempt > 1 { format!("{place}, attempt {}", job.attempt) } else { place }
+    };
     let (word, rest) = match what {
         What::JobSubmitted { job } => ("submitted".into(), named(job)),
         What::JobStarted { job } => ("started".into(), named(job) + &on(job)),

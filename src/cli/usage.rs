@@ -91,9 +91,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         return Err(Failure::usage("--csv and --json cannot be combined; choose one"));
     }
     let (since, end) = (args.since, args.until.unwrap_or_else(clock::wall));
-    if since > end {
-        let told = format!("--since {since} is after the end, {end}; choose an earlier start");
-        return Err(Failure::usage(told));
+    let (from, to) = (when::local_text(since), when::local_text(end));
+    if since > end || args.until == Some(since) {
+        let told = format!("--since {from} is not before the end, {to}; choose an earlier start");
+        return Err(Failure::usage(told).hint("a date means the beginning of that day"));
     }
     let query = UsageQuery {
         by: args.by.in_query(),
@@ -115,8 +116,9 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     }
     printer.value(&usage, |usage| match (usage.rows.is_empty(), &args.user) {
         (false, _) => table(usage, args.by, printer),
-        (true, None) => format!("no job had GPUs from {since} to {end}"),
-        (true, Some(user)) => format!("no job of `{user}` had GPUs from {since} to {end}"),
+        (true, _) if !usage.silent.is_empty() => format!("no record is known from {from} to {to}"),
+        (true, None) => format!("no job had GPUs from {from} to {to}"),
+        (true, Some(user)) => format!("no job of `{user}` had GPUs from {from} to {to}"),
     })
 }
 

@@ -38,6 +38,12 @@ pub(crate) fn local(time: WallTime) -> ZonedDateTime {
         .to_zoned_datetime(TimeZone::system())
 }
 
+/// The same as text: `2026-12-18 14:02:11`.
+pub(crate) fn local_text(time: WallTime) -> String {
+    let time = local(time);
+    format!("{} {:02}:{:02}:{:02}", time.date(), time.hour(), time.minute(), time.second())
+}
+
 /// The part of a text that may be a duration. Slurm writes `now-2hours`.
 fn span(text: &str, is_past: bool) -> &str {
     text.trim().trim_start_matches("now").trim_start_matches(if is_past { '-' } else { '+' })

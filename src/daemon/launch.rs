@@ -420,8 +420,8 @@ impl Launcher {
 
     /// Adds a task that ended before this start to the table.
     fn recall(&self, record: &LeaseRecord, ending: Ending) {
-        // Without a time, the machine was lost, and the task counts until its last record.
-        if let Some(at) = ending.at {
+        // A lost task counts until its last record: its time, if any, is when the loss was noticed.
+        if let Some(at) = ending.at.filter(|_| !ending.outcome.is_lost()) {
             self.history.begin(record, None);
             self.history.end(record.task, at);
         }

@@ -38,6 +38,8 @@ pub(super) enum MemberError {
     Earlier,
     #[error("cannot read its history: see its log")]
     Failed,
+    #[error("has left the mesh with its records")]
+    Left,
     #[error("answers only nodes that may submit jobs")]
     Refused,
     #[error("sent an answer that cannot be read")]

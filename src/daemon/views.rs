@@ -27,6 +27,14 @@ pub(super) type GpuLoad = BTreeMap<NodeId, Vec<GpuFigures>>;
 /// Jobs that are listed when a text matches several.
 const LISTED_MAX: usize = 10;
 
+/// The names of the nodes on which a job runs or ran.
+pub(super) fn nodes_of(job: &JobView) -> Vec<String> {
+    match &job.gang {
+        Some(gang) => gang.tasks.iter().map(|task| task.node_name.clone()).collect(),
+        None => job.node_name.iter().cloned().collect(),
+    }
+}
+
 /// The error if a text matches several jobs.
 pub(super) fn ambiguous(text: &str, jobs: &[JobId]) -> ApiError {
     let ids: Vec<String> = jobs.iter().take(LISTED_MAX).map(JobId::to_string).collect();

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use fake_nvml::{Gpu, Scenario};
 use gpuvine::api::history::{Usage, UsageRow};
 use serde_json::Value;
+use testnet::live::leftovers::end_leftovers;
 use testnet::live::mesh::{Mesh, Node, PATIENCE};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader, Lines};
 
@@ -130,6 +131,33 @@ async fn usage_is_what_the_tasks_measured_across_a_restart_and_a_lost_home() {
 }
 
 #[tokio::test]
+async fn a_lost_task_keeps_its_time_through_restarts_and_without_the_gpus() {
+    let mut mesh = mesh(&[("desk", "cpu"), ("executor", "sim:1xA100-80G"), ("other", "cpu")]).await;
+    let root = mesh.root().to_owned();
+    // A node forgets a task only after its home has taken the outcome.
+    let run = ["submit", "--no-upload", "--gpus", "1", "--", "sleep", "600"];
+    let job = mesh.nodes[0].output(&run).await.unwrap();
+    let_time_pass(&mesh.nodes[2]).await;
+    for home in [0, 2] {
+        mesh.nodes[home].kill().await.unwrap();
+    }
+    let executor = &mut mesh.nodes[1];
+    executor.kill().await.unwrap();
+    end_leftovers(&executor.dir);
+    let mut figures = Vec::new();
+    for gpus in ["sim:1xA100-80G", "sim:1xA100-80G", "none"] {
+        *executor = Node::new(&program(), &root, "executor", &["--gpus", gpus]);
+        executor.start(None).await.unwrap();
+        executor.until("the task is lost", all_free).await.unwrap();
+        let rows = usage(executor, &["--by", "job"]).await.rows;
+        assert!(rows.len() == 1 && rows[0].key == job.trim(), "with {gpus}: {rows:?}");
+        figures.push(rows[0].gpu_secs);
+        executor.leave().await.unwrap();
+    }
+    assert_eq!(figures, [figures[0]; 3]);
+}
+
+#[tokio::test]
 async fn idle_gpus_are_counted_and_named_at_the_end_of_a_job() {
     let gpu = |uuid, utilization| Gpu { utilization, ..Gpu::new(uuid) };
     let scenario = Scenario::new([
@@ -189,6 +217,7 @@ async fn wrong_filters_and_cursors_are_named() {
         (&["usage", "--by", "colour"][..], "colour"),
         (&["usage", "--since", "soon"], "soon"),
         (&["usage", "--since", "1h", "--until", "2h"], "--since"),
+        (&["usage", "--since", "2026-01-05", "--until", "2026-01-05"], "2026-01-05 00:00:00"),
         (&["usage", "--csv", "--json"], "--csv"),
         (&["events", "--type", "job_exploded"], "job_exploded"),
         (&["events", "--user", "nobody-here"], "nobody-here"),
@@ -220,6 +249,28 @@ async fn run_job(mesh: &Mesh, name: &str, command: &str) {
 }
 
 #[tokio::test]
+async fn an_event_names_all_nodes_and_a_later_attempt() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    for (name, options, end) in [
+        ("pair", ["-N", "2"], "on alpha, beta, exit code 1"),
+        ("again", ["--retries", "1"], ", attempt 2, exit code 1"),
+    ] {
+        let line = [&["submit", "--no-upload", "--name", name], &options[..], &["--", "false"]];
+        alpha.output(&line.concat()).await.unwrap();
+        let mut follow = alpha.gpuvine(&["events", "-f", "--type", "job_ended"]);
+        let mut follow = follow.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines();
+        let mut line = String::new();
+        while !line.contains(name) {
+            line = next_line(&mut lines).await;
+        }
+        assert!(line.ends_with(end), "{line}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn events_are_followed_across_a_restart_and_none_comes_twice() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     run_job(&mesh, "first", "true").await;
@@ -241,12 +292,18 @@ async fn events_are_followed_across_a_restart_and_none_comes_twice() {
     assert_eq!(words, ["submitted", "started", "failed"], "{of_job}");
     assert!(of_job.trim_end().ends_with("on alpha, exit code 1"), "{of_job}");
 
+    let line = ["events", "-f", "--json", "--type", "job_ended", "--cursor", cursor];
+    let mut resumer = alpha.gpuvine(&line).stdout(Stdio::piped()).spawn().unwrap();
+    let mut resumed = BufReader::new(resumer.stdout.take().unwrap()).lines();
+    assert!(next_line(&mut resumed).await.contains("second"));
+
     mesh.nodes[0].kill().await.unwrap();
     assert!(next_line(&mut messages).await.contains("waiting for it"));
     mesh.nodes[0].start(None).await.unwrap();
     assert!(next_line(&mut messages).await.contains("some events may be missing"));
     run_job(&mesh, "third", "true").await;
     assert_eq!(kind_and_job(&next().await), "job_ended third");
+    assert!(next_line(&mut resumed).await.contains("third"));
     let expired = gpuvine(&mesh.nodes[0], &["events", "--cursor", cursor], b"").await;
     assert!(code(&expired) == 1 && text(&expired.stderr).contains(cursor), "{expired:?}");
     mesh.stop().await.unwrap();

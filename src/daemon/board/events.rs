@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, EventsQuery, What};
 use crate::api::{ApiError, JobStatus, JobView, messages};
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
+use crate::daemon::views;
 use crate::model::report::GpuHealth;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
@@ -117,6 +118,8 @@ impl EmittedEvents {
             owner: job.owner.clone(),
             state,
             node: job.node_name.clone().filter(|_| state != JobStatus::Waiting),
+            nodes: if state == JobStatus::Waiting { Vec::new() } else { views::nodes_of(job) },
+            attempt: if state == JobStatus::Waiting { 0 } else { job.attempt },
             exit_code: job.exit_code.filter(|_| state.is_ended()),
         };
         if let Some(at) = time(&job.submitted).filter(|_| !self.is_submitted) {

@@ -16,6 +16,7 @@ use crate::api::history::{
 use crate::api::mesh::SilentNode;
 use crate::api::{ApiError, JobView, NodeRef};
 use crate::clock;
+use crate::core::node::snapshot::NodeStatus;
 use crate::daemon::board::{Access, Board};
 use crate::daemon::history::{NodeQuery, NodeUsage};
 use crate::daemon::inbox::Request;
@@ -54,13 +55,17 @@ struct Scope<'a> {
     until: Option<&'a str>,
     /// The milliseconds of the period, unless it is given.
     default_span: u64,
+    /// Whether nodes without GPUs are asked, too. They may have had some in the period.
+    asks_all: bool,
 }
 
 /// A node to ask.
 struct Asked {
     node: NodeRef,
     gpus: usize,
-    is_alive: bool,
+    state: NodeStatus,
+    /// Whether it is named if it does not answer.
+    is_needed: bool,
 }
 
 impl Api {
@@ -101,16 +106,23 @@ impl Api {
             let report = node.report();
             // A node whose driver has failed has no GPUs now, but may have a past.
             let may_have = !node.gpus().is_empty() || report.may_have_more();
-            let is_meant = only.map_or(may_have, |only| only == report.node)
+            let may_have_had = scope.asks_all && node.may_run_tasks;
+            let is_meant = only.map_or(may_have || may_have_had, |only| only == report.node)
                 && names.as_ref().is_none_or(|names| names.contains(&report.name));
             is_meant.then(|| Asked {
                 node: NodeRef { id: report.node, name: report.name.clone() },
                 gpus: node.gpus().len(),
-                is_alive: node.state.is_alive(),
+                state: node.state,
+                is_needed: may_have || only.is_some(),
             })
         });
         let expected = snapshot.expected.iter().filter(|_| only.is_none() && id.is_none());
-        let expected = expected.map(|node| Asked { node: node.clone(), gpus: 0, is_alive: false });
+        let expected = expected.map(|node| Asked {
+            node: node.clone(),
+            gpus: 0,
+            state: NodeStatus::Down,
+            is_needed: true,
+        });
         // Up to the present on each node, whose clock may be ahead.
         let until = if scope.until.is_some() { until } else { WallTime(until.0 + HOUR) };
         let question = NodeQuery { since, until, job: id, ..NodeQuery::default() };
@@ -140,31 +152,33 @@ impl Api {
     ) -> Vec<SilentNode> {
         let until = clock::now() + within;
         let mut own = Some(own);
-        let answers = stream::iter(nodes).map(|Asked { node, is_alive, .. }| {
+        let answers = stream::iter(nodes).map(|Asked { node, state, is_needed, .. }| {
             let own = own.take_if(|_| node.id == self.streams.me);
             async move {
                 // Nodes that hang must leave some time for those that are asked after them.
                 let left = until.since(clock::now()).max(within / 4);
+                let left = if is_needed { left } else { left.min(VIEW_WITHIN) };
                 let answer = match own {
                     Some(own) => {
                         let answer = timeout(left, own).await.or(Err(MemberError::Unreachable));
                         answer.and_then(|read| read.or(Err(MemberError::Failed)))
                     }
-                    None if is_alive => {
+                    None if state.has_left() => Err(MemberError::Left),
+                    None if state.is_alive() => {
                         let from = (&self.streams, &self.inbox);
                         members_api::get(from, node.id, (path, question), left).await
                     }
                     None => Err(MemberError::Unreachable),
                 };
-                (node, answer)
+                (node, is_needed, answer)
             }
         });
         let mut answers = answers.buffered(AT_ONCE);
         let mut others = Vec::new();
-        while let Some((node, answer)) = answers.next().await {
+        while let Some((node, is_needed, answer)) = answers.next().await {
             match answer {
                 Ok(answer) => each(&node, answer),
-                Err(why) => others.push(silent(&node, why.to_string())),
+                Err(why) => others.extend(is_needed.then(|| silent(&node, why.to_string()))),
             }
         }
         others
@@ -207,6 +221,7 @@ pub(super) async fn history(
         since: query.since.as_deref(),
         until: query.until.as_deref(),
         default_span: HOUR,
+        asks_all: false,
     };
     let (mut question, nodes) = api.plan(&peer, scope).await?;
     let gpus: usize = nodes.iter().map(|node| node.gpus).sum();
@@ -243,6 +258,7 @@ pub(super) async fn usage(
         since: query.since.as_deref(),
         until: query.until.as_deref(),
         default_span: 30 * 24 * HOUR,
+        asks_all: query.job.is_none(),
     };
     let (question, nodes) = api.plan(&peer, scope).await?;
     let question = NodeQuery { by, utc_offset_secs, owner: query.owner.clone(), ..question };

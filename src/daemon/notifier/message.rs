@@ -4,6 +4,7 @@ use data_encoding::BASE64;
 use serde_json::json;
 
 use crate::api::{JobView, messages};
+use crate::daemon::views::nodes_of;
 use crate::model::notify::{NotifyEvent, NotifyFormat, Receiver};
 use crate::model::text::{printable, shorten};
 
@@ -69,19 +70,12 @@ fn title(event: NotifyEvent, job: &JobView) -> String {
 
 /// For example `job 3f9k00000000 of ada on gpu7: exit code 3`.
 fn details(event: NotifyEvent, job: &JobView) -> String {
-    let nodes = nodes(job);
+    let nodes = nodes_of(job);
     let place = (!nodes.is_empty()).then(|| format!(" on {}", messages::list(nodes)));
     // A short job may have ended before its start is told.
     let reason = job.reason.as_ref().filter(|_| event != NotifyEvent::Start);
     let rest: String = place.into_iter().chain(reason.map(|why| format!(": {why}"))).collect();
     short(&format!("job {} of {}{rest}", job.id, job.owner), DETAILS_MAX)
-}
-
-fn nodes(job: &JobView) -> Vec<&String> {
-    match &job.gang {
-        Some(gang) => gang.tasks.iter().map(|task| &task.node_name).collect(),
-        None => job.node_name.iter().collect(),
-    }
 }
 
 /// The fields of a job that a receiver gets. The command is not among them: it may have secrets.
@@ -93,7 +87,7 @@ fn summary(job: &JobView) -> serde_json::Value {
         "state": job.state,
         "reason": job.reason.as_ref().map(|why| short(why, DETAILS_MAX)),
         "exit_code": job.exit_code,
-        "nodes": nodes(job),
+        "nodes": nodes_of(job),
         "submitted": job.submitted,
         "started": job.started,
         "ended": job.ended,
