@@ -35,7 +35,7 @@ async fn audit(node: &Node) -> Vec<String> {
 }
 
 /// Waits until a node lists this act.
-async fn has_act(node: &Node, act: &str) {
+pub(crate) async fn has_act(node: &Node, act: &str) {
     let wait = async {
         let mut seen = 0;
         while !audit(node).await.iter().any(|line| line == act) {

@@ -3,6 +3,7 @@
 use gpuvine::api::{JobReason, JobStatus};
 use testnet::live::mesh::{Node, View};
 
+use crate::admin::has_act;
 use crate::support::{code, gpuvine, mesh_of_users, program, text};
 
 #[tokio::test]
@@ -43,6 +44,7 @@ async fn a_limit_applies_to_the_jobs_that_a_laptop_has_handed_over() {
         let leads = |view: &View| (view.controller() == Some("server")).then_some(());
         node.until("the server is the controller", leads).await.unwrap();
     }
+    has_act(&mesh.nodes[1], "laptop limit ada mesh").await;
     for _ in 0..2 {
         laptop.output(&["submit", "--", "sleep", "600"]).await.unwrap();
     }

@@ -226,6 +226,7 @@ impl Admin {
             reaches_earlier &= all.inbox.ask(request).await == Some(Ok(()));
         }
         all.write().await?;
+        all.spread().await;
         Ok(Banned { machines, spared, undone, reaches_earlier })
     }
 
@@ -239,6 +240,8 @@ impl Admin {
         let of = user.clone();
         let at =
             all.compute(move |this| this.acts.lock().time_for_rule(&of, clock::wall())).await?;
-        self.act_and_store(at, Deed::Limit { user, rule }).await
+        self.act_and_store(at, Deed::Limit { user, rule }).await?;
+        all.spread().await;
+        Ok(())
     }
 }

@@ -47,6 +47,9 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// Pause after a pull that brought nothing, so that a peer cannot keep this node busy.
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// How long an admin's command waits for other nodes. Those that are slower get the act later.
+const SPREAD_WITHIN: Duration = Duration::from_secs(2);
+
 impl Administration {
     /// Keeps the acts in step with each node that has a link.
     pub(super) async fn exchange(self: Arc<Self>, streams: Streams) {
@@ -82,10 +85,32 @@ impl Administration {
         *self.digest.borrow()
     }
 
+    /// Waits until the nodes with a link have this node's acts, so that an act applies to the
+    /// admin's next command and does not depend on a laptop that is closed at once.
+    pub(super) async fn spread(&self) {
+        let subscribe = |(node, digest): (&NodeId, &watch::Sender<_>)| (*node, digest.subscribe());
+        let mut nodes: BTreeMap<_, _> = self.announced.lock().iter().map(subscribe).collect();
+        nodes.retain(|node, _| self.policy.with(|it| it.has_acts(*node)));
+        until_announced(nodes.into_values(), self.digest.subscribe()).await;
+    }
+
     /// Answers a pull with an encoded page.
     pub(in crate::daemon) async fn page(self: &Arc<Self>, pull: Pull) -> Result<Vec<u8>, ApiError> {
         self.compute(move |this| cbor::encode(&this.acts.lock().page(&pull))).await
     }
+}
+
+/// Waits until each node has announced the digest in `own` or has lost its link.
+async fn until_announced(
+    nodes: impl IntoIterator<Item = watch::Receiver<Digest>>,
+    own: watch::Receiver<Digest>,
+) {
+    let all = async {
+        for mut announced in nodes {
+            let _ = announced.wait_for(|theirs| *theirs == *own.borrow()).await;
+        }
+    };
+    let _ = timeout(SPREAD_WITHIN, all).await;
 }
 
 /// The exchange with one node.
@@ -187,5 +212,26 @@ impl Link {
             timeout(ANSWER_WITHIN, answer).await.context("it does not answer")??;
         ensure!(status.is_success(), "it answers {status}");
         Ok(body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_command_waits_for_each_linked_node_but_not_for_ever() {
+        let new: Digest = cbor::decode(&cbor::encode(&serde_bytes::Bytes::new(&[1; 16]))).unwrap();
+        let own = watch::channel(new).1;
+        let [(slow, of_slow), (lost, of_lost), (_frozen, of_frozen)] =
+            [(); 3].map(|()| watch::channel(Digest::default()));
+        let mut wait = std::pin::pin!(until_announced([of_lost, of_slow], own.clone()));
+        drop(lost);
+        assert!(poll!(&mut wait).is_pending());
+        slow.send_replace(new);
+        assert!(poll!(&mut wait).is_ready());
+        assert!(timeout(SPREAD_WITHIN * 2, until_announced([of_frozen], own)).await.is_ok());
     }
 }

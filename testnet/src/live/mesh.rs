@@ -239,7 +239,11 @@ impl Node {
         match tokio::time::timeout(PATIENCE, wait).await {
             Ok(found) => found,
             Err(_) => {
-                bail!("{}: timed out waiting until {what}; last seen: {last:#?}", self.name)
+                // A long message is read from its end, so the essentials come last.
+                let jobs = last.iter().flat_map(|view| &view.jobs).take(20);
+                let jobs: Vec<_> = jobs.map(|job| (job.state, &job.home, &job.cause)).collect();
+                let name = &self.name;
+                bail!("last seen: {last:#?}\n{name}: timed out waiting until {what}; {jobs:?}")
             }
         }
     }
