@@ -103,11 +103,20 @@ impl Administration {
 /// Waits until each node has announced the digest in `own` or has lost its link.
 async fn until_announced(
     nodes: impl IntoIterator<Item = watch::Receiver<Digest>>,
-    own: watch::Receiver<Digest>,
+    mut own: watch::Receiver<Digest>,
 ) {
     let all = async {
         for mut announced in nodes {
-            let _ = announced.wait_for(|theirs| *theirs == *own.borrow()).await;
+            // If two admins act at once, the other node can have both acts before this one does.
+            while *announced.borrow_and_update() != *own.borrow_and_update() {
+                let changed = tokio::select! {
+                    changed = announced.changed() => changed,
+                    changed = own.changed() => changed,
+                };
+                if changed.is_err() {
+                    break;
+                }
+            }
         }
     };
     let _ = timeout(SPREAD_WITHIN, all).await;
@@ -224,7 +233,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_command_waits_for_each_linked_node_but_not_for_ever() {
         let new: Digest = cbor::decode(&cbor::encode(&serde_bytes::Bytes::new(&[1; 16]))).unwrap();
-        let own = watch::channel(new).1;
+        let (_digest, own) = watch::channel(new);
         let [(slow, of_slow), (lost, of_lost), (_frozen, of_frozen)] =
             [(); 3].map(|()| watch::channel(Digest::default()));
         let mut wait = std::pin::pin!(until_announced([of_lost, of_slow], own.clone()));
@@ -233,5 +242,16 @@ mod tests {
         slow.send_replace(new);
         assert!(poll!(&mut wait).is_ready());
         assert!(timeout(SPREAD_WITHIN * 2, until_announced([of_frozen], own)).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_ends_when_this_node_catches_up_with_another() {
+        let both: Digest = cbor::decode(&cbor::encode(&serde_bytes::Bytes::new(&[1; 16]))).unwrap();
+        let ((_other, of_other), (digest, own)) =
+            (watch::channel(both), watch::channel(Digest::default()));
+        let mut wait = std::pin::pin!(until_announced([of_other], own));
+        assert!(poll!(&mut wait).is_pending());
+        digest.send_replace(both);
+        assert!(poll!(&mut wait).is_ready());
     }
 }
