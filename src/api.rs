@@ -3,6 +3,7 @@
 //! JSON over HTTP/1.1 on a Unix socket. Times are UTC in ISO 8601. See `docs/reference/api.md`.
 
 pub(crate) mod admin;
+pub(crate) mod all_jobs;
 pub mod attach;
 pub mod client;
 mod codes;

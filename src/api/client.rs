@@ -36,8 +36,8 @@ use super::{
 };
 use crate::model::time::Duration;
 
-/// Largest response in bytes; enough for a list of thousands of GPUs.
-const ANSWER_MAX: usize = 64 * 1024 * 1024;
+/// Largest response in bytes; enough for all jobs that a daemon can list.
+const ANSWER_MAX: usize = 512 * 1024 * 1024;
 
 /// An attached stream.
 pub type Attached = TokioIo<hyper::upgrade::Upgraded>;

@@ -89,6 +89,8 @@ fn options_of(program: &str) -> &'static [&'static str] {
     }
 }
 
+/// Not inlined, so that its futures are not on the stack of gpuvine's own commands.
+#[inline(never)]
 fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {
     let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
     // A job without a keeper has its own scripts, but a login shell may have reset its PATH.

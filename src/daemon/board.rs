@@ -242,7 +242,7 @@ impl Board {
 
     /// The homes whose jobs are old or missing. A closed laptop is listed only if it is the home of
     /// a job.
-    fn silent(&self, at: WallTime) -> Vec<SilentNode> {
+    pub(crate) fn silent(&self, at: WallTime) -> Vec<SilentNode> {
         let silent = |node: &NodeSnapshot| {
             let report = node.report();
             let contact = self.contacts.get(&report.node);

@@ -327,6 +327,7 @@ fn router(api: Api) -> Router {
         .route("/v1/leave", post(mesh::leave))
         .route("/v1/limits", get(admin::limits).post(admin::change_limit))
         .route("/v1/mesh", get(board::mesh))
+        .route("/v1/mesh/all-jobs", get(board::all_jobs))
         .route("/v1/mesh/history", get(history::history))
         .route("/v1/mesh/jobs", get(board::jobs))
         .route("/v1/mesh/jobs/{job}", get(board::job))

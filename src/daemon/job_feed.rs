@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use super::board::ListedJob;
@@ -117,31 +117,58 @@ impl JobFeed {
         }
     }
 
+    /// All jobs with their latest changes. `None` if the daemon is stopping.
+    pub(super) async fn current(&self) -> Option<Vec<Arc<ListedJob>>> {
+        let feed = self.clone();
+        let current = async move {
+            let mut list = feed.list().await;
+            // A short list costs little to compare, and then its reasons to wait are current too.
+            let all = list.compare_at <= list.read_at || list.numbers.len() <= PAGE_MAX;
+            feed.refresh(&mut list, all).await?;
+            Some(list.jobs.values().filter_map(|(_, job)| job.clone()).collect())
+        };
+        // In a task of its own, for the same reason as in `read`.
+        tokio::spawn(current).await.ok()?
+    }
+
     async fn page(self, cursor: FeedCursor) -> Option<(FeedPage<Arc<ListedJob>>, u64)> {
-        let mut kept = self.list.lock().await;
-        let list = kept.get_or_insert_with(|| {
-            tokio::spawn(self.clone().drop_when_unread());
-            let latest = FeedCursor { epoch: clock::wall().0, number: 0 };
-            List { latest, ..List::default() }
-        });
-        let now = clock::now();
-        list.read_at = now;
-        let (count, all) = (*self.changes.borrow(), list.compare_at <= now);
-        if list.refresh_at <= now && (all || count != list.seen) {
-            let changes = self.inbox.ask(|reply| Request::ChangedJobs { all, reply }).await?;
-            let Changes { ids, jobs } = changes;
-            let listed = move || jobs.iter().map(|(job, secs)| ListedJob::of(job, *secs)).collect();
-            let is_whole = ids.is_none();
-            list.apply(ids, tokio::task::spawn_blocking(listed).await.ok()?);
-            list.seen = count;
-            // Listing takes at most a fifth of the time.
-            list.refresh_at = clock::now() + PAUSE.max(4 * clock::now().since(now));
-            if is_whole {
-                let for_size = Duration::from_millis(list.numbers.len() as u64);
-                list.compare_at = now + COMPARED_EVERY + for_size;
-            }
+        let mut list = self.list().await;
+        let all = list.compare_at <= list.read_at;
+        if list.refresh_at <= list.read_at && (all || *self.changes.borrow() != list.seen) {
+            self.refresh(&mut list, all).await?;
         }
         Some((list.after(cursor), list.seen))
+    }
+
+    /// Locks the list for a reader, and begins one if there is none.
+    async fn list(&self) -> MappedMutexGuard<'_, List> {
+        MutexGuard::map(self.list.lock().await, |kept| {
+            let list = kept.get_or_insert_with(|| {
+                tokio::spawn(self.clone().drop_when_unread());
+                let latest = FeedCursor { epoch: clock::wall().0, number: 0 };
+                List { latest, ..List::default() }
+            });
+            list.read_at = clock::now();
+            list
+        })
+    }
+
+    /// Takes the changed jobs from the event loop, or all.
+    async fn refresh(&self, list: &mut List, all: bool) -> Option<()> {
+        let (now, count) = (clock::now(), *self.changes.borrow());
+        let changes = self.inbox.ask(|reply| Request::ChangedJobs { all, reply }).await?;
+        let Changes { ids, jobs } = changes;
+        let listed = move || jobs.iter().map(|(job, secs)| ListedJob::of(job, *secs)).collect();
+        let is_whole = ids.is_none();
+        list.apply(ids, tokio::task::spawn_blocking(listed).await.ok()?);
+        list.seen = count;
+        // Listing takes at most a fifth of the time.
+        list.refresh_at = clock::now() + PAUSE.max(4 * clock::now().since(now));
+        if is_whole {
+            let for_size = Duration::from_millis(list.numbers.len() as u64);
+            list.compare_at = now + COMPARED_EVERY + for_size;
+        }
+        Some(())
     }
 
     async fn drop_when_unread(self) {

@@ -42,6 +42,9 @@ pub fn is_printable(text: &str) -> bool {
 
 /// Replaces the characters of a text that are not safe to print.
 pub fn printable(text: &str) -> String {
+    if is_printable(text) {
+        return text.to_owned();
+    }
     text.chars().map(|c| if is_visible(c) { c } else { char::REPLACEMENT_CHARACTER }).collect()
 }
 

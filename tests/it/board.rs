@@ -11,7 +11,7 @@ use gpuvine::model::time::WallTime;
 use rustix::process::Signal;
 use testnet::live::mesh::{Mesh, Node};
 
-use crate::support::{mesh, mesh_of_users, program};
+use crate::support::{mesh, mesh_of_users, program, text};
 
 /// Waits until the picture and the list of jobs are as wanted.
 async fn until(
@@ -70,6 +70,18 @@ async fn all_see_the_queue_and_only_owners_their_commands() {
     assert_eq!(seen(bob).await, (false, None));
     assert_eq!(seen(ada).await, (true, Some("echo password".into())));
     assert!(seen(server).await.0, "the founder is an admin");
+
+    let squeue = async |node: &Node| {
+        let mut squeue = program().command();
+        squeue.arg0("squeue").args(["-h", "-S", "j", "-o", "%j %u %t %o"]);
+        text(&squeue.env("GPUVINE_DIR", &node.dir).output().await.unwrap().stdout)
+    };
+    let of_ada = "eval bob PD (null)\nsecret ada PD echo password\ntrain ada R sleep 600\n";
+    assert_eq!(squeue(ada).await, of_ada);
+    // The board has a new job only after a pause.
+    submit(bob, "--name new --hold -- date").await;
+    let of_bob = "eval bob PD true\nnew bob PD date\nsecret ada PD (null)\ntrain ada R (null)\n";
+    assert_eq!(squeue(bob).await, of_bob);
     mesh.stop().await.unwrap();
 }
 

@@ -6,10 +6,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Bytes, Client, ClientError, escape, lost};
+use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageQuery};
-use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
-use crate::api::{ApiError, NO_SUCH_JOB};
+use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView, SilentNode};
+use crate::api::{ApiError, JobView, NO_SUCH_JOB};
 
 impl Client {
     /// All nodes and GPUs. With the `version` of the last answer, this waits for a change.
@@ -22,6 +23,20 @@ impl Client {
     #[doc(hidden)]
     pub async fn mesh_jobs(&self, query: &JobsQuery) -> Result<JobPage, ClientError> {
         self.query("/v1/mesh/jobs", query).await
+    }
+
+    /// Shows each job of the mesh that has not ended, or has since that time. Returns the homes
+    /// whose jobs are old or missing.
+    pub(crate) async fn visit_jobs(
+        &self,
+        since: Option<String>,
+        visit: impl FnMut(&JobView),
+    ) -> Result<Vec<SilentNode>, ClientError> {
+        let query = AllJobsQuery { since };
+        let ask = async |client: &Self| client.query("/v1/mesh/all-jobs", &query).await;
+        let all: AllJobs = self.until_answered(ask).await?;
+        all.visit(visit).map_err(lost)?;
+        Ok(all.silent)
     }
 
     /// One job of any home, by its id or the start of it, its number or its name.

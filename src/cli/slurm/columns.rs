@@ -1,6 +1,11 @@
 //! The format strings of `squeue` and `sinfo`.
 
+use std::iter::repeat_n;
+
 use crate::cli::exit::Failure;
+
+/// Room for a line of the usual formats.
+const LINE_BYTES: usize = 100;
 
 /// The width of a column of `--Format` that names none.
 const WIDTH: usize = 20;
@@ -82,12 +87,22 @@ impl Format {
     }
 
     fn fill(&self, value: impl Fn(&Field) -> String) -> String {
-        let cell = |Column { field, width, is_right, suffix }: &Column| match value(field) {
-            value if *width == 0 => value + suffix,
-            value if *is_right => format!("{value:>width$.width$}{suffix}"),
-            value => format!("{value:<width$.width$}{suffix}"),
-        };
-        self.columns.iter().map(cell).fold(self.prefix.clone(), |line, cell| line + &cell)
+        // The padding of `format!` is slow enough to show in a list of thousands of lines.
+        let mut line = String::with_capacity(LINE_BYTES);
+        line.push_str(&self.prefix);
+        for Column { field, width, is_right, suffix } in &self.columns {
+            let mut value = value(field);
+            if let Some((end, _)) = value.char_indices().nth(*width).filter(|_| *width > 0) {
+                value.truncate(end);
+            }
+            let spaces = width.saturating_sub(value.chars().count());
+            let (before, after) = if *is_right { (spaces, 0) } else { (0, spaces) };
+            line.extend(repeat_n(' ', before));
+            line.push_str(&value);
+            line.extend(repeat_n(' ', after));
+            line.push_str(suffix);
+        }
+        line
     }
 }
 

@@ -1,5 +1,6 @@
 //! The facts about a job in Slurm's words.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use super::nodes::ALL;
@@ -15,11 +16,18 @@ use crate::model::time::WallTime;
 
 /// One line of a list.
 #[derive(Clone, Debug)]
-pub(super) struct Row {
-    pub(super) job: JobView,
+pub(super) struct Row<'a> {
+    pub(super) job: Cow<'a, JobView>,
     pub(super) part: Part,
     /// The element that has the id of its array, in one that `sbatch` has submitted.
     pub(super) last_index: Option<u32>,
+}
+
+impl<'a> Row<'a> {
+    /// The line of a job that is no array.
+    pub(super) fn whole(job: Cow<'a, JobView>) -> Self {
+        Self { job, part: Part::Whole, last_index: None }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,7 +188,7 @@ fn memory(bytes: u64) -> String {
 
 /// The value of a field, by its name in `squeue --Format` or `sacct --format`, in lower case.
 pub(super) fn value(row: &Row, name: &str, style: Style) -> String {
-    let Row { job, part, .. } = row;
+    let (job, part) = (&*row.job, &row.part);
     let (details, number) = (&job.details, job.number);
     let file = |pattern: &str| {
         let name = expand(pattern, Some(job)).unwrap_or_default();

@@ -1,12 +1,12 @@
 //! The jobs of the mesh as Slurm lists them: by number, and an array as its elements.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 
 use super::fields::{self, Part, Row, state};
 use super::nodes::ALL;
 use super::{Options, allows, split_list};
 use crate::api::client::{Client, ClientError};
-use crate::api::mesh::JobsQuery;
 use crate::api::{JobReason, JobStatus, JobView, NO_SUCH_JOB};
 use crate::cli::exit::Failure;
 use crate::cli::stderr;
@@ -68,17 +68,34 @@ pub(super) async fn find(
     ids: &[Id],
     since: Option<String>,
 ) -> Result<Vec<JobView>, Failure> {
+    let mut jobs = Vec::new();
+    visit(client, ids, since, |job| jobs.push(job.clone())).await?;
+    Ok(jobs)
+}
+
+/// Shows the same jobs one after another, so that a long queue needs little memory.
+pub(super) async fn visit(
+    client: &Client,
+    ids: &[Id],
+    since: Option<String>,
+    mut visit: impl FnMut(&JobView),
+) -> Result<(), Failure> {
     if ids.is_empty() {
-        return all(client, since).await;
+        for silent in client.visit_jobs(since, visit).await? {
+            stderr::message(&format!("{silent}, so its jobs may be old or missing"));
+        }
+        return Ok(());
     }
-    let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
+    let mut seen = HashSet::new();
     for id in ids.iter().filter(|id| seen.insert(id.number)) {
         // `7_3` does not mean a job that is no array.
         let is_whole = |it: &Id| it.number == id.number && it.indexes.is_none();
         let found = one(client, id.number).await?;
-        jobs.extend(found.filter(|job| job.array.is_some() || ids.iter().any(is_whole)));
+        if let Some(job) = found.filter(|job| job.array.is_some() || ids.iter().any(is_whole)) {
+            visit(&job);
+        }
     }
-    Ok(jobs)
+    Ok(())
 }
 
 async fn one(client: &Client, number: u64) -> Result<Option<JobView>, Failure> {
@@ -96,35 +113,6 @@ async fn one(client: &Client, number: u64) -> Result<Option<JobView>, Failure> {
     }
 }
 
-/// This node is asked for its own jobs: the list of the mesh lacks one that was just submitted.
-async fn all(client: &Client, since: Option<String>) -> Result<Vec<JobView>, Failure> {
-    let own = client.until_answered(async |client| client.jobs(false).await);
-    let (own, others) = tokio::join!(own, of_other_homes(client, since));
-    let mut jobs = own?;
-    let own: HashSet<String> = jobs.iter().map(|job| job.id.clone()).collect();
-    jobs.extend(others?.into_iter().filter(|job| !own.contains(&job.id)));
-    Ok(jobs)
-}
-
-async fn of_other_homes(client: &Client, since: Option<String>) -> Result<Vec<JobView>, Failure> {
-    let mut jobs = Vec::new();
-    let except_home = Some(client.until_answered(async |it| it.status().await).await?.name);
-    let state = since.is_none().then(|| "active".into());
-    let limit = Some(1_000);
-    let mut query = JobsQuery { state, except_home, since, limit, ..JobsQuery::default() };
-    loop {
-        let page = client.mesh_jobs(&query).await?;
-        jobs.extend(page.jobs.into_iter().map(|it| it.job));
-        query.page = page.next;
-        if query.page.is_none() {
-            for silent in page.silent {
-                stderr::message(&format!("{silent}, so its jobs may be old or missing"));
-            }
-            return Ok(jobs);
-        }
-    }
-}
-
 /// How the elements of arrays are listed.
 #[derive(Clone, Copy)]
 pub(super) struct Elements {
@@ -139,11 +127,11 @@ pub(super) async fn rows(
     jobs: Vec<JobView>,
     ids: &[Id],
     how: Elements,
-) -> Vec<Row> {
+) -> Vec<Row<'static>> {
     let (mut rows, mut asked) = (Vec::new(), 0);
     for job in jobs {
         if job.array.is_none() {
-            rows.push(Row { job, part: Part::Whole, last_index: None });
+            rows.push(Row::whole(Cow::Owned(job)));
             continue;
         }
         let meant: Vec<&Id> = ids.iter().filter(|id| id.number == u64::from(job.number)).collect();
@@ -171,14 +159,14 @@ pub(super) async fn rows(
                 false => None,
             };
             let element = found.unwrap_or_else(|| like(&job, id, state, exit_code));
-            rows.push(Row { job: element, part: Part::Element(index), last_index });
+            rows.push(Row { job: Cow::Owned(element), part: Part::Element(index), last_index });
         }
         if !waiting.is_empty() {
             let spec = job.array.as_ref().map_or("", |array| &array.spec);
             let limit = spec.find('%').map_or("", |at| &spec[at..]);
             let part = Part::Waiting(hostlist::ranges(&waiting) + limit);
             rows.push(Row {
-                job: like(&job, job.id.clone(), JobStatus::Waiting, None),
+                job: Cow::Owned(like(&job, job.id.clone(), JobStatus::Waiting, None)),
                 part,
                 last_index,
             });

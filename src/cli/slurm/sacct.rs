@@ -136,7 +136,9 @@ pub(super) fn of_step(row: &Row, step: &StepView, name: &str, style: Style) -> S
     let status = step.status.filter(|_| step.ended.is_some());
     let text = |time: Option<WallTime>| time.map(|time| time.to_string());
     let (started, ended) = (text(step.started), text(step.ended));
-    let alone = Row { job: JobView { started, ended, ..row.job.clone() }, ..row.clone() };
+    let mut alone = row.clone();
+    let job = alone.job.to_mut();
+    (job.started, job.ended) = (started, ended);
     match (name, status) {
         ("jobid" | "jobidraw", _) => format!("{}.{}", fields::value(row, name, style), step.id),
         ("jobname" | "name", _) => step.name.clone(),

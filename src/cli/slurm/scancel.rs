@@ -56,7 +56,7 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let how = Elements { are_joined: false, with_ended: false };
     let rows = jobs::rows(client, split, &ids, how).await.into_iter();
     let rows = rows.filter(|row| filter.allows_row(row) && fields::is_active(&row.job));
-    whole.extend(rows.map(|row| row.job));
+    whole.extend(rows.map(|row| row.job.into_owned()));
     let cancelled = stream::iter(&whole).map(async |job| {
         let step = ids.iter().find(|id| id.number == u64::from(job.number));
         let receivers = match (step.and_then(|id| id.step.as_deref()), signal) {

@@ -1,13 +1,16 @@
 //! `squeue`
 
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::HashMap;
 use std::ffi::OsString;
 
 use super::columns::{Field, Format};
 use super::fields::{self, Row, Style};
 use super::jobs::{self, Elements, Filter, Id};
 use super::{Options, print, sacct, split_list, step, verbatim};
-use crate::api::JobStatus;
 use crate::api::client::Client;
+use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::client::when;
 use crate::clock;
@@ -70,43 +73,74 @@ const FIELDS: [Field; 38] = [
 
 const STYLE: Style = Style { no_time: "N/A", no_text: "(null)", pads_durations: false };
 
+/// One line of the list, with what it is sorted by.
+struct Line {
+    values: Vec<String>,
+    /// The place of its job in the daemon's list, which decides between equal values.
+    place: usize,
+    text: String,
+}
+
 pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Failure> {
     let (options, others) = Options::parse(OPTIONS, words)?;
     let format = format(&options)?;
+    let keys = sort_keys(&options.get("sort").unwrap_or_else(|| "P,t".into()))?;
     let ids = Id::parse_all(&[options.list(&["job", "jobs"]), others].concat())?;
     let filter = Filter::new(&options, client).await?;
-    let with_ended = !filter.states.is_empty();
+    let (with_ended, of_steps) = (!filter.states.is_empty(), options.has("steps"));
     let recent = WallTime(clock::wall().0.saturating_sub(LISTED_FOR * 1_000));
-    let mut found = jobs::find(client, &ids, with_ended.then(|| recent.to_string())).await?;
-    if found.is_empty() && ids.len() == 1 {
-        return Err(verbatim(NO_SUCH_ID));
-    }
-    found.retain(|job| {
+    let is_listed = |job: &JobView| {
         let is_recent = fields::wall(job.ended.as_ref()).is_none_or(|ended| ended >= recent);
         filter.allows(job)
             && (fields::is_active(job) || with_ended && (is_recent || !ids.is_empty()))
-    });
-    let how = Elements { are_joined: !options.has("array"), with_ended };
-    let mut rows = jobs::rows(client, found, &ids, how).await;
-    rows.retain(|row| filter.allows_row(row) && (with_ended || fields::is_active(&row.job)));
-    rows.retain(|row| !options.has("start") || fields::state(&row.job).0 == "PD");
-    sort(&mut rows, &options.get("sort").unwrap_or_else(|| "P,t".into()))?;
-    let mut lines = Vec::new();
-    if !options.has("noheader") {
-        lines.extend(options.has("long").then(now));
-        let header = format.header();
-        lines.push(match options.has("steps") {
-            true => header.replacen(" JOBID", "STEPID", 1),
-            false => header,
-        });
-    }
-    for row in &rows {
-        match options.has("steps") {
-            true => lines.extend(steps(row, &format, client).await),
-            false => lines.push(format.line(|name| fields::value(row, name, STYLE))),
+    };
+    let is_shown = |row: &Row| {
+        filter.allows_row(row)
+            && (with_ended || fields::is_active(&row.job))
+            && (!options.has("start") || fields::state(&row.job).0 == "PD")
+    };
+    let text = |row: &Row| format.line(|name| fields::value(row, name, STYLE));
+    let line = |row: &Row, place, text| {
+        let values = keys.iter().map(|key| fields::value(row, key.field.1, STYLE)).collect();
+        Line { values, place, text }
+    };
+    // Elements and steps need more requests, so their jobs are kept until the list has been read.
+    let (mut lines, mut kept, mut places, mut count) = (Vec::new(), Vec::new(), HashMap::new(), 0);
+    let add = |job: &JobView| {
+        count += 1;
+        let row = Row::whole(Cow::Borrowed(job));
+        if is_listed(job) && (job.array.is_some() || of_steps) {
+            places.insert(job.number, count);
+            kept.push(job.clone());
+        } else if is_listed(job) && is_shown(&row) {
+            lines.push(line(&row, count, text(&row)));
         }
+    };
+    jobs::visit(client, &ids, with_ended.then(|| recent.to_string()), add).await?;
+    if count == 0 && ids.len() == 1 {
+        return Err(verbatim(NO_SUCH_ID));
     }
-    print(&lines)
+    let how = Elements { are_joined: !options.has("array"), with_ended };
+    for row in jobs::rows(client, kept, &ids, how).await.iter().filter(|row| is_shown(row)) {
+        let texts = if of_steps { steps(row, &format, client).await } else { vec![text(row)] };
+        let place = places.get(&row.job.number).copied().unwrap_or(count);
+        lines.extend(texts.into_iter().map(|text| line(row, place, text)));
+    }
+    lines.sort_by(|one, other| compare(&keys, one, other));
+    let mut texts = header(&options, &format);
+    texts.extend(lines.into_iter().map(|line| line.text));
+    print(&texts)
+}
+
+fn header(options: &Options, format: &Format) -> Vec<String> {
+    if options.has("noheader") {
+        return Vec::new();
+    }
+    let names = match options.has("steps") {
+        true => format.header().replacen(" JOBID", "STEPID", 1),
+        false => format.header(),
+    };
+    options.has("long").then(now).into_iter().chain([names]).collect()
 }
 
 /// The first line of a long list.
@@ -115,7 +149,7 @@ pub(super) fn now() -> String {
 }
 
 /// The lines for the steps that a job is running.
-async fn steps(row: &Row, format: &Format, client: &Client) -> Vec<String> {
+async fn steps(row: &Row<'_>, format: &Format, client: &Client) -> Vec<String> {
     if row.job.state != JobStatus::Running {
         return Vec::new();
     }
@@ -146,24 +180,33 @@ fn format(options: &Options) -> Result<Format, Failure> {
     }
 }
 
-/// Sorts by keys such as `P,-t`. Numbers and durations are longer if they are larger.
-fn sort(rows: &mut [Row], keys: &str) -> Result<(), Failure> {
-    for key in split_list(keys).iter().rev() {
+struct SortKey {
+    field: Field,
+    /// Numbers and durations are longer if they are larger.
+    is_number: bool,
+    is_descending: bool,
+}
+
+/// Parses keys such as `P,-t`.
+fn sort_keys(keys: &str) -> Result<Vec<SortKey>, Failure> {
+    let parse = |key: &String| {
         // `p` is the priority as a fraction.
         let letter = key.trim_start_matches(['+', '-']).replace('p', "Q");
-        let field = FIELDS.iter().find(|field| letter.starts_with(field.0));
+        let field = FIELDS.into_iter().find(|field| letter.starts_with(field.0));
         let field = field.ok_or_else(|| Failure::usage(format!("gpuvine cannot sort by {key}")))?;
-        let is_descending = key.starts_with('-');
-        if is_descending {
-            rows.reverse();
-        }
-        rows.sort_by_cached_key(|row| {
-            let value = fields::value(row, field.1, STYLE);
-            (if "ACDFiKlLMQ".contains(field.0) { value.len() } else { 0 }, value)
+        let is_number = "ACDFiKlLMQ".contains(field.0);
+        Ok(SortKey { field, is_number, is_descending: key.starts_with('-') })
+    };
+    split_list(keys).iter().map(parse).collect()
+}
+
+fn compare(keys: &[SortKey], one: &Line, other: &Line) -> Ordering {
+    let orders =
+        keys.iter().zip(one.values.iter().zip(&other.values)).map(|(key, (one, other))| {
+            let by_length =
+                if key.is_number { one.len().cmp(&other.len()) } else { Ordering::Equal };
+            let order = by_length.then_with(|| one.cmp(other));
+            if key.is_descending { order.reverse() } else { order }
         });
-        if is_descending {
-            rows.reverse();
-        }
-    }
-    Ok(())
+    orders.fold(Ordering::Equal, Ordering::then).then(one.place.cmp(&other.place))
 }

@@ -11,6 +11,7 @@ use crate::daemon::views;
 use crate::model::id::JobId;
 use crate::model::report::TEXT_MAX;
 use crate::model::request::Need;
+use crate::model::time::WallTime;
 
 /// The jobs of one home, or their changes.
 #[derive(Debug, Default)]
@@ -95,6 +96,12 @@ impl ListedJob {
     pub(super) fn of_lease(job: &JobSnapshot) -> Arc<Self> {
         let job = Arc::unwrap_or_clone(Self::of(job, None));
         Arc::new(Self { is_copy: true, has_private_fields: false, realm: None, ..job })
+    }
+
+    /// Whether it has not ended, or not before this time.
+    pub(crate) fn lasts_until(&self, time: Option<WallTime>) -> bool {
+        let ended = || self.view.ended.as_ref()?.parse::<WallTime>().ok();
+        !self.view.state.is_ended() || time.is_some_and(|time| ended().is_none_or(|at| at >= time))
     }
 
     /// Whether a user may see all of it.

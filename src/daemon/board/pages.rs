@@ -3,6 +3,7 @@
 //! A page begins after the last job of the page before, not at a number. So a job that keeps its
 //! state and its place in the queue is listed exactly once, whatever happens to the others.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -197,17 +198,37 @@ impl Board {
         }
     }
 
-    /// A job as one user may see it. A laptop has all of its user's job, also if the home does not
-    /// know that user.
-    fn shown(&self, row: &Row, access: &Access<'_>, at: WallTime) -> MeshJob {
-        let open = self.jobs.claims(row.job.id).find(|job| job.is_open_to(access));
-        let job = match open.filter(|open| open.view.state == row.job.view.state) {
-            Some(open) => open.view.clone(),
-            None => row.job.summary().view,
+    /// The wanted jobs whose home is another node, in the order of pages.
+    pub(crate) fn of_other_homes<'a>(
+        &'a mut self,
+        is_wanted: impl Fn(&ListedJob) -> bool,
+        access: &Access<'_>,
+        at: WallTime,
+    ) -> impl Iterator<Item = Cow<'a, JobView>> {
+        self.order(at);
+        let board = &*self;
+        let me = board.snapshot.nodes.get(&board.snapshot.me).map(|node| &node.report().name);
+        let jobs = board.rows.iter().flatten().map(|row| &*row.job);
+        let jobs = jobs.filter(move |job| is_wanted(job) && Some(&job.view.home) != me);
+        jobs.map(move |job| board.visible(job, access).0)
+    }
+
+    /// A job as one user may see it, and whether it is that user's. A laptop has all of its user's
+    /// job, also if the home does not know that user.
+    fn visible(&self, job: &ListedJob, access: &Access<'_>) -> (Cow<'_, JobView>, bool) {
+        let open = self.jobs.claims(job.id).find(|job| job.is_open_to(access));
+        let view = match open.filter(|open| open.view.state == job.view.state) {
+            Some(open) => Cow::Borrowed(&open.view),
+            None => Cow::Owned(job.summary().view),
         };
+        (view, open.is_some())
+    }
+
+    fn shown(&self, row: &Row, access: &Access<'_>, at: WallTime) -> MeshJob {
+        let (job, is_own) = self.visible(&row.job, access);
         MeshJob {
-            job,
-            may_access: open.is_some() || access.is_admin,
+            job: job.into_owned(),
+            may_access: is_own || access.is_admin,
             position: row.position,
             expected_start: row.expected_start.map(|start| format!("{:.3}", start.max(at))),
             time_limit_secs: row.job.time_limit_secs,

@@ -1,5 +1,7 @@
 //! Requests about the whole mesh as it is now, and what each home tells the others for them.
 
+use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use axum::Json;
@@ -7,16 +9,18 @@ use axum::extract::{ConnectInfo, Path, State};
 use tokio::time::timeout;
 
 use super::{Api, Peer, no_such_path, stopping};
+use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
-use crate::api::{ApiError, messages};
+use crate::api::{ApiError, JobView, NO_ANSWER, messages};
 use crate::clock;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::board::{Access, Board, ListedJob};
 use crate::daemon::job_feed::{FeedCursor, FeedPage};
 use crate::daemon::members_api::{JOBS, MAY_NOT_SEE};
 use crate::daemon::observer::Watched;
-use crate::daemon::parameters::Checked;
+use crate::daemon::parameters::{self, Checked};
+use crate::model::results::DeliveryState;
 use crate::model::time::Duration;
 use crate::runtime::Place;
 
@@ -92,6 +96,44 @@ pub(super) async fn jobs(
     let watched = api.board(false, LIST_WITHIN).await?;
     let list = move |board: &mut Board, access: &Access<'_>| {
         board.jobs(&query, access, clock::wall()).map(Json)
+    };
+    api.ask_board(&watched, &peer, list).await
+}
+
+/// This home's jobs do not come from the board, which lacks one that was just submitted.
+pub(super) async fn all_jobs(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Checked(AllJobsQuery { since }): Checked<AllJobsQuery>,
+) -> Result<Json<AllJobs>, ApiError> {
+    let since = parameters::time("since", since.as_deref())?;
+    let watched = api.board(false, LIST_WITHIN).await?;
+    let mut own = api.observer.feed().current().await.ok_or_else(stopping)?;
+    let deliveries = api.deliveries.clone();
+    let list = move |board: &mut Board, access: &Access<'_>| {
+        own.sort_by(|one, other| {
+            (&one.view.submitted, one.id).cmp(&(&other.view.submitted, other.id))
+        });
+        let ids: HashSet<_> = own.iter().map(|job| job.id).collect();
+        let own = own.iter().filter_map(|job| {
+            let results = deliveries.find(job.id).map(|delivery| delivery.state);
+            let is_listed = job.lasts_until(since) || results == Some(DeliveryState::Coming);
+            is_listed.then(|| match results {
+                _ if !job.is_open_to(access) => Cow::Owned(job.summary().view),
+                Some(_) => Cow::Owned(JobView { results, ..job.view.clone() }),
+                None => Cow::Borrowed(&job.view),
+            })
+        });
+        let (mut all, at) = (AllJobs::default(), clock::wall());
+        all.silent = board.silent(at);
+        let is_other = |job: &ListedJob| !ids.contains(&job.id) && job.lasts_until(since);
+        let mut before = None;
+        for job in own.chain(board.of_other_homes(is_other, access, at)) {
+            let failed = |error| ApiError::new(NO_ANSWER, format!("cannot list a job: {error}"));
+            all.push(before.as_deref(), &job).map_err(failed)?;
+            before = Some(job);
+        }
+        Ok(Json(all))
     };
     api.ask_board(&watched, &peer, list).await
 }

@@ -4,6 +4,7 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Post, Put};
 
 use super::Route;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
+use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
@@ -33,6 +34,9 @@ fn mesh() -> Vec<Route> {
         get("/v1/mesh", "All nodes and GPUs").query::<MeshQuery>().gives::<MeshView>(),
         get("/v1/mesh/jobs", "The jobs of all homes").query::<JobsQuery>().gives::<JobPage>(),
         get("/v1/mesh/jobs/{job}", "One job of any home").gives::<MeshJob>(),
+        get("/v1/mesh/all-jobs", "All jobs in one answer")
+            .query::<AllJobsQuery>()
+            .gives::<AllJobs>(),
         get("/v1/mesh/history", "The past of the GPUs").query::<HistoryQuery>().gives::<History>(),
         usage.gives::<Usage>(),
         get("/v1/events", "What happens in the mesh").query::<EventsQuery>().gives::<Events>(),
