@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::Error;
@@ -36,9 +37,11 @@ pub(crate) async fn find(job: &Job, folder: &Path, client: &Client) -> Result<In
     let options = &mut job.options;
     (options.command, options.chdir) = (vec!["true".into()], Some(folder.into()));
     (options.env, options.after) = (Vec::new(), Vec::new());
-    let asked = InPlace { job: job.request()?, token: rand::random() };
-    let proof = folder.join(proof_name(asked.token));
+    let (job, token) = (job.request()?, rand::random());
+    let proof = folder.join(proof_name(token));
     let created = File::create_new(&proof);
+    let found = fs::metadata(folder).ok().filter(|_| created.is_ok());
+    let asked = InPlace { job, token, inode: found.map(|found| [found.dev(), found.ino()]) };
     let nodes = client.until_answered(async |client| client.in_place(&asked).await).await;
     if created.is_ok() {
         fs::remove_file(&proof).or_else(|error| match error.kind() {

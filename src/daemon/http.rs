@@ -89,6 +89,7 @@ pub(super) struct Api {
     /// Limits the number of requests that are passed on to other nodes.
     forwarded: remote::Forwarded,
     last_load: gpus::LastLoad,
+    proofs: in_place::Proofs,
     administration: Arc<Administration>,
     /// Limits the number of pages of acts that wait for each node.
     pages: Places,
@@ -120,6 +121,7 @@ impl Api {
             accesses: Places::default(),
             forwarded: remote::Forwarded::default(),
             last_load: gpus::LastLoad::default(),
+            proofs: in_place::Proofs::default(),
             administration,
             pages: Places::default(),
             maintenance,

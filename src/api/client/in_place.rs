@@ -14,6 +14,10 @@ pub(crate) struct InPlace {
     pub(crate) job: Submit,
     /// A random number. The name of the file has it in decimal digits.
     pub(crate) token: u64,
+    /// The device and the inode of the directory. With them, a node that has found a file there in
+    /// the last seconds is not asked again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inode: Option<[u64; 2]>,
 }
 
 /// The answer.
