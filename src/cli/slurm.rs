@@ -141,7 +141,11 @@ fn report(name: &str, failure: &Failure) -> ExitCode {
 
 /// Prints lines with their spaces at the end. A closed pipe is not an error.
 fn print(lines: &[String]) -> Result<Exit, Failure> {
-    let text: String = lines.iter().map(|line| printable(line) + "\n").collect();
+    let mut text = String::with_capacity(lines.iter().map(|line| line.len() + 1).sum());
+    for line in lines {
+        text.push_str(&printable(line));
+        text.push('\n');
+    }
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(Exit::Done),

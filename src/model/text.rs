@@ -37,7 +37,9 @@ const INVISIBLE: [RangeInclusive<char>; 18] = [
 
 /// Whether a text can be printed unchanged on one line.
 pub fn is_printable(text: &str) -> bool {
-    text.chars().all(is_visible)
+    // Without an early end, the compiler checks many bytes at once.
+    let is_ascii = text.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    is_ascii || text.chars().all(is_visible)
 }
 
 /// Replaces the characters of a text that are not safe to print.

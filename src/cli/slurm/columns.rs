@@ -92,7 +92,9 @@ impl Format {
         line.push_str(&self.prefix);
         for Column { field, width, is_right, suffix } in &self.columns {
             let mut value = value(field);
-            if let Some((end, _)) = value.char_indices().nth(*width).filter(|_| *width > 0) {
+            if (1..value.len()).contains(width)
+                && let Some((end, _)) = value.char_indices().nth(*width)
+            {
                 value.truncate(end);
             }
             let spaces = width.saturating_sub(value.chars().count());

@@ -109,10 +109,13 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let add = |job: &JobView| {
         count += 1;
         let row = Row::whole(Cow::Borrowed(job));
-        if is_listed(job) && (job.array.is_some() || of_steps) {
+        if !is_listed(job) {
+            return;
+        }
+        if job.array.is_some() || of_steps {
             places.insert(job.number, count);
             kept.push(job.clone());
-        } else if is_listed(job) && is_shown(&row) {
+        } else if is_shown(&row) {
             lines.push(line(&row, count, text(&row)));
         }
     };

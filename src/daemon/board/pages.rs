@@ -215,7 +215,10 @@ impl Board {
 
     /// A job as one user may see it, and whether it is that user's. A laptop has all of its user's
     /// job, also if the home does not know that user.
-    fn visible(&self, job: &ListedJob, access: &Access<'_>) -> (Cow<'_, JobView>, bool) {
+    fn visible<'a>(&'a self, job: &'a ListedJob, access: &Access<'_>) -> (Cow<'a, JobView>, bool) {
+        if job.is_open_to(access) {
+            return (Cow::Borrowed(&job.view), true);
+        }
         let open = self.jobs.claims(job.id).find(|job| job.is_open_to(access));
         let view = match open.filter(|open| open.view.state == job.view.state) {
             Some(open) => Cow::Borrowed(&open.view),
