@@ -23,11 +23,13 @@ each 20 srun true
 END
 sbatch -W -N {nodes} -o time -e errors job.sh >/dev/null && cat time
 """
-# One machine keeps at most 8,000 jobs of a user, so both submit.
+# One machine keeps at most 8,000 jobs of a user, so both submit. The last job of the other one is
+# listed a moment later.
 SQUEUE = f"""for ((count = 0; count < {JOBS}; count++)); do
     GPUVINE_DIR=~/n$((count % 2)) sbatch --hold --wrap true >/dev/null || exit
 done
-[ "$(squeue -h | wc -l)" = {JOBS} ] || exit
+are_listed() {{ [ "$(squeue -h | wc -l)" = {JOBS} ]; }}
+eventually are_listed
 for round in $(seq {ROUNDS}); do each 1 squeue; done
 """
 MAP = """with_programs
