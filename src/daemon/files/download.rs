@@ -76,7 +76,7 @@ pub(super) async fn download(
         return Err(refuse("its data has no valid address", false));
     };
     let mut tries = 0;
-    let mut download = loop {
+    let download = loop {
         let (folder, name) = (folder.clone(), name.to_owned());
         match disk.run(move || folder.download(&name)).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && tries < LOCKED_MAX => {
@@ -86,6 +86,17 @@ pub(super) async fn download(
             begun => break begun.map_err(disk_error)?,
         }
     };
+    complete((address, download), folder, account, disk, starting).await
+}
+
+/// Calls curl until a download that has begun is complete, or is given up.
+async fn complete(
+    (address, mut download): (&str, Download),
+    folder: &DataFolder,
+    account: Option<&Account>,
+    disk: &Lane,
+    starting: &Starting,
+) -> Result<(), Refusal> {
     let again = async |old: Download| {
         let folder = folder.clone();
         disk.run(move || folder.download_again(&old)).await.map_err(disk_error)
@@ -105,6 +116,9 @@ pub(super) async fn download(
             Ended::Complete => break,
             Ended::CannotContinue => version = None,
             Ended::Failed { why, is_final, answer } if is_final || tries >= TRIES_MAX => {
+                // curl has ended. Closing the file would not free it for the next task while a
+                // child process that was just forked has it open.
+                let _ = download.file.unlock();
                 // What follows may be a key.
                 let address = address.split('?').next().unwrap_or_default();
                 let why = format!("cannot download {address}: {}", printable(&why));

@@ -158,7 +158,10 @@ async fn the_next_task_continues_a_download() {
         (_, start) => part("ETag: \"1\"\r\n", start.unwrap(), &OLD[start.unwrap()..]),
     })
     .await;
-    lab.get().await.unwrap_err();
+    let begun = lab.folder.download("set.bin").unwrap();
+    let _in_a_forked_process = begun.file.try_clone().unwrap();
+    let (disk, starting) = (Lane::new(1), Starting::default());
+    complete((&lab.address, begun), &lab.folder, None, &disk, &starting).await.unwrap_err();
     assert_eq!(lab.requests().len(), 6);
     assert_eq!(lab.get().await.unwrap(), OLD);
     assert_eq!(lab.requests(), [(Some(5), Some("\"1\"".to_owned()))]);
