@@ -123,8 +123,6 @@ pub struct JobsQuery {
     pub owner: Option<String>,
     /// The name of a node on which the job runs or ran.
     pub node: Option<String>,
-    /// Leaves out the jobs whose home has this name.
-    pub except_home: Option<String>,
     /// Words, each of which is a part of the job's id, name, owner, node or state. Ignores case.
     pub text: Option<String>,
     /// Leaves out jobs that have ended before this time.

@@ -349,12 +349,16 @@ impl Outcome {
 
     /// The outcome of a task that was killed because it used more memory than this.
     pub fn out_of_memory(bytes: u64) -> Self {
-        let why = format!("used more than its {} of memory", memory_size::text(bytes));
-        let mut outcome = Self::failed(why);
-        if let Self::Failed { out_of_memory, .. } = &mut outcome {
+        Self::failed(format!("used more than its {} of memory", memory_size::text(bytes)))
+            .without_memory()
+    }
+
+    /// The same failure, caused by the task's limit of memory.
+    pub(crate) fn without_memory(mut self) -> Self {
+        if let Self::Failed { out_of_memory, .. } = &mut self {
             *out_of_memory = true;
         }
-        outcome
+        self
     }
 
     /// Why the command has not begun, if another node may succeed.

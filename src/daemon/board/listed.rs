@@ -11,6 +11,7 @@ use crate::daemon::views;
 use crate::model::id::JobId;
 use crate::model::report::TEXT_MAX;
 use crate::model::request::Need;
+use crate::model::task::Outcome;
 use crate::model::time::WallTime;
 
 /// The jobs of one home, or their changes.
@@ -117,6 +118,8 @@ impl ListedJob {
         if self.view.cause.as_ref().is_some_and(concerns_the_queue) {
             view.cause.clone_from(&self.view.cause);
             view.reason = self.view.reason.clone().filter(|_| is_plain);
+        } else if let Some((cause, why)) = self.view.cause.as_ref().and_then(exceeded_limit) {
+            (view.cause, view.reason) = (Some(cause), Some(why.into()));
         }
         Self { view, need: self.need.clone(), has_private_fields: false, ..*self }
     }
@@ -152,6 +155,22 @@ fn public_fields(job: &JobView) -> JobView {
         machine: job.machine,
         details: job.details.public().into(),
         ..JobView::default()
+    }
+}
+
+/// The limit at which a job was ended, without the text of its node. Everybody may know that, as in
+/// Slurm's `sacct`.
+fn exceeded_limit(reason: &JobReason) -> Option<(JobReason, &'static str)> {
+    match reason {
+        JobReason::TimeLimit { secs, .. } => {
+            let why = "reached its time limit";
+            Some((JobReason::TimeLimit { secs: *secs, why: why.into() }, why))
+        }
+        JobReason::Ended(Outcome::Failed { out_of_memory: true, .. }) => {
+            let why = "used more than its memory";
+            Some((JobReason::Ended(Outcome::failed(why.into()).without_memory()), why))
+        }
+        _ => None,
     }
 }
 

@@ -70,7 +70,7 @@ struct Filter<'a> {
     query: &'a JobsQuery,
     states: Vec<JobStatus>,
     words: Vec<String>,
-    since: u64,
+    since: Option<WallTime>,
 }
 
 impl<'a> Filter<'a> {
@@ -80,10 +80,11 @@ impl<'a> Filter<'a> {
         let words = query.text.iter().flat_map(|text| text.split_whitespace());
         let since = parameters::time("since", query.since.as_deref())?;
         let words = words.map(str::to_lowercase).collect();
-        Ok(Self { query, states, words, since: since.map_or(0, |at| at.0) })
+        Ok(Self { query, states, words, since })
     }
 
-    fn includes(&self, job: &JobView) -> bool {
+    fn includes(&self, listed: &ListedJob) -> bool {
+        let job = &listed.view;
         let has_words = || {
             let nodes = node_names(job).collect::<Vec<_>>().join(" ");
             let text = format!("{} {} {} {nodes} {}", job.id, job.name, job.owner, job.state);
@@ -91,10 +92,9 @@ impl<'a> Filter<'a> {
             self.words.iter().all(|word| text.contains(word))
         };
         (self.states.is_empty() || self.states.contains(&job.state))
-            && self.query.except_home.as_ref() != Some(&job.home)
             && self.query.owner.as_ref().is_none_or(|owner| *owner == job.owner)
             && self.query.node.as_ref().is_none_or(|name| node_names(job).any(|node| node == name))
-            && (self.since == 0 || job.ended.is_none() || time(job.ended.as_ref()) >= self.since)
+            && (self.since.is_none() || listed.lasts_until(self.since))
             && (self.words.is_empty() || has_words())
     }
 }
@@ -142,7 +142,7 @@ impl Board {
         }
         self.has_cursors = true;
         self.order(at);
-        let rows = self.rows.iter().flatten().filter(|row| filter.includes(&row.job.view));
+        let rows = self.rows.iter().flatten().filter(|row| filter.includes(&row.job));
         let rows: Vec<&Row> = rows.collect();
         let rest = &rows[rows.partition_point(|row| Some(row.key) <= after)..];
         let page = &rest[..limit.min(rest.len())];

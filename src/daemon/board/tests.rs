@@ -102,6 +102,21 @@ fn others_do_not_learn_why_a_job_has_failed() {
 }
 
 #[test]
+fn others_learn_which_limit_has_ended_a_job() {
+    let seen = |reason| {
+        let (mut board, reason) = (board(), Some(reason));
+        tell(&mut board, 1, &[JobSnapshot { reason, ..numbered(1, JobStatus::Failed) }]);
+        let job = only(&mut board);
+        assert!(!serde_json::to_string(&job).unwrap().contains("secret"));
+        job.cause.unwrap()
+    };
+    let late = seen(JobReason::TimeLimit { secs: 60, why: "secret".into() });
+    assert!(matches!(late, JobReason::TimeLimit { secs: 60, .. }));
+    let large = seen(JobReason::Ended(Outcome::failed("secret".into()).without_memory()));
+    assert!(matches!(large, JobReason::Ended(Outcome::Failed { out_of_memory: true, .. })));
+}
+
+#[test]
 fn a_reader_that_falls_behind_is_told_to_list_again() {
     let mut board = board();
     let cursor = list(&mut board, &JobsQuery::default()).cursor;
