@@ -36,8 +36,8 @@ use super::{
 };
 use crate::model::time::Duration;
 
-/// Largest response in bytes; enough for all jobs that a daemon can list.
-const ANSWER_MAX: usize = 512 * 1024 * 1024;
+/// Largest response in bytes; enough for a list of thousands of GPUs.
+const ANSWER_MAX: usize = 64 * 1024 * 1024;
 
 /// An attached stream.
 pub type Attached = TokioIo<hyper::upgrade::Upgraded>;
@@ -463,7 +463,14 @@ impl Client {
 }
 
 async fn read(response: Response<hyper::body::Incoming>) -> Result<Bytes, ClientError> {
-    let body = http_body_util::Limited::new(response.into_body(), ANSWER_MAX);
+    read_at_most(ANSWER_MAX, response).await
+}
+
+async fn read_at_most(
+    bytes: usize,
+    response: Response<hyper::body::Incoming>,
+) -> Result<Bytes, ClientError> {
+    let body = http_body_util::Limited::new(response.into_body(), bytes);
     Ok(body.collect().await.map_err(ClientError::ConnectionFailed)?.to_bytes())
 }
 

@@ -5,12 +5,15 @@ use hyper::{Request, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Bytes, Client, ClientError, escape, lost};
+use super::{Bytes, Client, ClientError, escape, lost, read_at_most};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView, SilentNode};
 use crate::api::{ApiError, JobView, NO_SUCH_JOB};
+
+/// Largest list of all jobs in bytes; enough for those that a daemon can list.
+const ALL_JOBS_MAX: usize = 512 * 1024 * 1024;
 
 impl Client {
     /// All nodes and GPUs. With the `version` of the last answer, this waits for a change.
@@ -32,9 +35,11 @@ impl Client {
         since: Option<String>,
         visit: impl FnMut(&JobView),
     ) -> Result<Vec<SilentNode>, ClientError> {
-        let query = AllJobsQuery { since };
-        let ask = async |client: &Self| client.query("/v1/mesh/all-jobs", &query).await;
-        let all: AllJobs = self.until_answered(ask).await?;
+        let query = serde_urlencoded::to_string(AllJobsQuery { since }).map_err(lost)?;
+        let path = format!("/v1/mesh/all-jobs?{query}");
+        let ask = async |it: &Self| read_at_most(ALL_JOBS_MAX, it.get_raw(&path).await?).await;
+        let answer = self.until_answered(ask).await?;
+        let all: AllJobs = serde_json::from_slice(&answer).map_err(lost)?;
         all.visit(visit).map_err(lost)?;
         Ok(all.silent)
     }
