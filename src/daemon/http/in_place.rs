@@ -1,6 +1,6 @@
 //! Finds the nodes on which a job can run in its submitter's own directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
@@ -30,12 +30,20 @@ const PROVEN_FOR: Duration = Duration::from_secs(10);
 /// Most directories whose proofs are kept. For others, the nodes are asked each time.
 const DIRECTORIES_MAX: usize = 64;
 
-/// The nodes that have recently found a file in a directory.
+/// What nodes have recently answered about a directory.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Proofs(Arc<Mutex<BTreeMap<Directory, (Instant, Seeing)>>>);
+pub(super) struct Proofs(Arc<Mutex<BTreeMap<Directory, (Instant, Answers)>>>);
 
 /// A restarted node may have other mounts, or no consent to run jobs as their owners.
-type Seeing = BTreeSet<(NodeId, Incarnation)>;
+type Answers = BTreeMap<(NodeId, Incarnation), Answer>;
+
+/// A "no" is not kept: it comes quickly, and a file server may show a new directory a moment later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Answer {
+    Sees,
+    /// It has not answered in time. Asking again would delay each job by [`SEEN_WITHIN`].
+    Silent,
+}
 
 /// A directory as one user sees it. In a container, the same path can mean another one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,21 +54,35 @@ struct Directory {
 }
 
 impl Proofs {
-    fn of(&self, directory: &Directory, now: Instant) -> Seeing {
+    /// The answers of these starts of nodes. Silence counts only if `needed` others see the
+    /// directory: otherwise a late answer decides whether the job runs in place.
+    fn of(&self, directory: &Directory, nodes: &Starts, needed: usize, now: Instant) -> Answers {
         let mut all = self.0.lock();
         all.retain(|_, (since, _)| now.since(*since) < PROVEN_FOR);
-        all.get(directory).map(|(_, seeing)| seeing.clone()).unwrap_or_default()
+        let mut known = all.get(directory).map(|(_, known)| known.clone()).unwrap_or_default();
+        known.retain(|(node, incarnation), _| nodes.get(node) == Some(incarnation));
+        if seeing(&known).count() < needed {
+            known.retain(|_, answer| *answer == Answer::Sees);
+        }
+        known
     }
 
-    /// New proofs end together with the earlier ones of their directory.
-    fn add(&self, directory: Directory, seeing: &Seeing, asked_at: Instant) {
+    /// New answers end together with the earlier ones of their directory.
+    fn add(&self, directory: Directory, answers: &Answers, asked_at: Instant) {
         let mut all = self.0.lock();
         if all.len() < DIRECTORIES_MAX || all.contains_key(&directory) {
-            let (since, known) = all.entry(directory).or_insert((asked_at, Seeing::new()));
+            let (since, known) = all.entry(directory).or_insert((asked_at, Answers::new()));
             *since = asked_at.min(*since);
-            known.extend(seeing);
+            known.extend(answers);
         }
     }
+}
+
+/// The current start of each of some nodes.
+type Starts = BTreeMap<NodeId, Incarnation>;
+
+fn seeing(answers: &Answers) -> impl Iterator<Item = NodeId> {
+    answers.iter().filter(|(_, answer)| **answer == Answer::Sees).map(|((node, _), _)| *node)
 }
 
 pub(super) async fn nodes(
@@ -84,28 +106,32 @@ pub(super) async fn nodes(
     let needs_server = fits_always_on(&need, count, known.iter().copied());
     let fitting = known.iter().filter(|it| could_fill(&need, it) || it.may_have_more());
     let fitting = fitting.filter(|report| !(needs_server && report.sleeps()));
-    let fitting: BTreeMap<_, _> = fitting.map(|report| (report.node, report.incarnation)).collect();
+    let fitting: Starts = fitting.map(|report| (report.node, report.incarnation)).collect();
+    let mut alive = fitting.clone();
+    alive.retain(|node, _| mesh.nodes.get(node).is_some_and(|node| node.state.is_alive()));
     let owner = peer.account().await.unwrap_or_default();
     let directory =
         inode.map(|inode| Directory { owner: owner.clone(), path: folder.to_vec(), inode });
     let now = clock::now();
-    let mut seeing = directory.as_ref().map(|it| api.proofs.of(it, now)).unwrap_or_default();
-    seeing.retain(|(node, incarnation)| {
-        fitting.get(node) == Some(incarnation)
-            && mesh.nodes.get(node).is_some_and(|node| node.state.is_alive())
+    let known = directory.as_ref().map(|it| api.proofs.of(it, &alive, count, now));
+    let mut known = known.unwrap_or_default();
+    let mut open = fitting.clone();
+    open.retain(|node, incarnation| !known.contains_key(&(*node, *incarnation)));
+    let sees = || ToExecutor::Sees { folder: folder.clone(), token, owner: owner.clone() };
+    let answers = api.streams.ask(SEEN_WITHIN, |node| open.contains_key(&node).then(sees)).await;
+    let answers: BTreeMap<_, _> = answers.into_iter().collect();
+    let has_waited = clock::now().since(now) >= SEEN_WITHIN;
+    let found = open.into_iter().filter_map(|start| match answers.get(&start.0) {
+        Some(ToHome::Sees(true)) => Some((start, Answer::Sees)),
+        None if has_waited => Some((start, Answer::Silent)),
+        _ => None,
     });
-    let question = |node| {
-        let is_open = !seeing.contains(&(node, *fitting.get(&node)?));
-        is_open.then(|| ToExecutor::Sees { folder: folder.clone(), token, owner: owner.clone() })
-    };
-    let answers = api.streams.ask(SEEN_WITHIN, question).await.into_iter();
-    let found = answers.filter(|(_, answer)| matches!(answer, ToHome::Sees(true)));
-    let found: Seeing = found.filter_map(|(node, _)| Some((node, *fitting.get(&node)?))).collect();
+    let found: Answers = found.collect();
     if let Some(directory) = directory.filter(|_| !found.is_empty()) {
         api.proofs.add(directory, &found, now);
     }
-    seeing.extend(found);
-    let seeing = seeing.into_iter().map(|(node, _)| node.to_string()).collect();
+    known.extend(found);
+    let seeing = seeing(&known).map(|node| node.to_string()).collect();
     Ok(Json(InPlaceNodes { fitting: fitting.len(), seeing }))
 }
 
@@ -113,17 +139,38 @@ pub(super) async fn nodes(
 mod tests {
     use super::*;
 
+    fn own() -> Directory {
+        Directory { owner: "ada".into(), path: b"/data".into(), inode: [1, 2] }
+    }
+
+    fn answer(node: u8, answer: Answer) -> Answers {
+        Answers::from([((NodeId([node; 32]), Incarnation(1)), answer)])
+    }
+
+    fn started(times: u64) -> Starts {
+        [1, 2].map(|node| (NodeId([node; 32]), Incarnation(times))).into()
+    }
+
     #[test]
-    fn a_proof_counts_only_for_its_user_and_directory_and_is_not_prolonged() {
-        let own = Directory { owner: "ada".into(), path: b"/data".into(), inode: [1, 2] };
-        let node = |number| Seeing::from([(NodeId([number; 32]), Incarnation(1))]);
+    fn a_proof_counts_only_for_its_user_directory_and_start_and_is_not_prolonged() {
         let (proofs, start) = (Proofs::default(), Instant::default());
-        proofs.add(own.clone(), &node(1), start);
-        assert_eq!(proofs.of(&own, start), node(1));
-        assert!(proofs.of(&Directory { owner: "bob".into(), ..own.clone() }, start).is_empty());
-        assert!(proofs.of(&Directory { inode: [3, 2], ..own.clone() }, start).is_empty());
-        proofs.add(own.clone(), &node(2), start + PROVEN_FOR / 2);
-        assert_eq!(proofs.of(&own, start + PROVEN_FOR / 2).len(), 2);
-        assert!(proofs.of(&own, start + PROVEN_FOR).is_empty());
+        let of = |directory, now| proofs.of(&directory, &started(1), 1, now);
+        proofs.add(own(), &answer(1, Answer::Sees), start);
+        assert_eq!(of(own(), start), answer(1, Answer::Sees));
+        assert!(of(Directory { owner: "bob".into(), ..own() }, start).is_empty());
+        assert!(of(Directory { inode: [3, 2], ..own() }, start).is_empty());
+        assert!(proofs.of(&own(), &started(2), 1, start).is_empty());
+        proofs.add(own(), &answer(2, Answer::Sees), start + PROVEN_FOR / 2);
+        assert_eq!(of(own(), start + PROVEN_FOR / 2).len(), 2);
+        assert!(of(own(), start + PROVEN_FOR).is_empty());
+    }
+
+    #[test]
+    fn a_silent_node_is_asked_again_only_if_the_job_needs_it() {
+        let (proofs, now) = (Proofs::default(), Instant::default());
+        proofs.add(own(), &answer(1, Answer::Sees), now);
+        proofs.add(own(), &answer(2, Answer::Silent), now);
+        assert_eq!(proofs.of(&own(), &started(1), 1, now).len(), 2);
+        assert_eq!(proofs.of(&own(), &started(1), 2, now), answer(1, Answer::Sees));
     }
 }
