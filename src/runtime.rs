@@ -12,6 +12,7 @@ mod account;
 mod archive;
 mod backend;
 mod below;
+mod blank_folder;
 mod caches;
 mod control_groups;
 mod copies;

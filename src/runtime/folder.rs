@@ -16,7 +16,7 @@
 //! | `work/` | daemon | the task's private folder |
 //! | `work/project/` | daemon | copies of the job's files, if it has any |
 //! | `work/N/` | supervisor | that of element N, if the job is an array |
-//! | `tmp/` | supervisor | the task's temporary folder |
+//! | `tmp/` | daemon | the task's temporary folder |
 //! | `scratch/` | supervisor | folders for the task's mounts |
 //! | `spare/` | supervisor | an empty private folder, for the next element |
 //!

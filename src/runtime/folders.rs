@@ -51,7 +51,8 @@ pub(super) fn tasks(root: &Path) -> Vec<TaskId> {
 /// Creates the folder of a task. Fails if it exists.
 pub(super) fn make(folder: &Path) -> io::Result<()> {
     make_dir(folder)?;
-    make_dir(&folder.join(WORK)).inspect_err(|_| _ = fs::remove_dir(folder))
+    let made = [WORK, TEMPORARY].into_iter().try_for_each(|name| make_dir(&folder.join(name)));
+    made.inspect_err(|_| _ = remove(folder))
 }
 
 /// The outputs of a task, if they are small and complete and the task left no other files.

@@ -106,6 +106,7 @@ impl Backend for ProcessBackend {
         };
         let refusal = match begun {
             Ok((supervisor, ToDaemon::Started)) => {
+                files.prepare_folder();
                 let pool = (!is_limited).then(|| Arc::clone(supervisors));
                 // It is of this version.
                 let greeting = Greeting {

@@ -159,6 +159,8 @@ fn run_tasks(
             return Ok(());
         }
         if let Some(sandbox) = &mut context.sandbox {
+            // The daemon may wait for this processor to report the task's end.
+            std::thread::yield_now();
             sandbox.clear()?;
         }
     }

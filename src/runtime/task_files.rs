@@ -8,9 +8,10 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::timeout;
 
 use super::archive::{Archive, Files, Notice, Outputs, Record};
+use super::blank_folder::BlankFolder;
 use super::copies::{Project, remove_unchanged};
 use super::folder::{ABOUT, About, HOME, make_dir, save};
-use super::folders::{WORK, make, remove};
+use super::folders::{WORK, remove};
 use super::lane::Lane;
 use super::output::Chunk;
 use super::task_outputs::TaskOutputs;
@@ -24,6 +25,10 @@ use crate::model::time::Duration;
 /// How long a task waits for the copies that the last one has not changed. Without them it gets new
 /// ones.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long after a task's start the folder for the next one is made. A task that does nothing has
+/// ended by then, and does not have to share a processor with that work.
+const BLANK_AFTER: Duration = Duration::from_millis(3);
 
 /// Threads that read and write the folders of tasks.
 const DISK_THREADS: u32 = 16;
@@ -52,6 +57,7 @@ pub(crate) struct TaskFiles {
     /// The folder with the folders of all tasks.
     pub(super) root: Arc<Path>,
     pub(super) archive: Arc<Archive>,
+    blank: Arc<BlankFolder>,
     pub(super) disk: Lane,
     lists: Lane,
     removal: Lane,
@@ -69,6 +75,7 @@ impl TaskFiles {
         }
         Ok(Self {
             archive: Arc::new(Archive::new(root.join("ended.redb"))),
+            blank: Arc::new(BlankFolder::new(&root)),
             root: root.into(),
             disk: Lane::new(DISK_THREADS),
             lists: Lane::new(LIST_THREADS),
@@ -101,12 +108,12 @@ impl TaskFiles {
         about: Vec<u8>,
         project: Option<Project>,
     ) -> io::Result<()> {
-        let folder = self.folder(task);
+        let (folder, blank) = (self.folder(task), Arc::clone(&self.blank));
         let (asked, _waits) = oneshot::channel::<()>();
         let write = move || {
             let about = About { about: about.into(), boot: clock::boot() };
             // If it exists, it belongs to another task.
-            make(&folder)?;
+            blank.make(&folder)?;
             let made = project
                 .map_or(Ok(()), |project| project.move_into(&folder))
                 .and_then(|()| save(&folder.join(ABOUT), &about));
@@ -116,6 +123,16 @@ impl TaskFiles {
             made
         };
         self.disk.run(write).await
+    }
+
+    /// Makes the folder of the next task in the background.
+    pub(super) fn prepare_folder(&self) {
+        let blank = Arc::clone(&self.blank);
+        tokio::spawn(async move {
+            tokio::time::sleep(BLANK_AFTER).await;
+            // On a dead disk, only the first of these threads waits: the others find it at work.
+            tokio::task::spawn_blocking(move || blank.prepare());
+        });
     }
 
     /// Removes the copies of the job's files that an ended task has not changed, or keeps them for

@@ -72,8 +72,9 @@ async fn the_outcome_of_a_task_is_recorded_on_a_full_disk() {
         started.written().await;
         disk.fill().unwrap();
         beta[0].kill().await.unwrap();
-        let task = std::fs::read_dir(beta[0].dir.join("tasks")).unwrap().next().unwrap().unwrap();
-        let locked = std::fs::File::open(task.path().join("begun")).unwrap();
+        let mut tasks = std::fs::read_dir(beta[0].dir.join("tasks")).unwrap().flatten();
+        let locked = tasks.find_map(|it| std::fs::File::open(it.path().join("begun")).ok());
+        let locked = locked.unwrap();
         std::fs::write(&go, "go\n").unwrap();
         // Unlocked when the supervisor has recorded the outcome.
         tokio::task::spawn_blocking(move || locked.lock_shared()).await.unwrap().unwrap();

@@ -56,7 +56,7 @@ fn only_what_the_task_has_written_is_kept() {
     };
     assert_eq!(names(&project), ["b", "copy", "data"]);
     assert_eq!(names(&project.join("data")), ["moved"]);
-    assert_eq!(names(&folder), ["start", "work"]);
+    assert_eq!(names(&folder), ["start", "tmp", "work"]);
     // Again, after the daemon was killed.
     remove_unchanged(&folder).unwrap();
 }

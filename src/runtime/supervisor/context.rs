@@ -97,7 +97,7 @@ impl SupervisorContext {
         for data in &start.data {
             locks.push(data.lock(start.folder())?);
         }
-        let mut temporary = Temporary::create(start)?;
+        let mut temporary = Temporary::take(start)?;
         let is_private = self.sandbox.as_mut().map_or(Ok(false), |it| it.make_private(start))?;
         let notice = self.place_project(start, is_private)?;
         temporary.name(start, is_private)?;

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::geteuid;
 
-use crate::runtime::folder::make_dir;
 use crate::runtime::folders::{SHORT_PATHS, TEMPORARY, WORK, remove};
 use crate::runtime::protocol::Start;
 
@@ -26,9 +25,8 @@ pub(super) struct Temporary {
 }
 
 impl Temporary {
-    /// Creates the folder.
-    pub(super) fn create(start: &Start) -> io::Result<Self> {
-        make_dir(Path::new(TEMPORARY))?;
+    /// Gives the folder to the task's account.
+    pub(super) fn take(start: &Start) -> io::Result<Self> {
         if let Some(account) = &start.account {
             chown(TEMPORARY, Some(account.uid), Some(account.gid))?;
         }
