@@ -120,6 +120,7 @@ async fn show(
 ) -> bool {
     // First the job: the client names the files for its output after it.
     let job = changes.borrow_and_update().clone();
+    let_mesh_go_first().await;
     if attach::write(&mut writer, &Frame::Job(Box::new(views::job(&job)))).await.is_err() {
         return job.state.is_ended();
     }
@@ -141,7 +142,7 @@ async fn show(
             },
             changed = changes.changed() => {
                 let job = changes.borrow_and_update().clone();
-                let view = Box::new(views::job(&job));
+                let view = || Box::new(views::job(&job));
                 match (job.state.is_ended(), changed) {
                     // The end is sent after the last byte of output.
                     (true, _) => {
@@ -153,13 +154,16 @@ async fn show(
                         // If it is missing, the client reconnects for the rest.
                         if pieces.is_complete {
                             // The job has ended, even if the client does not receive this.
-                            let _ = attach::write(&mut writer, &Frame::Ended(view)).await;
+                            let _ = attach::write(&mut writer, &Frame::Ended(view())).await;
                         }
                         return true;
                     }
                     // The daemon is stopping; the client reconnects to the next one.
                     (false, Err(_)) => return true,
-                    (false, Ok(())) => Frame::Job(view),
+                    (false, Ok(())) => {
+                        let_mesh_go_first().await;
+                        Frame::Job(view())
+                    }
                 }
             }
         };
@@ -167,6 +171,12 @@ async fn show(
             return false;
         }
     }
+}
+
+/// Lets the messages that a job's change has caused leave for other nodes before its user is told.
+/// They pass several tasks of the runtime, so the job would otherwise wait for its own news.
+pub(super) async fn let_mesh_go_first() {
+    tokio::task::yield_now().await;
 }
 
 /// Waits until the task has taken more input. Cancel safe.

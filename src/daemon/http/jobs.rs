@@ -367,6 +367,7 @@ pub(super) async fn submit(
         taken: tells.then_some(taken),
         hangup: peer.hangup,
     };
+    super::attach::let_mesh_go_first().await;
     Ok(upgrade.accept(move |stream| watch.run(stream)))
 }
 
