@@ -5,11 +5,12 @@
 //! core never has to check signatures. The signature includes the type of the value, so a report
 //! cannot pass for a grant.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use ed25519_dalek::{Signature, SignatureError, Signer, SigningKey, VerifyingKey};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -21,6 +22,12 @@ pub trait Signable: Serialize + DeserializeOwned {
     /// Domain separation: a prefix of the signed bytes, different for each type.
     const CONTEXT: &'static [u8];
 }
+
+/// What this process has signed last, each with its context. A node soon decodes much of that
+/// again, such as the mandate in a record, and checking a signature takes 100 times as long as
+/// finding it here. No result depends on what is here.
+static OWN: Mutex<VecDeque<(&[u8], Parts)>> = Mutex::new(VecDeque::new());
+const OWN_MAX: usize = 16;
 
 /// A node's secret key. Signing needs no randomness, so the core can do it.
 #[derive(Clone, PartialEq, Eq)]
@@ -42,6 +49,10 @@ impl Key {
         let bytes = cbor::encode(&value);
         let signature = self.0.sign(&with_context::<T>(&bytes)).to_bytes();
         let parts = Parts { signer: self.id(), bytes, signature: signature.to_vec() };
+        if let Ok(mut own) = OWN.lock() {
+            own.truncate(OWN_MAX - 1);
+            own.push_front((T::CONTEXT, parts.clone()));
+        }
         Signed(Arc::new(Content { value, parts }))
     }
 }
@@ -89,13 +100,25 @@ impl<T: fmt::Debug> fmt::Debug for Signed<T> {
 }
 
 /// The encoded form.
-#[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Parts {
     signer: NodeId,
     #[serde(with = "serde_bytes")]
     bytes: Vec<u8>,
     #[serde(with = "serde_bytes")]
     signature: Vec<u8>,
+}
+
+impl Parts {
+    fn verify<T: Signable>(&self) -> Result<(), SignatureError> {
+        let is_this = |(context, parts): &(&[u8], Self)| *context == T::CONTEXT && parts == self;
+        if OWN.lock().is_ok_and(|own| own.iter().any(is_this)) {
+            return Ok(());
+        }
+        let signature = Signature::from_slice(&self.signature)?;
+        VerifyingKey::from_bytes(&self.signer.0)?
+            .verify_strict(&with_context::<T>(&self.bytes), &signature)
+    }
 }
 
 impl<T> Signed<T> {
@@ -124,10 +147,7 @@ impl<T> Serialize for Signed<T> {
 impl<'de, T: Signable> Deserialize<'de> for Signed<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let parts = Parts::deserialize(from)?;
-        let key = VerifyingKey::from_bytes(&parts.signer.0).map_err(D::Error::custom)?;
-        let signature = Signature::from_slice(&parts.signature).map_err(D::Error::custom)?;
-        key.verify_strict(&with_context::<T>(&parts.bytes), &signature)
-            .map_err(D::Error::custom)?;
+        parts.verify::<T>().map_err(D::Error::custom)?;
         let value = cbor::decode(&parts.bytes).map_err(D::Error::custom)?;
         Ok(Self(Arc::new(Content { value, parts })))
     }
@@ -162,6 +182,15 @@ mod tests {
         let back: Signed<Note> = cbor::decode(&cbor::encode(&signed)).unwrap();
         assert_eq!(back, signed);
         assert_eq!(back.signer(), key.id());
+    }
+
+    #[test]
+    fn a_signature_that_this_process_does_not_remember_is_checked_and_accepted() {
+        let key = Key::from_seed(&[2; 32]);
+        let first = key.sign(Note("first".into()));
+        (0..OWN_MAX).for_each(|number| _ = key.sign(Note(number.to_string())));
+        assert!(OWN.lock().unwrap().iter().all(|(_, parts)| *parts != first.0.parts));
+        assert_eq!(cbor::decode::<Signed<Note>>(&cbor::encode(&first)).unwrap(), first);
     }
 
     #[test]
