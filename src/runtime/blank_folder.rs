@@ -1,5 +1,6 @@
-//! An empty task folder that is made while the previous task runs. The next task gets it with one
-//! rename, which takes a tenth of the time of making its three folders.
+//! A task folder that is made while the previous task runs, with empty files for the next task's
+//! records and outputs. Renaming them is faster than creating them, most of all on a file system
+//! without a journal, which has to skip each inode that was freed recently.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use super::folder::prepare_files;
 use super::folders::{make, remove};
 
 /// The folder for the next task. All methods block on the disk, but never on each other.
@@ -36,7 +38,7 @@ impl BlankFolder {
     pub(super) fn prepare(&self) {
         if let Some(mut is_ready) = self.is_ready.try_lock().filter(|is_ready| !**is_ready) {
             let _ = remove(&self.path);
-            *is_ready = make(&self.path).is_ok();
+            *is_ready = make(&self.path).and_then(|()| prepare_files(&self.path)).is_ok();
         }
     }
 }
@@ -47,8 +49,21 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
+    use crate::model::stream::Output;
+    use crate::runtime::folder::{ABOUT, reserve, save};
+    use crate::runtime::output::OutputWriter;
 
-    fn names(folder: &Path) -> Vec<String> {
+    const STARTED: [&str; 6] = ["about", "outcome.new", "stderr", "stdout", "tmp", "work"];
+
+    /// What is in a folder after its task has started.
+    fn started(folder: &Path) -> Vec<String> {
+        // Recovery takes it as the sign that the command may have run.
+        assert!(!folder.join(Output::Stdout.name()).exists());
+        save(&folder.join(ABOUT), &1).unwrap();
+        reserve(folder, 0).unwrap();
+        for output in Output::ALL {
+            OutputWriter::create(folder, output, 1 << 20).unwrap();
+        }
         let found = fs::read_dir(folder).unwrap().map(|it| it.unwrap().file_name());
         let mut names: Vec<_> = found.map(|name| name.into_string().unwrap()).collect();
         names.sort();
@@ -65,7 +80,7 @@ mod tests {
         blank.make(&first).unwrap();
         blank.make(&second).unwrap();
         assert_eq!(first.metadata().unwrap().ino(), inode);
-        assert_eq!([names(&first), names(&second)], [["tmp", "work"]; 2]);
+        assert_eq!([started(&first), started(&second)], [STARTED; 2]);
         blank.prepare();
         assert_eq!(blank.make(&first).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
     }
@@ -80,7 +95,7 @@ mod tests {
                 blank.prepare();
             }
             blank.make(&task).unwrap();
-            assert_eq!(names(&task), ["tmp", "work"]);
+            assert_eq!(started(&task), STARTED);
         }
     }
 }

@@ -11,6 +11,7 @@
 //! | `checksums`, `removed` | daemon | what an ended task has written, and deleted |
 //! | `outcome.new` | supervisor, at the start | disk space for `outcome` |
 //! | `outcome` | supervisor, at the end | how the task ended, and how much output there was |
+//! | `stdout.unused` and so on | daemon, ahead of time | nothing; renamed at the start |
 //! | `copies` | daemon, before the start | which files the task was given |
 //! | `start` | daemon, before the start | where it starts in them |
 //! | `work/` | daemon | the task's private folder |
@@ -33,7 +34,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::processes::Trail;
 use crate::model::cbor;
 use crate::model::id::Attempt;
-use crate::model::stream::Offsets;
+use crate::model::stream::{Offsets, Output};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::WallTime;
 
@@ -66,6 +67,9 @@ pub(super) const OUTCOME: &str = "outcome";
 /// The private folder of an ended element, if it is empty. On a busy disk, removing a folder takes
 /// milliseconds, renaming it takes microseconds.
 pub(super) const SPARE: &str = "spare";
+
+/// The extension of the empty files that a task takes at its start.
+const UNUSED: &str = "unused";
 
 /// What a daemon stores about a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -112,6 +116,22 @@ pub(super) fn open_new(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
+/// Creates the empty files that [`save`] and [`open_prepared`] use when a task starts. They do not
+/// have their final names, because those tell the next daemon how far the start has come.
+pub(super) fn prepare_files(folder: &Path) -> io::Result<()> {
+    open_new(&folder.join(ABOUT).with_extension("new"))?;
+    let mut names = Output::ALL.map(Output::name).into_iter().chain([RESERVE]);
+    names.try_for_each(|name| open_new(&folder.join(name).with_extension(UNUSED)).map(drop))
+}
+
+/// Creates a file at the start of a task, from a prepared one if that is there.
+pub(super) fn open_prepared(path: &Path) -> io::Result<File> {
+    match fs::rename(path.with_extension(UNUSED), path) {
+        Ok(()) => OpenOptions::new().read(true).write(true).custom_flags(NO_FOLLOW).open(path),
+        Err(_) => open_new(path),
+    }
+}
+
 /// Opens a file to add something to it, or creates it.
 pub(super) fn open_append(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
@@ -148,7 +168,7 @@ pub(super) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
 /// is the size of its batch.
 pub(super) fn reserve(folder: &Path, elements: u32) -> io::Result<()> {
     let bytes = RESERVED + elements as usize * RESERVED_EACH;
-    open_new(&folder.join(RESERVE))?.write_all(&vec![0; bytes])
+    open_prepared(&folder.join(RESERVE))?.write_all(&vec![0; bytes])
 }
 
 pub(super) fn load<V: DeserializeOwned>(path: &Path) -> io::Result<V> {

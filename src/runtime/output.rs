@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use self::sums::{SegmentReader, SegmentWriter};
 use self::times::Times;
+use super::folder::{open_new, open_prepared};
 use crate::model::stream::{Offsets, Output};
 
 /// Number of segments in the cap. The first half of them is kept.
@@ -99,7 +100,7 @@ pub(super) struct OutputWriter {
 impl OutputWriter {
     pub(super) fn create(folder: &Path, output: Output, cap: u64) -> io::Result<Self> {
         let first = folder.join(output.name());
-        let file = Some(SegmentWriter::create(&first)?);
+        let file = Some(SegmentWriter::new(&first, open_prepared(&first)?));
         let size = (cap / SEGMENTS).max(SEGMENT_MIN);
         Ok(Self { first, size, starts: vec![0], file, total: 0, times: Times::new() })
     }
@@ -138,7 +139,8 @@ impl OutputWriter {
             Some(file) => file,
             None => {
                 self.make_room();
-                let file = SegmentWriter::create(&segment(&self.first, self.total))?;
+                let next = segment(&self.first, self.total);
+                let file = SegmentWriter::new(&next, open_new(&next)?);
                 self.starts.push(self.total);
                 file
             }

@@ -54,9 +54,9 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    pub(super) fn create(segment: &Path) -> io::Result<Self> {
-        let file = open_new(segment)?;
-        Ok(Self { file, sums_path: path(segment), sums: None, block: Hasher::new() })
+    /// `file` is the segment, which is empty.
+    pub(super) fn new(segment: &Path, file: File) -> Self {
+        Self { file, sums_path: path(segment), sums: None, block: Hasher::new() }
     }
 
     /// Writes at the end, which is `at`. Returns how many bytes were written. After an error other
