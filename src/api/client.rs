@@ -3,6 +3,7 @@
 mod access;
 mod admin;
 mod changes;
+mod connection;
 mod explain;
 mod files;
 mod homes;
@@ -16,28 +17,21 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::Method;
 use hyper_util::rt::TokioIo;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::UnixStream;
 
 pub use self::explain::{Explained, ExplainedNode};
 pub(crate) use self::homes::keep_one_of_each;
 pub use self::output::{OutputReader, Wanted};
 pub use self::revision::Revision;
-use super::attach::{self, Position};
+use super::attach::Position;
 use super::process::Process;
 use super::{
-    Addresses, ApiError, Changes, ErrorBody, GpuView, JobView, NO_ANSWER, NodeView, STOPPING,
-    Status, Submit, Why,
+    Addresses, ApiError, Changes, GpuView, JobView, NO_ANSWER, NodeView, STOPPING, Status, Submit,
+    Why,
 };
 use crate::model::time::Duration;
-
-/// Largest response in bytes; enough for a list of thousands of GPUs.
-const ANSWER_MAX: usize = 64 * 1024 * 1024;
 
 /// An attached stream.
 pub type Attached = TokioIo<hyper::upgrade::Upgraded>;
@@ -81,9 +75,6 @@ pub const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
 /// Time before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Time between two attempts to connect.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
-
 /// A client of one daemon. Each request opens its own connection.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -96,6 +87,7 @@ pub struct Client {
     /// Tells the user what the client is waiting for.
     tell: fn(&str),
     task_key: Option<changes::TaskKey>,
+    kept: Option<connection::Kept>,
 }
 
 impl Client {
@@ -108,6 +100,7 @@ impl Client {
             as_admin: false,
             tell: |_| (),
             task_key: None,
+            kept: None,
         }
     }
 
@@ -376,109 +369,12 @@ impl Client {
             None => format!("/v1/jobs{rest}"),
         }
     }
-
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.exchange(Method::GET, path, Bytes::new()).await
-    }
-
-    async fn exchange<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<T, ClientError> {
-        let request = Request::builder().method(method).uri(path);
-        let response = self.send(request, body).await?;
-        let body = read(response).await?;
-        serde_json::from_slice(&body).map_err(lost)
-    }
-
-    async fn upgrade(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Attached, ClientError> {
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(CONNECTION, "upgrade")
-            .header(UPGRADE, attach::UPGRADE);
-        let response = self.send(request, body).await?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Err(lost("the daemon did not switch to the attached stream"));
-        }
-        Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(lost)?))
-    }
-
-    async fn connect(&self) -> Result<UnixStream, ClientError> {
-        let connect = async || {
-            let stream = UnixStream::connect(&self.socket).await;
-            stream
-                .map_err(|source| ClientError::Unreachable { socket: self.socket.clone(), source })
-        };
-        let mut waited = Duration::ZERO;
-        loop {
-            match connect().await {
-                Err(error) if error.is_temporary() && waited < self.patience => {
-                    tokio::time::sleep(TRY_AGAIN).await;
-                    waited += TRY_AGAIN;
-                }
-                done => return done,
-            }
-        }
-    }
-
-    async fn send(
-        &self,
-        request: hyper::http::request::Builder,
-        body: Bytes,
-    ) -> Result<Response<hyper::body::Incoming>, ClientError> {
-        let stream = self.connect().await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
-        tokio::spawn(async move {
-            // The request fails with the same error.
-            let _ = connection.with_upgrades().await;
-        });
-        let keys = self.task_key.iter();
-        let request = keys
-            .fold(request, |request, key| request.header(super::TASK_KEY_HEADER, &key.0))
-            .header(HOST, "gpuvine")
-            .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
-            .map_err(lost)?;
-        let response = sender.send_request(request).await.map_err(lost)?;
-        if response.status().is_success() || response.status().is_informational() {
-            return Ok(response);
-        }
-        if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
-            let message = "the command with its variables is too long: use a file instead";
-            return Err(ApiError::new("command_too_long", message).into());
-        }
-        let body = read(response).await?;
-        let error: ErrorBody = serde_json::from_slice(&body).map_err(lost)?;
-        Err(error.error.into())
-    }
-}
-
-async fn read(response: Response<hyper::body::Incoming>) -> Result<Bytes, ClientError> {
-    read_at_most(ANSWER_MAX, response).await
-}
-
-async fn read_at_most(
-    bytes: usize,
-    response: Response<hyper::body::Incoming>,
-) -> Result<Bytes, ClientError> {
-    let body = http_body_util::Limited::new(response.into_body(), bytes);
-    Ok(body.collect().await.map_err(ClientError::ConnectionFailed)?.to_bytes())
 }
 
 fn lost(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> ClientError {
     ClientError::ConnectionFailed(error.into())
 }
 
-/// Percent-encodes everything except ASCII letters, digits and `-`.
 fn submit_path(submit: &Submit) -> String {
     let directory = submit.directory.as_deref().map(escape).unwrap_or_default();
     format!("/v1/jobs?taken=true&directory={directory}")
@@ -489,6 +385,7 @@ fn query(Position { attempt, next }: Position) -> String {
     format!("from_attempt={attempt}&stdout={}&stderr={}", next.stdout, next.stderr)
 }
 
+/// Percent-encodes everything except ASCII letters, digits and `-`.
 fn escape(word: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     word.bytes()

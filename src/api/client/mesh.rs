@@ -5,7 +5,8 @@ use hyper::{Request, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Bytes, Client, ClientError, escape, lost, read_at_most};
+use super::connection::read_at_most;
+use super::{Bytes, Client, ClientError, escape, lost};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageQuery};
