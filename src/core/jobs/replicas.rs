@@ -180,7 +180,7 @@ impl Replicas {
     /// as far as this node knows.
     pub fn end_of(&self, job: JobId) -> Option<Option<bool>> {
         let replica = self.held.get(job)?.replica()?;
-        Some(record(replica).filter(|_| replica.ended).map(|record| record.has_succeeded()))
+        Some(Some(replica).filter(|it| it.ended).and_then(record).map(|it| it.has_succeeded()))
     }
 
     /// The nodes that must agree to a change of this home's job.

@@ -122,7 +122,7 @@ impl Held {
     pub(super) fn has_url(&self, job: JobId) -> bool {
         let stored = self.get(job).and_then(Register::replica);
         let stored = stored.filter(|it| !it.ended || it.owes_notification);
-        stored.and_then(record).is_some_and(|it| it.spec.notify.is_some())
+        stored.is_some_and(record::notifies)
     }
 
     /// The jobs with such a URL, among those that a filter picks.

@@ -67,6 +67,14 @@ pub fn owner(replica: &Replica) -> Option<String> {
     decode(&replica.record).ok().map(|it: RecordWithSpec| it.record.spec.owner)
 }
 
+/// Whether the job in a register has notifications. Holders ask this for each write, so a record
+/// that lacks the name of the field is not decoded.
+pub(super) fn notifies(replica: &Replica) -> bool {
+    const FIELD: &[u8] = b"notify";
+    replica.record.windows(FIELD.len()).any(|bytes| bytes == FIELD)
+        && record(replica).is_some_and(|record| record.spec.notify.is_some())
+}
+
 /// The record in a register. `None` if a newer version wrote it, or a liar.
 pub fn record(replica: &Replica) -> Option<Box<JobRecord>> {
     read(replica).map(|(record, _)| record)

@@ -55,7 +55,7 @@ impl Reservations {
     /// Whether a request can still get a node reserved: it is the first with its need, and its user
     /// has no other reservation.
     pub(super) fn is_open_to(&self, Waiting { request, user, .. }: &Waiting) -> bool {
-        !self.nodes.contains_key(&request.need) && !self.users.contains(user)
+        !self.users.contains(user) && !self.nodes.contains_key(&request.need)
     }
 
     /// Reserves a node of `fleet` for each task of a waiting request, if [`Self::is_open_to`] it.
