@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 /// Links the unwinder into the program, which then loads one library less at each start.
 const STATIC_UNWINDER: &str = "-Wl,--push-state,--whole-archive,-l:libgcc_eh.a,--pop-state";
 
-/// Keeps together the code that a short command executes, which saves a fifth of its page faults.
+/// Keeps together the code that a short command executes, which then has far fewer page faults.
 const HOT_CODE: &str = "packaging/hot-code.ld";
 
 fn main() {

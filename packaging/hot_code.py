@@ -10,13 +10,20 @@ import bisect
 import re
 import subprocess
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 
-# The names of the threads that start anew for each job.
-SHORT_LIVED = {"gpuvine", "sbatch"}
+# What only one of these commands executes lies on its side of what both need.
+SIDES = {"sbatch": -1, "gpuvine": 1}
 
-# What fewer samples have hit belongs to a start of a daemon, or to a rare path.
-SAMPLES_MIN = 3
+# A thread that lives longer belongs to a daemon or a supervisor, whose pages stay mapped.
+SECONDS_MAX = 0.1
+
+# What fewer samples have hit belongs to a rare path.
+SAMPLES_MIN = 2
+
+# A page fault maps 64 KiB. Patterns are grouped by their unused bytes for each function that is
+# executed, because a pattern takes all instances of a generic function.
+BYTES_EACH = [4096, 16384, 65536]
 
 
 def lines(*command: str) -> list[list[str]]:
@@ -30,6 +37,18 @@ def pattern(symbol: str) -> str:
     return re.sub(r"Cs[0-9A-Za-z]{9,11}_|B[0-9A-Za-z]{0,2}_|\.\d+$", "*", symbol)
 
 
+def addresses(samples: str) -> Counter[tuple[str, int]]:
+    """How often each short command was seen at each address of the program."""
+    threads: defaultdict[tuple[str, str], list[tuple[float, int]]] = defaultdict(list)
+    for *name, thread, time, address, file in lines(
+        "perf", "script", "-i", samples, "-F", "comm,tid,time,ip,dso"
+    ):
+        if " ".join(name) in SIDES and file.endswith("/gpuvine)"):
+            threads[name[0], thread].append((float(time.rstrip(":")), int(address, 16)))
+    short = {key: seen for key, seen in threads.items() if seen[-1][0] - seen[0][0] < SECONDS_MAX}
+    return Counter((name, address) for (name, _), seen in short.items() for _, address in seen)
+
+
 def main(program: str, samples: str) -> None:
     symbols = lines("nm", "--numeric-sort", "--print-size", program)
     functions = [it for it in symbols if len(it) == 4 and it[2] in "tT"]
@@ -37,18 +56,27 @@ def main(program: str, samples: str) -> None:
     sizes: Counter[str] = Counter()
     for _, size, _, symbol in functions:
         sizes[pattern(symbol)] += int(size, 16)
-    hits: Counter[str] = Counter()
-    for *thread, address, file in lines("perf", "script", "-i", samples, "-F", "comm,ip,dso"):
-        if " ".join(thread) in SHORT_LIVED and file.endswith("/gpuvine)"):
-            hits[functions[bisect.bisect(starts, int(address, 16)) - 1][3]] += 1
-    used = Counter(pattern(symbol) for symbol, count in hits.items() if count >= SAMPLES_MIN)
+    hits: Counter[tuple[str, int]] = Counter()
+    for (command, address), count in addresses(samples).items():
+        hits[command, bisect.bisect(starts, address) - 1] += count
+    used: defaultdict[str, set[int]] = defaultdict(set)
+    sides: defaultdict[str, set[int]] = defaultdict(set)
+    for (command, index), count in hits.items():
+        if count >= SAMPLES_MIN:
+            used[pattern(functions[index][3])].add(index)
+            sides[pattern(functions[index][3])].add(SIDES[command])
     if not used:
         sys.exit(f"{samples} has no samples of a program named gpuvine")
+
+    def place(name: str) -> tuple[int, int, str]:
+        unused = sizes[name] - sum(int(functions[index][1], 16) for index in used[name])
+        return bisect.bisect(BYTES_EACH, unused // len(used[name])), sum(sides[name]), name
+
     print("/* Written by packaging/hot_code.py. */")
     print("SECTIONS { .text.hot : {")
-    # A pattern takes all instances of a generic function. Those with most unused code come last.
-    for name in sorted(used, key=lambda name: ((sizes[name] // used[name]).bit_length(), name)):
-        print(f"*(.text.{name})")
+    for name in sorted(used, key=place):
+        # The section of a cold function begins with `.text.unlikely.`.
+        print(f"*(.text.*{name})")
     print("} } INSERT BEFORE .text;")
 
 
