@@ -43,6 +43,19 @@ impl Client {
         Self { kept: Some(Kept::default()), ..self }
     }
 
+    /// Opens the kept connection, which the daemon accepts while the caller prepares its request.
+    pub(crate) async fn connect_ahead(&self) {
+        // If this fails, the request tries again and says why.
+        let connection = self.clone().retry_for(Duration::ZERO).kept_or_new().await;
+        self.keep(connection.ok());
+    }
+
+    fn keep(&self, connection: Option<Connection>) {
+        if let Some(kept) = &self.kept {
+            kept.replace(connection);
+        }
+    }
+
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.exchange(Method::GET, path, Bytes::new()).await
     }
@@ -56,9 +69,7 @@ impl Client {
         let request = Request::builder().method(method).uri(path);
         let mut connection = self.kept_or_new().await?;
         let body = read(self.send_on(&mut connection, request, body).await?).await?;
-        if let Some(kept) = &self.kept {
-            kept.replace(Some(connection));
-        }
+        self.keep(Some(connection));
         serde_json::from_slice(&body).map_err(lost)
     }
 
@@ -191,8 +202,9 @@ mod tests {
         };
         let (before, plain) = (daemon(1), Client::new(&socket));
         let keeping = plain.clone().keeping_connection();
-        assert_eq!([ask(&plain).await, ask(&plain).await], [1, 2]);
-        assert_eq!([ask(&keeping).await, ask(&keeping).await], [3, 3]);
+        keeping.connect_ahead().await;
+        assert_eq!([ask(&plain).await, ask(&plain).await], [2, 3]);
+        assert_eq!([ask(&keeping).await, ask(&keeping).await], [1, 1]);
         before.abort();
         assert!(before.await.is_err());
         std::fs::remove_file(&socket).unwrap();
