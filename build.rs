@@ -13,6 +13,7 @@ const HOT_CODE: &str = "packaging/hot-code.ld";
 fn main() {
     // `fuzz/run` sets it.
     println!("cargo::rustc-check-cfg=cfg(fuzzing)");
+    println!("cargo::rustc-check-cfg=cfg(quick_start)");
     // Cargo looks at this file anyway.
     println!("cargo::rerun-if-env-changed=CARGO_CFG_TARGET_FEATURE");
     println!("cargo::rerun-if-env-changed=GPUVINE_PIE");
@@ -27,7 +28,15 @@ fn main() {
     if is_glibc && !is_static && !is("GPUVINE_PIE", "1") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
-    if is_glibc && !is_static && is("PROFILE", "release") && is("CARGO_PKG_NAME", "gpuvine") {
+    if !is_glibc || is_static || !is("CARGO_PKG_NAME", "gpuvine") {
+        return;
+    }
+    // `src/quick_start.rs` needs this option, which the test tries on a function that nobody calls.
+    if links_with("-Wl,--wrap=unused").unwrap_or(false) {
+        println!("cargo::rustc-link-arg-bins=-Wl,--wrap=pthread_getattr_np");
+        println!("cargo::rustc-cfg=quick_start");
+    }
+    if is("PROFILE", "release") {
         println!("cargo::rerun-if-changed={HOT_CODE}");
         let script = std::path::absolute(HOT_CODE).unwrap_or_default();
         for argument in [STATIC_UNWINDER, &format!("-T{}", script.display())] {
