@@ -17,6 +17,25 @@ EACH = """each() {
     echo $(((${EPOCHREALTIME/./} - start) / $1))
 }
 """
+# Slurm starts batch jobs once a second, and gpuvine at once. So in the work `sbatch`, it is mostly
+# gpuvine alone that starts jobs while the time runs. In these three, both do the same.
+BURST = """mkfifo ended
+exec 3<>ended
+burst() {
+    for job in $(seq 20); do sbatch -o /dev/null --wrap 'echo >ended' || exit; done
+    head -n 20 <&3
+}
+each 1 burst
+"""
+ALONE = """for call in $(seq 5); do
+    each 1 sbatch -o /dev/null --wrap true
+    eventually prints "" squeue -h
+done
+"""
+FULL = """running -w n0 --gres=gpu:4
+running -w n1 --gres=gpu:4
+each 20 sbatch --gres=gpu:1 --wrap true
+"""
 STEP = """script <<END
 $(declare -f each)
 each 20 srun true
@@ -47,6 +66,9 @@ with gpuvine.Executor(gpus=0, cpus=1) as ex:
 # For each: its rounds, and the scripts for Slurm and for gpuvine. The long queue comes last.
 WORK = {
     "sbatch": (ROUNDS, ["each 20 sbatch -o /dev/null --wrap true"] * 2),
+    "sbatch-until-run": (ROUNDS, [BURST] * 2),
+    "sbatch-alone": (ROUNDS, [ALONE] * 2),
+    "sbatch-full": (ROUNDS, [FULL] * 2),
     "sbatch-held": (ROUNDS, ["each 20 sbatch --hold --wrap true"] * 2),
     "step-on-one-node": (ROUNDS, [STEP.format(nodes=1)] * 2),
     "step-on-two-nodes": (ROUNDS, [STEP.format(nodes=2)] * 2),

@@ -7,9 +7,11 @@ reads a case from each line of its input and writes the raw result as a line of 
 import contextlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -181,9 +183,8 @@ def start_gpuvine(program):
     for name in ("sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"):
         if Path("/usr/bin", name).exists():
             call("mount", "--bind", "/dev/null", f"/usr/bin/{name}")
-    # A copy, because the user may have no access to the folder of the build.
-    (BIN / "gpuvine").write_bytes(program)
-    (BIN / "gpuvine").chmod(0o755)
+    (BIN / "gpuvine").touch()
+    call("mount", "--bind", program, BIN / "gpuvine")
     ENV["GPUVINE_DIR"] = str(HOME / "n0")
     gpuvine = [
         *AS_USER,
@@ -263,7 +264,14 @@ def started(side):
     """Starts a cluster, and gives the function that runs a script in it."""
     command = [*NAMESPACES, sys.executable, "-B", __file__, side]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(command, text=True, **pipes) as process:
+    with contextlib.ExitStack() as stack:
+        if side == "gpuvine":
+            # The user may have no access to the build. On a disk like Slurm's programs, because a
+            # program starts more slowly from a tmpfs.
+            folder = stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp"))
+            command.append(shutil.copyfile(os.environ["GPUVINE_BIN"], f"{folder}/gpuvine"))
+            os.chmod(command[-1], 0o755)
+        process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
 
         def run(name, script, seconds):
             request = {"name": name, "script": script, "seconds": seconds}
@@ -285,14 +293,13 @@ def main():
         return
     os.umask(0o022)
     helpers = Path(__file__).with_name("helpers.sh").read_text()
-    program = Path(os.environ["GPUVINE_BIN"]).read_bytes() if sys.argv[1] == "gpuvine" else None
     os.environ.clear()
     os.environ.update(PATH="/usr/sbin:/usr/bin:/sbin:/bin", TZ="UTC")
     os.chdir("/")
     isolate()
     write(ROOT / "helpers.sh", helpers)
-    if program is not None:
-        start_gpuvine(program)
+    if sys.argv[1] == "gpuvine":
+        start_gpuvine(sys.argv[2])
     else:
         start_slurm()
     for line in sys.stdin:
