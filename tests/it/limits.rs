@@ -35,7 +35,7 @@ async fn more_users_than_the_soft_limit_of_open_files_are_served() {
     mesh.stop().await.unwrap();
 }
 
-/// The program finds the end of its stack itself. With a wrong address, it would end without a word.
+/// The program finds the end of its stack itself. With a wrong address, it would die silently.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[test]
 fn a_stack_that_is_too_small_is_named() {
