@@ -31,9 +31,9 @@ fn main() {
     if !is_glibc || is_static || !is("CARGO_PKG_NAME", "gpuvine") {
         return;
     }
-    // `src/quick_start.rs` needs this option, which the test tries on a function that nobody calls.
-    if links_with("-Wl,--wrap=unused").unwrap_or(false) {
-        println!("cargo::rustc-link-arg-bins=-Wl,--wrap=pthread_getattr_np");
+    // `src/quick_start.rs` needs this option. zig, which links the packages, takes only one dash.
+    if links_with("-Wl,-wrap,unused").unwrap_or(false) {
+        println!("cargo::rustc-link-arg-bins=-Wl,-wrap,pthread_getattr_np");
         println!("cargo::rustc-cfg=quick_start");
     }
     if is("PROFILE", "release") {
