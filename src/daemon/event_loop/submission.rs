@@ -46,8 +46,12 @@ impl EventLoop {
             && let Some(found) = self.watch(id)
         {
             // The answer to the first submission was lost, perhaps before the job was handed over.
-            let record = self.node.jobs().find(id).filter(|record| record.copy_of.is_none());
-            let safety = record.map(|it| self.safety(&it.spec, &it.holders.nodes));
+            let record = self.node.jobs().find(id);
+            let record = record.filter(|it| it.copy_of.is_none() && !it.state.is_ended());
+            // After a restart, the record lacks its task until the holders have answered.
+            let task = Some(draft.command.into());
+            let safety = record
+                .map(|it| self.safety(&JobSpec { task, ..it.spec.clone() }, &it.holders.nodes));
             return Ok(self.submitted(id, found.changes, safety.unwrap_or_default()));
         }
         let is_copied = draft.attachment.is_none() && replicas::fits(&draft.command);

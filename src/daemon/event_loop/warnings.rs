@@ -12,7 +12,9 @@ impl EventLoop {
     pub(super) fn warnings(&self, spec: &JobSpec, holders: &[NodeId]) -> Vec<String> {
         let mut warnings = Vec::new();
         let me = self.node.id();
-        if self.node.report().sleeps() && self.node.directory().iter().nth(1).is_some() {
+        let has_others = self.node.directory().iter().nth(1).is_some()
+            || self.node.expected(clock::now()).next().is_some();
+        if self.node.report().sleeps() && has_others {
             warnings
                 .extend(self.why_here(spec, holders).map(|why| format!("keep this machine {why}")));
         }
