@@ -245,6 +245,20 @@ async fn a_job_after_a_foreground_job_starts_if_the_laptop_is_closed_right_after
     mesh.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_laptop_that_has_not_seen_its_server_since_its_start_says_that_a_job_needs_it() {
+    let (mut mesh, _) = laptop_with_project().await;
+    mesh.nodes[1].kill().await.unwrap();
+    // By then, the laptop has long stored what it knows of the server.
+    let is_down = |view: &View| view.nodes.iter().find(|it| !it.state.is_alive()).cloned();
+    mesh.nodes[0].until("the server is down", is_down).await.unwrap();
+    mesh.nodes[0].kill().await.unwrap();
+    mesh.nodes[0].start(None).await.unwrap();
+    let told = text(&gpuvine(&mesh.nodes[0], &["submit", "true"], b"").await.stderr);
+    assert!(told.contains("no always-on node can take it over now"), "{told}");
+    mesh.stop().await.unwrap();
+}
+
 /// The server has the record of the second job, but never gets its data.
 #[tokio::test]
 async fn a_job_that_was_not_handed_over_is_told_so_and_blocks_no_other_with_its_files() {

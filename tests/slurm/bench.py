@@ -17,8 +17,8 @@ EACH = """each() {
     echo $(((${EPOCHREALTIME/./} - start) / $1))
 }
 """
-# Slurm starts batch jobs once a second, and gpuvine at once. So in the work `sbatch`, it is mostly
-# gpuvine alone that starts jobs while the time runs. In these three, both do the same.
+# In the work `sbatch`, only the jobs of gpuvine run while the time is taken: those of Slurm begin
+# later. In these three, both do the same.
 BURST = """mkfifo ended
 exec 3<>ended
 burst() {
