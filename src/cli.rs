@@ -55,7 +55,6 @@ mod why;
 
 use std::ffi::OsString;
 use std::io::{IsTerminal as _, Write as _};
-use std::pin::{Pin, pin};
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
@@ -210,7 +209,10 @@ const MEANINGS: [(&str, &str); 2] = [
     // `docker` and `ssh`
     ("--time", "-t is the time limit, as in Slurm; for a terminal, use --tty"),
     // Slurm
-    ("--port", "-p makes a port of the job available here; gpuvine has no partitions"),
+    (
+        "--port",
+        "-p makes a port of the job available here; for a partition of Slurm, use sbatch or srun",
+    ),
 ];
 
 /// Parses a valid `gpuvine run` without the other subcommands. `clap` would copy the global options
@@ -342,19 +344,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
 }
 
 /// Runs a command that talks to the daemon.
-///
-/// Each new page of the stack delays the start. So `run` boxes the large parts that it rarely
-/// needs, and the futures of other commands stay out of its frame.
-#[inline(never)]
 fn wait(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    wait_for_pinned(pin!(command))
-}
-
-/// Takes a pointer, because tokio would copy the future twice, and have its code once per command.
-#[inline(never)]
-fn wait_for_pinned(
-    command: Pin<&mut dyn Future<Output = Result<Exit, Failure>>>,
-) -> Result<Exit, Failure> {
     // A single thread starts faster than a pool.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let exit = runtime.block_on(command);

@@ -50,8 +50,6 @@ pub mod wire;
 /// `arguments` start with the program's name.
 #[cfg(feature = "daemon")]
 #[doc(hidden)]
-// Inlined, its large frame would be that of `main`, and each page of it delays every command.
-#[inline(never)]
 pub fn helper_main(arguments: &[std::ffi::OsString]) -> Option<std::process::ExitCode> {
     let [_, first, rest @ ..] = arguments else { return None };
     Some(match first.to_str()? {

@@ -1,8 +1,5 @@
 //! The `gpuvine` program: the command line, or a part of the daemon that is a process of its own.
 
-#[cfg(quick_start)]
-mod quick_start;
-
 use std::ffi::OsString;
 use std::process::ExitCode;
 

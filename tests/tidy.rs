@@ -308,15 +308,13 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 11] = [
+const UNSAFE: [&str; 10] = [
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
     // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.
     "src/gpu/cuda.rs",
     // `nvml-wrapper` has no safe function for these calls.
     "src/gpu/nvml/raw.rs",
-    // It defines functions of the C library.
-    "src/quick_start.rs",
     // Neither `nix` nor `rustix` has the calls of Landlock.
     "src/runtime/abstract_sockets.rs",
     // It closes inherited file descriptors, which nothing else in this program owns.

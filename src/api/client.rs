@@ -75,7 +75,7 @@ pub const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
 /// Time before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A client of one daemon. By default, each request opens its own connection.
+/// A client of one daemon. Each request opens its own connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     socket: PathBuf,
@@ -87,8 +87,6 @@ pub struct Client {
     /// Tells the user what the client is waiting for.
     tell: fn(&str),
     task_key: Option<changes::TaskKey>,
-    /// Set if the requests share one connection.
-    kept: Option<connection::Kept>,
 }
 
 impl Client {
@@ -101,7 +99,6 @@ impl Client {
             as_admin: false,
             tell: |_| (),
             task_key: None,
-            kept: None,
         }
     }
 

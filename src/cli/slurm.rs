@@ -24,13 +24,12 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 use std::process::{Command, ExitCode};
 
 use super::args::{Color, Globals};
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::wait_for_pinned;
+use super::wait;
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::client::slurm::PROGRAMS;
 use crate::client::slurm::getopt::{Given, scan_all};
@@ -105,28 +104,18 @@ fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {
         Some(client) => client.retry_for(RESTARTS_WITHIN),
         None => globals.client()?,
     };
-    let client = if name == "sbatch" { client.keeping_connection() } else { client };
     let context = Context { client, printer: Printer::new(&globals), globals };
     let client = &context.client;
     match name {
-        "sacct" => start(|| locally(sacct::run(words, client))),
-        "salloc" => start(|| locally(salloc::run(words, &context))),
-        "sbatch" => start(|| sbatch::run(words, &context)),
-        "scancel" => start(|| locally(scancel::run(words, client))),
-        "scontrol" => start(|| scontrol::run(words, client)),
-        "sinfo" => start(|| sinfo::run(words, client)),
-        "squeue" => start(|| locally(squeue::run(words, client))),
-        _ => start(|| locally(srun::run(words, &context))),
+        "sacct" => wait(locally(sacct::run(words, client))),
+        "salloc" => wait(locally(salloc::run(words, &context))),
+        "sbatch" => wait(sbatch::run(words, &context)),
+        "scancel" => wait(locally(scancel::run(words, client))),
+        "scontrol" => wait(scontrol::run(words, client)),
+        "sinfo" => wait(sinfo::run(words, client)),
+        "squeue" => wait(locally(squeue::run(words, client))),
+        _ => wait(locally(srun::run(words, &context))),
     }
-}
-
-/// Not inlined, so that a command has only its own future on the stack, and that only once.
-#[inline(never)]
-fn start<F>(command: impl FnOnce() -> F) -> Result<Exit, Failure>
-where
-    F: Future<Output = Result<Exit, Failure>>,
-{
-    wait_for_pinned(pin!(command()))
 }
 
 /// The code of an error whose message is printed as it is, because scripts look for it.

@@ -34,16 +34,3 @@ async fn more_users_than_the_soft_limit_of_open_files_are_served() {
     drop(attached);
     mesh.stop().await.unwrap();
 }
-
-/// The program finds the end of its stack itself. With a wrong address, it would die silently.
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[test]
-fn a_stack_that_is_too_small_is_named() {
-    for kibibytes in [40, 43] {
-        let script = format!("ulimit -c 0; ulimit -s {kibibytes}; exec \"$0\" run --help");
-        let mut shell = std::process::Command::new("/bin/sh");
-        let output = shell.env_clear().args(["-c", &script]).arg(program().path).output().unwrap();
-        let told = text(&output.stderr);
-        assert!(told.contains("has overflowed its stack"), "{}: {told}", output.status);
-    }
-}

@@ -33,7 +33,6 @@ const LINES_MAX: usize = 5;
 pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, Failure> {
     let (typed, command) = allocation::parse(&SBATCH, "SBATCH_", words)?;
     let script = read(&typed, command)?;
-    context.client.connect_ahead().await;
     let mut slurm = script.options().map_err(|error| wrong_option(error.into()))?;
     slurm.merge(typed);
     let (quiet, waits) = (slurm.get("quiet").is_some(), slurm.get("wait").is_some());
