@@ -4,12 +4,9 @@
 mod accounts;
 mod administration;
 mod admission;
-mod attachment;
 #[doc(hidden)]
 pub mod board;
-mod carrying;
 mod curl;
-mod deliveries;
 mod diagnostics;
 mod disk;
 mod ended;
@@ -34,12 +31,10 @@ mod members_api;
 mod memory;
 mod metrics;
 mod node_counts;
-mod notifier;
 mod observer;
 mod parameters;
 pub(crate) mod reach;
 pub mod setup;
-mod sharing;
 pub mod start;
 mod starting;
 mod team;
@@ -47,7 +42,6 @@ mod unix_users;
 pub(crate) mod upgrade;
 mod user_limits;
 mod views;
-mod watchers;
 
 pub(crate) use self::gpus::{inventory, probe};
 pub(crate) use self::isolation::{NOT_ISOLATED, explain as explain_isolation};

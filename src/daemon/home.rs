@@ -2,14 +2,20 @@
 //!
 //! [`HomeStream`] decides what is sent and what an answer means. Here is only the transport.
 
+pub(super) mod attachment;
+pub(super) mod carrying;
+pub(super) mod deliveries;
+pub(super) mod notifier;
+pub(super) mod sharing;
 #[cfg(test)]
 mod tests;
+pub(super) mod watchers;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::attachment::{Attachment, UserInput};
-use super::carrying::carry_last;
+use self::attachment::{Attachment, UserInput};
+use self::carrying::carry_last;
 use super::inbox::Inbox;
 use super::links::Streams;
 use crate::api::attach;

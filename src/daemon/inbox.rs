@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::attachment::{Attachment, UserInput};
+use super::home::attachment::{Attachment, UserInput};
+use super::home::sharing::Sharing;
 use super::node_counts::NodeCounts;
-use super::sharing::Sharing;
 use crate::api::{ApiError, Status};
 use crate::auth::Expulsion;
 use crate::core::executor::ledger::{self, Trace};

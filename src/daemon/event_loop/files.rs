@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::EventLoop;
 use crate::core::jobs::{JobRecord, JobState};
 use crate::core::policy::{Action, Principal, Rights};
-use crate::daemon::carrying::{carry, carry_once};
+use crate::daemon::home::carrying::{carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
 use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};

@@ -14,7 +14,7 @@ use crate::core::jobs::{self, JobRecord, JobSpec, JobState};
 use crate::core::node::Input;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Realm;
-use crate::daemon::attachment::Attachment;
+use crate::daemon::home::attachment::Attachment;
 use crate::daemon::home::{self, ORDERS_MAX, Order};
 use crate::daemon::inbox::{Changes, Found, Named};
 use crate::daemon::views;

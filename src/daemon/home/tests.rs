@@ -2,9 +2,9 @@
 
 use tokio::sync::watch;
 
+use super::attachment::PIECES_MAX;
 use super::*;
 use crate::core::node;
-use crate::daemon::attachment::PIECES_MAX;
 use crate::daemon::inbox::Request;
 use crate::model::id::{Attempt, JobId};
 use crate::model::stream::{Output, ToExecutor};

@@ -7,8 +7,8 @@ use super::{Api, stopping};
 use crate::api::{ApiError, JobReason, JobView, NOT_STORED};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::JobSnapshot;
+use crate::daemon::home::sharing::Sharing;
 use crate::daemon::inbox::{Request, Submitted};
-use crate::daemon::sharing::Sharing;
 use crate::daemon::views;
 use crate::model::time::Duration;
 

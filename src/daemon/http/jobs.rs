@@ -20,7 +20,7 @@ use crate::auth::Deed;
 use crate::core::jobs::{AFTER_MAX, After, Input};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
 use crate::core::policy::{Action, Realm};
-use crate::daemon::attachment::{Attachment, PIECES_MAX, UserInput};
+use crate::daemon::home::attachment::{Attachment, PIECES_MAX, UserInput};
 use crate::daemon::inbox::{CancelOnDrop, Found, Request};
 use crate::daemon::views;
 use crate::model::id::{JobId, NodeId, split_element};

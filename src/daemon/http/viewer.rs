@@ -14,7 +14,7 @@ use super::Api;
 use crate::api::attach::{self, Position};
 use crate::core::jobs::stream::Piece;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
-use crate::daemon::attachment::PIECES_MAX;
+use crate::daemon::home::attachment::PIECES_MAX;
 use crate::daemon::views;
 use crate::model::id::NodeId;
 use crate::model::stream::{Frame, Latest, Offsets, Output, ProtocolError, ToExecutor, ToHome};

@@ -45,7 +45,7 @@ pub(crate) struct Sharing {
 }
 
 /// A node that is getting the files of a job.
-pub(super) struct Sending(watch::Sender<Shared>);
+pub(crate) struct Sending(watch::Sender<Shared>);
 
 impl Sharing {
     /// Whether the job waits for an always-on home.
@@ -100,7 +100,7 @@ impl Drop for Sharing {
 
 impl Sending {
     /// The node has all that it has asked for: the files of the job, or other things.
-    pub(super) fn done(&self, is_files: bool) {
+    pub(crate) fn done(&self, is_files: bool) {
         self.0.send_modify(|shared| {
             shared.is_done |= is_files;
             shared.sent += 1;
@@ -124,7 +124,7 @@ impl Jobs {
     }
 
     /// This node has to get the files of a job. Returns whether it does not do that already.
-    pub(super) fn begin(&self, job: JobId, manifest: FileHash) -> bool {
+    pub(crate) fn begin(&self, job: JobId, manifest: FileHash) -> bool {
         self.held.send_if_modified(|held| {
             let is_new = !held.contains_key(&(job, manifest));
             held.entry((job, manifest)).or_insert(false);
@@ -133,7 +133,7 @@ impl Jobs {
     }
 
     /// The files of a job are here, or cannot be got.
-    pub(super) fn end(&self, job: JobId, manifest: FileHash, is_here: bool) {
+    pub(crate) fn end(&self, job: JobId, manifest: FileHash, is_here: bool) {
         self.held.send_modify(|held| match held.get_mut(&(job, manifest)) {
             Some(entry) if is_here => *entry = true,
             _ => _ = held.remove(&(job, manifest)),
@@ -141,7 +141,7 @@ impl Jobs {
     }
 
     /// This node stores only these files of a job from now on.
-    pub(super) fn keep(&self, job: JobId, manifests: &[FileHash]) {
+    pub(crate) fn keep(&self, job: JobId, manifests: &[FileHash]) {
         self.held.send_if_modified(|held| {
             let before = held.len();
             held.retain(|(other, it), _| *other != job || manifests.contains(it));
@@ -155,12 +155,12 @@ impl Jobs {
     }
 
     /// Whether this node still has to store these files of a job.
-    pub(super) fn has(&self, job: JobId, manifest: FileHash) -> bool {
+    pub(crate) fn has(&self, job: JobId, manifest: FileHash) -> bool {
         self.held.borrow().contains_key(&(job, manifest))
     }
 
     /// Waits until all these files of a job are here. False if one cannot be got.
-    pub(super) async fn has_all(&self, job: JobId, manifests: &[FileHash]) -> bool {
+    pub(crate) async fn has_all(&self, job: JobId, manifests: &[FileHash]) -> bool {
         let mut held = self.held.subscribe();
         let is_over = |held: &BTreeMap<_, bool>| {
             manifests.iter().all(|manifest| held.get(&(job, *manifest)) != Some(&false))
@@ -170,19 +170,19 @@ impl Jobs {
     }
 
     /// A node gets the files of a job. `None` if nobody waits for that.
-    pub(super) fn send(&self, job: JobId) -> Option<Sending> {
+    pub(crate) fn send(&self, job: JobId) -> Option<Sending> {
         let shared = self.new.lock().get(&job).cloned()?;
         shared.send_modify(|shared| shared.sending += 1);
         Some(Sending(shared))
     }
 
     /// Whether files are on their way to this node because it stores the record of their job.
-    pub(super) fn is_arriving(&self, manifest: FileHash) -> bool {
+    pub(crate) fn is_arriving(&self, manifest: FileHash) -> bool {
         is_arriving(&self.held.borrow(), manifest)
     }
 
     /// Waits until that has ended.
-    pub(super) async fn arrived(&self, manifest: FileHash) {
+    pub(crate) async fn arrived(&self, manifest: FileHash) {
         // The sender is in `self`.
         let _ = self.held.subscribe().wait_for(|held| !is_arriving(held, manifest)).await;
     }

@@ -9,15 +9,15 @@ use crate::core::node::snapshot::JobSnapshot;
 use crate::model::id::JobId;
 
 /// A job, or the element of an array with this index.
-pub(super) type Watched = (JobId, Option<u32>);
+pub(crate) type Watched = (JobId, Option<u32>);
 
 /// The watched jobs and elements.
 #[derive(Debug, Default)]
-pub(super) struct Watchers(BTreeMap<Watched, watch::Sender<JobSnapshot>>);
+pub(crate) struct Watchers(BTreeMap<Watched, watch::Sender<JobSnapshot>>);
 
 impl Watchers {
     /// Returns the current state of a job and its later changes.
-    pub(super) fn watch(
+    pub(crate) fn watch(
         &mut self,
         what: Watched,
         job: JobSnapshot,
@@ -36,13 +36,13 @@ impl Watchers {
 
     /// Closes the channels of all who watch a job. This node does not know it any more: it has
     /// another home, or has ended long ago.
-    pub(super) fn forget(&mut self, id: JobId) {
+    pub(crate) fn forget(&mut self, id: JobId) {
         self.0.retain(|(job, _), _| *job != id);
     }
 
     /// Sends the new states of a job and of its elements to their watchers. `now` gets the index of
     /// an element. An ended job does not change any more.
-    pub(super) fn tell(&mut self, id: JobId, now: impl Fn(Option<u32>) -> Option<JobSnapshot>) {
+    pub(crate) fn tell(&mut self, id: JobId, now: impl Fn(Option<u32>) -> Option<JobSnapshot>) {
         let watched = self.0.range((id, None)..=(id, Some(u32::MAX)));
         let watched: Vec<Watched> = watched.map(|(what, _)| *what).collect();
         for what in watched {

@@ -17,11 +17,11 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::inbox::{Inbox, Request};
 use crate::api::{ApiError, DELIVER, JobStatus};
 use crate::clock;
 use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
+use crate::daemon::inbox::{Inbox, Request};
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
 use crate::model::results::{Delivery, DeliveryState, Results, pause_after};

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use super::inbox::{Carrying, Inbox, Request};
-use super::links::Streams;
 use crate::clock;
 use crate::content::{self, Fetch, FetchError, Latest, Selection, Store, ask};
 use crate::core::jobs::Input;
+use crate::daemon::inbox::{Carrying, Inbox, Request};
+use crate::daemon::links::Streams;
 use crate::model::backoff::Backoff;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::folder::FolderOf;
@@ -40,7 +40,7 @@ const ALONE_MAX: u32 = 3;
 const LAST_TRIES: u32 = 3;
 
 /// Gets the results of a task until it has ended, or this node is not its home any more.
-pub(super) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
+pub(crate) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
     let mut alone = 0;
     for tries in 0.. {
         let asked = clock::now();
@@ -58,7 +58,7 @@ pub(super) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
 /// Gets the last results of a task that has ended like this, if its job may start again. To be
 /// called before the core hears of the end: if this daemon stops meanwhile, the next one hears of
 /// it again.
-pub(super) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, outcome: &Outcome) {
+pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, outcome: &Outcome) {
     if *outcome == (Outcome::Exited { code: 0 }) {
         return;
     }
@@ -73,7 +73,7 @@ pub(super) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
 }
 
 /// What has come of asking for the results of a task.
-pub(super) enum Round {
+pub(crate) enum Round {
     /// The task has ended, or this node is not its home any more.
     Over,
     /// The record of the job names the latest ones.
@@ -84,7 +84,7 @@ pub(super) enum Round {
 
 /// Gets the results of a task and records them. If no other node can store them, that happens only
 /// if they may be `only_here`: a new home starts the job with what the record names.
-pub(super) async fn carry_once(
+pub(crate) async fn carry_once(
     streams: &Streams,
     inbox: &Inbox,
     task: TaskId,

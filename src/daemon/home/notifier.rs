@@ -15,14 +15,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::message::Message;
 use self::post::{Failure, post};
-use super::admission::AdmissionPolicy;
-use super::inbox::Inbox;
-use super::launch::Launcher;
-use super::node_counts::Tries;
-use super::views;
 use crate::clock;
 use crate::core::jobs::{self, JobRecord};
 use crate::core::node::Node;
+use crate::daemon::admission::AdmissionPolicy;
+use crate::daemon::inbox::Inbox;
+use crate::daemon::launch::Launcher;
+use crate::daemon::node_counts::Tries;
+use crate::daemon::views;
 use crate::model::backoff::Backoff;
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
@@ -49,7 +49,7 @@ const USER_REQUESTS_MAX: usize = 2;
 const SENDER: &str = "notifications of jobs";
 
 /// The notifications that are being sent, at most one of each job.
-pub(super) struct Notifier {
+pub(crate) struct Notifier {
     sending: BTreeMap<JobId, (NotifyEvent, AbortOnDropHandle<()>)>,
     launcher: Arc<Launcher>,
     members: Arc<AdmissionPolicy>,
@@ -58,13 +58,13 @@ pub(super) struct Notifier {
 }
 
 impl Notifier {
-    pub(super) fn new(launcher: Arc<Launcher>, members: Arc<AdmissionPolicy>) -> Self {
+    pub(crate) fn new(launcher: Arc<Launcher>, members: Arc<AdmissionPolicy>) -> Self {
         let places = Places::new(REQUESTS_MAX);
         Self { sending: BTreeMap::new(), launcher, members, places, tries: Arc::default() }
     }
 
     /// Begins to send what is due for a job that has changed.
-    pub(super) fn on_changed(&mut self, job: JobId, node: &Node) {
+    pub(crate) fn on_changed(&mut self, job: JobId, node: &Node) {
         let Some((record, due)) = node.due_notification(job) else {
             if !node.keeps_notifying(job) {
                 self.stop(job);
@@ -87,11 +87,11 @@ impl Notifier {
     }
 
     /// Stops sending for a job whose record was removed.
-    pub(super) fn stop(&mut self, job: JobId) {
+    pub(crate) fn stop(&mut self, job: JobId) {
         self.sending.remove(&job);
     }
 
-    pub(super) fn tries(&self) -> Tries {
+    pub(crate) fn tries(&self) -> Tries {
         *self.tries.lock()
     }
 
