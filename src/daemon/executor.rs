@@ -2,25 +2,30 @@
 //!
 //! Nothing here decides whether a GPU is free (the ledger does) or keeps a process alive (its
 //! supervisor does). A stream that breaks takes nothing with it: the next one finds the task in the
-//! [`Table`](super::local_tasks::Table).
+//! [`Table`](self::local_tasks::Table).
 
 mod access;
 mod accompany;
 mod change;
 mod folder;
+pub(super) mod gpu_watch;
 mod in_place;
+pub(super) mod launch;
+pub(super) mod local_tasks;
 mod owner;
+pub(super) mod starting;
+pub(super) mod team;
 mod transfer;
 
 use std::sync::Arc;
 
 use self::accompany::Early;
+use self::launch::{Launcher, LocalOffer};
+use self::local_tasks::LocalTask;
 use self::owner::Owner;
 use self::transfer::Transfer;
 use super::admission::AdmissionPolicy;
 use super::inbox::Request;
-use super::launch::{Launcher, LocalOffer};
-use super::local_tasks::LocalTask;
 use crate::clock;
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{self, Trace};

@@ -23,10 +23,10 @@ pub(crate) use self::data::{Place, Wanted, places, report_data};
 pub(crate) use self::download::name_of;
 use self::early::EarlyData;
 use self::turns::Turns;
+use super::executor::starting::Starting;
 use super::home::sharing::Jobs;
 use super::inbox::Inbox;
 use super::links::{self, Links};
-use super::starting::Starting;
 use crate::clock;
 use crate::config::Config;
 use crate::content::{self, Checksums, CopyError, CopyOwner, Fetch, FetchError, Store};
@@ -378,7 +378,7 @@ fn refuse(why: impl Into<String>, elsewhere: bool) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::starting::Step;
+    use crate::daemon::executor::starting::Step;
 
     #[test]
     fn a_job_begins_without_earlier_results_only_if_they_are_gone_for_good() {

@@ -2,8 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
+use super::local_tasks::LocalTask;
 use super::{Caller, Executor, Served, end_with};
-use crate::daemon::local_tasks::LocalTask;
 use crate::model::access::{AccessTo, NoAccess};
 use crate::model::stream::{ToExecutor, ToHome};
 use crate::model::task::TaskId;

@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 use std::future::Future;
 
+use super::starting::{Starting, Step};
 use crate::clock;
 use crate::core::executor::stream::Questions;
-use crate::daemon::starting::{Starting, Step};
 use crate::model::gang::Rendezvous;
 use crate::model::stream::{Frame, ProtocolError, STDIN_WINDOW, ToExecutor, ToHome};
 use crate::wire::stream::{Ends, StreamError};

@@ -9,6 +9,7 @@ use rustix::fs::{AtFlags, Dir, FileType, Stat, statat};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use super::local_tasks::LocalTask;
 use super::{Executor, FIRST_MESSAGE_WITHIN, Served};
 use crate::clock;
 use crate::content::{
@@ -16,7 +17,6 @@ use crate::content::{
     while_wanted,
 };
 use crate::daemon::files::FolderLanes;
-use crate::daemon::local_tasks::LocalTask;
 use crate::model::files::{FileHash, split};
 use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,

@@ -8,9 +8,9 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::accompany::Early;
+use super::local_tasks::LocalTask;
 use crate::clock;
 use crate::core::executor::stream::{ExecutorStream, Next, Order};
-use crate::daemon::local_tasks::LocalTask;
 use crate::model::stream::{Frame, Offsets, Output, Progress, ToHome};
 use crate::runtime::{Chunk, Reading, TaskOutputs};
 use crate::wire::stream::{Ends, HEADROOM, PIECE, Reader, StreamError, Writer};

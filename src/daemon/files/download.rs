@@ -16,7 +16,7 @@ use super::{TELL_EVERY, TRY_AGAIN, disk_error, refuse};
 use crate::clock;
 use crate::content::hash;
 use crate::daemon::curl::{self, Answer};
-use crate::daemon::starting::Starting;
+use crate::daemon::executor::starting::Starting;
 use crate::model::data::name_at;
 use crate::model::files::FileHash;
 use crate::model::grant::Refusal;

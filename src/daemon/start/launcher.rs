@@ -6,13 +6,13 @@ use crate::core::executor::ledger;
 use crate::core::node::Input;
 use crate::daemon::accounts::Accounts;
 use crate::daemon::disk;
+use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
+use crate::daemon::executor::local_tasks::Table;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::gpus::Gpus;
 use crate::daemon::history::History;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::isolation::isolate;
-use crate::daemon::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
-use crate::daemon::local_tasks::Table;
 use crate::runtime::{Lane, Limits, ProcessBackend, TaskFiles};
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) async fn launcher(
         job_files,
         inbox: inbox.clone(),
         table: Table::default(),
-        ports: crate::daemon::team::Ports::default(),
+        ports: crate::daemon::executor::team::Ports::default(),
         directories: Lane::new(DIRECTORY_THREADS),
         me: member.key.id(),
         name: name.to_owned(),

@@ -17,7 +17,7 @@ use crate::model::time::Duration;
 const HIDE_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs until the daemon stops. `idle_limit` is how long the GPUs of a task may do nothing.
-pub(super) async fn run(launcher: Arc<Launcher>, idle_limit: Option<Duration>) {
+pub(crate) async fn run(launcher: Arc<Launcher>, idle_limit: Option<Duration>) {
     let mut watch = GpuWatch::new(idle_limit.filter(|limit| !limit.is_zero()));
     let mut readings = launcher.gpus.readings();
     let (mut known, mut hidden) = (BTreeSet::new(), clock::now());
@@ -80,7 +80,7 @@ impl Launcher {
     }
 
     /// How a task has ended. If a GPU of it has failed, that is why its command has.
-    pub(super) async fn explain(&self, local: &LocalTask, outcome: Outcome) -> Outcome {
+    pub(crate) async fn explain(&self, local: &LocalTask, outcome: Outcome) -> Outcome {
         if matches!(outcome, Outcome::Batch { .. }) && outcome.exit_code() != 0 {
             // Its elements keep their exit codes, but the next ones must not get a broken GPU.
             self.gpus.failed(&local.gpus).await;

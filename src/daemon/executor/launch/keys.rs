@@ -9,7 +9,7 @@ use serde_bytes::ByteBuf;
 use super::{Launcher, bytes};
 use crate::core::executor::ledger::LeaseRecord;
 use crate::core::policy::{Realm, TaskOfPerson};
-use crate::daemon::local_tasks::LocalTask;
+use crate::daemon::executor::local_tasks::LocalTask;
 use crate::model::task::{TaskId, TaskSpec};
 use crate::runtime::environment::{IN_PLACE, PROGRAM, TASK_KEY, USES_STEPS, Variable};
 

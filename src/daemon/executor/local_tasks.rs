@@ -244,7 +244,7 @@ impl Table {
     }
 
     /// The running tasks.
-    pub(super) fn running(&self) -> Vec<Arc<LocalTask>> {
+    pub(crate) fn running(&self) -> Vec<Arc<LocalTask>> {
         let tasks = self.tasks.lock();
         let is_running = |local: &&Arc<LocalTask>| local.progress.borrow().ended.is_none();
         tasks.known.values().filter(is_running).cloned().collect()

@@ -17,11 +17,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub(crate) use self::keys::TaskKeys;
-use super::accounts::Accounts;
-use super::files::{Files, Wanted, places};
-use super::gpus::Gpus;
-use super::history::History;
-use super::inbox::Inbox;
 use super::local_tasks::{LocalTask, Table, ended};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
@@ -29,6 +24,11 @@ use crate::clock;
 use crate::content::CopyOwner;
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
+use crate::daemon::accounts::Accounts;
+use crate::daemon::files::{Files, Wanted, places};
+use crate::daemon::gpus::Gpus;
+use crate::daemon::history::History;
+use crate::daemon::inbox::Inbox;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
@@ -463,7 +463,7 @@ impl Launcher {
     }
 
     /// Ends a task, which then has this outcome. Only the first one counts.
-    pub(super) async fn end(&self, local: &LocalTask, outcome: Outcome) {
+    pub(crate) async fn end(&self, local: &LocalTask, outcome: Outcome) {
         let _ = local.ended_because.set(outcome);
         local.stop(self.grace).await;
     }
