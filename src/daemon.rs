@@ -2,12 +2,9 @@
 //! through the [`inbox`].
 
 mod accounts;
-mod administration;
-mod admission;
 #[doc(hidden)]
 pub mod board;
 mod curl;
-mod diagnostics;
 mod disk;
 mod ended;
 mod event_loop;
@@ -21,21 +18,17 @@ mod inbox;
 mod isolation;
 mod job_feed;
 mod links;
-mod local_membership;
-mod member_filter;
-mod members;
 mod members_api;
 mod memory;
+pub(crate) mod mesh;
 mod metrics;
 mod node_counts;
 mod observer;
 mod parameters;
-pub(crate) mod reach;
 pub mod setup;
 pub mod start;
 mod unix_users;
 pub(crate) mod upgrade;
-mod user_limits;
 mod views;
 
 pub(crate) use self::gpus::{inventory, probe};
@@ -44,4 +37,4 @@ pub(crate) use self::isolation::{NOT_ISOLATED, explain as explain_isolation};
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::accounts::{has_all_ids, subordinate_ranges};
 #[cfg(any(test, fuzzing))]
-pub(crate) use self::administration::describe as describe_deed;
+pub(crate) use self::mesh::administration::describe as describe_deed;

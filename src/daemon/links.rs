@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::executor::{Caller, Executor};
-use super::local_membership::LocalMembership;
+use super::mesh::local_membership::LocalMembership;
 use crate::api::messages;
 use crate::clock;
 use crate::core::policy::{Action, Principal, Rights};

@@ -5,7 +5,7 @@ use std::fs;
 use super::{Finding, Machine, block_on, output};
 use crate::api::maintenance::Reach;
 use crate::api::messages::list;
-use crate::daemon::reach::{answers_at, socket_address};
+use crate::daemon::mesh::reach::{answers_at, socket_address};
 use crate::net::is_taken;
 
 /// A clock that is further off lets tickets expire, and jobs with `--begin` start, at wrong times.

@@ -1,5 +1,5 @@
 //! The handshake on every new connection: both sides send credentials before anything else is
-//! served. `daemon/admission.rs` checks them.
+//! served. `daemon/mesh/admission.rs` checks them.
 //!
 //! This runs on the first substream of a connection, below libp2p's swarm, so the swarm never sees
 //! a refused connection. The dialer sends [`ADMIT`] and its credential. The listener checks it and

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use crate::daemon::reach::socket_address;
+use crate::daemon::mesh::reach::socket_address;
 use crate::model::gang::{Team, TeamNode};
 use crate::model::grant::Refusal;
 use crate::model::task::TaskId;

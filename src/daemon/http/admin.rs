@@ -15,9 +15,9 @@ use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limi
 use crate::auth::{Deed, Grantee, Roles, Subject, TICKET_USES_MAX, Ticket};
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, LocalUser};
-use crate::daemon::administration::Admin;
 use crate::daemon::inbox::Request;
-use crate::daemon::user_limits;
+use crate::daemon::mesh::administration::Admin;
+use crate::daemon::mesh::user_limits;
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::text::{self, printable};

@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::core::policy::Action;
 use crate::daemon::inbox;
-use crate::daemon::reach::answers_at;
+use crate::daemon::mesh::reach::answers_at;
 use crate::daemon::upgrade::{Health, Upgrades, in_upgrade};
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;

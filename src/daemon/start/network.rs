@@ -2,7 +2,7 @@
 
 use super::identity::Identity;
 use crate::config::Config;
-use crate::daemon::admission::AdmissionPolicy;
+use crate::daemon::mesh::admission::AdmissionPolicy;
 use crate::model::limits::RELAYED_MAX;
 use crate::net;
 use anyhow::{Result, anyhow};

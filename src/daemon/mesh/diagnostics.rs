@@ -16,7 +16,7 @@ const REFUSALS_MAX: usize = 10;
 const TRIED_MAX: usize = 8;
 
 #[derive(Debug)]
-pub(super) struct Diagnostics {
+pub(crate) struct Diagnostics {
     start: Vec<String>,
     refusals: Vec<(String, String)>,
     /// The limits that peers have reached, and how often; the latest [`REFUSALS_MAX`].
@@ -39,25 +39,25 @@ struct Joining {
 impl Diagnostics {
     /// `start`: problems that were found at the start. `joining`: for a node that has never been
     /// admitted, its mesh and the members that its ticket names.
-    pub(super) fn new(start: Vec<String>, joining: Option<(MeshId, BTreeSet<NodeId>)>) -> Self {
+    pub(crate) fn new(start: Vec<String>, joining: Option<(MeshId, BTreeSet<NodeId>)>) -> Self {
         let tried = BTreeMap::new();
         let joining = joining.map(|(mesh, inviters)| Joining { mesh, inviters, tried });
         Self { start, refusals: Vec::new(), limits: Vec::new(), joining, is_expelled: false }
     }
 
     /// Marks the node as admitted. Returns whether it was joining before.
-    pub(super) fn joined(&mut self) -> bool {
+    pub(crate) fn joined(&mut self) -> bool {
         self.joining.take().is_some()
     }
 
     /// Why the node is not a member yet; `None` if it is one.
-    pub(super) fn not_admitted(&self) -> Option<String> {
+    pub(crate) fn not_admitted(&self) -> Option<String> {
         let Joining { mesh, tried, .. } = self.joining.as_ref()?;
         Some(messages::not_admitted(*mesh, tried))
     }
 
     /// Records a failed dial. Returns the new status message if it has changed.
-    pub(super) fn failed(&mut self, tried: Vec<(Multiaddr, String)>) -> Option<String> {
+    pub(crate) fn failed(&mut self, tried: Vec<(Multiaddr, String)>) -> Option<String> {
         let before = self.not_admitted();
         let joining = self.joining.as_mut()?;
         for (address, why) in tried {
@@ -74,7 +74,7 @@ impl Diagnostics {
     /// # Errors
     /// If the ticket names that peer, so that a joining node has to give up: the message for its
     /// user.
-    pub(super) fn refused_by(
+    pub(crate) fn refused_by(
         &mut self,
         peer: Option<NodeId>,
         address: &Multiaddr,
@@ -91,7 +91,7 @@ impl Diagnostics {
     }
 
     /// Records that this node refused a peer.
-    pub(super) fn refused(&mut self, peer: Option<NodeId>, address: &Multiaddr, why: &str) {
+    pub(crate) fn refused(&mut self, peer: Option<NodeId>, address: &Multiaddr, why: &str) {
         // Peers use a new port for each connection, so the id is the better name.
         let who = peer.map_or_else(|| address.to_string(), NodeId::short);
         self.refusals.retain(|(known, _)| *known != who);
@@ -102,7 +102,7 @@ impl Diagnostics {
     }
 
     /// Records how often a peer has reached a limit; `None` stands for all strangers.
-    pub(super) fn limited(&mut self, peer: Option<NodeId>, limit: Limit, count: u64) {
+    pub(crate) fn limited(&mut self, peer: Option<NodeId>, limit: Limit, count: u64) {
         self.limits.retain(|known| (known.0, known.1) != (peer, limit));
         self.limits.push((peer, limit, count));
         if self.limits.len() > REFUSALS_MAX {
@@ -111,18 +111,18 @@ impl Diagnostics {
     }
 
     /// Whether this node was expelled from the mesh.
-    pub(super) fn is_expelled(&self) -> bool {
+    pub(crate) fn is_expelled(&self) -> bool {
         self.is_expelled
     }
 
     /// Forgets a refusal: this node and the peer have admitted each other meanwhile.
-    pub(super) fn linked(&mut self, peer: NodeId) {
+    pub(crate) fn linked(&mut self, peer: NodeId) {
         self.is_expelled = false;
         self.refusals.retain(|(known, _)| *known != peer.short());
     }
 
     /// All notes, the most important first.
-    pub(super) fn all(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = String> {
         let refusals = self.refusals.iter().map(|(who, why)| format!("{who}: {why}"));
         let limits = self.limits.iter().map(|(peer, limit, count)| {
             let who = peer.map_or_else(|| "strangers".to_owned(), NodeId::short);

@@ -20,7 +20,7 @@ use crate::store::{Store, StoreWrite};
 /// Checks the credentials of other nodes. Stores endorsements of this node's own credential, and
 /// which node has used which ticket.
 #[derive(Debug)]
-pub(super) struct AdmissionPolicy {
+pub(crate) struct AdmissionPolicy {
     membership: Mutex<Membership>,
     duplicates: Mutex<Duplicates>,
     /// Machines that were expelled since the last [`Self::take_expelled`].
@@ -33,7 +33,7 @@ pub(super) struct AdmissionPolicy {
 }
 
 impl AdmissionPolicy {
-    pub(super) fn new(
+    pub(crate) fn new(
         membership: Membership,
         duplicates: Duplicates,
         store: Arc<Store>,
@@ -45,26 +45,26 @@ impl AdmissionPolicy {
     }
 
     /// Uses the membership for something that checks no credential.
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Membership) -> T) -> T {
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Membership) -> T) -> T {
         work(&mut self.membership.lock())
     }
 
     /// The other members of which something is true.
-    pub(super) fn members(&self, is_wanted: impl Fn(&Known) -> bool) -> Vec<NodeId> {
+    pub(crate) fn members(&self, is_wanted: impl Fn(&Known) -> bool) -> Vec<NodeId> {
         let membership = self.membership.lock();
         membership.members().filter(|(_, known)| is_wanted(known)).map(|(node, _)| node).collect()
     }
 
     /// Enforces what the acts of admins say. [`Self::take_expelled`] has the machines that they
     /// exclude.
-    pub(super) fn decide(&self, decisions: Arc<Decisions>) {
+    pub(crate) fn decide(&self, decisions: Arc<Decisions>) {
         let mut membership = self.membership.lock();
         membership.decide(decisions);
         self.expelled.lock().extend(membership.take_banned());
     }
 
     /// Waits until this node learns of an expulsion that the mesh key has signed.
-    pub(super) async fn new_expulsion(&self) {
+    pub(crate) async fn new_expulsion(&self) {
         self.new_expulsion.notified().await;
     }
 
@@ -75,7 +75,7 @@ impl AdmissionPolicy {
     }
 
     /// The proof of membership that this node puts into its reports.
-    pub(super) fn proof(&self) -> Vec<u8> {
+    pub(crate) fn proof(&self) -> Vec<u8> {
         self.membership.lock().proof()
     }
 
@@ -84,7 +84,7 @@ impl AdmissionPolicy {
     ///
     /// # Errors
     /// If it is not a member.
-    pub(super) fn recognize(
+    pub(crate) fn recognize(
         &self,
         peer: NodeId,
         proof: &[u8],
@@ -95,7 +95,7 @@ impl AdmissionPolicy {
     }
 
     /// Changes when a node that was admitted before would now be refused.
-    pub(super) fn evicted(&self) -> u64 {
+    pub(crate) fn evicted(&self) -> u64 {
         self.membership.lock().evicted()
     }
 
@@ -103,7 +103,7 @@ impl AdmissionPolicy {
     ///
     /// # Errors
     /// If that is not possible.
-    pub(super) fn expel(&self, expulsion: Signed<Expulsion>) -> Result<(), String> {
+    pub(crate) fn expel(&self, expulsion: Signed<Expulsion>) -> Result<(), String> {
         let node = expulsion.value().node;
         let is_expelled = self.check(|membership| {
             membership.expel(vec![expulsion], true);
@@ -118,14 +118,14 @@ impl AdmissionPolicy {
     }
 
     /// All machines that were expelled, as far as this node has heard.
-    pub(super) fn all_expelled(&self) -> Vec<NodeId> {
+    pub(crate) fn all_expelled(&self) -> Vec<NodeId> {
         let membership = self.membership.lock();
         let expulsions = membership.expulsions().into_iter();
         expulsions.map(|expulsion| expulsion.value().node).chain(membership.banned()).collect()
     }
 
     /// The machines that were expelled since the last call, as far as this node has heard.
-    pub(super) fn take_expelled(&self) -> Vec<NodeId> {
+    pub(crate) fn take_expelled(&self) -> Vec<NodeId> {
         std::mem::take(&mut self.expelled.lock())
     }
 
@@ -182,13 +182,13 @@ impl Admission for AdmissionPolicy {
 }
 
 /// The rights that come with a membership, for a node of the same user.
-pub(super) fn rights(member: &Member) -> Rights {
+pub(crate) fn rights(member: &Member) -> Rights {
     let Roles { node, submit, admin } = member.roles;
     // Only the founder has no ticket.
     Rights { node, submit, take_over: true, limit_users: member.ticket.is_none(), admin }
 }
 
 /// An error and its causes in one line.
-pub(super) fn error_chain(error: AuthError) -> String {
+pub(crate) fn error_chain(error: AuthError) -> String {
     format!("{:#}", anyhow::Error::from(error))
 }

@@ -36,8 +36,8 @@ const CLAIMS_MAX: usize = 16;
 
 /// Remembers which nodes have proven that they are members.
 #[derive(Debug)]
-pub(super) struct MemberFilter {
-    pub(super) policy: Arc<AdmissionPolicy>,
+pub(crate) struct MemberFilter {
+    pub(crate) policy: Arc<AdmissionPolicy>,
     /// What each member has proven; at most [`NODES_MAX`].
     proven: BTreeMap<NodeId, Proven>,
     /// The value of [`AdmissionPolicy::evicted`] when the proofs were checked.
@@ -58,7 +58,7 @@ struct Proven {
 }
 
 impl MemberFilter {
-    pub(super) fn new(policy: Arc<AdmissionPolicy>) -> Self {
+    pub(crate) fn new(policy: Arc<AdmissionPolicy>) -> Self {
         Self {
             policy,
             proven: BTreeMap::new(),
@@ -69,20 +69,20 @@ impl MemberFilter {
     }
 
     /// This node's own proof of membership.
-    pub(super) fn proof(&self) -> Vec<u8> {
+    pub(crate) fn proof(&self) -> Vec<u8> {
         self.policy.proof()
     }
 
     /// The users that the memberships of other nodes name. Those of expelled machines are included,
     /// so that their other machines look for the jobs that these have left.
-    pub(super) fn users(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn users(&self) -> BTreeMap<NodeId, String> {
         let named = self.proven.iter().filter_map(|(node, it)| Some((*node, it.user.clone()?)));
         let user = |node| self.policy.with(|it| Some((node, it.user_of(node)?.to_owned())));
         self.policy.all_expelled().into_iter().filter_map(user).chain(named).collect()
     }
 
     /// What users see of the mesh. The core knows only that an expelled machine has no rights.
-    pub(super) fn with_expelled(&self, mut snapshot: Snapshot) -> Snapshot {
+    pub(crate) fn with_expelled(&self, mut snapshot: Snapshot) -> Snapshot {
         for expelled in self.policy.all_expelled() {
             if let Some(node) = snapshot.nodes.get_mut(&expelled) {
                 node.state = NodeStatus::Expelled;
@@ -92,7 +92,7 @@ impl MemberFilter {
     }
 
     /// Returns the inputs for the core that part this node from machines that were expelled.
-    pub(super) fn expel(&mut self, node: &Node) -> Vec<Input> {
+    pub(crate) fn expel(&mut self, node: &Node) -> Vec<Input> {
         let mut inputs = Vec::new();
         for about in self.policy.take_expelled() {
             self.proven.remove(&about);
@@ -107,13 +107,13 @@ impl MemberFilter {
 
     /// Nodes that have lost their membership since the last call. Their links must be closed; when
     /// they reconnect, they are refused and told why.
-    pub(super) fn take_expelled(&mut self) -> Vec<NodeId> {
+    pub(crate) fn take_expelled(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.expelled)
     }
 
     /// Returns the inputs for the core that result from one message, in order, and what the check
     /// has found.
-    pub(super) fn filter(&mut self, node: &Node, mut said: Input) -> (Vec<Input>, Findings) {
+    pub(crate) fn filter(&mut self, node: &Node, mut said: Input) -> (Vec<Input>, Findings) {
         let mut extra = ExtraInputs::default();
         let passes = match &mut said {
             Input::Gossiped(Gossip::Report(report)) => self.report(node, report, &mut extra),

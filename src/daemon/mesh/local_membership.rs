@@ -11,29 +11,29 @@ use crate::core::policy::Rights;
 pub(crate) struct LocalMembership(Result<Member, String>);
 
 impl LocalMembership {
-    pub(super) fn new(member: Result<Member, AuthError>) -> Self {
+    pub(crate) fn new(member: Result<Member, AuthError>) -> Self {
         Self(member.map_err(error_chain))
     }
 
     /// The rights of this node. If its membership is not valid here, it still offers GPUs: this
     /// machine's clock may be wrong. Otherwise the other members refuse it anyway.
-    pub(super) fn rights(&self) -> Rights {
+    pub(crate) fn rights(&self) -> Rights {
         let unknown = Rights { submit: false, admin: false, ..Rights::ALL };
         self.0.as_ref().map_or(unknown, rights)
     }
 
     /// The roles of this node; none if its membership is not valid here.
-    pub(super) fn roles(&self) -> Roles {
+    pub(crate) fn roles(&self) -> Roles {
         self.0.as_ref().map(|member| member.roles).unwrap_or_default()
     }
 
     /// The owner of all jobs that are submitted here, if the membership names one.
-    pub(super) fn user(&self) -> Option<String> {
+    pub(crate) fn user(&self) -> Option<String> {
         self.0.as_ref().ok()?.user.clone()
     }
 
     /// The message for users if this node may not submit jobs.
-    pub(super) fn why_no_jobs(&self) -> String {
+    pub(crate) fn why_no_jobs(&self) -> String {
         match &self.0 {
             Ok(member) => messages::no_submit_role(member.roles),
             Err(why) => format!("this node is not a member of its mesh: {why}"),
@@ -41,7 +41,7 @@ impl LocalMembership {
     }
 
     /// The message for users if this node may not offer GPUs.
-    pub(super) fn why_no_gpus(&self) -> String {
+    pub(crate) fn why_no_gpus(&self) -> String {
         self.0.as_ref().map_or_else(String::clone, |member| messages::no_node_role(member.roles))
     }
 }

@@ -15,14 +15,14 @@ use tokio::time::timeout;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::audit::describe;
-pub(super) use self::commands::Admin;
+pub(crate) use self::commands::Admin;
 use super::admission::AdmissionPolicy;
-use super::inbox::{Inbox, Request};
-use super::links::Streams;
 use crate::api::{ApiError, NOT_STORED};
 use crate::auth::{Act, ActError, Acts, Arrivals, Digest, Envelope, Page};
 use crate::clock;
 use crate::config::Paths;
+use crate::daemon::inbox::{Inbox, Request};
+use crate::daemon::links::Streams;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::signed::Key;
 use crate::model::time::Duration;
@@ -37,17 +37,17 @@ const DISK_WITHIN: Duration = Duration::from_secs(5);
 const WRITE_AGAIN: Duration = Duration::from_secs(5);
 
 /// This node, as far as it signs acts.
-pub(super) struct Own {
-    pub(super) mesh: MeshId,
-    pub(super) seed: Secret,
-    pub(super) name: String,
-    pub(super) paths: Paths,
+pub(crate) struct Own {
+    pub(crate) mesh: MeshId,
+    pub(crate) seed: Secret,
+    pub(crate) name: String,
+    pub(crate) paths: Paths,
 }
 
 /// The acts that this node knows.
-pub(super) struct Administration {
+pub(crate) struct Administration {
     own: Own,
-    pub(super) policy: Arc<AdmissionPolicy>,
+    pub(crate) policy: Arc<AdmissionPolicy>,
     inbox: Inbox,
     /// Locked only on the threads of `work`: with many acts, a change takes long.
     acts: Mutex<Acts>,
@@ -80,7 +80,7 @@ impl std::fmt::Debug for Administration {
 
 impl Administration {
     /// Reads the acts from the disk. `policy` enforces them on return.
-    pub(super) fn open(
+    pub(crate) fn open(
         own: Own,
         policy: Arc<AdmissionPolicy>,
         inbox: Inbox,
@@ -114,7 +114,7 @@ impl Administration {
     }
 
     /// Starts the work in the background. `peers` are the members from before this node's start.
-    pub(super) fn start(self: &Arc<Self>, streams: &Streams, peers: Vec<(NodeId, Peer)>) {
+    pub(crate) fn start(self: &Arc<Self>, streams: &Streams, peers: Vec<(NodeId, Peer)>) {
         tokio::spawn(Arc::clone(self).run(peers));
         tokio::spawn(Arc::clone(self).exchange(streams.clone()));
     }

@@ -21,7 +21,7 @@ use crate::store::Peer;
 ///
 /// # Errors
 /// If a name is not valid, or there are too many.
-pub(super) fn check(limits: &BTreeMap<String, u32>) -> Result<()> {
+pub(crate) fn check(limits: &BTreeMap<String, u32>) -> Result<()> {
     if let Some(user) = limits.keys().find(|user| !text::is_name(user)) {
         bail!("gpus_per_user: {}: {}", text::printable(user), text::NAME_RULE);
     }
@@ -35,7 +35,7 @@ pub(super) fn check(limits: &BTreeMap<String, u32>) -> Result<()> {
 ///
 /// # Errors
 /// If it may not: a note for its operator.
-pub(super) fn allowed(
+pub(crate) fn allowed(
     limits: &BTreeMap<String, u32>,
     me: NodeId,
     rights: Rights,
@@ -50,7 +50,7 @@ pub(super) fn allowed(
 
 /// Tells the core who the founder is, if its last report limits users. That report counts while the
 /// founder is offline.
-pub(super) fn founder(peers: &[(NodeId, Peer)], policy: &AdmissionPolicy) -> Option<Input> {
+pub(crate) fn founder(peers: &[(NodeId, Peer)], policy: &AdmissionPolicy) -> Option<Input> {
     let reports = peers.iter().filter_map(|(_, peer)| peer.report.as_ref());
     let mut limits = reports.filter(|report| report.value().has_user_limits());
     limits.find_map(|report| {
@@ -60,7 +60,7 @@ pub(super) fn founder(peers: &[(NodeId, Peer)], policy: &AdmissionPolicy) -> Opt
 }
 
 /// The limits in the last report of the founder, which may be this node.
-pub(super) fn of_founder(node: &Node, policy: &AdmissionPolicy) -> BTreeMap<String, u32> {
+pub(crate) fn of_founder(node: &Node, policy: &AdmissionPolicy) -> BTreeMap<String, u32> {
     let known = node.directory().iter().map(|(_, entry)| entry.report());
     let mut limits = known.chain(node.expected(clock::now())).filter(|it| it.has_user_limits());
     let founder = limits.find(|report| {
@@ -72,7 +72,7 @@ pub(super) fn of_founder(node: &Node, policy: &AdmissionPolicy) -> BTreeMap<Stri
 }
 
 /// What applies to each user that is named, and to all others.
-pub(super) fn views(rules: &UserRules, founders: &BTreeMap<String, u32>) -> Vec<LimitView> {
+pub(crate) fn views(rules: &UserRules, founders: &BTreeMap<String, u32>) -> Vec<LimitView> {
     let users = rules.keys().chain(founders.keys()).map(String::as_str);
     let users: BTreeSet<&str> = users.chain([ALL_USERS]).collect();
     let view = |user: &str| {

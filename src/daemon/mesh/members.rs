@@ -21,7 +21,7 @@ const WRITE_GPU_TIME_EVERY: Duration = Duration::from_hours(1);
 const EXPECT_AFTER: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Debug, Default)]
-pub(super) struct Members(BTreeMap<NodeId, Written>);
+pub(crate) struct Members(BTreeMap<NodeId, Written>);
 
 #[derive(Debug)]
 struct Written {
@@ -32,7 +32,7 @@ struct Written {
 
 impl Members {
     /// The members that were on disk at the start.
-    pub(super) fn new(peers: &[(NodeId, Peer)]) -> Self {
+    pub(crate) fn new(peers: &[(NodeId, Peer)]) -> Self {
         let written = |(node, peer): &(NodeId, Peer)| {
             Some((*node, Written { report: peer.report.clone()?, at: None }))
         };
@@ -40,7 +40,7 @@ impl Members {
     }
 
     /// The members that have to be written now.
-    pub(super) fn unwritten(
+    pub(crate) fn unwritten(
         &mut self,
         directory: &Directory,
         now: Instant,
@@ -98,7 +98,7 @@ fn owns(report: &Report) -> impl Iterator<Item = (&GpuUuid, u64)> {
 }
 
 /// Reports of members that are expected back after a start at this time.
-pub(super) fn expected(peers: &[(NodeId, Peer)], at: WallTime) -> Vec<Signed<Report>> {
+pub(crate) fn expected(peers: &[(NodeId, Peer)], at: WallTime) -> Vec<Signed<Report>> {
     let oldest = at.0.saturating_sub(u64::try_from(EXPECT_AFTER.as_millis()).unwrap_or(u64::MAX));
     let reports = peers.iter().filter_map(|(_, peer)| Some((peer.seen, peer.report.as_ref()?)));
     let counts = |(seen, report): &(WallTime, &Signed<Report>)| {
