@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use self::recorder::{Card, Recorder, Slice};
 use self::series::{ALL, Folder, USAGE};
 pub(super) use self::usage::NodeUsage;
-use super::gpus::Gpus;
+use super::host::gpus::Gpus;
 use crate::api::ApiError;
 use crate::api::history::{NodeHistory, UsageBy};
 use crate::clock;

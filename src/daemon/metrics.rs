@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::families::Families;
-use super::gpus::Gpus;
+use super::host::gpus::Gpus;
 use super::inbox::{Inbox, Request};
 use crate::config::Metrics;
 use crate::model::time::Duration;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::{DIRECTORY_FOUND_WITHIN, Launcher, bytes};
 use crate::core::executor::ledger::LeaseRecord;
-use crate::daemon::accounts::TaskUser;
+use crate::daemon::host::accounts::TaskUser;
 use crate::model::id::GpuUuid;
 use crate::model::stream::Offer;
 use crate::runtime::Start;

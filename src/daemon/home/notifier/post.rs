@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::time::timeout;
 
 use super::message::Message;
-use crate::daemon::curl::{self, Answer};
+use crate::daemon::host::curl::{self, Answer};
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
 use crate::runtime::Account;

@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
-pub(super) use self::answer::Answer;
+pub(crate) use self::answer::Answer;
 use crate::runtime::Account;
 use crate::runtime::environment::{PATH, network};
 
@@ -33,7 +33,7 @@ const OPTIONS: [&str; 11] = [
 
 /// A curl that reads [`setting`]s from its input, and prints the [`Answer`] to its standard error.
 /// Without an account it runs as the daemon's user.
-pub(super) fn command(account: Option<&Account>) -> Command {
+pub(crate) fn command(account: Option<&Account>) -> Command {
     let mut curl = Command::new("curl");
     // The daemon's own search path may have folders that tasks can write.
     curl.env_clear().env("PATH", PATH);
@@ -49,12 +49,12 @@ pub(super) fn command(account: Option<&Account>) -> Command {
 }
 
 /// One line for the input of curl. The value cannot begin another one.
-pub(super) fn setting(name: &str, value: &str) -> String {
+pub(crate) fn setting(name: &str, value: &str) -> String {
     let value = value.replace('\\', "\\\\").replace('"', "\\\"");
     format!("{name} = \"{}\"\n", value.replace('\n', "\\n").replace('\r', "\\r"))
 }
 
 /// Why curl has failed, if this is its last line, which begins like `curl: (22) `.
-pub(super) fn error_in(line: &str) -> Option<&str> {
+pub(crate) fn error_in(line: &str) -> Option<&str> {
     Some(line.strip_prefix("curl: (")?.split_once(") ")?.1.trim())
 }

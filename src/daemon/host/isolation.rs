@@ -21,7 +21,7 @@ const SSH_CONFIG: &str = "/etc/ssh/ssh_config.d";
 pub(crate) const NOT_ISOLATED: &str = "not isolated";
 
 /// Prevents other processes of this user from reading this process's memory and environment.
-pub(super) fn close_memory() -> std::io::Result<()> {
+pub(crate) fn close_memory() -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
     Ok(())
@@ -29,7 +29,7 @@ pub(super) fn close_memory() -> std::io::Result<()> {
 
 /// Isolates all tasks that start from now on. If a part of that is not possible, returns a note
 /// that says which.
-pub(super) async fn isolate(
+pub(crate) async fn isolate(
     config: &Config,
     mesh: MeshId,
     supervisors: &SupervisorPool,
@@ -110,7 +110,7 @@ pub(crate) fn explain(error: &std::io::Error) -> String {
 }
 
 /// Which limits this node enforces on its tasks. `isolation` is the note of [`isolate`].
-pub(super) fn enforced(config: &Config, isolation: Option<&str>) -> Enforced {
+pub(crate) fn enforced(config: &Config, isolation: Option<&str>) -> Enforced {
     let has_files = config.hide_gpus && !["all", "amd"].contains(&&*config.gpus) && !is_wsl();
     let has_namespaces = !isolation.is_some_and(|note| note.starts_with(NOT_ISOLATED));
     Enforced { gpus: has_namespaces && has_files, ..ControlGroups::find().enforced() }

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::inbox::Inbox;
 use crate::config::machine::is_on_nfs;
 use crate::core::node::Input;
+use crate::daemon::inbox::Inbox;
 use crate::model::time::Duration;
 use crate::runtime::Space;
 
@@ -12,7 +12,7 @@ use crate::runtime::Space;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Logs and returns a warning if the state folder is on NFS.
-pub(super) fn network_warning(folder: &Path) -> Option<String> {
+pub(crate) fn network_warning(folder: &Path) -> Option<String> {
     let warning = format!(
         "{} is on NFS, where podman cannot store images: use --dir with a folder on a local disk",
         folder.display()
@@ -21,7 +21,7 @@ pub(super) fn network_warning(folder: &Path) -> Option<String> {
 }
 
 /// Tells the event loop when the disk becomes full and when it has space again.
-pub(super) async fn watch(folder: PathBuf, inbox: Inbox) {
+pub(crate) async fn watch(folder: PathBuf, inbox: Inbox) {
     let mut full = false;
     let mut every = tokio::time::interval(LOOK_EVERY);
     every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

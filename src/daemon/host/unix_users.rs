@@ -22,7 +22,7 @@ static LOOKUPS: Semaphore = Semaphore::const_new(4);
 static OWN_NAME: OnceLock<String> = OnceLock::new();
 
 /// The name of a user, or the id itself if there is no name.
-pub(super) async fn name_of(uid: u32) -> String {
+pub(crate) async fn name_of(uid: u32) -> String {
     let own = (uid == rustix::process::geteuid().as_raw()).then_some(&OWN_NAME);
     if let Some(name) = own.and_then(OnceLock::get) {
         return name.clone();
@@ -35,7 +35,7 @@ pub(super) async fn name_of(uid: u32) -> String {
 }
 
 /// The environment variables that tasks inherit from the daemon's own account.
-pub(super) fn account() -> Vec<Variable> {
+pub(crate) fn account() -> Vec<Variable> {
     let variable =
         |name: &str, value: &OsStr| (ByteBuf::from(name), ByteBuf::from(value.as_bytes()));
     let Some(user) = user(rustix::process::geteuid().as_raw()) else {
@@ -52,7 +52,7 @@ pub(super) fn account() -> Vec<Variable> {
 
 /// SHELL for an account with this shell. Accounts that cannot log in get a usual one, because
 /// programs run commands with it.
-pub(super) fn shell(of_account: &Path) -> Variable {
+pub(crate) fn shell(of_account: &Path) -> Variable {
     let works =
         |shell: &&Path| !shell.ends_with("nologin") && !shell.ends_with("false") && shell.is_file();
     let shell = [of_account, Path::new("/bin/bash")].into_iter().find(works);

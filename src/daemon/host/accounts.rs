@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
-pub(super) use self::ids::IDS;
+pub(crate) use self::ids::IDS;
 use self::ids::Ids;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::ids::{has_all_ids, subordinate_ranges};
@@ -56,7 +56,7 @@ pub(crate) struct Accounts {
     /// Set if each user has an id in the place of that account.
     ids: Option<Ids>,
     /// Whether tasks may connect only to their own abstract Unix sockets.
-    pub(super) separates_sockets: bool,
+    pub(crate) separates_sockets: bool,
     /// The users whose folders belong to the id of their tasks, and since when that is known.
     known: Mutex<HashMap<String, (TaskUser, Instant)>>,
     /// Lets one task of a user at a time prepare that user's folders.
@@ -124,7 +124,7 @@ impl Accounts {
     ///
     /// # Errors
     /// Why this machine cannot do that.
-    pub(super) fn give_own_ids(&mut self, mesh: MeshId, state: &Path) -> Result<(), String> {
+    pub(crate) fn give_own_ids(&mut self, mesh: MeshId, state: &Path) -> Result<(), String> {
         self.ids = Some(Ids::open(mesh, state)?);
         Ok(())
     }

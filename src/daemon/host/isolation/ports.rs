@@ -19,7 +19,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use crate::daemon::accounts::IDS;
+use crate::daemon::host::accounts::IDS;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
 use crate::runtime::environment::PATH;

@@ -12,7 +12,7 @@ const LIMITS: [[&str; 3]; 2] = [
 
 /// Total and available memory in bytes, of the machine or of the container. Available memory
 /// includes caches that can be freed. (0, 0) on systems without `/proc/meminfo`.
-pub(super) fn memory() -> (u64, u64) {
+pub(crate) fn memory() -> (u64, u64) {
     let machine = std::fs::read_to_string("/proc/meminfo").map_or((0, 0), |text| parse(&text));
     limited(machine, Path::new("/sys/fs/cgroup"))
 }
@@ -32,7 +32,7 @@ fn limited((total, available): (u64, u64), groups: &Path) -> (u64, u64) {
 }
 
 /// Logical CPUs that this process may use.
-pub(super) fn cpus() -> u32 {
+pub(crate) fn cpus() -> u32 {
     let cpus = std::thread::available_parallelism();
     cpus.map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX))
 }

@@ -22,7 +22,6 @@ use tokio::time::timeout;
 
 pub(crate) use self::inventory::{inventory, probe, simulated};
 use self::programs::Ignored;
-use super::inbox::{Inbox, Request};
 use super::memory::memory;
 use super::unix_users;
 use crate::clock;
@@ -30,6 +29,7 @@ use crate::config::Config;
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::executor::ledger;
 use crate::core::node::Input;
+use crate::daemon::inbox::{Inbox, Request};
 use crate::gpu::{DENIED, Device, Inventory, Query, Reading};
 use crate::model::card::is_amd;
 use crate::model::id::GpuUuid;
@@ -85,7 +85,7 @@ struct Wanted {
 
 /// The latest reading.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Latest {
+pub(crate) struct Latest {
     /// When the reading started; `None` before the first one and while the GPU driver hangs.
     began: Option<Instant>,
     /// Whether it contains details.
@@ -116,12 +116,12 @@ type Conditions = BTreeMap<GpuUuid, Condition>;
 
 impl Latest {
     /// When the reading started, and what it says about each GPU; nothing while the driver hangs.
-    pub(super) fn conditions(&self) -> (Option<Instant>, Conditions) {
+    pub(crate) fn conditions(&self) -> (Option<Instant>, Conditions) {
         (self.began, self.conditions.clone())
     }
 
     /// The device files of all GPUs.
-    pub(super) fn files(&self) -> BTreeSet<PathBuf> {
+    pub(crate) fn files(&self) -> BTreeSet<PathBuf> {
         self.facts.files.values().flatten().cloned().collect()
     }
 }
@@ -140,14 +140,14 @@ impl Gpus {
 
     /// Waits for the first reading of a daemon that has just started. Until then, its report has no
     /// GPUs. The first check of CUDA takes seconds.
-    pub(super) async fn first_reading(&self) {
+    pub(crate) async fn first_reading(&self) {
         let left = (self.started + PATIENCE_FOR_CUDA).since(clock::now());
         let _ = timeout(left, self.latest.clone().wait_for(|latest| latest.began.is_some())).await;
     }
 
     /// The current load with details or, if the driver is slow, the latest one. `None` before the
     /// first reading and while the driver hangs.
-    pub(super) async fn recent(&self) -> Option<Vec<GpuFigures>> {
+    pub(crate) async fn recent(&self) -> Option<Vec<GpuFigures>> {
         let current = self.look(true).await;
         current.or_else(|| {
             let latest = self.latest.borrow();
@@ -173,7 +173,7 @@ impl Gpus {
 
     /// Reads the GPUs and tries CUDA on them, also on a node that is drained. The core has received
     /// the result before this returns, unless the driver takes too long.
-    pub(super) async fn check(&self) -> Latest {
+    pub(crate) async fn check(&self) -> Latest {
         let now = clock::now();
         let mut latest = self.latest.clone();
         let checked = async {
@@ -210,18 +210,18 @@ impl Gpus {
     }
 
     /// The GPUs of the latest reading.
-    pub(super) fn inventory(&self) -> Arc<[Gpu]> {
+    pub(crate) fn inventory(&self) -> Arc<[Gpu]> {
         Arc::clone(&self.latest.borrow().gpus)
     }
 
     /// All later readings.
-    pub(super) fn readings(&self) -> watch::Receiver<Latest> {
+    pub(crate) fn readings(&self) -> watch::Receiver<Latest> {
         self.latest.clone()
     }
 
     /// One of these GPUs that does not work any more. Asks the driver, because programs notice that
     /// first.
-    pub(super) async fn failed(&self, gpus: &[GpuUuid]) -> Option<Condition> {
+    pub(crate) async fn failed(&self, gpus: &[GpuUuid]) -> Option<Condition> {
         if gpus.is_empty() {
             return None;
         }
@@ -250,7 +250,7 @@ impl Gpus {
 
 /// Reads the GPUs and reports changes to the core.
 #[derive(Debug)]
-pub(super) struct Looker {
+pub(crate) struct Looker {
     driver: mpsc::Sender<(Query, oneshot::Sender<Seen>)>,
     latest: watch::Sender<Latest>,
     wanted: Arc<Wanted>,
@@ -272,7 +272,7 @@ struct Seen {
 }
 
 /// Starts the thread that calls the GPU driver.
-pub(super) fn start(mut inventory: Inventory, config: &Config) -> io::Result<(Gpus, Looker)> {
+pub(crate) fn start(mut inventory: Inventory, config: &Config) -> io::Result<(Gpus, Looker)> {
     let ignored =
         Ignored { below: config.gpu_ignored_bytes, programs: config.gpu_ignored_programs.clone() };
     let (driver, mut asked) = mpsc::channel::<(Query, oneshot::Sender<Seen>)>(1);
@@ -291,7 +291,7 @@ pub(super) fn start(mut inventory: Inventory, config: &Config) -> io::Result<(Gp
 
 impl Looker {
     /// Runs until the daemon stops.
-    pub(super) async fn run(self, inbox: Inbox) {
+    pub(crate) async fn run(self, inbox: Inbox) {
         let mut names = BTreeMap::new();
         let mut gpus = Vec::new();
         // The latest that the driver has said. It may hang, and lack a GPU when it answers again.

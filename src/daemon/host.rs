@@ -1,0 +1,9 @@
+//! The machine on which the daemon runs: its GPUs, accounts, memory, disk and programs.
+
+pub(super) mod accounts;
+pub(super) mod curl;
+pub(super) mod disk;
+pub(super) mod gpus;
+pub(super) mod isolation;
+pub(super) mod memory;
+pub(super) mod unix_users;
