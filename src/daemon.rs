@@ -6,24 +6,19 @@ mod ended;
 mod event_loop;
 mod executor;
 mod files;
-mod history;
 mod home;
 #[doc(hidden)]
 mod host;
 mod http;
 mod inbox;
-mod job_feed;
 mod links;
-mod members_api;
 pub(crate) mod mesh;
-mod metrics;
-mod node_counts;
-mod observer;
 mod parameters;
 pub mod setup;
 pub mod start;
 pub(crate) mod upgrade;
 mod views;
+mod watch;
 
 pub(crate) use self::host::gpus::{inventory, probe};
 pub(crate) use self::host::isolation::{NOT_ISOLATED, explain as explain_isolation};

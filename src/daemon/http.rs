@@ -51,14 +51,14 @@ pub(super) use self::maintenance::Maintenance;
 pub(super) use self::remote::RemoteClient;
 use self::remote::RemoteClients;
 use self::revision::Revisions;
-use super::history::History;
 use super::home::deliveries::Deliveries;
 use super::host::unix_users;
 use super::inbox::{self, Inbox};
 use super::links::Streams;
 use super::mesh::administration::Administration;
-use super::observer::Observer;
 use super::start::socket::{ApiSocket, listen_for_tasks};
+use super::watch::history::History;
+use super::watch::observer::Observer;
 use crate::api::{
     AMBIGUOUS_JOB, ApiError, ErrorBody, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY,
     NOT_STORED, STOPPING, messages,

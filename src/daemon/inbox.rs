@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::home::attachment::{Attachment, UserInput};
 use super::home::sharing::Sharing;
-use super::node_counts::NodeCounts;
+use super::watch::node_counts::NodeCounts;
 use crate::api::{ApiError, Status};
 use crate::auth::Expulsion;
 use crate::core::executor::ledger::{self, Trace};

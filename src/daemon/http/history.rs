@@ -18,11 +18,11 @@ use crate::api::{ApiError, JobView, NodeRef};
 use crate::clock;
 use crate::core::node::snapshot::NodeStatus;
 use crate::daemon::board::{Access, Board};
-use crate::daemon::history::{NodeQuery, NodeUsage};
 use crate::daemon::inbox::Request;
-use crate::daemon::members_api::{self, MemberError};
 use crate::daemon::parameters::{Checked, bad, time};
 use crate::daemon::views;
+use crate::daemon::watch::history::{NodeQuery, NodeUsage};
+use crate::daemon::watch::members_api::{self, MemberError};
 use crate::model::id::{JobId, split_element};
 use crate::model::time::{Duration, WallTime};
 

@@ -20,7 +20,7 @@ use crate::api::ApiError;
 use crate::auth::{Arrivals, Digest, Page, Pull, RECEIVED_MAX};
 use crate::clock;
 use crate::daemon::links::Streams;
-use crate::daemon::members_api;
+use crate::daemon::watch::members_api;
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
-use super::board::ListedJob;
-use super::inbox::{Changes, Inbox, Request};
 use crate::clock;
+use crate::daemon::board::ListedJob;
+use crate::daemon::inbox::{Changes, Inbox, Request};
 use crate::model::id::JobId;
 use crate::model::time::{Duration, Instant};
 
 /// How long a reader waits for a change. It then asks again, and so notices a node that hangs.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Least time between two questions to the event loop, so that readers cannot slow down jobs.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -31,21 +31,21 @@ const COMPARED_EVERY: Duration = Duration::from_secs(5);
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// Most jobs in one answer.
-pub(super) const PAGE_MAX: usize = 500;
+pub(crate) const PAGE_MAX: usize = 500;
 
 /// Most ids that are collected in [`ChangedJobs`], and most forgotten jobs that are remembered.
 const IDS_MAX: usize = 4_096;
 
 /// The jobs that the event loop has changed since they were last listed; `None` for all.
 #[derive(Debug, Default)]
-pub(super) struct ChangedJobs(Option<BTreeSet<JobId>>);
+pub(crate) struct ChangedJobs(Option<BTreeSet<JobId>>);
 
 impl ChangedJobs {
-    pub(super) fn add(&mut self, job: JobId) {
+    pub(crate) fn add(&mut self, job: JobId) {
         self.0.take_if(|ids| ids.insert(job) && ids.len() > IDS_MAX);
     }
 
-    pub(super) fn take(&mut self) -> Option<BTreeSet<JobId>> {
+    pub(crate) fn take(&mut self) -> Option<BTreeSet<JobId>> {
         self.0.replace(BTreeSet::new())
     }
 }
@@ -53,7 +53,7 @@ impl ChangedJobs {
 /// What a reader knows. The default is nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct FeedCursor {
+pub(crate) struct FeedCursor {
     /// Names the list. Numbers of another list mean nothing.
     epoch: u64,
     number: u64,
@@ -61,17 +61,17 @@ pub(super) struct FeedCursor {
 
 /// One answer to a reader.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct FeedPage<T> {
-    pub(super) cursor: FeedCursor,
+pub(crate) struct FeedPage<T> {
+    pub(crate) cursor: FeedCursor,
     /// Whether this is the first page of all jobs: the reader's cursor was too old.
-    pub(super) is_first: bool,
-    pub(super) has_more: bool,
-    pub(super) jobs: Vec<T>,
-    pub(super) forgotten: Vec<JobId>,
+    pub(crate) is_first: bool,
+    pub(crate) has_more: bool,
+    pub(crate) jobs: Vec<T>,
+    pub(crate) forgotten: Vec<JobId>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct JobFeed {
+pub(crate) struct JobFeed {
     inbox: Inbox,
     changes: watch::Receiver<u64>,
     list: Arc<Mutex<Option<List>>>,
@@ -93,12 +93,12 @@ struct List {
 }
 
 impl JobFeed {
-    pub(super) fn new(inbox: Inbox, changes: watch::Receiver<u64>) -> Self {
+    pub(crate) fn new(inbox: Inbox, changes: watch::Receiver<u64>) -> Self {
         Self { inbox, changes, list: Arc::default() }
     }
 
     /// Waits for changes after a cursor, at most [`WAIT_MAX`]. `None` if the daemon is stopping.
-    pub(super) async fn read(&self, cursor: FeedCursor) -> Option<FeedPage<Arc<ListedJob>>> {
+    pub(crate) async fn read(&self, cursor: FeedCursor) -> Option<FeedPage<Arc<ListedJob>>> {
         let until = clock::now() + WAIT_MAX;
         loop {
             // In a task of its own: if a reader leaves, the changes that were taken from the event
@@ -118,7 +118,7 @@ impl JobFeed {
     }
 
     /// All jobs with their latest changes. `None` if the daemon is stopping.
-    pub(super) async fn current(&self) -> Option<Vec<Arc<ListedJob>>> {
+    pub(crate) async fn current(&self) -> Option<Vec<Arc<ListedJob>>> {
         let feed = self.clone();
         let current = async move {
             let mut list = feed.list().await;

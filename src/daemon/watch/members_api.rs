@@ -13,27 +13,27 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::inbox::Inbox;
-use super::links::Streams;
 use crate::api::ErrorBody;
 use crate::core::node::Input;
+use crate::daemon::inbox::Inbox;
+use crate::daemon::links::Streams;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
 
 /// The routes that tell members about the jobs, the history and the usage of a node.
-pub(super) const JOBS: &str = "/v1/member/jobs";
-pub(super) const HISTORY: &str = "/v1/member/history";
-pub(super) const USAGE: &str = "/v1/member/usage";
+pub(crate) const JOBS: &str = "/v1/member/jobs";
+pub(crate) const HISTORY: &str = "/v1/member/history";
+pub(crate) const USAGE: &str = "/v1/member/usage";
 
 /// The error code with which a node refuses to show these.
-pub(super) const MAY_NOT_SEE: &str = "may_not_see";
+pub(crate) const MAY_NOT_SEE: &str = "may_not_see";
 
 /// Bytes of an answer. A page of jobs has about 0.4 MB.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
 /// Why a member has not answered, as the rest of a sentence that begins with its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum MemberError {
+pub(crate) enum MemberError {
     #[error("runs an earlier version of gpuvine")]
     Earlier,
     #[error("cannot read its history: see its log")]
@@ -44,12 +44,12 @@ pub(super) enum MemberError {
     Refused,
     #[error("sent an answer that cannot be read")]
     Unreadable,
-    #[error("{}", super::board::SILENT)]
+    #[error("{}", crate::daemon::board::SILENT)]
     Unreachable,
 }
 
 /// Sends one request on a stream of its own. Fails if the answer has more than `answer_max` bytes.
-pub(super) async fn send(
+pub(crate) async fn send(
     streams: &Streams,
     node: NodeId,
     request: Builder,
@@ -66,7 +66,7 @@ pub(super) async fn send(
 }
 
 /// Gets JSON from a member.
-pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
+pub(crate) async fn get<T: DeserializeOwned + Send + 'static>(
     (streams, inbox): (&Streams, &Inbox),
     node: NodeId,
     (path, query): (&str, &impl Serialize),

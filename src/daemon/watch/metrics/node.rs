@@ -5,7 +5,7 @@ use super::families::{Families, Metric};
 use super::gpus;
 use crate::clock;
 use crate::core::node::snapshot::{JobStatus, Snapshot};
-use crate::daemon::node_counts::{NodeCounts, Tries};
+use crate::daemon::watch::node_counts::{NodeCounts, Tries};
 use crate::model::stream::GpuFigures;
 
 const INFO: Metric = Gauge("gpuvine_node_info", "1, with the id, version and state of this node.");

@@ -12,14 +12,14 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::board::{Board, HOME_BYTES_MAX, HomeJobs, ListedJob};
-use super::inbox::{Inbox, Request};
 use super::job_feed::{self, FeedCursor, FeedPage, JobFeed};
-use super::links::{Links, Streams};
 use super::members_api::{self, MemberError};
 use crate::clock;
 use crate::core::node::Input;
 use crate::core::node::snapshot::Snapshot;
+use crate::daemon::board::{Board, HOME_BYTES_MAX, HomeJobs, ListedJob};
+use crate::daemon::inbox::{Inbox, Request};
+use crate::daemon::links::{Links, Streams};
 use crate::model::id::NodeId;
 use crate::model::report::GPUS_MAX;
 use crate::model::stream::{GpuFigures, ToExecutor, ToHome};
@@ -48,10 +48,10 @@ const DIALS_MAX: usize = 16;
 const DIAL_WITHIN: Duration = Duration::from_secs(1);
 
 /// Most nodes that are followed. Each takes one of the connections that tasks need too.
-pub(super) const FOLLOWED_MAX: usize = 512;
+pub(crate) const FOLLOWED_MAX: usize = 512;
 
 #[derive(Clone, Debug)]
-pub(super) struct Observer {
+pub(crate) struct Observer {
     streams: Streams,
     inbox: Inbox,
     changes: watch::Receiver<u64>,
@@ -62,7 +62,7 @@ pub(super) struct Observer {
 
 /// A board that is being kept up to date.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(crate) struct Watched {
     board: Arc<tokio::sync::Mutex<Board>>,
     version: watch::Sender<u64>,
     looked_at: Mutex<Instant>,
@@ -73,7 +73,7 @@ pub(super) struct Watched {
 
 impl Watched {
     /// Works on the board on a thread of its own: a long list would delay the event loop.
-    pub(super) async fn with<T: Send + 'static>(
+    pub(crate) async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Board) -> T + Send + 'static,
     ) -> Option<T> {
@@ -88,13 +88,13 @@ impl Watched {
     }
 
     /// Tells of each change of the board.
-    pub(super) fn versions(&self) -> watch::Receiver<u64> {
+    pub(crate) fn versions(&self) -> watch::Receiver<u64> {
         self.version.subscribe()
     }
 
     /// Waits until all nodes have answered once, but only until the board is `patience` old. With
     /// `with_load`, this also asks the nodes for their load from now on.
-    pub(super) async fn settle(&self, with_load: bool, patience: Duration) {
+    pub(crate) async fn settle(&self, with_load: bool, patience: Duration) {
         let now = clock::now();
         let mut began = self.began;
         if with_load {
@@ -121,7 +121,7 @@ impl Watched {
 }
 
 impl Observer {
-    pub(super) fn new(
+    pub(crate) fn new(
         streams: Streams,
         inbox: Inbox,
         changes: watch::Receiver<u64>,
@@ -132,17 +132,17 @@ impl Observer {
     }
 
     /// The changes of this home's jobs.
-    pub(super) fn feed(&self) -> &JobFeed {
+    pub(crate) fn feed(&self) -> &JobFeed {
         &self.feed
     }
 
     /// The board, if somebody looks at it already.
-    pub(super) fn current(&self) -> Option<Arc<Watched>> {
+    pub(crate) fn current(&self) -> Option<Arc<Watched>> {
         self.current.lock().clone()
     }
 
     /// The board. `None` if the daemon is stopping.
-    pub(super) async fn look(&self) -> Option<Arc<Watched>> {
+    pub(crate) async fn look(&self) -> Option<Arc<Watched>> {
         if let Some(watched) = &*self.current.lock() {
             *watched.looked_at.lock() = clock::now();
             return Some(Arc::clone(watched));

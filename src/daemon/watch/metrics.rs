@@ -25,9 +25,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::families::Families;
-use super::host::gpus::Gpus;
-use super::inbox::{Inbox, Request};
 use crate::config::Metrics;
+use crate::daemon::host::gpus::Gpus;
+use crate::daemon::inbox::{Inbox, Request};
 use crate::model::time::Duration;
 
 /// Most open connections. A new one closes the oldest, so that idle ones cannot keep a scrape out.
@@ -50,7 +50,7 @@ type Scrapes = mpsc::Sender<oneshot::Sender<Bytes>>;
 
 /// Starts to serve, if the operator wants that. Returns the URL, and a warning if the address is in
 /// use or not up yet. The node must offer its GPUs all the same, so it only keeps trying.
-pub(super) async fn start(
+pub(crate) async fn start(
     at: Metrics,
     inbox: &Inbox,
     gpus: &Gpus,

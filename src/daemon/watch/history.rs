@@ -22,19 +22,19 @@ use tokio::time::timeout;
 
 use self::recorder::{Card, Recorder, Slice};
 use self::series::{ALL, Folder, USAGE};
-pub(super) use self::usage::NodeUsage;
-use super::host::gpus::Gpus;
+pub(crate) use self::usage::NodeUsage;
 use crate::api::ApiError;
 use crate::api::history::{NodeHistory, UsageBy};
 use crate::clock;
 use crate::core::executor::ledger::LeaseRecord;
+use crate::daemon::host::gpus::Gpus;
 use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::Lane;
 
 /// The error code of a node that cannot read its history.
-pub(super) const UNREADABLE: &str = "history_unreadable";
+pub(crate) const UNREADABLE: &str = "history_unreadable";
 
 /// Time between two samples while a task has GPUs, and otherwise. The second is less than the
 /// interval of the readings that happen anyway, so it replaces them.
@@ -51,16 +51,16 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// What is asked of one node's history. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct NodeQuery {
-    pub(super) since: WallTime,
-    pub(super) until: WallTime,
-    pub(super) job: Option<JobId>,
-    pub(super) owner: Option<String>,
+pub(crate) struct NodeQuery {
+    pub(crate) since: WallTime,
+    pub(crate) until: WallTime,
+    pub(crate) job: Option<JobId>,
+    pub(crate) owner: Option<String>,
     /// Most points of each curve, and most tenures.
-    pub(super) points: usize,
-    pub(super) tenures: usize,
-    pub(super) by: UsageBy,
-    pub(super) utc_offset_secs: i32,
+    pub(crate) points: usize,
+    pub(crate) tenures: usize,
+    pub(crate) by: UsageBy,
+    pub(crate) utc_offset_secs: i32,
 }
 
 impl NodeQuery {
@@ -88,7 +88,7 @@ struct Shared {
 
 impl History {
     /// Starts to record into a folder.
-    pub(super) fn start(folder: PathBuf, gpus: Gpus) -> Self {
+    pub(crate) fn start(folder: PathBuf, gpus: Gpus) -> Self {
         let this = Self(Arc::new(Shared {
             folder: Folder::new(folder),
             recorder: Mutex::default(),
@@ -104,7 +104,7 @@ impl History {
     }
 
     /// A task has GPUs: it has started, or was found after a restart. Idempotent.
-    pub(super) fn begin(&self, lease: &LeaseRecord, waited_ms: Option<u64>) {
+    pub(crate) fn begin(&self, lease: &LeaseRecord, waited_ms: Option<u64>) {
         if !lease.gpus.is_empty() {
             self.0.recorder.lock().begin(lease, waited_ms, clock::wall());
             self.0.news.notify_one();
@@ -112,14 +112,14 @@ impl History {
     }
 
     /// A task has given its GPUs back.
-    pub(super) fn end(&self, task: TaskId, at: WallTime) {
+    pub(crate) fn end(&self, task: TaskId, at: WallTime) {
         if self.0.recorder.lock().end(task, at) {
             self.0.news.notify_one();
         }
     }
 
     /// A task is gone without an outcome.
-    pub(super) fn lose(&self, task: TaskId, at: WallTime) {
+    pub(crate) fn lose(&self, task: TaskId, at: WallTime) {
         if self.0.recorder.lock().lose(task, at) {
             self.0.news.notify_one();
         }
@@ -178,12 +178,12 @@ impl History {
     }
 
     /// The load of the GPUs and their tenures. The caller adds the node's id and name.
-    pub(super) async fn curves(&self, question: NodeQuery) -> Result<NodeHistory, ApiError> {
+    pub(crate) async fn curves(&self, question: NodeQuery) -> Result<NodeHistory, ApiError> {
         self.read(move |past| curves::read(past, &question)).await
     }
 
     /// The sums of this node.
-    pub(super) async fn usage(&self, question: NodeQuery) -> Result<NodeUsage, ApiError> {
+    pub(crate) async fn usage(&self, question: NodeQuery) -> Result<NodeUsage, ApiError> {
         let usage = self.read(move |past| usage::read(past, &question)).await?;
         Ok(NodeUsage { cannot_write: self.0.cannot_write.load(Ordering::Relaxed), ..usage })
     }

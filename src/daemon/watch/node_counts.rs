@@ -14,30 +14,30 @@ const OTHERS: &str = "other users";
 
 /// The tries to send notifications since the daemon has started.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tries {
-    pub(super) sent: u64,
+pub(crate) struct Tries {
+    pub(crate) sent: u64,
     /// They have failed, and are repeated.
-    pub(super) retried: u64,
+    pub(crate) retried: u64,
     /// They have failed, and were the last ones.
-    pub(super) failed: u64,
+    pub(crate) failed: u64,
 }
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct NodeCounts {
-    pub(super) mesh: Snapshot,
-    pub(super) name: String,
-    pub(super) users: BTreeMap<String, UserJobs>,
+    pub(crate) mesh: Snapshot,
+    pub(crate) name: String,
+    pub(crate) users: BTreeMap<String, UserJobs>,
     /// Jobs with a notification left to send.
-    pub(super) pending: usize,
-    pub(super) tries: Tries,
+    pub(crate) pending: usize,
+    pub(crate) tries: Tries,
 }
 
 /// The jobs of one user.
 #[derive(Debug, Default)]
-pub(super) struct UserJobs {
-    pub(super) counts: Vec<(JobStatus, usize)>,
-    pub(super) waits_since: Option<WallTime>,
+pub(crate) struct UserJobs {
+    pub(crate) counts: Vec<(JobStatus, usize)>,
+    pub(crate) waits_since: Option<WallTime>,
 }
 
 impl UserJobs {
@@ -58,7 +58,7 @@ impl UserJobs {
 }
 
 impl NodeCounts {
-    pub(super) fn new(node: &Node, mesh: Snapshot, tries: Tries) -> Self {
+    pub(crate) fn new(node: &Node, mesh: Snapshot, tries: Tries) -> Self {
         let (mut users, mut pending) = (BTreeMap::<&str, UserJobs>::new(), 0);
         for job in node.own_jobs() {
             let user = users.entry(job.owner).or_default();
