@@ -1,13 +1,18 @@
 //! What the daemon needs from whatever runs its tasks.
 
+pub(super) mod process_backend;
+pub(super) mod recovery;
+pub(super) mod supervisor_pool;
+pub(super) mod task;
+
 use std::io;
 
 use tokio::net::{TcpStream, UnixStream};
 
+use self::recovery::Recovered;
+use self::task::{StartError, Task, TaskControl};
 use super::copies::Project;
 use super::protocol::Start;
-use super::recovery::Recovered;
-use super::task::{StartError, Task, TaskControl};
 use crate::model::access::LoginName;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;

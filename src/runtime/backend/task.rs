@@ -12,13 +12,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use super::descriptors;
-use super::folder::{Ending, OUTCOME, is_supervised, load, save, trail};
-use super::output::written;
-use super::processes::{MARK, Trail, marked, signal, stuck};
-use super::protocol::{STDIN_MAX, ToDaemon, ToSupervisor, frame, take};
 use super::supervisor_pool::SupervisorPool;
-use super::unsaved::Unsaved;
 use crate::clock;
 use crate::model::access::LoginName;
 use crate::model::change::TaskChange;
@@ -27,6 +21,12 @@ use crate::model::grant::Refusal;
 use crate::model::stream::{Output, Progress};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
+use crate::runtime::descriptors;
+use crate::runtime::folder::{Ending, OUTCOME, is_supervised, load, save, trail};
+use crate::runtime::output::written;
+use crate::runtime::processes::{MARK, Trail, marked, signal, stuck};
+use crate::runtime::protocol::{STDIN_MAX, ToDaemon, ToSupervisor, frame, take};
+use crate::runtime::unsaved::Unsaved;
 
 /// Delay between checks for the remaining processes of a task whose supervisor died: first and
 /// longest. After that they count as stuck.
@@ -68,22 +68,22 @@ pub(crate) enum StartError {
 
 /// What a supervisor says when a daemon connects to it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Greeting {
+pub(crate) struct Greeting {
     /// Bytes of input that it has received, and that the task has taken.
-    pub(super) stdin: (u64, u64),
-    pub(super) contact_limit: Option<ContactLimit>,
+    pub(crate) stdin: (u64, u64),
+    pub(crate) contact_limit: Option<ContactLimit>,
     /// Whether it understands [`ToSupervisor::Enter`].
-    pub(super) can_enter: bool,
+    pub(crate) can_enter: bool,
     /// Whether it understands [`ToSupervisor::Tell`].
-    pub(super) can_tell: bool,
+    pub(crate) can_tell: bool,
     /// Whether it understands [`ToSupervisor::HideGpus`].
-    pub(super) can_hide: bool,
+    pub(crate) can_hide: bool,
     /// Whether it understands [`ToSupervisor::Change`].
-    pub(super) can_change: bool,
+    pub(crate) can_change: bool,
 }
 
 /// The connection to a supervisor, and what was received and not handled yet.
-pub(super) type Connection = (UnixStream, Vec<u8>);
+pub(crate) type Connection = (UnixStream, Vec<u8>);
 
 /// A task with its supervisor.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ pub(crate) struct Events {
 
 impl Task {
     /// Follows a task. `supervisors` gets the supervisor back.
-    pub(super) fn follow(
+    pub(crate) fn follow(
         task: TaskId,
         folder: PathBuf,
         supervisor: Option<Connection>,
@@ -180,7 +180,7 @@ impl Task {
     }
 
     /// Follows what is left of a task whose supervisor is gone.
-    pub(super) fn orphan(task: TaskId, folder: PathBuf) -> Self {
+    pub(crate) fn orphan(task: TaskId, folder: PathBuf) -> Self {
         Self::follow(task, folder, None, Greeting::default(), None)
     }
 }
@@ -238,7 +238,7 @@ impl TaskControl {
     ///
     /// # Errors
     /// [`io::ErrorKind::Unsupported`] if that is not possible in this task, and why.
-    pub(super) async fn enter(&self, login: Option<LoginName>) -> io::Result<UnixStream> {
+    pub(crate) async fn enter(&self, login: Option<LoginName>) -> io::Result<UnixStream> {
         if !self.can_enter {
             // Supervisors learned this before they learned to tell.
             let why = if self.can_tell { IN_ADOPTED } else { IN_EARLIER };
@@ -439,7 +439,7 @@ impl Events {
 
 /// Kills every process of a task whose supervisor is gone or does not respond, and waits some time
 /// for them to end. Returns those that remain.
-pub(super) async fn end_leftovers(task: TaskId, folder: &Path) -> Vec<Pid> {
+pub(crate) async fn end_leftovers(task: TaskId, folder: &Path) -> Vec<Pid> {
     let mut wait = LEFT_FIRST;
     loop {
         let left = kill_leftovers(task, folder).await;
@@ -453,7 +453,7 @@ pub(super) async fn end_leftovers(task: TaskId, folder: &Path) -> Vec<Pid> {
 
 /// Sends SIGKILL to every process of a task whose supervisor is gone or does not respond, and
 /// returns them. They execute nothing more, even if they wait for a dead disk and cannot end.
-pub(super) async fn kill_leftovers(task: TaskId, folder: &Path) -> Vec<Pid> {
+pub(crate) async fn kill_leftovers(task: TaskId, folder: &Path) -> Vec<Pid> {
     let folder = folder.to_owned();
     let kill = move || {
         let mut left = trail(&folder).map(Trail::all).unwrap_or_default();

@@ -13,15 +13,7 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use tokio::net::UnixStream;
 
-use super::folder::{
-    About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,
-};
-use super::folders::tasks;
-use super::output::written;
-use super::processes::running;
-use super::protocol::{ToDaemon, next};
 use super::task::{Greeting, Task, end_leftovers};
-use super::task_files::TaskFiles;
 use crate::clock;
 use crate::model::backoff::Backoff;
 use crate::model::id::NodeId;
@@ -29,6 +21,14 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::Output;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::Duration;
+use crate::runtime::folder::{
+    About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,
+};
+use crate::runtime::folders::tasks;
+use crate::runtime::output::written;
+use crate::runtime::processes::running;
+use crate::runtime::protocol::{ToDaemon, next};
+use crate::runtime::task_files::TaskFiles;
 
 /// Folders that are read at the same time.
 const READ_AT_ONCE: usize = 8;
@@ -71,7 +71,7 @@ impl TaskFiles {
 
     /// Ends tasks of this node that are running without a folder, because an old copy has replaced
     /// the daemon's state. Nobody knows them: their jobs start again, and their GPUs seem free.
-    pub(super) async fn end_strays(&self, node: NodeId) {
+    pub(crate) async fn end_strays(&self, node: NodeId) {
         let root = Arc::clone(&self.root);
         let find = move || Ok(running(&root, &node.to_string()));
         let found = self.disk.run(find).await.unwrap_or_default();
@@ -207,15 +207,15 @@ mod tests {
     use tokio::io::AsyncWriteExt as _;
     use tokio::net::UnixListener;
 
-    use super::super::backend::Backend as _;
-    use super::super::folder::{ABOUT, make_dir, save, take_task};
     use super::super::process_backend::ProcessBackend;
-    use super::super::protocol::{Start, frame};
     use super::super::task::{Event, StartError};
     use super::*;
     use crate::model::id::{Attempt, JobId};
     use crate::model::stream::Offsets;
     use crate::model::task::TaskSpec;
+    use crate::runtime::backend::Backend as _;
+    use crate::runtime::folder::{ABOUT, make_dir, save, take_task};
+    use crate::runtime::protocol::{Start, frame};
 
     fn files() -> (tempfile::TempDir, TaskFiles) {
         let root = tempfile::tempdir().unwrap();

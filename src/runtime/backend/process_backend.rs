@@ -9,22 +9,22 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use super::backend::Backend;
-use super::copies::Project;
-use super::folder::cancel_start;
-use super::port::{listens, socket_of_owner};
-use super::programs::show_own_program;
-use super::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_failure};
+use super::Backend;
 use super::recovery::Recovered;
 use super::supervisor_pool::SupervisorPool;
 use super::task::{
     Connection, Greeting, StartError, Task, TaskControl, end_leftovers, kill_leftovers,
 };
-use super::task_files::{TaskFiles, in_time};
 use crate::model::access::LoginName;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::runtime::copies::Project;
+use crate::runtime::folder::cancel_start;
+use crate::runtime::port::{listens, socket_of_owner};
+use crate::runtime::programs::show_own_program;
+use crate::runtime::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_failure};
+use crate::runtime::task_files::{TaskFiles, in_time};
 
 /// How long the file systems of a command and its directory may take during a start. The GPUs are
 /// in use during this time.

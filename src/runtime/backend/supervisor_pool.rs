@@ -9,10 +9,10 @@ use std::process::Stdio;
 use parking_lot::Mutex;
 use tokio::process::Command;
 
-use super::protocol::{ToDaemon, next};
-use super::{SUPERVISOR, descriptors, open_files};
 use crate::model::grant::Refusal;
 use crate::model::time::Duration;
+use crate::runtime::protocol::{ToDaemon, next};
+use crate::runtime::{SUPERVISOR, descriptors, open_files};
 
 /// Most supervisors that wait for a task.
 const SPARES_MAX: usize = 8;
@@ -52,7 +52,7 @@ impl SupervisorPool {
     }
 
     /// The same without isolation, and without a fork server yet.
-    pub(super) fn unconfined(&self) -> Self {
+    pub(crate) fn unconfined(&self) -> Self {
         Self::new(self.program.clone(), self.root.clone())
     }
 
@@ -65,12 +65,12 @@ impl SupervisorPool {
     }
 
     /// Takes a waiting supervisor, if there is one. It may have died.
-    pub(super) fn take_spare(&self) -> Option<tokio::net::UnixStream> {
+    pub(crate) fn take_spare(&self) -> Option<tokio::net::UnixStream> {
         self.spares.lock().pop()
     }
 
     /// Returns a supervisor whose task has ended. If too many are waiting, it is dropped and ends.
-    pub(super) fn give_back(&self, supervisor: tokio::net::UnixStream) {
+    pub(crate) fn give_back(&self, supervisor: tokio::net::UnixStream) {
         let mut spares = self.spares.lock();
         if spares.len() < SPARES_MAX {
             spares.push(supervisor);
@@ -87,7 +87,7 @@ impl SupervisorPool {
     }
 
     /// Forks a new supervisor. If the fork fails, its socket is closed.
-    pub(super) fn fork(&self) -> io::Result<tokio::net::UnixStream> {
+    pub(crate) fn fork(&self) -> io::Result<tokio::net::UnixStream> {
         let mut server = self.server.lock();
         if let Some(Ok(supervisor)) = server.as_ref().map(fork_from) {
             return Ok(supervisor);
