@@ -11,8 +11,8 @@ use tokio::net::{TcpStream, UnixStream};
 
 use self::recovery::Recovered;
 use self::task::{StartError, Task, TaskControl};
-use super::copies::Project;
 use super::protocol::Start;
+use super::storage::copies::Project;
 use crate::model::access::LoginName;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;

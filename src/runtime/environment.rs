@@ -22,9 +22,9 @@ use crate::model::task::TaskId;
 
 use self::gpus::GpuFacts;
 use self::team::{NO_MPIRUN, TeamContext};
-use super::folders::{SHORT_PATH, SHORT_PATHS};
 use super::processes::MARK;
 use super::programs::shown_program;
+use super::storage::folders::{SHORT_PATH, SHORT_PATHS};
 
 /// Name and value of a variable.
 pub(crate) type Variable = (ByteBuf, ByteBuf);

@@ -13,9 +13,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
 use super::account::Account;
-use super::data::SharedData;
 use super::environment::Variable;
 use super::processes::ForeignProcess;
+use super::storage::data::SharedData;
 use crate::model::access::LoginName;
 use crate::model::array::Batch;
 use crate::model::cbor;

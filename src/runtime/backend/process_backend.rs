@@ -19,12 +19,12 @@ use crate::model::access::LoginName;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::copies::Project;
-use crate::runtime::folder::cancel_start;
 use crate::runtime::port::{listens, socket_of_owner};
 use crate::runtime::programs::show_own_program;
 use crate::runtime::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_failure};
-use crate::runtime::task_files::{TaskFiles, in_time};
+use crate::runtime::storage::copies::Project;
+use crate::runtime::storage::folder::cancel_start;
+use crate::runtime::storage::task_files::{TaskFiles, in_time};
 
 /// How long the file systems of a command and its directory may take during a start. The GPUs are
 /// in use during this time.

@@ -21,14 +21,14 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::Output;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::Duration;
-use crate::runtime::folder::{
-    About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,
-};
-use crate::runtime::folders::tasks;
-use crate::runtime::output::written;
 use crate::runtime::processes::running;
 use crate::runtime::protocol::{ToDaemon, next};
-use crate::runtime::task_files::TaskFiles;
+use crate::runtime::storage::folder::{
+    About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,
+};
+use crate::runtime::storage::folders::tasks;
+use crate::runtime::storage::output::written;
+use crate::runtime::storage::task_files::TaskFiles;
 
 /// Folders that are read at the same time.
 const READ_AT_ONCE: usize = 8;
@@ -214,8 +214,8 @@ mod tests {
     use crate::model::stream::Offsets;
     use crate::model::task::TaskSpec;
     use crate::runtime::backend::Backend as _;
-    use crate::runtime::folder::{ABOUT, make_dir, save, take_task};
     use crate::runtime::protocol::{Start, frame};
+    use crate::runtime::storage::folder::{ABOUT, make_dir, save, take_task};
 
     fn files() -> (tempfile::TempDir, TaskFiles) {
         let root = tempfile::tempdir().unwrap();

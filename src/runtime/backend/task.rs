@@ -22,11 +22,11 @@ use crate::model::stream::{Output, Progress};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::runtime::descriptors;
-use crate::runtime::folder::{Ending, OUTCOME, is_supervised, load, save, trail};
-use crate::runtime::output::written;
 use crate::runtime::processes::{MARK, Trail, marked, signal, stuck};
 use crate::runtime::protocol::{STDIN_MAX, ToDaemon, ToSupervisor, frame, take};
-use crate::runtime::unsaved::Unsaved;
+use crate::runtime::storage::folder::{Ending, OUTCOME, is_supervised, load, save, trail};
+use crate::runtime::storage::output::written;
+use crate::runtime::storage::unsaved::Unsaved;
 
 /// Delay between checks for the remaining processes of a task whose supervisor died: first and
 /// longest. After that they count as stuck.

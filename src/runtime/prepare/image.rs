@@ -21,10 +21,10 @@ use crate::model::files::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{IMAGE_FOLDER, Image};
 use crate::runtime::environment::network::CERTIFICATES;
-use crate::runtime::folders::{SHORT_PATH, SHORT_PATHS, WORK};
 use crate::runtime::processes::MARK;
 use crate::runtime::programs::find_program;
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::folders::{SHORT_PATH, SHORT_PATHS, WORK};
 
 /// Exists if the node has GPUs of NVIDIA. Simulated ones need nothing.
 const NVIDIA: &str = "/dev/nvidiactl";

@@ -14,8 +14,8 @@ use crate::model::array::{BATCH_TIME, Batch, ElementEnd};
 use crate::model::stream::{LastElement, Offsets};
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant};
-use crate::runtime::folder::SPARE;
-use crate::runtime::folders::WORK;
+use crate::runtime::storage::folder::SPARE;
+use crate::runtime::storage::folders::WORK;
 
 /// How far a batch is.
 #[derive(Default)]

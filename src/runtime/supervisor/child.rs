@@ -27,12 +27,12 @@ use crate::model::grant::Refusal;
 use crate::model::task::{Outcome, Unprepared};
 use crate::model::text::printable_bytes;
 use crate::runtime::environment::of_element;
-use crate::runtime::folder::make_dir;
-use crate::runtime::folders::WORK;
 use crate::runtime::prepare::{self, Beginning};
 use crate::runtime::processes::ForeignProcess;
 use crate::runtime::programs::{find_first, not_started, own_program};
 use crate::runtime::protocol::{STDIN_MAX, Start, node_failure};
+use crate::runtime::storage::folder::make_dir;
+use crate::runtime::storage::folders::WORK;
 use crate::runtime::{IN_CONTAINER, INSIDE, TERMINAL};
 
 /// The process of the task's command.

@@ -11,12 +11,12 @@ use super::temporary::Temporary;
 use crate::model::files::PROJECT_DIR;
 use crate::runtime::abstract_sockets;
 use crate::runtime::control_groups::{ControlGroups, Group};
-use crate::runtime::copies::Project;
 use crate::runtime::environment::team::HOST_FILE;
-use crate::runtime::folder::{append_trail, reserve, take_task};
-use crate::runtime::folders::WORK;
 use crate::runtime::processes::Trail;
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::copies::Project;
+use crate::runtime::storage::folder::{append_trail, reserve, take_task};
+use crate::runtime::storage::folders::WORK;
 
 /// The environment of a supervisor and its tasks.
 pub(super) struct SupervisorContext {

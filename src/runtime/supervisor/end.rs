@@ -9,8 +9,8 @@ use crate::clock;
 use crate::model::exit_status::ExitStatus;
 use crate::model::task::Outcome;
 use crate::model::text::printable;
-use crate::runtime::folder::{Ending, OUTCOME, save};
 use crate::runtime::protocol::ToDaemon;
+use crate::runtime::storage::folder::{Ending, OUTCOME, save};
 use crate::runtime::{TELL_WRITTEN, TaskFolder, tell_written};
 
 impl Supervisor<'_> {

@@ -10,10 +10,10 @@ use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fsync, openat, statat};
 
 use crate::model::files::join;
 use crate::runtime::below::open_below;
-use crate::runtime::copies::{Copies, DEPTH_MAX, PROJECT};
 use crate::runtime::environment::team::HOST_FILE;
-use crate::runtime::folder::{OUTCOME, open_read};
-use crate::runtime::folders::WORK;
+use crate::runtime::storage::copies::{Copies, DEPTH_MAX, PROJECT};
+use crate::runtime::storage::folder::{OUTCOME, open_read};
+use crate::runtime::storage::folders::WORK;
 
 /// Most files and folders that are flushed one by one. For more, one flush of the whole file system
 /// is faster, although it also waits for the files of other tasks.

@@ -11,7 +11,7 @@ use rustix::io::ioctl_fionbio;
 use super::WRITE_MAX;
 use super::unsaved::Unsaved;
 use crate::model::stream::Output;
-use crate::runtime::output::OutputWriter;
+use crate::runtime::storage::output::OutputWriter;
 
 /// Size of an output pipe in bytes. A task can write this much without waiting.
 #[cfg(target_os = "linux")]

@@ -45,10 +45,10 @@ use super::server::fork_alone;
 use crate::runtime::account::Account;
 use crate::runtime::control_groups::ControlGroups;
 use crate::runtime::environment::team::with_hosts;
-use crate::runtime::folder::make_dir;
-use crate::runtime::folders::{SCRATCH, TEMPORARY, WORK, remove};
 use crate::runtime::programs::shown_program;
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::folder::make_dir;
+use crate::runtime::storage::folders::{SCRATCH, TEMPORARY, WORK, remove};
 
 /// Creates new namespaces and their first process. Returns true in that process, which has no
 /// mounts of its own yet, and false in the calling one, which has nothing left to do.

@@ -10,7 +10,7 @@ use serde_bytes::ByteBuf;
 use super::control::Control;
 use crate::model::stream::Output;
 use crate::runtime::protocol::ToDaemon;
-use crate::runtime::unsaved::Pieces;
+use crate::runtime::storage::unsaved::Pieces;
 
 /// Most bytes queued here. The daemon may have as many more that were not read yet.
 const WINDOW: usize = 256 * 1024;

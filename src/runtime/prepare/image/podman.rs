@@ -23,8 +23,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
 use super::{Container, bind_option, is_archive, qualified, temporary_link};
-use crate::runtime::folders::SHORT_PATHS;
 use crate::runtime::prepare::{PrepareError, run};
+use crate::runtime::storage::folders::SHORT_PATHS;
 
 /// Variables that describe an account of the node. A container has its own, unless the user sets
 /// them.

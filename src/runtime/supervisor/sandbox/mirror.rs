@@ -20,7 +20,7 @@ use super::mounts::{bind, give, make_own, path_of, show_entry};
 use super::{open_folder, scratch};
 use crate::runtime::account::Account;
 use crate::runtime::environment::PATH;
-use crate::runtime::folders::SCRATCH;
+use crate::runtime::storage::folders::SCRATCH;
 use crate::runtime::supervisor::temporary::names;
 
 /// The name of the mirror among the task's scratch folders.

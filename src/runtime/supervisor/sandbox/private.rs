@@ -15,8 +15,8 @@ use nix::mount::{MsFlags, mount};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 
 use super::mounts::{bind, show_entry};
-use crate::runtime::folders::{SHORT_PATHS, TEMPORARY};
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY};
 
 const SHARED_MEMORY: &str = "/dev/shm";
 

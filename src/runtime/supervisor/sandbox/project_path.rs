@@ -13,9 +13,9 @@ use rustix::fs::{Access, AtFlags, CWD, FileType, accessat};
 
 use super::mirror::{Mirror, Rights, make_way};
 use super::mounts::{bind, open_entry, path_of, type_of};
-use crate::runtime::copies::Project;
-use crate::runtime::folders::{SHORT_PATHS, TEMPORARY, WORK};
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::copies::Project;
+use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY, WORK};
 
 /// No project is in these folders. Supervisors and the programs of the node rely on what is there.
 const SYSTEM: [&str; 16] = [

@@ -15,27 +15,27 @@ const KEPT_MAX: usize = 1024 * 1024;
 
 /// Pieces of one output, with their offsets.
 #[derive(Debug, Default)]
-pub(super) struct Pieces {
+pub(crate) struct Pieces {
     queue: VecDeque<(u64, Vec<u8>)>,
     /// All of their bytes. There may be a piece for each byte.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Pieces {
-    pub(super) fn push(&mut self, offset: u64, piece: Vec<u8>) {
+    pub(crate) fn push(&mut self, offset: u64, piece: Vec<u8>) {
         self.bytes += piece.len();
         self.queue.push_back((offset, piece));
     }
 
     /// Removes the first one.
-    pub(super) fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
+    pub(crate) fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
         let first = self.queue.pop_front()?;
         self.bytes -= first.1.len();
         Some(first)
     }
 
     /// The offset of the first one.
-    pub(super) fn first(&self) -> Option<u64> {
+    pub(crate) fn first(&self) -> Option<u64> {
         self.queue.front().map(|(offset, _)| *offset)
     }
 }
@@ -73,7 +73,7 @@ impl Unsaved {
         Chunk::Data(len)
     }
 
-    pub(super) fn push(&self, output: Output, offset: u64, bytes: Vec<u8>) {
+    pub(crate) fn push(&self, output: Output, offset: u64, bytes: Vec<u8>) {
         let pieces = &mut self.pieces.lock()[output as usize];
         pieces.push(offset, bytes);
         while pieces.bytes > KEPT_MAX {
@@ -82,7 +82,7 @@ impl Unsaved {
     }
 
     /// The number of readers, with updates.
-    pub(super) fn readers(&self) -> watch::Receiver<usize> {
+    pub(crate) fn readers(&self) -> watch::Receiver<usize> {
         self.readers.subscribe()
     }
 }

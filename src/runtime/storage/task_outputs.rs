@@ -27,7 +27,7 @@ impl From<Outputs> for TaskOutputs {
 }
 
 impl TaskOutputs {
-    pub(super) fn new(task: TaskId, folder: PathBuf, archive: Arc<Archive>) -> Self {
+    pub(crate) fn new(task: TaskId, folder: PathBuf, archive: Arc<Archive>) -> Self {
         let readers = Output::ALL.map(|output| OutputReader::new(&folder, output));
         Self { readers, archive: Some((archive, task, folder)) }
     }
@@ -38,7 +38,7 @@ impl TaskOutputs {
     }
 
     /// See [`OutputReader::read_cached`].
-    pub(super) fn read_cached(
+    pub(crate) fn read_cached(
         &mut self,
         output: Output,
         offset: u64,
@@ -49,7 +49,7 @@ impl TaskOutputs {
     }
 
     /// See [`OutputReader::read`].
-    pub(super) fn read(
+    pub(crate) fn read(
         &mut self,
         output: Output,
         offset: u64,
@@ -64,7 +64,7 @@ impl TaskOutputs {
     }
 
     /// Where the latest part of each output starts. `written` are the lengths of the outputs.
-    pub(super) fn latest(&mut self, written: Offsets, part: Latest) -> io::Result<Offsets> {
+    pub(crate) fn latest(&mut self, written: Offsets, part: Latest) -> io::Result<Offsets> {
         let mut found = Offsets::default();
         for (output, reader) in Output::ALL.into_iter().zip(&mut self.readers) {
             let total = written.get(output);

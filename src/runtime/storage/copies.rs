@@ -23,7 +23,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::below::{Top, open_below};
 use super::folder::{load, open_read, save};
 use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
@@ -31,9 +30,10 @@ use crate::clock;
 use crate::model::cbor;
 use crate::model::files::{is_in_or_at, join, split};
 use crate::model::folder::resolve;
+use crate::runtime::below::{Top, open_below};
 
 /// Where the copies are, in the private folder of the task.
-pub(super) const PROJECT: &str = "project";
+pub(crate) const PROJECT: &str = "project";
 
 /// The list of the copies, in the folder of the task.
 const COPIES: &str = "copies";
@@ -76,7 +76,7 @@ pub(crate) struct Project {
 /// What the file [`START`] says: see [`Project`].
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum Start {
+pub(crate) enum Start {
     In(ByteBuf, ByteBuf),
     /// As earlier versions write it.
     Only(ByteBuf),
@@ -85,7 +85,7 @@ pub(super) enum Start {
 impl Start {
     /// Where the task with this folder has started in its project, and the path at which it may
     /// have seen the project. `None` if it has none.
-    pub(super) fn load(folder: &Path) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+    pub(crate) fn load(folder: &Path) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let (start, seen_at) = match load_if_there(&folder.join(START))? {
             Some(Self::In(start, seen_at)) => (start, seen_at),
             Some(Self::Only(start)) => (start, ByteBuf::new()),
@@ -140,7 +140,7 @@ impl Project {
     }
 
     /// Moves the copies into the folder of a task.
-    pub(super) fn move_into(&self, folder: &Path) -> io::Result<()> {
+    pub(crate) fn move_into(&self, folder: &Path) -> io::Result<()> {
         save(&folder.join(COPIES), &self.copies)?;
         save(&folder.join(START), &Start::In(self.start.clone(), self.seen_at.clone()))?;
         fs::rename(&self.folder, Self::place(&folder.join(WORK)))
@@ -155,7 +155,7 @@ impl Copies {
 
     /// The list of the copies in the folder of a task. `None` if it was given none, or if those
     /// that it has not changed were removed.
-    pub(super) fn load(folder: &Path) -> io::Result<Option<Self>> {
+    pub(crate) fn load(folder: &Path) -> io::Result<Option<Self>> {
         load_if_there(&folder.join(COPIES))?
             .map_or_else(|| load_if_there(&folder.join(COLLECTING)), |copies| Ok(Some(copies)))
     }
@@ -360,7 +360,7 @@ fn load_if_there<V: DeserializeOwned>(path: &Path) -> io::Result<Option<V>> {
 }
 
 /// The paths that the task with this folder was given and has deleted, of those that are `asked`.
-pub(super) fn removed(
+pub(crate) fn removed(
     folder: &Path,
     top: &OwnedFd,
     asked: impl Fn(&[u8]) -> bool,
@@ -379,7 +379,7 @@ pub(super) fn removed(
 
 /// Removes the copies that an ended task has not changed, and the folders that are empty then.
 /// Symbolic links that the task has put in the place of folders are not followed.
-pub(super) fn remove_unchanged(folder: &Path) -> io::Result<()> {
+pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
     let Some(copies) = Copies::load(folder)? else { return Ok(()) };
     let is_first_try = folder.join(COPIES).exists();
     let work = open_below(&File::open(folder)?.into(), WORK.as_bytes())?;

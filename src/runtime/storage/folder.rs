@@ -31,12 +31,12 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::processes::Trail;
 use crate::model::cbor;
 use crate::model::id::Attempt;
 use crate::model::stream::{Offsets, Output};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::WallTime;
+use crate::runtime::processes::Trail;
 
 /// Most bytes of a small file. An `about` can contain a lease of many GPUs.
 const SMALL_MAX: u64 = 1024 * 1024;
@@ -46,38 +46,38 @@ const RESERVED: usize = 4096;
 const RESERVED_EACH: usize = 24;
 
 /// Where a supervisor without a daemon listens.
-pub(super) const SOCKET: &str = "sock";
+pub(crate) const SOCKET: &str = "sock";
 
 /// Data about a task that has not begun. Whoever renames or removes this file decides whether the
 /// task is ever started.
-pub(super) const ABOUT: &str = "about";
+pub(crate) const ABOUT: &str = "about";
 
 /// The same file after a supervisor has taken the task.
-pub(super) const BEGUN: &str = "begun";
+pub(crate) const BEGUN: &str = "begun";
 
 /// The home of the task's job, if another node has become it since the start.
-pub(super) const HOME: &str = "home";
+pub(crate) const HOME: &str = "home";
 
 /// Disk space for the outcome, taken at the start. [`save`] writes the outcome into it.
-pub(super) const RESERVE: &str = "outcome.new";
+pub(crate) const RESERVE: &str = "outcome.new";
 
 /// How the task ended, once no process of it is left.
-pub(super) const OUTCOME: &str = "outcome";
+pub(crate) const OUTCOME: &str = "outcome";
 
 /// The private folder of an ended element, if it is empty. On a busy disk, removing a folder takes
 /// milliseconds, renaming it takes microseconds.
-pub(super) const SPARE: &str = "spare";
+pub(crate) const SPARE: &str = "spare";
 
 /// The extension of the empty files that a task takes at its start.
 const UNUSED: &str = "unused";
 
 /// What a daemon stores about a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct About {
+pub(crate) struct About {
     /// Data of the daemon, opaque to this module.
-    pub(super) about: serde_bytes::ByteBuf,
+    pub(crate) about: serde_bytes::ByteBuf,
     /// Boot id of the machine at the start. After a reboot, no process of the task is left.
-    pub(super) boot: String,
+    pub(crate) boot: String,
 }
 
 /// How a task ended, as recorded by its supervisor.
@@ -92,7 +92,7 @@ pub(crate) struct Ending {
 }
 
 /// The task whose folder has this name.
-pub(super) fn task_of(name: &str) -> Option<TaskId> {
+pub(crate) fn task_of(name: &str) -> Option<TaskId> {
     let mut parts = name.splitn(3, '.');
     let job = parts.next()?.parse().ok()?;
     let attempt = Attempt(parts.next()?.parse().ok()?);
@@ -101,12 +101,12 @@ pub(super) fn task_of(name: &str) -> Option<TaskId> {
 }
 
 /// Creates a folder that only its owner can access.
-pub(super) fn make_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).create(path)
 }
 
 /// Creates a file. Fails if it exists.
-pub(super) fn open_new(path: &Path) -> io::Result<File> {
+pub(crate) fn open_new(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
         .write(true)
@@ -118,14 +118,14 @@ pub(super) fn open_new(path: &Path) -> io::Result<File> {
 
 /// Creates the empty files that [`save`] and [`open_prepared`] use when a task starts. They do not
 /// have their final names, because those tell the next daemon how far the start has come.
-pub(super) fn prepare_files(folder: &Path) -> io::Result<()> {
+pub(crate) fn prepare_files(folder: &Path) -> io::Result<()> {
     open_new(&folder.join(ABOUT).with_extension("new"))?;
     let mut names = Output::ALL.map(Output::name).into_iter().chain([RESERVE]);
     names.try_for_each(|name| open_new(&folder.join(name).with_extension(UNUSED)).map(drop))
 }
 
 /// Creates a file at the start of a task, from a prepared one if that is there.
-pub(super) fn open_prepared(path: &Path) -> io::Result<File> {
+pub(crate) fn open_prepared(path: &Path) -> io::Result<File> {
     match fs::rename(path.with_extension(UNUSED), path) {
         Ok(()) => OpenOptions::new().read(true).write(true).custom_flags(NO_FOLLOW).open(path),
         Err(_) => open_new(path),
@@ -133,12 +133,12 @@ pub(super) fn open_prepared(path: &Path) -> io::Result<File> {
 }
 
 /// Opens a file to add something to it, or creates it.
-pub(super) fn open_append(path: &Path) -> io::Result<File> {
+pub(crate) fn open_append(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o600).custom_flags(NO_FOLLOW).open(path)
 }
 
-pub(super) fn open_read(path: &Path) -> io::Result<File> {
+pub(crate) fn open_read(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(NO_FOLLOW).open(path)
 }
 
@@ -147,7 +147,7 @@ const NO_FOLLOW: i32 =
     rustix::fs::OFlags::NOFOLLOW.union(rustix::fs::OFlags::NONBLOCK).bits() as i32;
 
 /// Writes a small file atomically. Not flushed: it matters only while the machine runs.
-pub(super) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let new = path.with_extension("new");
     let bytes = cbor::encode(value);
     let reserved = OpenOptions::new().write(true).custom_flags(NO_FOLLOW).open(&new);
@@ -166,12 +166,12 @@ pub(super) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
 
 /// Takes disk space in a task's folder, so that its outcome can be saved on a full disk. `elements`
 /// is the size of its batch.
-pub(super) fn reserve(folder: &Path, elements: u32) -> io::Result<()> {
+pub(crate) fn reserve(folder: &Path, elements: u32) -> io::Result<()> {
     let bytes = RESERVED + elements as usize * RESERVED_EACH;
     open_prepared(&folder.join(RESERVE))?.write_all(&vec![0; bytes])
 }
 
-pub(super) fn load<V: DeserializeOwned>(path: &Path) -> io::Result<V> {
+pub(crate) fn load<V: DeserializeOwned>(path: &Path) -> io::Result<V> {
     cbor::decode(&read(path)?).map_err(io::Error::other)
 }
 
@@ -182,7 +182,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Loads the data about a task, whether it has begun or not.
-pub(super) fn load_about(folder: &Path) -> io::Result<About> {
+pub(crate) fn load_about(folder: &Path) -> io::Result<About> {
     load(&folder.join(BEGUN))
         .or_else(|_| load(&folder.join(ABOUT)))
         // A supervisor may have renamed the file in between.
@@ -191,7 +191,7 @@ pub(super) fn load_about(folder: &Path) -> io::Result<About> {
 
 /// Takes a task for its supervisor, which must keep the returned file open: the lock on it shows
 /// that the supervisor is running. Fails if another process was faster.
-pub(super) fn take_task(folder: &Path) -> io::Result<File> {
+pub(crate) fn take_task(folder: &Path) -> io::Result<File> {
     // Opened for writing too, because NFS grants exclusive locks only then.
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).custom_flags(NO_FOLLOW);
@@ -202,13 +202,13 @@ pub(super) fn take_task(folder: &Path) -> io::Result<File> {
 }
 
 /// Appends the supervisor's trail to the record that it has taken.
-pub(super) fn append_trail(mut begun: &File, trail: &Trail) -> io::Result<()> {
+pub(crate) fn append_trail(mut begun: &File, trail: &Trail) -> io::Result<()> {
     begun.seek(io::SeekFrom::End(0))?;
     begun.write_all(&cbor::encode(trail))
 }
 
 /// The trail of the supervisor that took the task.
-pub(super) fn trail(folder: &Path) -> Option<Trail> {
+pub(crate) fn trail(folder: &Path) -> Option<Trail> {
     let bytes = read(&folder.join(BEGUN)).ok()?;
     let mut rest = bytes.as_slice();
     cbor::next::<About>(&mut rest).ok()?;
@@ -216,12 +216,12 @@ pub(super) fn trail(folder: &Path) -> Option<Trail> {
 }
 
 /// Prevents a task from ever being started. Returns false if a supervisor has taken it.
-pub(super) fn cancel_start(folder: &Path) -> bool {
+pub(crate) fn cancel_start(folder: &Path) -> bool {
     fs::remove_file(folder.join(ABOUT)).is_ok()
 }
 
 /// Whether the supervisor that took the task is still running.
-pub(super) fn is_supervised(folder: &Path) -> bool {
+pub(crate) fn is_supervised(folder: &Path) -> bool {
     open_read(&folder.join(BEGUN)).is_ok_and(|begun| begun.try_lock_shared().is_err())
 }
 

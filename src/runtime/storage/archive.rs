@@ -81,7 +81,7 @@ pub(crate) enum Files {
 }
 
 impl Record {
-    pub(super) fn has_folder(&self) -> bool {
+    pub(crate) fn has_folder(&self) -> bool {
         matches!(self.files, Files::Folder { .. })
     }
 
@@ -105,28 +105,28 @@ enum Change {
 
 /// The database. All calls may block.
 #[derive(Debug)]
-pub(super) struct Archive {
+pub(crate) struct Archive {
     path: PathBuf,
     /// `None` before the first use and after a failure: redb must then open the file again.
     database: Mutex<Option<Arc<redb::Database>>>,
-    pub(super) notices: mpsc::Sender<Notice>,
+    pub(crate) notices: mpsc::Sender<Notice>,
     /// Receiver of the notices, until the cleaner takes it.
     inbox: Mutex<Option<mpsc::Receiver<Notice>>>,
 }
 
 impl Archive {
-    pub(super) fn new(path: PathBuf) -> Self {
+    pub(crate) fn new(path: PathBuf) -> Self {
         let (notices, inbox) = mpsc::channel(NOTICES_MAX);
         Self { path, database: Mutex::default(), notices, inbox: Mutex::new(Some(inbox)) }
     }
 
     /// The record of a task. An error does not mean that there is none.
-    pub(super) fn record(&self, task: TaskId) -> Result<Option<Record>, redb::Error> {
+    pub(crate) fn record(&self, task: TaskId) -> Result<Option<Record>, redb::Error> {
         without_panic(|| tables::record(&self.database()?.begin_read()?, task))
     }
 
     /// The same, and the task's output if it is stored here. A damaged one is empty.
-    pub(super) fn get(
+    pub(crate) fn get(
         &self,
         task: TaskId,
     ) -> Result<Option<(Record, Option<Outputs>)>, redb::Error> {

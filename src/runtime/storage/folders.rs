@@ -24,32 +24,32 @@ use crate::model::task::TaskId;
 const PACKED_MAX: u64 = 8 * 1024;
 
 /// The private folder, in which a task runs unless its user names another.
-pub(super) const WORK: &str = "work";
+pub(crate) const WORK: &str = "work";
 
 /// The temporary folder of a task, which ends with it.
-pub(super) const TEMPORARY: &str = "tmp";
+pub(crate) const TEMPORARY: &str = "tmp";
 
 /// Folders for the mounts of a task, which end with it.
-pub(super) const SCRATCH: &str = "scratch";
+pub(crate) const SCRATCH: &str = "scratch";
 
 /// Where tasks have a short path to their temporary folder, and how its name begins.
-pub(super) const SHORT_PATHS: &str = "/tmp";
-pub(super) const SHORT_PATH: &str = "gpuvine-";
+pub(crate) const SHORT_PATHS: &str = "/tmp";
+pub(crate) const SHORT_PATH: &str = "gpuvine-";
 
 /// Where a task has started in its copies of the job's files, in the folder of the task.
-pub(super) const START: &str = "start";
+pub(crate) const START: &str = "start";
 
 /// What this program creates in the folder of a task, besides the files of its outputs.
 const OURS: [&str; 8] = [ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, START, WORK];
 
 /// The tasks that have a folder in this one.
-pub(super) fn tasks(root: &Path) -> Vec<TaskId> {
+pub(crate) fn tasks(root: &Path) -> Vec<TaskId> {
     let entries = fs::read_dir(root).into_iter().flatten().flatten();
     entries.filter_map(|entry| task_of(entry.file_name().to_str()?)).collect()
 }
 
 /// Creates the folder of a task. Fails if it exists.
-pub(super) fn make(folder: &Path) -> io::Result<()> {
+pub(crate) fn make(folder: &Path) -> io::Result<()> {
     make_dir(folder)?;
     let made = [WORK, TEMPORARY].into_iter().try_for_each(|name| make_dir(&folder.join(name)));
     made.inspect_err(|_| _ = remove(folder))
@@ -57,7 +57,7 @@ pub(super) fn make(folder: &Path) -> io::Result<()> {
 
 /// The outputs of a task, if they are small and complete and the task left no other files.
 /// Removes its private folder in that case, and always what has ended with the task.
-pub(super) fn pack(folder: &Path, totals: Offsets) -> Option<Outputs> {
+pub(crate) fn pack(folder: &Path, totals: Offsets) -> Option<Outputs> {
     for ended in [TEMPORARY, SCRATCH].map(|name| folder.join(name)) {
         // They have contents only if the supervisor was killed. What stays goes with the folder.
         let _ = or_nothing(fs::remove_dir(&ended)).or_else(|_| remove(&ended));
@@ -80,7 +80,7 @@ pub(super) fn pack(folder: &Path, totals: Offsets) -> Option<Outputs> {
 }
 
 /// Disk usage of a task's folder in bytes, as far as it can be read.
-pub(super) fn bytes(folder: &Path) -> u64 {
+pub(crate) fn bytes(folder: &Path) -> u64 {
     let mut bytes = 0;
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
@@ -110,7 +110,7 @@ fn has_only_ours(folder: &Path) -> io::Result<bool> {
 
 /// Removes links that lead to folders of tasks that are gone. A supervisor that was killed leaves
 /// them behind, see `supervisor/temporary.rs`.
-pub(super) fn remove_dead_links(links: &Path, root: &Path) {
+pub(crate) fn remove_dead_links(links: &Path, root: &Path) {
     for entry in fs::read_dir(links).into_iter().flatten().flatten() {
         let is_ours = || entry.file_name().to_str().is_some_and(|it| it.starts_with(SHORT_PATH));
         let is_dead = |to: PathBuf| to.starts_with(root) && !to.exists();
@@ -180,7 +180,7 @@ fn clear(top: &OwnedFd, name: &CStr) -> io::Result<()> {
 }
 
 /// What is in a folder.
-pub(super) fn entries(
+pub(crate) fn entries(
     folder: &OwnedFd,
 ) -> io::Result<impl Iterator<Item = Result<DirEntry, Errno>>> {
     Ok(Dir::read_from(folder)?.filter(|entry| {
@@ -216,7 +216,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::runtime::folder::{reserve, save};
+    use crate::runtime::storage::folder::{reserve, save};
 
     /// A folder as its supervisor leaves it.
     fn ended(root: &Path, name: &str) -> PathBuf {

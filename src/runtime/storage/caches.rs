@@ -24,20 +24,20 @@ use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
 pub(crate) use self::transfer::InUse;
-use super::account::Account;
 use super::folder::make_dir;
 use super::folders::{bytes, remove};
-use super::protocol::node_failure;
-use super::space::Space;
 use super::task_files::{TaskFiles, in_time};
 use crate::model::grant::Refusal;
 use crate::model::time::{Duration, WallTime};
+use crate::runtime::account::Account;
+use crate::runtime::protocol::node_failure;
+use crate::runtime::space::Space;
 
 /// The folder with the caches, next to the folders of tasks.
-pub(super) const CACHES: &str = "caches";
+pub(crate) const CACHES: &str = "caches";
 
 /// How the names of folders with data begin.
-pub(super) const DATA: &str = "data-";
+pub(crate) const DATA: &str = "data-";
 
 /// A cache that was used more recently is not removed to free space: its user may be about to
 /// submit the next job.
@@ -79,7 +79,7 @@ fn home_of(user: &str) -> String {
 
 /// The name of a folder for tasks that run as this account. Names of users may contain anything,
 /// and another account could not use what is there.
-pub(super) fn name_for(account: Option<&Account>, whose: &str) -> String {
+pub(crate) fn name_for(account: Option<&Account>, whose: &str) -> String {
     let uid = match account {
         Some(Account { own: Some(own), .. }) => own.shared_uid,
         Some(account) => account.uid,
@@ -90,7 +90,7 @@ pub(super) fn name_for(account: Option<&Account>, whose: &str) -> String {
 }
 
 /// Creates the folder with all caches, if it does not exist.
-pub(super) fn make_root(root: &Path, account: Option<&Account>) -> io::Result<()> {
+pub(crate) fn make_root(root: &Path, account: Option<&Account>) -> io::Result<()> {
     make(root)?;
     // Without namespaces, tasks must be able to pass through.
     let passage = account.map(|_| fs::set_permissions(root, Permissions::from_mode(0o711)));
@@ -142,13 +142,13 @@ fn latest(root: &Path) -> BTreeMap<String, u64> {
 }
 
 /// Sets the time at which a file was last used.
-pub(super) fn touch(file: &File) -> io::Result<()> {
+pub(crate) fn touch(file: &File) -> io::Result<()> {
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     Ok(futimens(file, &Timestamps { last_access: now, last_modification: now })?)
 }
 
 /// How long ago a file was last used.
-pub(super) fn unused_for(file: &File, now: WallTime) -> io::Result<Duration> {
+pub(crate) fn unused_for(file: &File, now: WallTime) -> io::Result<Duration> {
     let since = file.metadata()?.modified()?.duration_since(std::time::UNIX_EPOCH);
     let since = since.unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
     Ok(Duration::from_millis(now.0.saturating_sub(since)))
@@ -157,7 +157,7 @@ pub(super) fn unused_for(file: &File, now: WallTime) -> io::Result<Duration> {
 /// Removes caches that no task has used for some time, and earlier those that were not used for
 /// longest while the disk is too full. If that is not enough, replaces the largest one. Returns
 /// whether data was removed.
-pub(super) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u64) -> bool {
+pub(crate) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u64) -> bool {
     let is_full = |space: Space| space.is_full(true) || space.free < free_min;
     let is_full = || Space::of(root).is_ok_and(is_full);
     let root = root.join(CACHES);

@@ -15,17 +15,17 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::account::Account;
 use super::caches::{CACHES, DATA, make_root, name_for, touch, unused_for};
 use super::copies::PROJECT;
 use super::folder::{make_dir, open_append};
 use super::folders::{WORK, remove};
-use super::space::Space;
 use super::task_files::TaskFiles;
 use crate::clock;
 use crate::model::data::DataId;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
+use crate::runtime::account::Account;
+use crate::runtime::space::Space;
 
 /// Data that was used more recently does not give way to other data: a task that is about to start
 /// may have it.
@@ -118,24 +118,24 @@ impl SharedData {
     }
 
     /// Where the task finds it, relative to the folder of the task.
-    pub(super) fn place(&self) -> PathBuf {
+    pub(crate) fn place(&self) -> PathBuf {
         Path::new(WORK).join(PROJECT).join(OsStr::from_bytes(&self.at))
     }
 
     /// Whether it is what prepares the task, such as an image, and not data that the user named.
     #[cfg(target_os = "linux")]
-    pub(super) fn is_tool(&self) -> bool {
+    pub(crate) fn is_tool(&self) -> bool {
         self.at.starts_with(b".gpuvine-")
     }
 
     /// Its folder, relative to that of a task. Supervisors cannot use its absolute path.
-    pub(super) fn seen_from(&self, task: &Path) -> io::Result<PathBuf> {
+    pub(crate) fn seen_from(&self, task: &Path) -> io::Result<PathBuf> {
         let below = self.folder().strip_prefix(task.parent().unwrap_or(task));
         Ok(Path::new("..").join(below.map_err(io::Error::other)?))
     }
 
     /// Keeps it from being removed, for the task with this folder, which must be the current one.
-    pub(super) fn lock(&self, task: &Path) -> io::Result<File> {
+    pub(crate) fn lock(&self, task: &Path) -> io::Result<File> {
         let folder = File::open(self.seen_from(task)?)?;
         folder.try_lock_shared()?;
         Ok(folder)
@@ -238,7 +238,7 @@ fn find(root: &Path) -> Vec<DataId> {
 mod tests {
     use super::*;
     use crate::model::time::WallTime;
-    use crate::runtime::caches::sweep;
+    use crate::runtime::storage::caches::sweep;
 
     #[tokio::test]
     async fn data_is_kept_while_a_task_reads_it_and_for_some_time_after() {

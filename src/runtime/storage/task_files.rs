@@ -12,7 +12,6 @@ use super::blank_folder::BlankFolder;
 use super::copies::{Project, remove_unchanged};
 use super::folder::{ABOUT, About, HOME, make_dir, save};
 use super::folders::{WORK, remove};
-use super::lane::Lane;
 use super::output::Chunk;
 use super::task_outputs::TaskOutputs;
 use crate::clock;
@@ -21,6 +20,7 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::runtime::lane::Lane;
 
 /// How long a task waits for the copies that the last one has not changed. Without them it gets new
 /// ones.
@@ -46,7 +46,7 @@ const LIST_THREADS: u32 = 1;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Gives up a short request to the disk of the state folder if there is no answer.
-pub(super) async fn in_time<T>(request: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn in_time<T>(request: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let hangs = |_| io::Error::other("the state folder's disk does not respond");
     timeout(ANSWERS_WITHIN, request).await.map_err(hangs).flatten()
 }
@@ -55,16 +55,16 @@ pub(super) async fn in_time<T>(request: impl Future<Output = io::Result<T>>) -> 
 #[derive(Clone, Debug)]
 pub(crate) struct TaskFiles {
     /// The folder with the folders of all tasks.
-    pub(super) root: Arc<Path>,
-    pub(super) archive: Arc<Archive>,
+    pub(crate) root: Arc<Path>,
+    pub(crate) archive: Arc<Archive>,
     blank: Arc<BlankFolder>,
-    pub(super) disk: Lane,
+    pub(crate) disk: Lane,
     lists: Lane,
     removal: Lane,
     /// Locked while the copies of an ended task are removed, or kept for the next one.
     collecting: Arc<Mutex<()>>,
     /// Wakes [`Self::data_removed`].
-    pub(super) data_removed: Arc<Notify>,
+    pub(crate) data_removed: Arc<Notify>,
 }
 
 impl TaskFiles {
@@ -92,7 +92,7 @@ impl TaskFiles {
 
     /// The folder with this program, which all tasks see.
     pub(crate) fn program_folder(&self) -> PathBuf {
-        super::programs::shown_program(&self.root)
+        crate::runtime::programs::shown_program(&self.root)
     }
 
     /// The folder of a task.
@@ -102,7 +102,7 @@ impl TaskFiles {
 
     /// Creates the folder of a task, and stores the data that a later daemon needs. If the caller
     /// stops waiting, the folder is removed again.
-    pub(super) async fn create_folder(
+    pub(crate) async fn create_folder(
         &self,
         task: TaskId,
         about: Vec<u8>,
@@ -126,7 +126,7 @@ impl TaskFiles {
     }
 
     /// Makes the folder of the next task in the background.
-    pub(super) fn prepare_folder(&self) {
+    pub(crate) fn prepare_folder(&self) {
         let blank = Arc::clone(&self.blank);
         tokio::spawn(async move {
             tokio::time::sleep(BLANK_AFTER).await;
@@ -137,7 +137,7 @@ impl TaskFiles {
 
     /// Removes the copies of the job's files that an ended task has not changed, or keeps them for
     /// the next one. Blocks.
-    pub(super) fn remove_copies(&self, task: TaskId) -> io::Result<()> {
+    pub(crate) fn remove_copies(&self, task: TaskId) -> io::Result<()> {
         let _alone = self.collecting.blocking_lock();
         remove_unchanged(&self.folder(task))
     }

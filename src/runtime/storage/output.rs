@@ -62,7 +62,7 @@ fn segments(first: &Path) -> io::Result<Vec<u64>> {
 }
 
 /// How much output is in the files of a task whose supervisor was killed before it reported that.
-pub(super) fn written(folder: &Path) -> Offsets {
+pub(crate) fn written(folder: &Path) -> Offsets {
     let mut written = Offsets::default();
     for output in Output::ALL {
         let first = folder.join(output.name());
@@ -74,7 +74,7 @@ pub(super) fn written(folder: &Path) -> Offsets {
 }
 
 /// Whether these are the outputs in a task's folder, and they match their checksums there.
-pub(super) fn are_intact(folder: &Path, outputs: &[Vec<u8>; 2]) -> bool {
+pub(crate) fn are_intact(folder: &Path, outputs: &[Vec<u8>; 2]) -> bool {
     Output::ALL.into_iter().zip(outputs).all(|(output, bytes)| {
         let mut checked = vec![0; bytes.len()];
         let read = OutputReader::new(folder, output).read(0, bytes.len() as u64, &mut checked);
@@ -84,7 +84,7 @@ pub(super) fn are_intact(folder: &Path, outputs: &[Vec<u8>; 2]) -> bool {
 
 /// Writes one output.
 #[derive(Debug)]
-pub(super) struct OutputWriter {
+pub(crate) struct OutputWriter {
     /// The path of the first segment.
     first: PathBuf,
     /// Bytes in a segment.
@@ -98,7 +98,7 @@ pub(super) struct OutputWriter {
 }
 
 impl OutputWriter {
-    pub(super) fn create(folder: &Path, output: Output, cap: u64) -> io::Result<Self> {
+    pub(crate) fn create(folder: &Path, output: Output, cap: u64) -> io::Result<Self> {
         let first = folder.join(output.name());
         let file = Some(SegmentWriter::new(&first, open_prepared(&first)?));
         let size = (cap / SEGMENTS).max(SEGMENT_MIN);
@@ -106,13 +106,13 @@ impl OutputWriter {
     }
 
     /// Bytes of output so far, including lost ones.
-    pub(super) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
     /// Appends bytes. On a full disk the rest of them is lost, but the task continues: they count
     /// as written, and readers find a gap. Returns whether all were saved.
-    pub(super) fn append(&mut self, mut bytes: &[u8]) -> bool {
+    pub(crate) fn append(&mut self, mut bytes: &[u8]) -> bool {
         self.times.note(&self.first, self.total);
         while !bytes.is_empty() {
             match self.write(bytes) {
@@ -208,12 +208,12 @@ pub(crate) enum OutputReader {
 }
 
 impl OutputReader {
-    pub(super) fn new(folder: &Path, output: Output) -> Self {
+    pub(crate) fn new(folder: &Path, output: Output) -> Self {
         Self::Files { first: folder.join(output.name()), open: None }
     }
 
     /// Reads from `offset` into the buffer. `total` is the latest known length of the output.
-    pub(super) fn read(&mut self, offset: u64, total: u64, buffer: &mut [u8]) -> io::Result<Chunk> {
+    pub(crate) fn read(&mut self, offset: u64, total: u64, buffer: &mut [u8]) -> io::Result<Chunk> {
         // Segments that are listed but cannot be opened: they were just deleted, or their names are
         // damaged. To try one again could go on for ever.
         let mut missing = Vec::new();
@@ -258,7 +258,7 @@ impl OutputReader {
 
     /// Like [`Self::read`], but reads only from the page cache, so it never waits for a disk. Also
     /// fails if the bytes are not cached or not in the open segment, or the system cannot tell.
-    pub(super) fn read_cached(
+    pub(crate) fn read_cached(
         &mut self,
         offset: u64,
         total: u64,

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use super::{OutputReader, segment, segments};
 use crate::clock;
 use crate::model::time::WallTime;
-use crate::runtime::folder::{open_append, open_read};
+use crate::runtime::storage::folder::{open_append, open_read};
 
 /// How long the shortest part takes, in milliseconds.
 const PART: u64 = 10_000;
@@ -109,7 +109,7 @@ fn last_write(first: &Path) -> io::Result<WallTime> {
 mod tests {
     use super::*;
     use crate::model::stream::Output;
-    use crate::runtime::output::OutputWriter;
+    use crate::runtime::storage::output::OutputWriter;
 
     #[test]
     fn output_starts_with_the_part_of_the_time_or_the_next_one() {

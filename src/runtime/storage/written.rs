@@ -5,12 +5,12 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 use serde_bytes::ByteBuf;
 
-use super::below::open_below;
 use super::copies::{Copies, DEPTH_MAX, GIT};
-use super::environment::team::HOST_FILE;
 use super::task_folder::TaskFolder;
 use crate::model::files::{is_in_or_at, join};
 use crate::model::text::{escape_glob, printable_bytes};
+use crate::runtime::below::open_below;
+use crate::runtime::environment::team::HOST_FILE;
 
 /// With this variable, the supervisor adds the names to the task's standard error. An attached
 /// client sets it: to ask the node after each job would slow short ones down.

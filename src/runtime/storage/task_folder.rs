@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use rustix::fs::fstat;
 use serde_bytes::ByteBuf;
 
-use super::below::{Top, open_below};
 use super::copies::{Copies, PROJECT, Start, removed};
 use super::folders::WORK;
 use super::task_files::TaskFiles;
 use crate::model::stream::Output;
 use crate::model::task::TaskId;
+use crate::runtime::below::{Top, open_below};
 
 /// The folder of a task. All methods block.
 #[derive(Debug)]

@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
     use crate::model::stream::Output;
-    use crate::runtime::output::OutputWriter;
+    use crate::runtime::storage::output::OutputWriter;
 
     fn tail(output: &str, lines: u64) -> &str {
         let total = output.len() as u64;

@@ -11,10 +11,12 @@ use crate::model::replica::TaskHome;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::runtime::Space;
-use crate::runtime::caches::sweep;
-use crate::runtime::folders::{SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks};
-use crate::runtime::output::are_intact;
-use crate::runtime::task_files::TaskFiles;
+use crate::runtime::storage::caches::sweep;
+use crate::runtime::storage::folders::{
+    SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks,
+};
+use crate::runtime::storage::output::are_intact;
+use crate::runtime::storage::task_files::TaskFiles;
 
 /// Capacity of the notice queue.
 pub(in crate::runtime) const NOTICES_MAX: usize = 1_024;

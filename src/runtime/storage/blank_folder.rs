@@ -13,7 +13,7 @@ use super::folders::{make, remove};
 
 /// The folder for the next task. All methods block on the disk, but never on each other.
 #[derive(Debug)]
-pub(super) struct BlankFolder {
+pub(crate) struct BlankFolder {
     path: PathBuf,
     /// Whether this daemon has made it. One of an earlier daemon may be incomplete.
     is_ready: Mutex<bool>,
@@ -21,12 +21,12 @@ pub(super) struct BlankFolder {
 
 impl BlankFolder {
     /// `root` is the folder with the folders of all tasks.
-    pub(super) fn new(root: &Path) -> Self {
+    pub(crate) fn new(root: &Path) -> Self {
         Self { path: root.join("blank"), is_ready: Mutex::new(false) }
     }
 
     /// Creates the folder of a task, from the blank one if that is ready. Fails if it exists.
-    pub(super) fn make(&self, folder: &Path) -> io::Result<()> {
+    pub(crate) fn make(&self, folder: &Path) -> io::Result<()> {
         let is_moved = self.is_ready.try_lock().is_some_and(|mut is_ready| {
             std::mem::take(&mut *is_ready)
                 && renameat_with(CWD, &self.path, CWD, folder, RenameFlags::NOREPLACE).is_ok()
@@ -35,7 +35,7 @@ impl BlankFolder {
     }
 
     /// Makes the blank folder, unless it is ready. If that fails, the next task makes its own.
-    pub(super) fn prepare(&self) {
+    pub(crate) fn prepare(&self) {
         if let Some(mut is_ready) = self.is_ready.try_lock().filter(|is_ready| !**is_ready) {
             let _ = remove(&self.path);
             *is_ready = make(&self.path).and_then(|()| prepare_files(&self.path)).is_ok();
@@ -50,8 +50,8 @@ mod tests {
 
     use super::*;
     use crate::model::stream::Output;
-    use crate::runtime::folder::{ABOUT, reserve, save};
-    use crate::runtime::output::OutputWriter;
+    use crate::runtime::storage::folder::{ABOUT, reserve, save};
+    use crate::runtime::storage::output::OutputWriter;
 
     const STARTED: [&str; 6] = ["about", "outcome.new", "stderr", "stdout", "tmp", "work"];
 

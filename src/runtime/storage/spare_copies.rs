@@ -94,7 +94,7 @@ impl Drop for SpareSet {
 }
 
 /// The copies of an ended task, while they are collected.
-pub(super) struct Collecting<'a> {
+pub(crate) struct Collecting<'a> {
     spare: &'a Spare,
     folder: PathBuf,
     task: String,
@@ -103,7 +103,7 @@ pub(super) struct Collecting<'a> {
 
 impl<'a> Collecting<'a> {
     /// Begins with the copies of the task that has this name.
-    pub(super) fn begin(spare: &'a Spare, task: &str) -> io::Result<Self> {
+    pub(crate) fn begin(spare: &'a Spare, task: &str) -> io::Result<Self> {
         let folder = PathBuf::from(OsStr::from_bytes(&spare.folder));
         let user = folder.parent().filter(|user| spare_folder(user) == folder);
         let user = user.ok_or_else(|| io::Error::other("they are of an earlier daemon"))?;
@@ -126,19 +126,19 @@ impl<'a> Collecting<'a> {
     }
 
     /// Whether the folder with this index can be kept as a whole.
-    pub(super) fn takes_folder(&self, index: usize) -> bool {
+    pub(crate) fn takes_folder(&self, index: usize) -> bool {
         self.copied(index).is_some_and(|(_, mode)| mode == FOLDER)
     }
 
     /// Keeps an unchanged copy: the entry with this index. Returns false if it cannot be used
     /// again.
-    pub(super) fn keep(&self, index: usize, parent: &OwnedFd, name: &[u8]) -> bool {
+    pub(crate) fn keep(&self, index: usize, parent: &OwnedFd, name: &[u8]) -> bool {
         self.copied(index)
             .is_some_and(|copied| renameat(parent, name, &self.new, file_name(copied)).is_ok())
     }
 
     /// Offers the set to the next task, and removes those that are not needed.
-    pub(super) fn finish(self) -> io::Result<()> {
+    pub(crate) fn finish(self) -> io::Result<()> {
         let now = clock::now().as_nanos();
         fs::rename(self.folder.join(self.task), self.folder.join(now.to_string()))?;
         for (place, (left, set)) in sets(&self.folder).into_iter().enumerate() {

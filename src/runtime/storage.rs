@@ -1,0 +1,16 @@
+//! What tasks keep on a node's disk: their folders, output, copies, data and caches.
+
+pub(super) mod archive;
+pub(super) mod blank_folder;
+pub(super) mod caches;
+pub(super) mod copies;
+pub(super) mod data;
+pub(super) mod folder;
+pub(super) mod folders;
+pub(super) mod output;
+pub(super) mod spare_copies;
+pub(super) mod task_files;
+pub(super) mod task_folder;
+pub(super) mod task_outputs;
+pub(super) mod unsaved;
+pub(super) mod written;
