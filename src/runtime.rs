@@ -7,44 +7,36 @@
 //!
 //! The daemon uses [`Backend`] to run tasks and [`TaskFiles`] to read what they leave.
 
-pub(crate) mod abstract_sockets;
-mod account;
 mod backend;
 mod below;
-mod control_groups;
-mod descriptors;
 pub(crate) mod environment;
 mod lane;
-pub(crate) mod open_files;
-mod owner;
+pub(crate) mod os;
 mod places;
-mod port;
 mod prepare;
-mod processes;
-mod programs;
 mod protocol;
 mod space;
 mod storage;
 mod supervisor;
 
-pub(crate) use self::account::{Account, OwnId};
 pub(crate) use self::backend::Backend;
 pub(crate) use self::backend::process_backend::ProcessBackend;
 pub(crate) use self::backend::recovery::Recovered;
 pub(crate) use self::backend::supervisor_pool::SupervisorPool;
 pub(crate) use self::backend::task::{Event, StartError, Task, TaskControl};
 pub(crate) use self::below::{Top, open_below, open_file_below};
-pub(crate) use self::control_groups::ControlGroups;
 pub(crate) use self::lane::Lane;
-pub(crate) use self::owner::task_above;
-pub(crate) use self::places::{Place, Places};
-pub(crate) use self::prepare::{INSTALLER, UV_MIN, cdi, find_installer};
-pub use self::prepare::{PREPARE, prepare_main};
-pub(crate) use self::processes::{ForeignProcess, user_of};
-pub(crate) use self::programs::{
+pub(crate) use self::os::account::{Account, OwnId};
+pub(crate) use self::os::control_groups::ControlGroups;
+pub(crate) use self::os::owner::task_above;
+pub(crate) use self::os::processes::{ForeignProcess, user_of};
+pub(crate) use self::os::programs::{
     find_program, installed_program, is_for_this_machine, not_started, running_program,
     shown_program,
 };
+pub(crate) use self::places::{Place, Places};
+pub(crate) use self::prepare::{INSTALLER, UV_MIN, cdi, find_installer};
+pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::protocol::Start;
 pub(crate) use self::space::{NoRoom, Space};
 pub(crate) use self::storage::archive::{Files, Limits, Notice, Outputs, Record};

@@ -316,9 +316,9 @@ const UNSAFE: [&str; 10] = [
     // `nvml-wrapper` has no safe function for these calls.
     "src/gpu/nvml/raw.rs",
     // Neither `nix` nor `rustix` has the calls of Landlock.
-    "src/runtime/abstract_sockets.rs",
+    "src/runtime/os/abstract_sockets.rs",
     // It closes inherited file descriptors, which nothing else in this program owns.
-    "src/runtime/open_files.rs",
+    "src/runtime/os/open_files.rs",
     // `fork` is always unsafe; this process has no other threads.
     "src/runtime/supervisor/server.rs",
     // A library with a C interface.

@@ -54,7 +54,7 @@ use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::{self, LABELS_MAX};
 use crate::model::text;
 use crate::model::time::Duration;
-use crate::runtime::open_files;
+use crate::runtime::os::open_files;
 use crate::signals::Signals;
 use crate::store::{Loaded, Peer};
 

@@ -32,7 +32,8 @@ use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
-use crate::runtime::{Lane, Space, open_files, running_program};
+use crate::runtime::os::open_files;
+use crate::runtime::{Lane, Space, running_program};
 
 /// The file in the state folder that says why the last upgrade has failed.
 const FAILURE: &str = "upgrade-failed";

@@ -22,8 +22,8 @@ use crate::model::task::TaskId;
 
 use self::gpus::GpuFacts;
 use self::team::{NO_MPIRUN, TeamContext};
-use super::processes::MARK;
-use super::programs::shown_program;
+use super::os::processes::MARK;
+use super::os::programs::shown_program;
 use super::storage::folders::{SHORT_PATH, SHORT_PATHS};
 
 /// Name and value of a variable.

@@ -24,7 +24,7 @@ pub(super) use self::beginning::Beginning;
 use self::image::Container;
 pub(crate) use self::packages::{INSTALLER, UV_MIN, find_installer};
 use super::environment::Variable;
-use super::programs::{not_started, own_program};
+use super::os::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
 use super::storage::folders::WORK;
 use crate::model::grant::Refusal;

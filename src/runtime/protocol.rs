@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
-use super::account::Account;
 use super::environment::Variable;
-use super::processes::ForeignProcess;
+use super::os::account::Account;
+use super::os::processes::ForeignProcess;
 use super::storage::data::SharedData;
 use crate::model::access::LoginName;
 use crate::model::array::Batch;

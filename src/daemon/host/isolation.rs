@@ -12,7 +12,8 @@ use crate::config::Config;
 use crate::config::machine::is_wsl;
 use crate::model::enforced::Enforced;
 use crate::model::id::MeshId;
-use crate::runtime::{Account, ControlGroups, SupervisorPool, abstract_sockets};
+use crate::runtime::os::abstract_sockets;
+use crate::runtime::{Account, ControlGroups, SupervisorPool};
 
 /// Part of the system-wide configuration of `ssh`.
 const SSH_CONFIG: &str = "/etc/ssh/ssh_config.d";

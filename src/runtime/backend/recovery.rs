@@ -21,7 +21,7 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::Output;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::Duration;
-use crate::runtime::processes::running;
+use crate::runtime::os::processes::running;
 use crate::runtime::protocol::{ToDaemon, next};
 use crate::runtime::storage::folder::{
     About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,

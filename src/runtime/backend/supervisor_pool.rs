@@ -11,8 +11,9 @@ use tokio::process::Command;
 
 use crate::model::grant::Refusal;
 use crate::model::time::Duration;
+use crate::runtime::SUPERVISOR;
+use crate::runtime::os::{descriptors, open_files};
 use crate::runtime::protocol::{ToDaemon, next};
-use crate::runtime::{SUPERVISOR, descriptors, open_files};
 
 /// Most supervisors that wait for a task.
 const SPARES_MAX: usize = 8;

@@ -21,8 +21,8 @@ use crate::model::files::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{IMAGE_FOLDER, Image};
 use crate::runtime::environment::network::CERTIFICATES;
-use crate::runtime::processes::MARK;
-use crate::runtime::programs::find_program;
+use crate::runtime::os::processes::MARK;
+use crate::runtime::os::programs::find_program;
 use crate::runtime::protocol::Start;
 use crate::runtime::storage::folders::{SHORT_PATH, SHORT_PATHS, WORK};
 

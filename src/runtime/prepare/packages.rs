@@ -28,8 +28,8 @@ use super::{PrepareError, cuda, os, output, telling, value};
 use crate::model::cbor;
 use crate::model::grant::Refusal;
 use crate::runtime::environment::gpus::CAPABILITY;
-use crate::runtime::processes::MARK;
-use crate::runtime::programs::find_program;
+use crate::runtime::os::processes::MARK;
+use crate::runtime::os::programs::find_program;
 use crate::runtime::protocol::Start;
 
 /// Variables that a task gets besides its own.

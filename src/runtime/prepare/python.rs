@@ -17,7 +17,7 @@ use serde_bytes::ByteBuf;
 
 use super::node;
 use crate::model::text::printable;
-use crate::runtime::programs::{find_first, find_program};
+use crate::runtime::os::programs::{find_first, find_program};
 use crate::runtime::storage::folders::remove;
 
 const STARTUP: &str = include_str!("python/startup.py");

@@ -29,7 +29,7 @@ use super::folders::{bytes, remove};
 use super::task_files::{TaskFiles, in_time};
 use crate::model::grant::Refusal;
 use crate::model::time::{Duration, WallTime};
-use crate::runtime::account::Account;
+use crate::runtime::os::account::Account;
 use crate::runtime::protocol::node_failure;
 use crate::runtime::space::Space;
 

@@ -24,7 +24,7 @@ use crate::clock;
 use crate::model::data::DataId;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
-use crate::runtime::account::Account;
+use crate::runtime::os::account::Account;
 use crate::runtime::space::Space;
 
 /// Data that was used more recently does not give way to other data: a task that is about to start

@@ -36,7 +36,7 @@ use crate::model::id::Attempt;
 use crate::model::stream::{Offsets, Output};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::WallTime;
-use crate::runtime::processes::Trail;
+use crate::runtime::os::processes::Trail;
 
 /// Most bytes of a small file. An `about` can contain a lease of many GPUs.
 const SMALL_MAX: u64 = 1024 * 1024;

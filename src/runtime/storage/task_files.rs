@@ -92,7 +92,7 @@ impl TaskFiles {
 
     /// The folder with this program, which all tasks see.
     pub(crate) fn program_folder(&self) -> PathBuf {
-        crate::runtime::programs::shown_program(&self.root)
+        crate::runtime::os::programs::shown_program(&self.root)
     }
 
     /// The folder of a task.

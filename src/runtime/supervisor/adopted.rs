@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal};
 
 use crate::model::task::Outcome;
-use crate::runtime::processes::{ForeignProcess, descendants, user_of};
+use crate::runtime::os::processes::{ForeignProcess, descendants, user_of};
 
 const UNKNOWN: &str = "its process has ended, and only the program that started it knows how";
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::WRITE_MAX;
 use crate::model::time::Duration;
-use crate::runtime::descriptors;
+use crate::runtime::os::descriptors;
 use crate::runtime::protocol::{MESSAGE_MAX, Start, ToSupervisor, frame, take};
 
 /// Most bytes queued for a daemon that does not read. Beyond that it is disconnected, and gets the

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
-use crate::runtime::account::Account;
-use crate::runtime::control_groups::ControlGroups;
+use crate::runtime::os::account::Account;
+use crate::runtime::os::control_groups::ControlGroups;
 use crate::runtime::protocol::Start;
 
 pub(super) fn enter_namespaces() -> io::Result<bool> {

@@ -9,7 +9,7 @@ use crate::clock;
 use crate::model::exit_status::ExitStatus;
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant, earliest};
-use crate::runtime::processes::{descendants, kill_descendants, stuck};
+use crate::runtime::os::processes::{descendants, kill_descendants, stuck};
 use crate::runtime::{JOB_ENDS, TIME_IS_OVER};
 
 /// How often SIGKILL is repeated while processes are left, and when they count as stuck.

@@ -15,8 +15,8 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{WaitOptions, wait};
 use signal_hook::consts::SIGCHLD;
 
-use crate::runtime::control_groups::ControlGroups;
-use crate::runtime::descriptors;
+use crate::runtime::os::control_groups::ControlGroups;
+use crate::runtime::os::descriptors;
 
 /// Serves the daemon at standard input. Returns the daemon's socket in each new process, which
 /// becomes a supervisor, and `None` in the fork server when its daemon is gone.

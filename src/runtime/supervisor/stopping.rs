@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::model::time::{Duration, Instant};
 use crate::runtime::STEPS;
-use crate::runtime::processes::{Dispositions, family, signal};
+use crate::runtime::os::processes::{Dispositions, family, signal};
 
 /// Programs that run scripts. They get the signal, so that they start no further command.
 const SHELLS: [&str; 10] =

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use super::Format;
 use crate::model::grant::Refusal;
-use crate::runtime::account::Account;
 use crate::runtime::environment::{PATH, Variable};
+use crate::runtime::os::account::Account;
+use crate::runtime::os::programs::{find_program, is_for_this_machine};
 use crate::runtime::prepare::{PrepareError, os, output, value};
-use crate::runtime::programs::{find_program, is_for_this_machine};
 use crate::runtime::protocol::{Start, node_failure};
 
 /// Where installers put programs of one user, in the home directory.

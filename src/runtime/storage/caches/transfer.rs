@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, openat, statat};
 
 use super::{CACHES, home_of, latest, name_for, numbered};
-use crate::runtime::account::Account;
+use crate::runtime::os::account::Account;
 use crate::runtime::storage::folders::entries;
 use crate::runtime::storage::task_files::TaskFiles;
 

@@ -18,8 +18,8 @@ use rustix::process::{chroot, fchdir};
 
 use super::mounts::{bind, give, make_own, path_of, show_entry};
 use super::{open_folder, scratch};
-use crate::runtime::account::Account;
 use crate::runtime::environment::PATH;
+use crate::runtime::os::account::Account;
 use crate::runtime::storage::folders::SCRATCH;
 use crate::runtime::supervisor::temporary::names;
 

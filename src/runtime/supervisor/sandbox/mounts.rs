@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, StatxFlags, openat, readlinkat, statx};
 
-use crate::runtime::account::Account;
+use crate::runtime::os::account::Account;
 
 /// Opens a name in a folder without reading it. A link is opened itself.
 pub(super) fn open_entry(folder: impl AsFd, name: &OsStr) -> io::Result<OwnedFd> {

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 
 use super::empty;
-use crate::runtime::account::Account;
+use crate::runtime::os::account::Account;
 use crate::runtime::protocol::Start;
 use crate::runtime::supervisor::login::replace;
 

@@ -12,7 +12,7 @@ use nix::mount::{MsFlags, mount};
 
 use super::mounts::{give, make_own};
 use super::scratch;
-use crate::runtime::account::Account;
+use crate::runtime::os::account::Account;
 
 /// Most folders and lock files of the data that become writable, the topmost first. Each delays the
 /// start by some microseconds.

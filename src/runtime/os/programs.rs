@@ -11,7 +11,7 @@ use std::process::Command;
 
 use rustix::fs::{Access, OFlags, access};
 
-use super::space::Space;
+use crate::runtime::space::Space;
 
 /// Looks for a program as `execvp` does. Without this, the standard library copies the supervisor
 /// for the search (`fork`), which takes as long as the rest of the start. `None` leaves the search
@@ -48,7 +48,7 @@ pub(crate) fn is_for_this_machine(program: &Path) -> bool {
 
 /// The same for the first program of a command, with the name under which it starts. Debian has no
 /// `python` but `python3`, which most scripts mean.
-pub(super) fn find_first<'a>(name: &'a OsStr, path: &OsStr) -> (&'a OsStr, Option<PathBuf>) {
+pub(crate) fn find_first<'a>(name: &'a OsStr, path: &OsStr) -> (&'a OsStr, Option<PathBuf>) {
     let found = find_program(name, path);
     let usual = OsStr::new("python3");
     let is_missing = name == "python" && found.is_none();
@@ -75,7 +75,7 @@ pub(crate) fn installed_program() -> io::Result<PathBuf> {
 }
 
 /// This program, as a process of a task with this purpose: its first argument.
-pub(super) fn own_program(purpose: &str) -> io::Result<Command> {
+pub(crate) fn own_program(purpose: &str) -> io::Result<Command> {
     let mut program = Command::new(running_program()?);
     program.arg0("gpuvine").arg(purpose);
     Ok(program)
@@ -88,7 +88,7 @@ pub(crate) fn shown_program(tasks: &Path) -> PathBuf {
 
 /// Puts this program into a folder that all tasks can read. The place where it is installed may be
 /// closed to their users, or have another version later.
-pub(super) fn show_own_program(program: &Path, tasks: &Path) -> io::Result<()> {
+pub(crate) fn show_own_program(program: &Path, tasks: &Path) -> io::Result<()> {
     let folder = shown_program(tasks);
     let (file, new) = (folder.join("gpuvine"), folder.join("new"));
     let readable = || fs::Permissions::from_mode(0o755);

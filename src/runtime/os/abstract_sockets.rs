@@ -16,7 +16,7 @@ pub(crate) fn can_separate() -> bool {
 
 /// Lets this process and its future children connect only to each other's abstract sockets.
 #[cfg(target_os = "linux")]
-pub(super) fn separate() -> io::Result<()> {
+pub(crate) fn separate() -> io::Result<()> {
     use std::os::fd::AsRawFd as _;
 
     use nix::libc::{SYS_landlock_restrict_self, syscall};
@@ -47,7 +47,7 @@ fn ruleset() -> io::Result<std::os::fd::OwnedFd> {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn separate() -> io::Result<()> {
+pub(crate) fn separate() -> io::Result<()> {
     ruleset()
 }
 

@@ -34,7 +34,7 @@ impl Account {
     /// If the account cannot be changed. This process may then have mixed ids and must not start
     /// anything else.
     #[cfg(target_os = "linux")]
-    pub(super) fn call<T>(&self, act: impl FnOnce() -> T) -> io::Result<T> {
+    pub(crate) fn call<T>(&self, act: impl FnOnce() -> T) -> io::Result<T> {
         use nix::unistd::{Gid, Uid, getgid, setgroups, setresgid, setresuid};
         use rustix::process::{DumpableBehavior, getgroups, set_dumpable_behavior};
 
@@ -58,7 +58,7 @@ impl Account {
 
     /// Not supported: this relies on `execve` overwriting the saved ids.
     #[cfg(not(target_os = "linux"))]
-    pub(super) fn call<T>(&self, _: impl FnOnce() -> T) -> io::Result<T> {
+    pub(crate) fn call<T>(&self, _: impl FnOnce() -> T) -> io::Result<T> {
         Err(io::Error::other("running tasks as another user is supported only on Linux"))
     }
 }

@@ -75,12 +75,12 @@ impl ControlGroups {
     }
 
     /// The file systems with groups that the user of this process may change.
-    pub(super) fn mounts(&self) -> impl Iterator<Item = &Path> {
+    pub(crate) fn mounts(&self) -> impl Iterator<Item = &Path> {
         self.0.iter().filter_map(|parent| parent.folder.ancestors().find(|it| is_mount(it)))
     }
 
     /// The group of the supervisor with this process id. It is made when the supervisor enters it.
-    pub(super) fn group(&self, supervisor: u32) -> io::Result<Group> {
+    pub(crate) fn group(&self, supervisor: u32) -> io::Result<Group> {
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY;
         let open = |parent: &Parent| {
             Ok((openat(CWD, &parent.folder, flags, Mode::empty())?, parent.clone()))
@@ -90,14 +90,14 @@ impl ControlGroups {
     }
 
     /// Removes the group of a supervisor that has ended. Fails while it has processes.
-    pub(super) fn remove(&self, supervisor: u32) {
+    pub(crate) fn remove(&self, supervisor: u32) {
         for Parent { folder, .. } in &self.0 {
             let _ = fs::remove_dir(folder.join(supervisor.to_string()));
         }
     }
 
     /// Removes the groups of supervisors that no longer exist.
-    pub(super) fn sweep(&self) {
+    pub(crate) fn sweep(&self) {
         let folders = self.0.iter().filter_map(|parent| fs::read_dir(&parent.folder).ok());
         for group in folders.flatten().flatten() {
             let pid = group.file_name();
@@ -198,7 +198,7 @@ fn hierarchies(groups: &str, mounts: &str) -> Vec<Hierarchy> {
 
 /// The control group of one supervisor and its task. With version 1, these are several.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(crate) struct Group {
     name: String,
     /// The folders in which it is. They may be hidden by now.
     parents: Vec<(OwnedFd, Parent)>,
@@ -207,7 +207,7 @@ pub(super) struct Group {
 impl Group {
     /// Moves this process into the group, and with it all that it starts from now on. Limits how
     /// many processes that can be.
-    pub(super) fn enter(&self) -> io::Result<()> {
+    pub(crate) fn enter(&self) -> io::Result<()> {
         for (folder, _) in self.parents_with(Controller::Pids) {
             self.join(folder)?;
             self.write(folder, "pids.max", processes_max())?;
@@ -217,7 +217,7 @@ impl Group {
 
     /// Keeps what a task needs for it, and limits its memory to that. Only for the last task of a
     /// supervisor: what earlier ones have left in memory counts, too.
-    pub(super) fn limit(&self, MachineNeed { cpus, memory_bytes }: MachineNeed) -> io::Result<()> {
+    pub(crate) fn limit(&self, MachineNeed { cpus, memory_bytes }: MachineNeed) -> io::Result<()> {
         if cpus > 0 {
             for (folder, Parent { is_v1, .. }) in self.parents_with(Controller::Cpu) {
                 self.join(folder)?;
@@ -244,7 +244,7 @@ impl Group {
     }
 
     /// Whether a process was killed because the memory limit was reached.
-    pub(super) fn was_out_of_memory(&self) -> bool {
+    pub(crate) fn was_out_of_memory(&self) -> bool {
         self.parents_with(Controller::Memory).any(|(folder, Parent { is_v1, .. })| {
             let file = if *is_v1 { "memory.oom_control" } else { "memory.events" };
             let counts = self.open(folder, file, OFlags::RDONLY).and_then(io::read_to_string);

@@ -17,7 +17,7 @@ use super::processes::{all, task_of};
 ///
 /// # Errors
 /// [`io::ErrorKind::AddrInUse`] if it belongs to another task than this one.
-pub(super) fn listens(port: u16, task: &str) -> io::Result<bool> {
+pub(crate) fn listens(port: u16, task: &str) -> io::Result<bool> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
     if tables.iter().all(Result::is_err) {
         // Not Linux.
@@ -43,7 +43,7 @@ pub(super) fn listens(port: u16, task: &str) -> io::Result<bool> {
 
 /// A socket for this address that belongs to the owner of a task's private folder, who is the user
 /// of the task. Firewalls and servers then treat its connection like one of the task.
-pub(super) fn socket_of_owner(work: &Path, address: IpAddr) -> io::Result<TcpSocket> {
+pub(crate) fn socket_of_owner(work: &Path, address: IpAddr) -> io::Result<TcpSocket> {
     let new = if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
     let owner = fs::symlink_metadata(work)?;
     as_owner(&owner, new)

@@ -59,12 +59,12 @@ pub(crate) fn close_in_children() {
 }
 
 /// The soft limit with which this process was started; `None` if it was unlimited.
-pub(super) fn for_tasks() -> Option<u64> {
+pub(crate) fn for_tasks() -> Option<u64> {
     ORIGINAL.current
 }
 
 /// Sets the soft limit of a process that runs tasks.
-pub(super) fn lower(soft: Option<u64>) {
+pub(crate) fn lower(soft: Option<u64>) {
     let limit = Rlimit { current: soft, ..getrlimit(Resource::Nofile) };
     // On failure the task has a higher limit, which is better than no task.
     let _ = setrlimit(Resource::Nofile, limit);

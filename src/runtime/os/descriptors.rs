@@ -10,7 +10,7 @@ use rustix::net::{
 };
 
 /// Sends bytes, and a descriptor with the first of them. Returns how many bytes were sent.
-pub(super) fn send(to: impl AsFd, bytes: &[u8], descriptor: impl AsFd) -> io::Result<usize> {
+pub(crate) fn send(to: impl AsFd, bytes: &[u8], descriptor: impl AsFd) -> io::Result<usize> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let descriptors = [descriptor.as_fd()];
@@ -22,7 +22,7 @@ pub(super) fn send(to: impl AsFd, bytes: &[u8], descriptor: impl AsFd) -> io::Re
 
 /// Receives bytes, and the descriptor that came with them, if there is one. 0 bytes mean that the
 /// other side is gone.
-pub(super) fn receive(from: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Option<OwnedFd>)> {
+pub(crate) fn receive(from: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Option<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut parts = [IoSliceMut::new(buffer)];

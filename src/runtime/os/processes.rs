@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Pid, Signal, getpgid, getuid, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
 
-use super::SUPERVISOR;
+use crate::runtime::SUPERVISOR;
 
 /// How often the children are read again to catch one before it starts the next.
 const CHILDREN_READS: usize = 100;
@@ -27,7 +27,7 @@ const CHILDREN_READS: usize = 100;
 const PARENTS_MAX: usize = 100;
 
 /// The environment variable that marks every process of a task.
-pub(super) const MARK: &str = "GPUVINE_TASK";
+pub(crate) const MARK: &str = "GPUVINE_TASK";
 
 /// Identifies a process. Later ones with the same id do not match, until the machine reboots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl ForeignProcess {
     }
 
     /// The process id, if the process is still running.
-    pub(super) fn alive(self) -> Option<Pid> {
+    pub(crate) fn alive(self) -> Option<Pid> {
         self.process.alive()
     }
 
@@ -83,7 +83,7 @@ pub(crate) fn user_of(pid: impl Display) -> Option<u32> {
 
 /// What a daemon needs to find everything that a killed supervisor leaves behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Trail {
+pub(crate) struct Trail {
     /// The supervisor. If it is the first process of a namespace, it ends after all others there.
     supervisor: Process,
     /// The process that adopts its orphans. `None` if it is the first process of a namespace.
@@ -92,7 +92,7 @@ pub(super) struct Trail {
 
 impl Trail {
     /// The trail of this process, with the ids that `/proc` shows.
-    pub(super) fn own(first_of_namespace: bool) -> io::Result<Self> {
+    pub(crate) fn own(first_of_namespace: bool) -> io::Result<Self> {
         let pid: u32 = fs::read_link("/proc/self")?
             .to_str()
             .and_then(|pid| pid.parse().ok())
@@ -106,19 +106,19 @@ impl Trail {
     }
 
     /// The process id of the supervisor.
-    pub(super) const fn supervisor(self) -> u32 {
+    pub(crate) const fn supervisor(self) -> u32 {
         self.supervisor.pid
     }
 
     /// Names the processes that a running supervisor cannot end, if it has started them. The
     /// supervisor itself only knows their ids in its namespace.
-    pub(super) fn stuck(self) -> Option<String> {
+    pub(crate) fn stuck(self) -> Option<String> {
         let left = descendants(self.supervisor.pid);
         (!left.is_empty()).then(|| stuck(&left))
     }
 
     /// The supervisor and its orphans, if they are still running.
-    pub(super) fn left(self) -> Vec<Pid> {
+    pub(crate) fn left(self) -> Vec<Pid> {
         let orphan = |heir: Pid, pid: u32| {
             let parent = Stat::of(pid).filter(|found| found.lives).map(|found| found.parent);
             parent.and_then(to_pid) == Some(heir) && !is_supervisor(pid)
@@ -131,14 +131,14 @@ impl Trail {
     }
 
     /// The same, and all descendants of a running supervisor.
-    pub(super) fn all(self) -> Vec<Pid> {
+    pub(crate) fn all(self) -> Vec<Pid> {
         let started = self.supervisor.alive().map(|_| descendants(self.supervisor.pid));
         self.left().into_iter().chain(started.unwrap_or_default()).collect()
     }
 }
 
 /// The message about processes that do not end.
-pub(super) fn stuck(left: &[Pid]) -> String {
+pub(crate) fn stuck(left: &[Pid]) -> String {
     let pids: Vec<String> = left.iter().take(8).map(ToString::to_string).collect();
     format!("SIGKILL does not end process {}", pids.join(", "))
 }
@@ -165,7 +165,7 @@ fn supervisor_of(pid: u32) -> Option<u32> {
 }
 
 /// The names of a node's tasks that are running, if their folders are or were in `root`.
-pub(super) fn running(root: &Path, node: &str) -> BTreeSet<String> {
+pub(crate) fn running(root: &Path, node: &str) -> BTreeSet<String> {
     let task = |pid: u32| {
         tasks_folder(supervisor_of(pid)?).filter(|folder| folder == root)?;
         // In a container on this machine, another node may have a folder with this name.
@@ -176,12 +176,12 @@ pub(super) fn running(root: &Path, node: &str) -> BTreeSet<String> {
 }
 
 /// All running descendants of a process.
-pub(super) fn descendants(of: u32) -> Vec<Pid> {
+pub(crate) fn descendants(of: u32) -> Vec<Pid> {
     family(of).into_iter().map(|(pid, _)| pid).collect()
 }
 
 /// The same, each after its parent and with that parent.
-pub(super) fn family(of: u32) -> Vec<(Pid, Pid)> {
+pub(crate) fn family(of: u32) -> Vec<(Pid, Pid)> {
     let mut children: BTreeMap<u32, Vec<(u32, bool)>> = BTreeMap::new();
     for pid in all() {
         if let Some(Stat { parent, lives, .. }) = Stat::of(pid) {
@@ -202,7 +202,7 @@ pub(super) fn family(of: u32) -> Vec<(Pid, Pid)> {
 }
 
 /// Kills all descendants of this process, also those that start others again and again.
-pub(super) fn kill_descendants() {
+pub(crate) fn kill_descendants() {
     let own = std::process::id();
     #[cfg(target_os = "linux")]
     if own == 1 {
@@ -229,7 +229,7 @@ pub(super) fn kill_descendants() {
 }
 
 /// All running processes with a task's mark, and their supervisor with all that it has started.
-pub(super) fn marked(task: &str) -> Vec<Pid> {
+pub(crate) fn marked(task: &str) -> Vec<Pid> {
     let mark = format!("{MARK}={task}").into_bytes();
     let mut found = all();
     found.retain(|pid| {
@@ -244,7 +244,7 @@ pub(super) fn marked(task: &str) -> Vec<Pid> {
 }
 
 /// The task that a process belongs to, if any.
-pub(super) fn task_of(pid: u32) -> Option<String> {
+pub(crate) fn task_of(pid: u32) -> Option<String> {
     variable(pid, MARK)
 }
 
@@ -258,7 +258,7 @@ fn variable(pid: u32, name: &str) -> Option<String> {
 
 /// The task that a process claims to belong to, or one of its parents: it can change that. With its
 /// supervisor, and the folder with all tasks of that.
-pub(super) fn claimed_task(mut pid: u32) -> Option<(Option<String>, u32, PathBuf)> {
+pub(crate) fn claimed_task(mut pid: u32) -> Option<(Option<String>, u32, PathBuf)> {
     let mut task = None;
     // Parents may change meanwhile.
     for _ in 0..PARENTS_MAX {
@@ -281,7 +281,7 @@ fn is_trusted(pid: u32) -> bool {
 }
 
 /// Sends a signal to each process. Ignores those that have already ended.
-pub(super) fn signal(pids: &[Pid], signal: Signal) {
+pub(crate) fn signal(pids: &[Pid], signal: Signal) {
     for pid in pids {
         let _ = kill_process(*pid, signal);
         if signal != Signal::KILL {
@@ -293,7 +293,7 @@ pub(super) fn signal(pids: &[Pid], signal: Signal) {
 
 /// What a process does with signals.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Dispositions {
+pub(crate) struct Dispositions {
     /// A bit for each signal.
     handled: u64,
     ignored: u64,
@@ -301,7 +301,7 @@ pub(super) struct Dispositions {
 
 impl Dispositions {
     /// A process that has ended handles and ignores nothing.
-    pub(super) fn of(pid: Pid) -> Self {
+    pub(crate) fn of(pid: Pid) -> Self {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let set = |name: &str| {
             let set = status.lines().find_map(|line| line.strip_prefix(name));
@@ -310,17 +310,17 @@ impl Dispositions {
         Self { handled: set("SigCgt:"), ignored: set("SigIgn:") }
     }
 
-    pub(super) const fn handles(self, signal: Signal) -> bool {
+    pub(crate) const fn handles(self, signal: Signal) -> bool {
         self.handled >> (signal.as_raw() - 1) & 1 == 1
     }
 
-    pub(super) const fn ignores(self, signal: Signal) -> bool {
+    pub(crate) const fn ignores(self, signal: Signal) -> bool {
         self.ignored >> (signal.as_raw() - 1) & 1 == 1
     }
 }
 
 /// All process ids of the machine.
-pub(super) fn all() -> Vec<u32> {
+pub(crate) fn all() -> Vec<u32> {
     numbers_in("/proc")
 }
 
@@ -365,6 +365,6 @@ impl Stat {
     }
 }
 
-pub(super) fn to_pid(pid: u32) -> Option<Pid> {
+pub(crate) fn to_pid(pid: u32) -> Option<Pid> {
     Pid::from_raw(i32::try_from(pid).ok()?)
 }

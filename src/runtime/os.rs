@@ -1,0 +1,11 @@
+//! What tasks need from the operating system: accounts, processes, control groups and sockets.
+
+pub(crate) mod abstract_sockets;
+pub(super) mod account;
+pub(super) mod control_groups;
+pub(super) mod descriptors;
+pub(crate) mod open_files;
+pub(super) mod owner;
+pub(super) mod port;
+pub(super) mod processes;
+pub(super) mod programs;
