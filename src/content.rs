@@ -22,7 +22,6 @@ mod recent;
 mod selection;
 mod sender;
 mod serve;
-mod stamp;
 mod store;
 mod sweep;
 #[cfg(test)]
@@ -45,7 +44,6 @@ pub(crate) use self::pack::{INDEX_MAX, ITEMS_MAX, Index, Item, PACK, Packed, pac
 pub(crate) use self::parallel::{map_each, map_parallel};
 pub(crate) use self::selection::{SIDE_FILES, Selection, literal};
 pub(crate) use self::serve::{Open, Opened, Request, Serve, opener};
-pub(crate) use self::stamp::{UNFINISHED, file_time};
 pub(crate) use self::store::Store;
 pub(crate) use self::whole::Writers;
 use crate::model::files::FileHash;

@@ -26,6 +26,8 @@ pub mod core;
 pub mod daemon;
 #[cfg(feature = "daemon")]
 mod doctor;
+#[cfg(feature = "daemon")]
+mod fs;
 #[cfg(all(feature = "daemon", any(test, fuzzing)))]
 #[doc(hidden)]
 pub mod fuzzing;

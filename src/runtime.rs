@@ -8,14 +8,10 @@
 //! The daemon uses [`Backend`] to run tasks and [`TaskFiles`] to read what they leave.
 
 mod backend;
-mod below;
 pub(crate) mod environment;
-mod lane;
 pub(crate) mod os;
-mod places;
 mod prepare;
 mod protocol;
-mod space;
 mod storage;
 mod supervisor;
 
@@ -24,8 +20,6 @@ pub(crate) use self::backend::process_backend::ProcessBackend;
 pub(crate) use self::backend::recovery::Recovered;
 pub(crate) use self::backend::supervisor_pool::SupervisorPool;
 pub(crate) use self::backend::task::{Event, StartError, Task, TaskControl};
-pub(crate) use self::below::{Top, open_below, open_file_below};
-pub(crate) use self::lane::Lane;
 pub(crate) use self::os::account::{Account, OwnId};
 pub(crate) use self::os::control_groups::ControlGroups;
 pub(crate) use self::os::owner::task_above;
@@ -34,14 +28,12 @@ pub(crate) use self::os::programs::{
     find_program, installed_program, is_for_this_machine, not_started, running_program,
     shown_program,
 };
-pub(crate) use self::places::{Place, Places};
 pub(crate) use self::prepare::{INSTALLER, UV_MIN, cdi, find_installer};
 pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::protocol::Start;
-pub(crate) use self::space::{NoRoom, Space};
 pub(crate) use self::storage::archive::{Files, Limits, Notice, Outputs, Record};
 pub(crate) use self::storage::caches::InUse;
-pub(crate) use self::storage::copies::{Copies, DEPTH_MAX, GIT, Given, Project, SECOND, modified};
+pub(crate) use self::storage::copies::{Copies, DEPTH_MAX, GIT, Given, Project, modified};
 pub(crate) use self::storage::data::{DataFolder, Download, SharedData};
 pub(crate) use self::storage::folder::Ending;
 pub(crate) use self::storage::folders::remove as remove_folder;

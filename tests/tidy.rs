@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 20] = [
+const IMPORTS: [(&str, &[&str]); 21] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -93,12 +93,13 @@ const IMPORTS: [(&str, &[&str]); 20] = [
     ("wire", &["core::mesh", "model"]),
     ("api", &["core", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
-    ("client", &["api", "clock", "config", "content", "model", "runtime", "wire"]),
-    ("content", &["clock", "model", "runtime", "wire"]),
+    ("client", &["api", "clock", "config", "content", "fs", "model", "runtime", "wire"]),
+    ("fs", &["model"]),
+    ("content", &["clock", "fs", "model", "runtime", "wire"]),
     ("gpu", &["clock", "model"]),
     ("inside", &["model", "wire"]),
     ("net", &["core::mesh", "core::policy", "model", "wire"]),
-    ("runtime", &["clock", "model"]),
+    ("runtime", &["clock", "fs", "model"]),
     ("steps", &["api", "client", "clock", "inside", "model", "runtime", "signals", "wire"]),
     ("store", &["auth", "clock", "core::jobs", "model"]),
 ];

@@ -20,9 +20,9 @@ use crate::client::progress::size;
 use crate::client::task_files::{TaskFiles, files_of, not_copied, received};
 use crate::clock;
 use crate::content::{Destination, Selection, Source, literal};
+use crate::fs::lane::Lane;
 use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable};
-use crate::runtime::Lane;
 
 #[derive(Debug, clap::Args)]
 #[command(

@@ -22,15 +22,14 @@ use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
 use crate::client::task_files::{LeftOut, TaskFiles, files_of, not_copied, received};
 use crate::clock;
-use crate::content::{
-    Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, file_time, is_link,
-};
+use crate::content::{Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, is_link};
+use crate::fs::lane::Lane;
+use crate::fs::stamp::file_time;
 use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
 use crate::model::results::{Wanted, pause_after};
 use crate::model::text::{escape_glob, printable};
-use crate::runtime::Lane;
 
 /// How the names of SQLite databases end.
 const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];

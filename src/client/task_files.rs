@@ -11,13 +11,14 @@ use crate::clock;
 use crate::content::{
     self, Destination, FetchError, LEFT_OUT_MAX, Receipt, Request, Serve, ask, in_time,
 };
+use crate::fs::lane::Lane;
 use crate::model::files::FileHash;
 use crate::model::folder::{FromFolder, Listed, ToFolder};
 use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::text::{printable, printable_bytes};
 use crate::model::time::Duration;
-use crate::runtime::{Lane, tell_written};
+use crate::runtime::tell_written;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// How often a transfer starts again because a file has changed.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::stamp::FileTime;
+use crate::fs::stamp::FileTime;
 use crate::model::time::Instant;
 
 /// The folder of the store with a list of hashes for each folder with data, and the indexes of

@@ -14,9 +14,10 @@ use rustix::fs::OFlags;
 use serde_bytes::ByteBuf;
 
 use super::{Selection, Source, hash};
+use crate::fs::below::open_file_below;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest, join};
-use crate::runtime::{TaskFolder, open_file_below};
+use crate::runtime::TaskFolder;
 
 /// The file with the hashes, in the folder of the task. It is a sequence of lists, each with its
 /// own hash, so that damage to it is not taken for damage to a result.

@@ -17,13 +17,14 @@ use serde_bytes::ByteBuf;
 
 pub(super) use self::read::WhileWanted;
 use super::selection::{Selection, bad_name};
-use super::stamp::UNFINISHED;
 use super::whole::{Writers, is_new_checkpoint};
+use crate::fs::below::{Top, open_below, open_file_below};
+use crate::fs::stamp::UNFINISHED;
 use crate::model::files::{
     ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
 use crate::model::folder::resolve;
-use crate::runtime::{Copies, DEPTH_MAX, GIT, Top, modified, open_below, open_file_below};
+use crate::runtime::{Copies, DEPTH_MAX, GIT, modified};
 
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;

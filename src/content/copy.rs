@@ -15,14 +15,14 @@ use tokio::sync::oneshot;
 
 use super::carried::without_orphans;
 use super::map_parallel;
-use super::stamp::{FileTime, changed, file_time, timestamps};
 use super::store::{Folders, Store};
 use crate::clock;
+use crate::fs::space::Space;
+use crate::fs::stamp::SECOND;
+use crate::fs::stamp::{FileTime, changed, file_time, timestamps};
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
 use crate::model::time::Duration;
-use crate::runtime::{
-    Account, Copied, Copies, FOLDER, Given, Project, SECOND, Space, Spare, SpareSet, modified,
-};
+use crate::runtime::{Account, Copied, Copies, FOLDER, Given, Project, Spare, SpareSet, modified};
 
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;

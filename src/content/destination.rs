@@ -34,12 +34,13 @@ use super::fetch::{FetchError, manifest, receive_all, while_wanted};
 use super::hash_file;
 use super::incoming::{Incoming, Target};
 use super::selection::Selection;
-use super::stamp::{changed, new_name, timestamps};
 use super::whole::Interrupted;
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
+use crate::fs::stamp::{changed, new_name, timestamps};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
-use crate::runtime::{Lane, Space};
 use crate::wire::stream::Ends;
 
 /// How many of the files that were written beside others are named.

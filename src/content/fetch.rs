@@ -20,13 +20,14 @@ use super::selection::Unwanted;
 use super::serve::FRAMES;
 use super::store::{Folders, Store};
 use super::{SILENT_MAX, hash};
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
 use crate::model::files::{FileHash, MANIFEST_MAX, Manifest, ManifestError};
 use crate::model::folder::{FromFolder, ToFolder};
 use crate::model::results::Wanted;
 use crate::model::stream::{Frame, ProtocolError};
 use crate::model::time::Duration;
 use crate::model::transfer::{ToFetcher, ToSource};
-use crate::runtime::{Lane, Space};
 use crate::wire::stream::{Ends, PIECE, Reader, StreamError};
 
 /// How long the other end may take to read a file again that seems to be damaged.

@@ -17,10 +17,11 @@ use rustix::fs::{AtFlags, CWD, utimensat};
 
 use super::copy::{CopyError, set_folder_times};
 use super::pack::is_pack;
-use super::stamp::timestamps;
 use super::store::{Folders, Store};
+use crate::fs::stamp::SECOND;
+use crate::fs::stamp::timestamps;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
-use crate::runtime::{DataFolder, SECOND, remove_folder};
+use crate::runtime::{DataFolder, remove_folder};
 
 /// All links to a content have one modification time. A file up to this size is copied if it needs
 /// another one.

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::timeout;
 
+use crate::fs::lane::Lane;
 use crate::model::files::{Entry, Manifest};
 use crate::model::stream::ProtocolError;
 use crate::model::time::Duration;
 use crate::model::transfer::{ToFetcher, ToSource};
-use crate::runtime::Lane;
 use crate::wire::stream::{Ends, HEADROOM, PIECE, StreamError, Writer};
 
 /// How long the other end may take before it asks for something: it may have to wait for its turn,

@@ -31,13 +31,15 @@ use super::incoming::Target;
 use super::recent::Recent;
 use super::sender::{Sender, Senders};
 use super::serve::{Serve, opener};
-use super::stamp::{FileTime, file_time};
 use crate::clock;
+use crate::fs::lane::Lane;
+use crate::fs::places::Places;
+use crate::fs::space::Space;
+use crate::fs::stamp::{FileTime, file_time};
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
-use crate::runtime::{Lane, Places, Space};
 
 /// Threads for all files that travel. Tasks and their output have others.
 const THREADS: u32 = 8;

@@ -9,10 +9,10 @@ use std::sync::{Arc, Weak};
 
 use super::store::{Folders, Store, limit};
 use crate::clock;
+use crate::fs::space::Space;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::time::{Duration, WallTime};
-use crate::runtime::Space;
 
 /// What was written or used within this time stays: a job that needs it may be on its way.
 const RECENT: Duration = Duration::from_mins(10);

@@ -37,7 +37,7 @@ fn files(root: &Path, contents: &[&[u8]]) -> (FileHash, Serve) {
     let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
     let root = root.to_owned();
     let open = move |entry: &Entry| File::open(root.join(str::from_utf8(&entry.path).unwrap()));
-    let disk = crate::runtime::Lane::new(1);
+    let disk = crate::fs::lane::Lane::new(1);
     let serve = Serve { bytes, manifest: Arc::new(manifest), open: opener(open), disk };
     (hash(&serve.bytes), serve)
 }

@@ -17,10 +17,10 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, fchmod, futimens, openat, utimensat
 use super::copy::CopyError;
 use super::pack::{ITEMS_MAX, Index, Item, Packed, is_pack};
 use super::parallel::map_each;
-use super::stamp::timestamps;
 use super::store::Folders;
+use crate::fs::space::Space;
+use crate::fs::stamp::timestamps;
 use crate::model::files::{Entry, FileHash, Manifest, split};
-use crate::runtime::Space;
 
 /// Bytes of a pack that are read at once.
 const PIECE: usize = 1024 * 1024;

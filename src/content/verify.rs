@@ -11,8 +11,8 @@ use super::incoming::Target as _;
 use super::serve::Serve;
 use super::store::{Folders, Store};
 use super::{hash_file, map_parallel};
+use crate::fs::space::Space;
 use crate::model::files::{Entry, FileHash};
-use crate::runtime::Space;
 
 impl Store {
     /// Somebody who got the content of this entry says that it is damaged.

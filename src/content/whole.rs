@@ -18,9 +18,9 @@ use rustix::fs::{OFlags, Stat, fstat};
 
 use self::lease::Lease;
 use crate::clock;
+use crate::fs::stamp::SECOND;
 use crate::model::files::{Entry, Manifest, split};
 use crate::model::time::Duration;
-use crate::runtime::SECOND;
 
 /// A file that was changed within so many seconds may be replaced before it is sent.
 const ACTIVE_SECS: i64 = 10;

@@ -31,6 +31,9 @@ use crate::clock;
 use crate::config::Config;
 use crate::content::{self, Checksums, CopyError, CopyOwner, Fetch, FetchError, Store};
 use crate::content::{packed_bytes, rate_and_rest};
+use crate::fs::lane::Lane;
+use crate::fs::places::Places;
+use crate::fs::space::NoRoom;
 use crate::model::files::{FileHash, JobFiles, Manifest};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
@@ -40,7 +43,7 @@ use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
 use crate::net::{self, NetError};
-use crate::runtime::{Lane, NoRoom, Places, Project, TaskFiles, TaskFolder};
+use crate::runtime::{Project, TaskFiles, TaskFolder};
 use crate::wire::FILES;
 use crate::wire::stream::{Ends, StreamError, split};
 

@@ -64,9 +64,9 @@ use crate::api::{
     NOT_STORED, STOPPING, messages,
 };
 use crate::core::policy::{Action, Denied, LocalUser, Principal, RemoteUser};
+use crate::fs::places::Places;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::Duration;
-use crate::runtime::Places;
 
 /// Maximum size of a request body: a command with its arguments and environment, in base64.
 const BODY_MAX: usize = 8 * 1024 * 1024;

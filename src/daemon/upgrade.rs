@@ -28,12 +28,14 @@ use crate::api::ApiError;
 use crate::api::maintenance::{Checked, PROGRAM_MAX, ProgramView};
 use crate::config::{Config, Paths};
 use crate::content::hash_file;
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
 use crate::runtime::os::open_files;
-use crate::runtime::{Lane, Space, running_program};
+use crate::runtime::running_program;
 
 /// The file in the state folder that says why the last upgrade has failed.
 const FAILURE: &str = "upgrade-failed";

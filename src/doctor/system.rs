@@ -9,8 +9,9 @@ use rustix::process::{Resource, geteuid, getrlimit};
 use super::{Finding, Machine, block_on, output};
 use crate::config::machine::is_on_nfs;
 use crate::daemon::{NOT_ISOLATED, explain_isolation};
+use crate::fs::space::Space;
 use crate::runtime::environment::PATH;
-use crate::runtime::{ControlGroups, Space, SupervisorPool, UV_MIN, find_program};
+use crate::runtime::{ControlGroups, SupervisorPool, UV_MIN, find_program};
 
 /// With less, one environment with PyTorch and a few checkpoints may not fit.
 const FREE_MIN: u64 = 20 << 30;

@@ -13,10 +13,10 @@ use super::folder::Scratch;
 use super::streams::{Part, ends};
 use super::{assert_round_trip, block_on, encoded, example};
 use crate::content::{Fetch, Request, Selection, Serve, Store, hash};
+use crate::fs::lane::Lane;
 use crate::model::cbor;
 use crate::model::files::{Kind, Manifest, split};
 use crate::model::transfer::{ToFetcher, ToSource};
-use crate::runtime::Lane;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Transfer {

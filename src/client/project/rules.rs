@@ -11,7 +11,7 @@ use ignore::Match;
 use ignore::gitignore::{Gitignore, gitconfig_excludes_path};
 
 use crate::client::project::git::{GitError, GitFolders, git, ignore_file};
-use crate::content::UNFINISHED;
+use crate::fs::stamp::UNFINISHED;
 
 /// The names of the files with rules.
 pub(super) const OWN: &str = ignore_file::OWN;

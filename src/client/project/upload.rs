@@ -20,11 +20,11 @@ use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
 use crate::clock;
 use crate::content::{self, Open, Request, Serve, hash, opener, rate_and_rest};
+use crate::fs::lane::Lane;
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::text::printable;
 use crate::model::time::Duration;
-use crate::runtime::Lane;
 use crate::wire::stream::{StreamError, split};
 
 /// How often a transfer starts again because a file has changed or the connection was lost.

@@ -8,12 +8,14 @@ use rustix::fs::{Stat, fstat};
 
 use super::{CollectError, Collected, Source};
 use crate::content::serve::Serve;
-use crate::content::stamp::changed;
 use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_log, is_record};
 use crate::content::{hash, hash_file};
+use crate::fs::below::{open_below, open_file_below};
+use crate::fs::lane::Lane;
+use crate::fs::stamp::changed;
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
-use crate::runtime::{Lane, modified, open_below, open_file_below};
+use crate::runtime::modified;
 
 /// Why a file of a running task is left out.
 const BEING_WRITTEN: &str = "the job is writing it";

@@ -13,9 +13,10 @@ use rustix::fs::{
 use super::{Destination, check_room, explain};
 use crate::content::fetch::{FetchError, receive_all, while_wanted};
 use crate::content::incoming::{Incoming, Target};
-use crate::content::stamp::{changed, timestamps};
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
+use crate::fs::stamp::{changed, timestamps};
 use crate::model::files::{Entry, Kind, Manifest, split};
-use crate::runtime::{Lane, Space};
 use crate::wire::stream::Ends;
 
 /// A file here that may be the beginning of one that arrives.

@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, Stat, statat};
 use serde_bytes::ByteBuf;
 
 use super::Destination;
-use crate::content::stamp::{FileTime, changed, is_special};
+use crate::fs::stamp::{FileTime, changed, is_special};
 use crate::model::files::{Entry, is_in_or_at, join, split};
 
 /// Which files are protected, and what is added to the names of those that arrive for them.

@@ -14,7 +14,7 @@ use serde_bytes::{ByteBuf, Bytes};
 use super::{Destination, State, set_time};
 use crate::content::collect::{letters, may_be_needed};
 use crate::content::selection::SIDE_FILES;
-use crate::content::stamp::FileTime;
+use crate::fs::stamp::FileTime;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, join, split};
 use crate::runtime::modified;

@@ -6,7 +6,7 @@ use rustix::fs::{AtFlags, Dir, statat, unlinkat};
 
 use super::{Destination, Guard};
 use crate::clock;
-use crate::content::stamp::UNFINISHED;
+use crate::fs::stamp::UNFINISHED;
 
 /// An incomplete file of another job that has not grown for so long belongs to a process that was
 /// killed.

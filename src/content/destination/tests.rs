@@ -5,7 +5,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use super::*;
-use crate::content::{Request, Serve, Source, file_time, hash};
+use crate::content::{Request, Serve, Source, hash};
+use crate::fs::stamp::file_time;
 use crate::model::cbor;
 use crate::model::stream::Frame;
 use crate::model::transfer::ToFetcher;

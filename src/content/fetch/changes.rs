@@ -8,9 +8,9 @@ use super::{FetchError, in_time, receive_part, write};
 use crate::content::chunks::{CHUNK_MIN, Earlier};
 use crate::content::incoming::Incoming;
 use crate::content::store::Folders;
+use crate::fs::lane::Lane;
 use crate::model::stream::ProtocolError;
 use crate::model::transfer::{ToFetcher, ToSource};
-use crate::runtime::Lane;
 use crate::wire::stream::{Ends, StreamError};
 
 /// Gets the next missing content, without what it has in common with an earlier version.

@@ -17,6 +17,8 @@ use crate::content::{
     while_wanted,
 };
 use crate::daemon::files::FolderLanes;
+use crate::fs::below::open_below;
+use crate::fs::lane::Lane;
 use crate::model::files::{FileHash, split};
 use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
@@ -28,7 +30,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::model::transfer::ToSource;
-use crate::runtime::{Lane, TaskFolder, open_below};
+use crate::runtime::TaskFolder;
 use crate::wire::stream::{Ends, StreamError, TaskStream, Writer, split as split_stream};
 
 /// How often a client hears how much is left to read. It gives up after a minute of silence.

@@ -29,6 +29,7 @@ use crate::daemon::host::accounts::Accounts;
 use crate::daemon::host::gpus::Gpus;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::watch::history::History;
+use crate::fs::lane::Lane;
 use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
@@ -39,8 +40,8 @@ use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
 use crate::runtime::{
-    Backend as _, Ending, Event, Lane, ProcessBackend, Recovered, Start, StartError, Task,
-    TaskFiles, Unsaved, spare_folder,
+    Backend as _, Ending, Event, ProcessBackend, Recovered, Start, StartError, Task, TaskFiles,
+    Unsaved, spare_folder,
 };
 use crate::wire::codec;
 

@@ -17,12 +17,14 @@ use crate::clock;
 use crate::content::hash;
 use crate::daemon::executor::starting::Starting;
 use crate::daemon::host::curl::{self, Answer};
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
 use crate::model::data::name_at;
 use crate::model::files::FileHash;
 use crate::model::grant::Refusal;
 use crate::model::text::printable;
 use crate::model::time::Duration;
-use crate::runtime::{Account, DataFolder, Download, Lane, Space};
+use crate::runtime::{Account, DataFolder, Download};
 
 /// How often curl may fail in a row without having got more of the file than before. The time
 /// between two calls doubles.

@@ -5,7 +5,8 @@ use std::io;
 
 use super::Files;
 use crate::daemon::inbox::Request;
-use crate::runtime::{NoRoom, TaskFiles};
+use crate::fs::space::NoRoom;
+use crate::runtime::TaskFiles;
 
 impl Files {
     /// Frees space if this error says that some is missing. The task is refused nevertheless, and

@@ -22,11 +22,11 @@ use crate::clock;
 use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::{Inbox, Request};
+use crate::fs::places::Places;
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
 use crate::model::results::{Delivery, DeliveryState, Results, pause_after};
 use crate::model::time::Duration;
-use crate::runtime::Places;
 use crate::store::{Store, StoreWrite};
 
 /// Most jobs whose results are remembered. The oldest of those that have arrived are forgotten.

@@ -23,12 +23,12 @@ use crate::daemon::inbox::Inbox;
 use crate::daemon::mesh::admission::AdmissionPolicy;
 use crate::daemon::views;
 use crate::daemon::watch::node_counts::Tries;
+use crate::fs::places::Places;
 use crate::model::backoff::Backoff;
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
 use crate::model::notify::{Notification, NotificationStatus, NotifyEvent};
 use crate::model::time::Duration;
-use crate::runtime::Places;
 
 /// The waits between two tries. The longest also limits what a server can ask for.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(10));

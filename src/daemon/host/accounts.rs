@@ -23,11 +23,13 @@ pub(crate) use self::ids::{has_all_ids, subordinate_ranges};
 use super::unix_users;
 use crate::clock;
 use crate::config::Config;
+use crate::fs::lane::Lane;
+use crate::fs::places::Places;
 use crate::model::grant::Refusal;
 use crate::model::id::MeshId;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::environment::Variable;
-use crate::runtime::{Account, InUse, Lane, OwnId, Places, TaskFiles};
+use crate::runtime::{Account, InUse, OwnId, TaskFiles};
 
 /// The account that tasks of a root daemon share if they cannot have ids of their own.
 const NOBODY: &str = "nobody";

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use crate::config::machine::is_on_nfs;
 use crate::core::node::Input;
 use crate::daemon::inbox::Inbox;
+use crate::fs::space::Space;
 use crate::model::time::Duration;
-use crate::runtime::Space;
 
 /// Time between two checks. In that time a task can write a few gigabytes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);

@@ -20,9 +20,9 @@ use crate::daemon::parameters::{self, Checked};
 use crate::daemon::watch::job_feed::{FeedCursor, FeedPage};
 use crate::daemon::watch::members_api::{JOBS, MAY_NOT_SEE};
 use crate::daemon::watch::observer::Watched;
+use crate::fs::places::Place;
 use crate::model::results::DeliveryState;
 use crate::model::time::Duration;
-use crate::runtime::Place;
 
 /// How long after the first request the answers wait for nodes that have not answered yet: for a
 /// picture that is asked again soon, and for answers that scripts rely on.

@@ -25,11 +25,12 @@ use crate::core::policy::Action;
 use crate::daemon::inbox;
 use crate::daemon::mesh::reach::answers_at;
 use crate::daemon::upgrade::{Health, Upgrades, in_upgrade};
+use crate::fs::places::Places;
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::report::GpuHealth;
 use crate::model::time::{Duration, WallTime};
-use crate::runtime::{Places, shown_program};
+use crate::runtime::shown_program;
 
 /// With how many members the connections are tried, and how long one may take to try this node.
 const TRIED_MAX: usize = 3;

@@ -12,8 +12,8 @@ use axum::extract::{ConnectInfo, Path as InPath, State};
 use super::jobs::find_whole;
 use super::{Api, Peer};
 use crate::api::{ApiError, Revision};
+use crate::fs::lane::Lane;
 use crate::model::id::JobId;
-use crate::runtime::Lane;
 
 /// Most revisions that are kept. Each may have half a megabyte.
 const KEPT_MAX: usize = 1_000;

@@ -23,10 +23,10 @@ use crate::clock;
 use crate::config::Paths;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::links::Streams;
+use crate::fs::lane::Lane;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::signed::Key;
 use crate::model::time::Duration;
-use crate::runtime::Lane;
 use crate::store::secret::Secret;
 use crate::store::{ActFiles, Peer, StoreError, StoredPage};
 

@@ -13,7 +13,8 @@ use crate::daemon::host::gpus::Gpus;
 use crate::daemon::host::isolation::isolate;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::watch::history::History;
-use crate::runtime::{Lane, Limits, ProcessBackend, TaskFiles};
+use crate::fs::lane::Lane;
+use crate::runtime::{Limits, ProcessBackend, TaskFiles};
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
 

@@ -28,10 +28,10 @@ use crate::api::history::{NodeHistory, UsageBy};
 use crate::clock;
 use crate::core::executor::ledger::LeaseRecord;
 use crate::daemon::host::gpus::Gpus;
+use crate::fs::lane::Lane;
 use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
-use crate::runtime::Lane;
 
 /// The error code of a node that cannot read its history.
 pub(crate) const UNREADABLE: &str = "history_unreadable";

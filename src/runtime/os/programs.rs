@@ -11,7 +11,7 @@ use std::process::Command;
 
 use rustix::fs::{Access, OFlags, access};
 
-use crate::runtime::space::Space;
+use crate::fs::space::Space;
 
 /// Looks for a program as `execvp` does. Without this, the standard library copies the supervisor
 /// for the search (`fork`), which takes as long as the rest of the start. `None` leaves the search

@@ -27,11 +27,11 @@ pub(crate) use self::transfer::InUse;
 use super::folder::make_dir;
 use super::folders::{bytes, remove};
 use super::task_files::{TaskFiles, in_time};
+use crate::fs::space::Space;
 use crate::model::grant::Refusal;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::os::account::Account;
 use crate::runtime::protocol::node_failure;
-use crate::runtime::space::Space;
 
 /// The folder with the caches, next to the folders of tasks.
 pub(crate) const CACHES: &str = "caches";

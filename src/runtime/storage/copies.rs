@@ -27,10 +27,11 @@ use super::folder::{load, open_read, save};
 use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
 use crate::clock;
+use crate::fs::below::{Top, open_below};
+use crate::fs::stamp::SECOND;
 use crate::model::cbor;
 use crate::model::files::{is_in_or_at, join, split};
 use crate::model::folder::resolve;
-use crate::runtime::below::{Top, open_below};
 
 /// Where the copies are, in the private folder of the task.
 pub(crate) const PROJECT: &str = "project";
@@ -47,9 +48,6 @@ const REMOVED: &str = "removed";
 
 /// What tells git about the project. Changes to it are no results.
 pub(crate) const GIT: &[u8] = b".git";
-
-/// A second in the unit of modification times.
-pub(crate) const SECOND: i64 = 1_000_000_000;
 
 /// Deepest folder in which results are found.
 pub(crate) const DEPTH_MAX: usize = 100;

@@ -21,11 +21,11 @@ use super::folder::{make_dir, open_append};
 use super::folders::{WORK, remove};
 use super::task_files::TaskFiles;
 use crate::clock;
+use crate::fs::space::Space;
 use crate::model::data::DataId;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
 use crate::runtime::os::account::Account;
-use crate::runtime::space::Space;
 
 /// Data that was used more recently does not give way to other data: a task that is about to start
 /// may have it.

@@ -15,12 +15,12 @@ use super::folders::{WORK, remove};
 use super::output::Chunk;
 use super::task_outputs::TaskOutputs;
 use crate::clock;
+use crate::fs::lane::Lane;
 use crate::model::id::NodeId;
 use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::lane::Lane;
 
 /// How long a task waits for the copies that the last one has not changed. Without them it gets new
 /// ones.

@@ -11,9 +11,9 @@ use serde_bytes::ByteBuf;
 use super::copies::{Copies, PROJECT, Start, removed};
 use super::folders::WORK;
 use super::task_files::TaskFiles;
+use crate::fs::below::{Top, open_below};
 use crate::model::stream::Output;
 use crate::model::task::TaskId;
-use crate::runtime::below::{Top, open_below};
 
 /// The folder of a task. All methods block.
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use serde_bytes::ByteBuf;
 
 use super::copies::{Copies, DEPTH_MAX, GIT};
 use super::task_folder::TaskFolder;
+use crate::fs::below::open_below;
 use crate::model::files::{is_in_or_at, join};
 use crate::model::text::{escape_glob, printable_bytes};
-use crate::runtime::below::open_below;
 use crate::runtime::environment::team::HOST_FILE;
 
 /// With this variable, the supervisor adds the names to the task's standard error. An attached

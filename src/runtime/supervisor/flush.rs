@@ -8,8 +8,8 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, fsync, openat, statat};
 
+use crate::fs::below::open_below;
 use crate::model::files::join;
-use crate::runtime::below::open_below;
 use crate::runtime::environment::team::HOST_FILE;
 use crate::runtime::storage::copies::{Copies, DEPTH_MAX, PROJECT};
 use crate::runtime::storage::folder::{OUTCOME, open_read};

@@ -6,11 +6,11 @@
 use super::retention::{Limits, Retention};
 use super::{Change, Files, Record};
 use crate::clock;
+use crate::fs::space::Space;
 use crate::model::backoff::Backoff;
 use crate::model::replica::TaskHome;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::Space;
 use crate::runtime::storage::caches::sweep;
 use crate::runtime::storage::folders::{
     SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks,

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Files, Record};
+use crate::fs::space::Space;
 use crate::model::id::{Attempt, JobId};
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
-use crate::runtime::Space;
 
 /// Most ended tasks whose output or files are kept. They take about 10 MB of memory.
 const KEPT_MAX: usize = 100_000;

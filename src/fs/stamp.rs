@@ -10,7 +10,8 @@ use rustix::fs::{
     unlinkat,
 };
 
-use crate::runtime::SECOND;
+/// A second in the unit of modification times.
+pub(crate) const SECOND: i64 = 1_000_000_000;
 
 /// How the names of files begin that are not complete. They never travel.
 pub(crate) const UNFINISHED: &[u8] = b".gpuvine-";
@@ -19,7 +20,7 @@ pub(crate) const UNFINISHED: &[u8] = b".gpuvine-";
 pub(crate) type FileTime = (i64, i64);
 
 /// The times with which a file gets this modification time, in nanoseconds since 1970.
-pub(super) const fn timestamps(modified: i64) -> Timestamps {
+pub(crate) const fn timestamps(modified: i64) -> Timestamps {
     let tv_sec = modified.div_euclid(SECOND);
     Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
@@ -28,20 +29,20 @@ pub(super) const fn timestamps(modified: i64) -> Timestamps {
 }
 
 /// The name of a file that is not complete. `whose` names its job.
-pub(super) fn new_name(whose: &str) -> Vec<u8> {
+pub(crate) fn new_name(whose: &str) -> Vec<u8> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let next = NEXT.fetch_add(1, Ordering::Relaxed);
     [UNFINISHED, format!("{whose}-{}-{next}", std::process::id()).as_bytes()].concat()
 }
 
 /// Whether this is a device, a pipe or a socket.
-pub(super) fn is_special(about: &Stat) -> bool {
+pub(crate) fn is_special(about: &Stat) -> bool {
     let kind = FileType::from_raw_mode(about.st_mode);
     !matches!(kind, FileType::RegularFile | FileType::Directory | FileType::Symlink)
 }
 
 /// Identifies a version of a file: its inode, and when that was changed.
-pub(super) fn changed(about: &Stat) -> (u64, FileTime) {
+pub(crate) fn changed(about: &Stat) -> (u64, FileTime) {
     (about.st_ino, (about.st_ctime, about.st_ctime_nsec as i64))
 }
 

@@ -1,0 +1,7 @@
+//! Careful use of file systems, which may hang, fill up, or be changed by a task meanwhile.
+
+pub(crate) mod below;
+pub(crate) mod lane;
+pub(crate) mod places;
+pub(crate) mod space;
+pub(crate) mod stamp;
