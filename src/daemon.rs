@@ -1,13 +1,13 @@
 //! The daemon: the event loop owns the core and performs its effects; all other parts report to it
 //! through the [`inbox`].
 
+#[doc(hidden)]
 pub mod board;
 mod ended;
 mod event_loop;
 mod executor;
 mod files;
 mod home;
-#[doc(hidden)]
 mod host;
 mod http;
 mod inbox;
