@@ -64,6 +64,8 @@ pub const TERMINAL: &str = "__terminal";
 /// Unlike recovery, it never signals the processes that they name.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode_task_folder(path: &std::path::Path) -> bool {
+    use self::storage::{folder, output};
+
     output::written(path);
     folder::load_about(path).is_ok() && folder::trail(path).is_some()
 }

@@ -19,7 +19,7 @@ use crate::model::id::MeshId;
 
 /// The ids of tasks, for users and for groups. They are above what systemd, SSSD and FreeIPA give
 /// out by default, and below 2^31, which some programs read as negative.
-pub(in crate::daemon) const IDS: RangeInclusive<u32> = 2_013_265_920..=2_130_706_431;
+pub(crate) const IDS: RangeInclusive<u32> = 2_013_265_920..=2_130_706_431;
 
 /// The claims of all daemons of a machine.
 const CLAIMS: &str = "/var/lib/gpuvine-users";

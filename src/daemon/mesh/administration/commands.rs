@@ -22,7 +22,7 @@ use crate::store::secret;
 const LOCAL_MAX: usize = 1_000;
 
 /// An admin on this machine.
-pub(in crate::daemon) struct Admin {
+pub(crate) struct Admin {
     administration: Arc<Administration>,
     signer: Arc<Signer>,
     by: Actor,
