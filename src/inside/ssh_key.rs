@@ -52,14 +52,14 @@ mod tests {
 
     #[test]
     fn openssh_reads_our_keys() {
+        if testnet::testing::lacks("ssh-keygen") {
+            return;
+        }
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key");
         std::fs::write(&path, super::private(&[7; 32])).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let Ok(read) = Command::new("ssh-keygen").arg("-y").arg("-f").arg(&path).output() else {
-            // `.ci/run` installs it.
-            return;
-        };
+        let read = Command::new("ssh-keygen").arg("-y").arg("-f").arg(&path).output().unwrap();
         let public = String::from_utf8(read.stdout).unwrap();
         assert_eq!(public.trim(), super::public(&[7; 32]), "{:?}", read.stderr);
     }

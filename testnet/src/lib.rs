@@ -9,6 +9,8 @@ mod figures;
 mod scale;
 mod sim;
 pub mod stopwatch;
+#[cfg(feature = "live")]
+pub mod testing;
 
 #[cfg(feature = "live")]
 pub mod live;

@@ -6,6 +6,7 @@ mod demo;
 mod files;
 pub mod leftovers;
 pub mod mesh;
+pub mod port;
 mod queue;
 mod talk;
 pub mod task;

@@ -64,7 +64,7 @@ async fn cannot_join(mesh: &Mesh, name: &str, ticket: &Value, reason: &str) {
     fails(&node, &[&up[..], &[ticket["ticket"].as_str().unwrap()]].concat(), reason).await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn without_the_founders_machine_an_admin_invites_expels_and_sets_limits() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     let first = gpuvine(&mesh.nodes[0], &["invite"], b"").await;
@@ -108,7 +108,7 @@ async fn without_the_founders_machine_an_admin_invites_expels_and_sets_limits() 
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn limits_show_what_applies() {
     let mut mesh = Mesh::empty().unwrap();
     let founder = Node::new(&program(), mesh.root(), "founder", &["--gpus", "none"]);
@@ -136,7 +136,7 @@ async fn limits_show_what_applies() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn tickets_are_revoked_and_users_removed() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     add(&mut mesh, 0, "admin", "none", &["--role", "submit,admin", "--user", "ada"]).await;
@@ -174,7 +174,7 @@ async fn as_admin(node: &Node, request: &str) -> String {
     answer.lines().next().unwrap().to_owned()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     add(&mut mesh, 0, "admin", "none", &ADMIN).await;
@@ -227,7 +227,7 @@ async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
 }
 
 /// The thief uses the laptop while it reaches only a node that has not heard of the expulsion.
-#[tokio::test]
+#[deadline::test]
 async fn an_expelled_admin_changes_nothing_and_its_earlier_invitees_stay() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     add(&mut mesh, 0, "stolen", "none", &ADMIN).await;
@@ -272,7 +272,7 @@ async fn an_expelled_admin_changes_nothing_and_its_earlier_invitees_stay() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
     let mut mesh = mesh(&[("admin", "none")]).await;
     add(&mut mesh, 0, "server", "sim:1xA100-80G", &[]).await;
@@ -313,7 +313,7 @@ async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_drained_server_names_the_jobs_that_only_it_holds_and_gets_no_more() {
     let gpu = "sim:1xA100-80G";
     let mesh = mesh(&[("admin", "none"), ("one", gpu), ("two", gpu)]).await;

@@ -35,7 +35,7 @@ fn newcomer(mesh: &Mesh, name: &str, arguments: &[&str]) -> Node {
 
 /// A node of another mesh, an expired ticket, and a membership that was copied to another machine:
 /// each is refused with the reason on both sides, and learns nothing about the mesh.
-#[tokio::test]
+#[deadline::test]
 async fn strangers_late_comers_and_copies_are_refused_on_both_sides() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     // The files that a backup contains.
@@ -85,7 +85,7 @@ async fn strangers_late_comers_and_copies_are_refused_on_both_sides() {
 
 /// Before the fix, a new node that reached no member reported success, formed a mesh of its own and
 /// ran jobs.
-#[tokio::test]
+#[deadline::test]
 async fn a_new_node_that_reaches_nobody_says_so_and_starts_no_mesh() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_new_node_that_reaches_nobody_says_so_and_starts_no_mesh() {
 }
 
 /// A new node ends with the reason if the member that its ticket names refuses it.
-#[tokio::test]
+#[deadline::test]
 async fn a_newcomer_that_is_refused_for_good_ends_with_one_line() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let alpha = mesh.node("alpha").unwrap();
@@ -141,7 +141,7 @@ async fn a_newcomer_that_is_refused_for_good_ends_with_one_line() {
 }
 
 /// A node that has left on purpose is not reported as missing.
-#[tokio::test]
+#[deadline::test]
 async fn a_node_that_has_left_is_not_listed_unless_asked_for() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     mesh.node("beta").unwrap().leave().await.unwrap();
@@ -172,7 +172,7 @@ async fn a_node_that_has_left_is_not_listed_unless_asked_for() {
 }
 
 /// A ticket is valid for one mesh only, and a node belongs to one mesh only.
-#[tokio::test]
+#[deadline::test]
 async fn a_node_belongs_to_one_mesh() {
     let (one, other) = (mesh(&[("alpha", "none")]).await, mesh(&[("omega", "none")]).await);
     let ticket = other.nodes[0].output(&["invite"]).await.unwrap();
@@ -194,7 +194,7 @@ async fn a_node_belongs_to_one_mesh() {
 /// A ticket works for one machine. Another machine with a copy of it is refused, with the reason on
 /// both sides, even after the member that admitted the first one was restarted. A ticket with
 /// `--uses 2` works for two machines.
-#[tokio::test]
+#[deadline::test]
 async fn a_ticket_is_used_up() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -226,7 +226,7 @@ async fn a_ticket_is_used_up() {
 /// The attack of issue 17: somebody reads a ticket that was used but has not expired, binds it to a
 /// new id and endorses that id with time 0. Before the fix, the founder accepted this, admitted the
 /// attacker for good, and refused the machine that the ticket was for.
-#[tokio::test]
+#[deadline::test]
 async fn a_stolen_ticket_lets_nobody_in_and_does_not_expel_its_owner() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite", "--role", "node"]).await.unwrap();
@@ -262,7 +262,7 @@ async fn a_stolen_ticket_lets_nobody_in_and_does_not_expel_its_owner() {
 }
 
 /// Every user of a machine can read the command lines of all processes.
-#[tokio::test]
+#[deadline::test]
 async fn a_ticket_leaves_the_command_line_and_is_not_repeated_in_errors() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -286,7 +286,7 @@ async fn a_ticket_leaves_the_command_line_and_is_not_repeated_in_errors() {
 
 /// A ticket can also be passed in a file that only its owner can read, or through standard input.
 /// Then it never appears in a process list.
-#[tokio::test]
+#[deadline::test]
 async fn a_ticket_comes_from_a_file_or_by_standard_input() {
     use std::os::unix::fs::PermissionsExt as _;
     let mut mesh = mesh(&[("alpha", "none")]).await;
@@ -313,7 +313,7 @@ async fn a_ticket_comes_from_a_file_or_by_standard_input() {
 }
 
 /// If a member may not submit jobs, its own daemon says so at once, and what to do.
-#[tokio::test]
+#[deadline::test]
 async fn a_member_that_may_not_submit_is_told_so_at_once() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let ticket = mesh.nodes[0].output(&["invite", "--role", "node"]).await.unwrap();
@@ -334,7 +334,7 @@ async fn a_member_that_may_not_submit_is_told_so_at_once() {
 
 /// A member without the role `node` offers no GPUs and gets no tasks, but can submit jobs. If its
 /// membership names a user, its jobs belong to that user.
-#[tokio::test]
+#[deadline::test]
 async fn a_guest_submits_as_the_user_of_its_ticket_and_is_given_no_task() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let invite = ["invite", "--role", "submit", "--user", "ada"];
@@ -373,7 +373,7 @@ async fn a_guest_submits_as_the_user_of_its_ticket_and_is_given_no_task() {
 }
 
 /// The daemon does not start if other users can read its key.
-#[tokio::test]
+#[deadline::test]
 async fn a_key_that_others_can_read_is_refused_with_the_command_to_run() {
     use std::os::unix::fs::PermissionsExt as _;
     let mut mesh = mesh(&[("alpha", "none")]).await;
@@ -389,7 +389,7 @@ async fn a_key_that_others_can_read_is_refused_with_the_command_to_run() {
 
 /// It is refused also by a node that was off at that time, and that reaches only others than the
 /// founder.
-#[tokio::test]
+#[deadline::test]
 async fn an_expelled_machine_is_refused_everywhere() {
     let names = ["alpha", "beta", "gamma", "delta"];
     let mut mesh = mesh(&names.map(|name| (name, "sim:1xA100-80G"))).await;

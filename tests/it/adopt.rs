@@ -43,7 +43,7 @@ async fn refused(node: &Node, pid: u32, why: &str) {
 }
 
 /// A lab that moves to gpuvine has programs that run for days.
-#[tokio::test]
+#[deadline::test]
 async fn a_process_that_uses_a_gpu_becomes_a_job_without_a_restart() {
     let (mut mesh, mut shell, child) = busy().await;
     let (alpha, pid) = (&mut mesh.nodes[0], shell.id().unwrap());
@@ -103,7 +103,7 @@ async fn a_process_that_uses_a_gpu_becomes_a_job_without_a_restart() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn cancelling_an_adopted_process_ends_all_that_it_has_started() {
     let (mesh, shell, _) = busy().await;
     let alpha = &mesh.nodes[0];
@@ -122,7 +122,7 @@ async fn cancelling_an_adopted_process_ends_all_that_it_has_started() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_process_that_cannot_become_a_job_is_refused_with_the_reason() {
     let alone = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &alone.nodes[0];

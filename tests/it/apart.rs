@@ -13,8 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-use crate::isolation::with_own_ids;
-use crate::support::{call, gpuvine, on_all_nodes, skipped, text};
+use crate::support::{call, gpuvine, on_all_nodes, program, skipped, text};
 
 const SERVE: &str = include_str!("apart/serve.py");
 const REACH: &str = include_str!("apart/reach.py");
@@ -65,7 +64,7 @@ pub(crate) fn is_possible() -> bool {
 
 /// A mesh of alpha, which runs after this shell command in these new namespaces.
 async fn alpha_after(namespaces: &str, script: &str) -> Mesh {
-    let Program { path, prefix } = with_own_ids();
+    let Program { path, prefix } = program();
     let script = format!("PATH=$PATH:/usr/sbin; {script} && exec \"$@\"");
     let words = [namespaces.into(), "sh".into(), "-c".into(), script.into(), "sh".into()];
     let prefix = words.into_iter().chain([path.into()]).chain(prefix).collect();
@@ -89,10 +88,10 @@ async fn restart(node: &mut Node) {
 /// The server alpha, and the laptops of ada and bob.
 pub(crate) async fn lab() -> Mesh {
     let mut mesh = Mesh::empty().unwrap();
-    mesh.add(&with_own_ids(), "alpha", &["--gpus", "none"]).await.unwrap();
+    mesh.add(&program(), "alpha", &["--gpus", "none"]).await.unwrap();
     for user in ["ada", "bob"] {
         let ticket = mesh.nodes[0].output(&["invite", "--user", user]).await.unwrap();
-        let mut node = Node::new(&with_own_ids(), mesh.root(), user, &["--gpus", "none"]);
+        let mut node = Node::new(&program(), mesh.root(), user, &["--gpus", "none"]);
         node.start(Some(ticket.trim())).await.unwrap();
         mesh.nodes.push(node);
     }
@@ -100,7 +99,7 @@ pub(crate) async fn lab() -> Mesh {
     mesh
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_task_reaches_neither_the_files_nor_the_ports_of_another_user() {
     if !is_possible() {
         return;
@@ -113,8 +112,12 @@ async fn a_task_reaches_neither_the_files_nor_the_ports_of_another_user() {
     let mut server = Talk::start(ada, &["python3", "-c", SERVE, shared.path().to_str().unwrap()]);
     let places = server.line().await;
     let [mut of_ada, mut of_bob] = [ada, bob].map(|it| Talk::start(it, &["python3", "-c", REACH]));
-    // Older kernels cannot separate them.
-    let anybody = if notes.contains("abstract Unix sockets") { " abstract" } else { "" };
+    // Landlock separates abstract sockets from its version 6 on, which this system call returns.
+    let ask = "import ctypes; print(ctypes.CDLL(None).syscall(444, None, 0, 1))";
+    let landlock = call(Command::new("python3").args(["-c", ask]), b"").await.unwrap();
+    let is_separated = text(&landlock.stdout).trim().parse::<i32>().unwrap() >= 6;
+    assert_eq!(notes.contains("abstract Unix sockets"), !is_separated, "{notes}");
+    let anybody = if is_separated { "" } else { " abstract" };
     assert_eq!(of_bob.ask(&places).await, format!("got:{anybody}"), "{notes}");
     let ports = "127.0.0.1 ::1 0.0.0.0 mapped";
     assert_eq!(of_ada.ask(&places).await, format!("got: home shared {ports}{anybody}"));
@@ -138,7 +141,7 @@ async fn a_task_reaches_neither_the_files_nor_the_ports_of_another_user() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_filter_stays_as_long_as_a_task_or_the_daemon_and_no_longer() {
     if !is_possible() {
         return;
@@ -165,7 +168,7 @@ async fn the_filter_stays_as_long_as_a_task_or_the_daemon_and_no_longer() {
     timeout(PATIENCE, async { while !nft("list tables").await.is_empty() {} }).await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn nodes_says_what_users_share_if_the_machine_cannot_keep_it_apart() {
     if !is_possible() {
         return;
@@ -183,7 +186,7 @@ async fn nodes_says_what_users_share_if_the_machine_cannot_keep_it_apart() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_id_has_a_name_survives_a_restart_and_is_none_of_the_machine() {
     if !is_possible() {
         return;
@@ -227,7 +230,7 @@ async fn an_id_has_a_name_survives_a_restart_and_is_none_of_the_machine() {
 }
 
 /// With `task_user = "nobody"`, a daemon leaves the same folders as a released one.
-#[tokio::test]
+#[deadline::test]
 async fn a_home_of_nobody_goes_to_its_user_when_no_earlier_task_uses_it() {
     if !is_possible() {
         return;
@@ -236,7 +239,7 @@ async fn a_home_of_nobody_goes_to_its_user_when_no_earlier_task_uses_it() {
     let config = mesh.root().join("alpha/config.toml");
     fs::create_dir(config.parent().unwrap()).unwrap();
     fs::write(&config, "task_user = 'nobody'").unwrap();
-    mesh.add(&with_own_ids(), "alpha", &["--gpus", "none"]).await.unwrap();
+    mesh.add(&program(), "alpha", &["--gpus", "none"]).await.unwrap();
     let outside = mesh.root().join("outside");
     fs::write(&outside, "").unwrap();
     let alpha = &mut mesh.nodes[0];
@@ -275,7 +278,7 @@ while True:
     client.close()
 "#;
 
-#[tokio::test]
+#[deadline::test]
 async fn forward_connects_as_the_task_and_only_for_its_own_user() {
     if !is_possible() {
         return;

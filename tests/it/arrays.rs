@@ -48,7 +48,7 @@ async fn submit(node: &Node, indexes: &str, script: &str, path: &str) -> String 
 }
 
 /// Before the fix, elements that were being started on the node meanwhile ran again.
-#[tokio::test]
+#[deadline::test]
 async fn no_element_runs_twice_if_a_daemon_is_stopped_for_a_while() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:8xA100-80G")]).await;
     let (alpha, beta, folder) = (&mesh.nodes[0], &mesh.nodes[1], folder(&mesh));
@@ -65,7 +65,7 @@ async fn no_element_runs_twice_if_a_daemon_is_stopped_for_a_while() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn each_element_runs_once_and_has_its_own_output_and_exit_code() {
     let mesh = mesh_of_users(&[("alpha", "ada", "none"), ("beta", "ada", "sim:2xA100-80G")]).await;
     let (alpha, beta, folder) = (&mesh.nodes[0], &mesh.nodes[1], folder(&mesh));
@@ -107,7 +107,7 @@ async fn each_element_runs_once_and_has_its_own_output_and_exit_code() {
 }
 
 /// The first element has the only GPU. Those that wait can be cancelled and watched.
-#[tokio::test]
+#[deadline::test]
 async fn elements_are_watched_and_cancelled_one_by_one() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -144,7 +144,7 @@ async fn elements_are_watched_and_cancelled_one_by_one() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn cancelling_an_array_ends_all_of_it() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));
@@ -159,7 +159,7 @@ async fn cancelling_an_array_ends_all_of_it() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn no_more_elements_run_at_once_than_the_user_allows() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));
@@ -172,7 +172,7 @@ async fn no_more_elements_run_at_once_than_the_user_allows() {
 }
 
 /// The elements continue while their home is down, and it learns how they ended.
-#[tokio::test]
+#[deadline::test]
 async fn each_element_runs_once_although_the_daemon_of_its_home_is_killed() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let folder = folder(&mesh);
@@ -191,7 +191,7 @@ async fn each_element_runs_once_although_the_daemon_of_its_home_is_killed() {
 }
 
 /// Even elements succeed the second time, the others at once.
-#[tokio::test]
+#[deadline::test]
 async fn elements_that_fail_start_again_and_know_their_attempt() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));
@@ -229,7 +229,7 @@ async fn elements_that_fail_start_again_and_know_their_attempt() {
 }
 
 /// Before the fix, the output of elements that had ended under an earlier home was not found.
-#[tokio::test]
+#[deadline::test]
 async fn the_output_of_elements_is_found_when_their_home_has_changed() {
     let adas = ["laptop", "alpha", "beta"].map(|name| (name, "ada", "none"));
     // The node of another user does not become the home.
@@ -258,7 +258,7 @@ async fn the_output_of_elements_is_found_when_their_home_has_changed() {
 }
 
 /// Each element writes to a file of its own, although the daemon of its home is killed meanwhile.
-#[tokio::test]
+#[deadline::test]
 async fn the_output_of_each_element_arrives_in_its_file() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let (started, go_on) =
@@ -311,7 +311,7 @@ async fn the_output_of_each_element_arrives_in_its_file() {
 }
 
 /// Elements that never ran get no file, and without `%a` in its name there is only one.
-#[tokio::test]
+#[deadline::test]
 async fn elements_can_share_a_file() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));
@@ -337,7 +337,7 @@ async fn elements_can_share_a_file() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_elements_of_a_rejected_array_do_not_wait() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

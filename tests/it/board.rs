@@ -43,7 +43,7 @@ async fn lab() -> Mesh {
     mesh_of_users(&nodes).await
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn all_see_the_queue_and_only_owners_their_commands() {
     let mesh = lab().await;
     let [server, ada, bob] = &mesh.nodes[..] else { panic!() };
@@ -85,7 +85,7 @@ async fn all_see_the_queue_and_only_owners_their_commands() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_that_may_not_submit_is_not_told_the_queue() {
     let mut mesh = mesh_of_users(&[("server", "ada", "sim:1xA100-80G")]).await;
     let mut worker = Node::new(&program(), mesh.root(), "worker", &["--gpus", "none"]);
@@ -122,7 +122,7 @@ async fn events_until_ended(client: &Client, mut cursor: String, jobs: usize) ->
     seen
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn each_job_of_another_home_has_each_event_once() {
     let mesh = lab().await;
     let [_, ada, bob] = &mesh.nodes[..] else { panic!() };
@@ -140,7 +140,7 @@ async fn each_job_of_another_home_has_each_event_once() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_that_hangs_is_named_and_its_values_stay() {
     let mesh = mesh(&[("alpha", "cpu"), ("beta", "sim:2xA100-80G")]).await;
     let [alpha, beta] = &mesh.nodes[..] else { panic!() };
@@ -168,7 +168,7 @@ async fn a_node_that_hangs_is_named_and_its_values_stay() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_history_of_a_job_is_fetched_from_its_node() {
     let mesh = mesh(&[("alpha", "cpu"), ("beta", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -189,7 +189,7 @@ async fn the_history_of_a_job_is_fetched_from_its_node() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_wrong_parameter_is_named() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let client = mesh.nodes[0].client();

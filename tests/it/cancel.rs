@@ -77,7 +77,7 @@ impl Test {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_is_cancelled_in_every_state() {
     let mut test = Test::new(mesh(&[("alpha", "cpu"), ("worker", "sim:1xA100-80G")]).await).await;
     let running = test.submit(&[]).await;
@@ -119,7 +119,7 @@ async fn a_job_is_cancelled_in_every_state() {
 }
 
 /// The machine belongs to bob, who needs it.
-#[tokio::test]
+#[deadline::test]
 async fn who_owns_a_machine_can_end_the_tasks_of_others_there() {
     let nodes = [("laptop", "ada", "cpu"), ("worker", "bob", "sim:1xA100-80G")];
     let mut test = Test::new(mesh_of_users(&nodes).await).await;
@@ -135,7 +135,7 @@ async fn who_owns_a_machine_can_end_the_tasks_of_others_there() {
 }
 
 /// Each has ended before it is easily found.
-#[tokio::test]
+#[deadline::test]
 async fn processes_that_start_each_other_are_ended_too() {
     each_kind(async |mesh| end_relay(&mesh.nodes[0]).await).await;
     match without_namespaces().await {
@@ -158,7 +158,7 @@ async fn end_relay(alpha: &Node) {
 
 /// The home of the job is gone. Its user cancels it from another machine as soon as that is
 /// possible.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_is_cancelled_while_another_node_becomes_its_home() {
     let nodes = ["laptop", "alpha", "beta"].map(|name| (name, "ada", "none"));
     let nodes = [&nodes[..], &[("worker", "ada", "sim:1xA100-80G")]].concat();

@@ -38,7 +38,7 @@ async fn archived(folder: &Path) {
     tokio::time::timeout(PATIENCE, gone).await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn damage_in_the_folder_of_a_task_is_named_and_the_rest_is_printed() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -57,7 +57,7 @@ async fn damage_in_the_folder_of_a_task_is_named_and_the_rest_is_printed() {
 }
 
 /// The archive must not give damaged output a new checksum.
-#[tokio::test]
+#[deadline::test]
 async fn damage_to_the_output_of_a_running_task_stays_known() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -83,7 +83,7 @@ async fn damage_to_the_output_of_a_running_task_stays_known() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn damage_in_the_archive_is_repaired_or_named() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::{code, gpuvine, program, text};
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_runs_where_its_conditions_are_true_and_mistakes_are_explained() {
     let mut mesh = Mesh::empty().unwrap();
     let turing = Gpu { capability: (7, 5), name: "Tesla T4".into(), ..Gpu::new("GPU-a") };
@@ -51,7 +51,7 @@ async fn a_job_runs_where_its_conditions_are_true_and_mistakes_are_explained() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_gets_gpus_that_are_close_to_each_other_or_a_whole_node() {
     let mut mesh = Mesh::empty().unwrap();
     let gpu = |at: u8| Gpu { groups: [at / 2, at / 2, 0], ..Gpu::new(&format!("GPU-{at}")) };
@@ -86,7 +86,7 @@ async fn a_job_gets_gpus_that_are_close_to_each_other_or_a_whole_node() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn explain_names_the_node_that_a_job_then_gets() {
     let nodes = [
         ("large", "sim:4xA100-80G"),

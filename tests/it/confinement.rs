@@ -70,7 +70,7 @@ async fn mesh_with_files(as_root: bool, prepare: &str, gpus: Vec<Gpu>) -> Option
 }
 
 /// Before the fix, a task only had to unset its variables to use the GPUs of others.
-#[tokio::test]
+#[deadline::test]
 async fn a_task_can_open_only_its_own_gpus() {
     for as_root in [true, false] {
         // The numbers of the files are in another order than the GPUs.
@@ -100,7 +100,7 @@ async fn a_task_can_open_only_its_own_gpus() {
 }
 
 /// Before the fix, it could use the GPU.
-#[tokio::test]
+#[deadline::test]
 async fn a_running_task_does_not_get_a_gpu_that_appears() {
     let gpus = [Gpu::new("GPU-0"), Gpu { minor: Some(3), ..Gpu::new("GPU-1") }];
     let without = gpus[..1].to_vec();
@@ -143,7 +143,7 @@ exec "$@"
 "#;
 
 /// SchedMD/slurm 22.05: the number of a GPU's file was taken for its index.
-#[tokio::test]
+#[deadline::test]
 async fn a_task_can_open_only_its_own_slice() {
     let gpu = |index: u32| {
         let slices = Some(vec![Some(Gpu::new(&format!("MIG-{index}")))]);
@@ -181,7 +181,7 @@ async fn mesh_with(limits: &[&str]) -> Option<Mesh> {
 }
 
 /// spur and others: a job that was killed for its memory only said `signal 9`.
-#[tokio::test]
+#[deadline::test]
 async fn a_task_that_uses_too_much_memory_says_so() {
     let Some(mesh) = mesh_with(&["memory"]).await else { return };
     let alpha = &mesh.nodes[0];
@@ -200,7 +200,7 @@ async fn a_task_that_uses_too_much_memory_says_so() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_number_of_processes_of_a_task_is_limited() {
     let Some(mesh) = mesh_with(&["processes"]).await else { return };
     let script = "cat /sys/fs/cgroup/pids$(sed -n s/.*:pids://p /proc/self/cgroup)/pids.max || \
@@ -211,7 +211,7 @@ async fn the_number_of_processes_of_a_task_is_limited() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn cpus_are_kept_for_the_jobs_that_ask_for_them() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

@@ -94,7 +94,7 @@ async fn run(node: &Node, folder: &Path, line: &[&str], input: &[u8]) -> (i32, S
     (code(&output), text(&output.stdout), text(&output.stderr))
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_runs_in_a_container_as_it_would_without_one() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -133,7 +133,7 @@ async fn a_job_runs_in_a_container_as_it_would_without_one() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_container_gets_its_gpu_and_infiniband_and_a_stale_description_fails_no_job() {
     let mut mesh = Mesh::empty().unwrap();
     if !rustix::process::geteuid().is_root() {
@@ -190,7 +190,7 @@ fn only_apptainer(mesh: &Mesh) -> Option<[String; 2]> {
     Some(["-e".into(), format!("PATH={}", bin.display())])
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -220,7 +220,7 @@ async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
     .await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_program_behind_a_shell_keeps_its_container_while_it_saves() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let Some(root) = project(&mesh) else { return };
@@ -243,7 +243,7 @@ async fn a_program_behind_a_shell_keeps_its_container_while_it_saves() {
 }
 
 /// It was built here, and no registry has it.
-#[tokio::test]
+#[deadline::test]
 async fn an_image_that_only_the_user_has_is_sent() {
     let mesh = mesh(&[("far", "none"), ("laptop", "none")]).await;
     let Some(root) = project(&mesh) else { return };
@@ -276,7 +276,7 @@ async fn an_image_that_only_the_user_has_is_sent() {
 
 /// Podman ends with exit code 0 if it gets SIGTERM before the container runs. Before the fix, the
 /// job did, too.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_can_be_cancelled_while_its_container_starts() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -303,7 +303,7 @@ async fn a_job_can_be_cancelled_while_its_container_starts() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_command_joins_the_container_of_a_running_job() {
     each_kind(join_container).await;
 }
@@ -359,7 +359,7 @@ fn supervisor(pid: u32) -> Pid {
 }
 
 /// However the job ends, and whoever was killed.
-#[tokio::test]
+#[deadline::test]
 async fn a_container_ends_with_its_job() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let Some(root) = project(&mesh) else { return };

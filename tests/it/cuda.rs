@@ -6,6 +6,7 @@ use std::process::Stdio;
 use fake_nvml::{Gpu, Scenario, code as nvml};
 use gpuvine::api::{GpuStatus, GpuView};
 use testnet::live::mesh::Mesh;
+use testnet::live::port;
 
 use crate::lan::lan;
 use crate::nvml::{mesh, states, until};
@@ -25,7 +26,7 @@ fn is_broken_by(why: &str) -> impl Fn(&[GpuView]) -> bool {
     move |gpus| gpus.iter().any(|gpu| gpu.why.as_ref().is_some_and(|it| it.contains(why)))
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_without_cuda_gets_no_jobs_until_it_works() {
     let (mut mesh, driver) = mesh(&without_cuda(), &program()).await;
     mesh.add(&program(), "beta", &["--gpus", "sim:1xT4-16G"]).await.unwrap();
@@ -40,7 +41,7 @@ async fn a_node_without_cuda_gets_no_jobs_until_it_works() {
 }
 
 /// The daemon's own NVML goes on working after an update: only a new process fails.
-#[tokio::test]
+#[deadline::test]
 async fn a_new_driver_package_takes_the_gpus_away_until_the_driver_is_reloaded() {
     let (mesh, driver) = mesh(&working(), &program()).await;
     let alpha = &mesh.nodes[0];
@@ -59,7 +60,7 @@ async fn a_new_driver_package_takes_the_gpus_away_until_the_driver_is_reloaded()
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_first_job_that_fails_for_lack_of_cuda_is_the_last_one() {
     let (mesh, driver) = mesh(&working(), &program()).await;
     let alpha = &mesh.nodes[0];
@@ -84,7 +85,7 @@ async fn the_first_job_that_fails_for_lack_of_cuda_is_the_last_one() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_gpu_that_did_not_open_at_the_start_is_offered_when_it_does() {
     let closed = Gpu { fails_to_open: true, ..Gpu::numbered(0) };
     let (mesh, driver) = mesh(&Scenario::new([closed, Gpu::numbered(1)]), &program()).await;
@@ -95,7 +96,7 @@ async fn a_gpu_that_did_not_open_at_the_start_is_offered_when_it_does() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn gpus_are_offered_if_cuda_starts_on_each_alone() {
     let wsl = Scenario { needs_single_gpu: true, ..Scenario::new([0, 1].map(Gpu::numbered)) };
     let (mesh, _driver) = mesh(&wsl, &program()).await;
@@ -103,7 +104,7 @@ async fn gpus_are_offered_if_cuda_starts_on_each_alone() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn cuda_is_tried_as_the_user_of_tasks_unless_the_check_is_off() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -116,7 +117,7 @@ async fn cuda_is_tried_as_the_user_of_tasks_unless_the_check_is_off() {
     host.run_as("root", off).await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn tasks_get_the_variables_of_their_node_and_can_lock_memory() {
     let mut mesh = Mesh::empty().unwrap();
     let dir = mesh.root().join("alpha");
@@ -136,11 +137,11 @@ async fn tasks_get_the_variables_of_their_node_and_can_lock_memory() {
 }
 
 /// Without the variable, NCCL announces the first interface, such as the LAN of a node on a VPN.
-#[tokio::test]
+#[deadline::test]
 async fn nccl_is_told_the_interface_on_which_the_nodes_reach_each_other() {
     let Some(lan) = lan(2) else { return };
     let gpus = ["sim:1xT4-16G"; 2];
-    let mesh = crate::lan::mesh(&lan, "/ip4/10.77.0.N/tcp/0", &["--no-mdns"], &gpus).await;
+    let mesh = crate::lan::mesh(&lan, &port::listen("10.77.0.N", 0), &["--no-mdns"], &gpus).await;
     for (options, expected) in [(&[][..], "=eth0\n"), (&["-e", "NCCL_SOCKET_IFNAME=x"], "x\n")] {
         let line = [&["run", "-q", "-N2"], options, &["--", "printenv", "NCCL_SOCKET_IFNAME"]];
         assert_eq!(mesh.nodes[0].output(&line.concat()).await.unwrap(), expected.repeat(2));

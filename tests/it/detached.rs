@@ -15,7 +15,7 @@ async fn submit(node: &Node, name: &str, script: &str, paths: &[&str]) -> String
 
 /// One job runs and one waits while the daemon of their home is killed twice. Both run once, and
 /// their user gets output and exit codes afterwards.
-#[tokio::test]
+#[deadline::test]
 async fn detached_jobs_outlive_the_daemon_of_their_home() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));
@@ -45,7 +45,7 @@ async fn detached_jobs_outlive_the_daemon_of_their_home() {
 }
 
 /// The first job has the only GPU, and the second waits for it.
-#[tokio::test]
+#[deadline::test]
 async fn a_held_job_starts_when_it_is_released() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let go_on = Fifo::new(mesh.root().join("go-on"));
@@ -69,7 +69,7 @@ async fn a_held_job_starts_when_it_is_released() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_begins_when_its_user_said() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();
@@ -95,7 +95,7 @@ async fn a_job_begins_when_its_user_said() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_starts_after_another_one_has_succeeded() {
     let mut mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let go_on = Fifo::new(mesh.root().join("go-on"));
@@ -122,7 +122,7 @@ async fn a_job_starts_after_another_one_has_succeeded() {
 
 /// The answer to a submission was lost, and the client repeats it. Before the fix, the job ran
 /// twice.
-#[tokio::test]
+#[deadline::test]
 async fn a_submission_that_is_repeated_is_one_job() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let client = mesh.node("alpha").unwrap().client();
@@ -135,7 +135,7 @@ async fn a_submission_that_is_repeated_is_one_job() {
 }
 
 /// A user who attaches gets the exit code, and one who disconnects does not end the job.
-#[tokio::test]
+#[deadline::test]
 async fn one_can_attach_to_a_detached_job_and_leave_it() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));

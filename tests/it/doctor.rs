@@ -28,7 +28,7 @@ async fn expect(host: &Host, user: &str, script: &str, finding: &[&str]) {
     assert_eq!(code(&output), i32::from(printed.contains("PROBLEM")), "{printed}");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn faults_of_the_driver_and_of_cuda_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -91,7 +91,7 @@ async fn faults_of_the_driver_and_of_cuda_are_named() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_printed_command_fixes_the_mask_of_a_daemon_in_the_background() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -103,7 +103,7 @@ async fn the_printed_command_fixes_the_mask_of_a_daemon_in_the_background() {
     assert_eq!(host.run_as("root", fix).await, format!("CUDA_VISIBLE_DEVICES={uuid}\n{uuid}\n"));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn descriptions_that_podman_cannot_use_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -131,7 +131,7 @@ async fn descriptions_that_podman_cannot_use_are_named() {
 const WITHOUT_NAMESPACES: &str = "mkdir -p /run/root; mount --rbind / /run/root
     HOME=/home/ada chroot --userspec=ada:ada /run/root gpuvine doctor";
 
-#[tokio::test]
+#[deadline::test]
 async fn faults_of_the_system_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -187,7 +187,7 @@ async fn faults_of_the_system_are_named() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn ports_are_tried_in_both_directions() {
     let Some(lan) = lan(2) else { return };
     let (alpha, beta) = tokio::join!(Host::boot(&lan, 0, "alpha"), Host::boot(&lan, 1, "beta"));
@@ -221,7 +221,7 @@ async fn ports_are_tried_in_both_directions() {
     .await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn each_gpu_is_tried_in_a_job_and_the_report_has_no_secrets() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;

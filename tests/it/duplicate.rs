@@ -18,7 +18,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Before the fix, the controller changed every 1.2 s, and running jobs were reported as lost.
-#[tokio::test]
+#[deadline::test]
 async fn a_copied_machine_stops_with_the_reason_and_the_first_one_goes_on() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G"), ("gamma", "none")]).await;
     mesh.node("beta").unwrap().leave().await.unwrap();
@@ -71,7 +71,7 @@ async fn a_copied_machine_stops_with_the_reason_and_the_first_one_goes_on() {
 
 /// Before the fix, a copy that kept trying to start took the place of the original during its
 /// restart, and the original's running job was reported as lost.
-#[tokio::test]
+#[deadline::test]
 async fn a_copy_on_the_same_machine_does_not_start_while_the_original_is_down() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let mut counter = Counter::start(mesh.node("alpha").unwrap(), None).await.unwrap();

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use crate::support::{call, code, gpuvine, mesh, program, text};
 
 /// A script starts a daemon and submits a job in the next line.
-#[tokio::test]
+#[deadline::test]
 async fn a_newcomer_submits_before_it_is_admitted() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -29,7 +29,7 @@ async fn a_newcomer_submits_before_it_is_admitted() {
 
 /// Nodes boot one after the other. Before the fix, jobs that only a missing node could run were
 /// rejected, and the name of that node was not known.
-#[tokio::test]
+#[deadline::test]
 async fn after_a_power_cut_jobs_wait_for_nodes_that_still_boot() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     mesh.node("beta").unwrap().kill().await.unwrap();
@@ -68,7 +68,7 @@ async fn after_a_power_cut_jobs_wait_for_nodes_that_still_boot() {
 }
 
 /// `nodes --wait` also waits for the daemon; `leave` returns when another daemon can start.
-#[tokio::test]
+#[deadline::test]
 async fn a_daemon_is_waited_for_when_it_starts_and_when_it_stops() {
     let mesh = Mesh::empty().unwrap();
     let mut alpha = Node::new(&program(), mesh.root(), "alpha", &["--gpus", "none"]);

@@ -9,11 +9,11 @@ use gpuvine::clock;
 use testnet::live::leftovers::belonging;
 use testnet::live::mesh::{Mesh, Node, View};
 
-use crate::support::{all_free, code, gpuvine, mesh, rounds, text};
+use crate::support::{all_free, code, gpuvine, mesh, open_files, rounds, text};
 
 /// The first node frees one GPU after the other for it. Prints how long that took, and how many
 /// small jobs ran meanwhile.
-#[tokio::test]
+#[deadline::test]
 async fn a_large_job_starts_although_small_ones_never_stop_arriving() {
     let mesh = mesh(&[("alpha", "sim:8xA100-80G")]).await;
     let (alpha, ended) = (&mesh.nodes[0], AtomicUsize::new(0));
@@ -55,7 +55,7 @@ impl Used {
         let node = &mesh.nodes[0];
         let entries = |path: &Path| std::fs::read_dir(path).unwrap().count();
         Self {
-            descriptors: entries(Path::new(&format!("/proc/{}/fd", node.pid().unwrap()))),
+            descriptors: open_files(node),
             processes: belonging(mesh.root()).len(),
             files: files(node),
             folders: entries(&node.dir.join("tasks")),
@@ -70,7 +70,7 @@ fn files(node: &Node) -> usize {
 }
 
 /// 1,000 rounds run 10,000 tasks. Prints what the node uses at the beginning and in the end.
-#[tokio::test]
+#[deadline::test]
 async fn nothing_accumulates_over_restarts_and_tasks() {
     let mut mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     // The history is in memory. This one is full after 120 rounds.

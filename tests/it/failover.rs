@@ -8,7 +8,7 @@ use crate::support::mesh;
 /// The controller is killed with SIGKILL, ten times in a row. Running tasks must continue, and
 /// another node's new job must start within the promised three seconds in most rounds (a busy test
 /// machine may be slower).
-#[tokio::test(flavor = "multi_thread")]
+#[deadline::test(flavor = "multi_thread")]
 async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
     let mut mesh = mesh(&[
         ("alpha", "sim:4xA100-80G"),
@@ -46,7 +46,7 @@ async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
 }
 
 /// A controller that leaves the mesh is replaced too.
-#[tokio::test]
+#[deadline::test]
 async fn a_controller_that_leaves_is_replaced_and_known_to_be_gone() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none"), ("gamma", "none")]).await;
     assert_eq!(mesh.settle().await.unwrap(), "alpha");

@@ -39,7 +39,7 @@ pub(crate) fn files_in(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_project_is_sent_as_it_is_and_again_only_where_it_has_changed() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let beta = &mesh.nodes[1];
@@ -91,7 +91,7 @@ async fn a_project_is_sent_as_it_is_and_again_only_where_it_has_changed() {
 }
 
 /// The next job gets whole folders from the last one.
-#[tokio::test]
+#[deadline::test]
 async fn no_job_sees_what_the_last_one_did_to_the_project() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -119,7 +119,7 @@ async fn no_job_sees_what_the_last_one_did_to_the_project() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_that_waits_runs_the_code_as_it_was() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -134,7 +134,7 @@ async fn a_job_that_waits_runs_the_code_as_it_was() {
 }
 
 /// All elements of an array see the same copy: a batch has one.
-#[tokio::test]
+#[deadline::test]
 async fn the_elements_of_an_array_start_in_the_project() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -147,7 +147,7 @@ async fn the_elements_of_an_array_start_in_the_project() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn damaged_files_are_noticed_and_sent_again() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);
@@ -172,7 +172,7 @@ async fn damaged_files_are_noticed_and_sent_again() {
 }
 
 /// Nobody wants to send their whole home directory.
-#[tokio::test]
+#[deadline::test]
 async fn the_home_directory_is_not_sent() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -194,7 +194,7 @@ async fn the_home_directory_is_not_sent() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn much_is_sent_only_if_the_user_allows_it() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -217,7 +217,7 @@ async fn much_is_sent_only_if_the_user_allows_it() {
 }
 
 /// The machine that submitted it is gone for good while the job waits for a GPU.
-#[tokio::test]
+#[deadline::test]
 async fn the_files_of_a_detached_job_outlive_the_machine_that_submitted_it() {
     let mut mesh = mesh(&[("laptop", "none"), ("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let (go_on, result) =
@@ -258,7 +258,7 @@ async fn submit_with_large_file(mesh: &Mesh, command: &[&str]) -> PathBuf {
 }
 
 /// Both daemons are killed while the files are on their way.
-#[tokio::test]
+#[deadline::test]
 async fn a_transfer_survives_restarts_of_both_ends() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let root = submit_with_large_file(&mesh, &["sh", "-c", "cksum < large; cat a.txt"]).await;
@@ -285,7 +285,7 @@ async fn a_transfer_survives_restarts_of_both_ends() {
 }
 
 /// A user who has submitted the wrong thing does not wait until all of it has arrived.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_can_be_cancelled_while_its_files_are_on_their_way() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     submit_with_large_file(&mesh, &["sleep", "600"]).await;
@@ -299,7 +299,7 @@ async fn a_job_can_be_cancelled_while_its_files_are_on_their_way() {
 }
 
 /// Before the fix, a node got each content that another one had if it knew the hash.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_gets_only_contents_that_its_own_node_has() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);

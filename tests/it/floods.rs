@@ -41,7 +41,7 @@ async fn noted(node: &Node, text: &str) {
     node.until(&format!("a note says `{text}`"), has_note).await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_stranger_cannot_fill_the_memory_before_admission() {
     let mesh = server().await;
     // On TCP, the buffers of the kernel take a few of the 40 MB.
@@ -54,7 +54,7 @@ async fn a_stranger_cannot_fill_the_memory_before_admission() {
 }
 
 /// The sender may be an earlier version that forwards everything, so it keeps its link.
-#[tokio::test]
+#[deadline::test]
 #[ignore = "it needs all processors; `.ci/run` runs it alone"]
 async fn invented_gossip_stops_at_the_first_node() {
     let mesh = server().await;
@@ -92,7 +92,7 @@ async fn invented_gossip_stops_at_the_first_node() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_member_that_sends_bad_proofs_is_disconnected_and_the_controller_stays() {
     let mesh = server().await;
     let server = &mesh.nodes[0];
@@ -115,7 +115,7 @@ async fn a_member_that_sends_bad_proofs_is_disconnected_and_the_controller_stays
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn unfinished_requests_to_the_api_share_the_budget_of_their_peer() {
     let mesh = server().await;
     let member = Member::join(&mesh.nodes[0], 1, "tcp").await;
@@ -244,7 +244,7 @@ async fn works_on_in_a_flood(transport: &str) {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 #[ignore = "it needs all processors; `.ci/run` runs it alone"]
 async fn a_daemon_works_on_while_strangers_and_a_member_flood_it() {
     for transport in ["tcp", "quic"] {

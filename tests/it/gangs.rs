@@ -7,8 +7,8 @@ use std::process::Stdio;
 
 use gpuvine::api::JobStatus;
 use testnet::live::mesh::{Mesh, Node, Program, View};
+use testnet::live::port;
 
-use crate::isolation::with_own_ids;
 use crate::support::{Fifo, all_free, code, gpuvine, mesh, program, skipped, text};
 
 /// Runs a script on two nodes with two GPUs each.
@@ -17,7 +17,7 @@ async fn run(node: &Node, options: &[&str], script: &str) -> std::process::Outpu
     gpuvine(node, &[&line, options, &["--", "sh", "-c", script]].concat(), b"").await
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn two_nodes_start_together_and_know_each_other() {
     let nodes = [("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G"), ("gamma", "none")];
     let mesh = mesh(&nodes).await;
@@ -48,11 +48,11 @@ async fn two_nodes_start_together_and_know_each_other() {
 
 /// Before the fix, the first node named 127.0.0.1, where the other one did not find it. Neither had
 /// `gpuvine`, nor knew the names that it prints.
-#[tokio::test]
+#[deadline::test]
 async fn all_nodes_reach_the_first_one_by_its_address_and_by_its_name() {
     let mut mesh = Mesh::empty().unwrap();
     for (name, address) in [("alpha", "127.0.0.2"), ("beta", "127.0.0.3")] {
-        let listen = format!("/ip4/{address}/tcp/0");
+        let listen = port::listen(address, 0);
         let options = ["--listen", &listen, "--no-mdns", "--gpus", "sim:2xA100-80G"];
         mesh.join(Node::anywhere(&program(), mesh.root(), name, &options)).await.unwrap();
     }
@@ -74,7 +74,7 @@ async fn all_nodes_reach_the_first_one_by_its_address_and_by_its_name() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn each_gpu_gets_a_process() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -94,7 +94,7 @@ async fn each_gpu_gets_a_process() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_first_failure_ends_all_and_is_named() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -123,7 +123,7 @@ async fn the_first_failure_ends_all_and_is_named() {
 }
 
 /// Each wants all GPUs of both nodes.
-#[tokio::test]
+#[deadline::test]
 async fn jobs_that_want_the_same_nodes_run_one_after_the_other() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let taken = mesh.root().join("taken");
@@ -136,7 +136,7 @@ async fn jobs_that_want_the_same_nodes_run_one_after_the_other() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_detached_job_waits_runs_and_keeps_the_output_of_each_rank() {
     let nodes = [("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G"), ("gamma", "none")];
     let mesh = mesh(&nodes).await;
@@ -177,7 +177,7 @@ async fn a_detached_job_waits_runs_and_keeps_the_output_of_each_rank() {
 
 /// The first task that ends has the others stopped again, often while they end. Before the fix,
 /// their nodes then closed the stream, and seemed not to answer.
-#[tokio::test]
+#[deadline::test]
 async fn a_cancelled_job_does_not_take_its_nodes_for_dead() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -203,7 +203,7 @@ async fn a_cancelled_job_does_not_take_its_nodes_for_dead() {
 
 /// Before the fix, a home whose user did not read the output heard nothing of the tasks either.
 /// They ended themselves after five minutes without an answer.
-#[tokio::test]
+#[deadline::test]
 async fn tasks_reach_their_home_while_nobody_reads_their_output() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -218,7 +218,7 @@ async fn tasks_reach_their_home_while_nobody_reads_their_output() {
 }
 
 /// Before the fix, the others had begun when one node found out that it lacks the directory.
-#[tokio::test]
+#[deadline::test]
 async fn no_task_starts_if_a_node_lacks_its_directory() {
     if !rustix::process::geteuid().is_root() {
         skipped("a test with different file systems on two nodes: only root can mount them");
@@ -262,10 +262,10 @@ srun --ntasks-per-node=1 --gpus=2 sh -c 'echo alone $SLURM_NODEID' > printed
 sort printed
 exit $1"#;
 
-#[tokio::test]
+#[deadline::test]
 async fn a_script_of_slurm_runs_once_and_starts_processes_on_all_nodes() {
     let nodes = [("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")];
-    let mesh = Mesh::start(&with_own_ids(), &nodes).await.unwrap();
+    let mesh = Mesh::start(&program(), &nodes).await.unwrap();
     std::fs::set_permissions(mesh.root(), Permissions::from_mode(0o755)).unwrap();
     let alpha = &mesh.nodes[0];
     let script = mesh.root().join("job.sh");
@@ -315,11 +315,11 @@ const HELLO: &str = r#"#!/bin/sh
 echo "$NODE_RANK, ${GPUVINE_JOB_KEY-no key}"
 exit "$1""#;
 
-#[tokio::test]
+#[deadline::test]
 async fn mpirun_starts_programs_on_all_nodes() {
     let mut mesh = Mesh::empty().unwrap();
     for (name, address) in [("alpha", "127.0.0.2"), ("beta", "127.0.0.3")] {
-        let listen = format!("/ip4/{address}/tcp/0");
+        let listen = port::listen(address, 0);
         let options = ["--no-mdns", "--gpus", "none", "--listen", &listen];
         mesh.join(Node::anywhere(&program(), mesh.root(), name, &options)).await.unwrap();
     }

@@ -41,7 +41,7 @@ async fn in_job(mesh: &Mesh, project: &Path, script: &str) -> Output {
     ran
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn git_gives_a_job_the_same_answers_as_here() {
     let (mesh, project) = start().await;
     let questions = "git rev-parse HEAD; git rev-parse --abbrev-ref HEAD; git log -1; git diff
@@ -60,7 +60,7 @@ async fn git_gives_a_job_the_same_answers_as_here() {
     assert_eq!(printed.lines().next(), printed.lines().nth(1));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn git_works_in_a_submodule_of_a_job() {
     let (mesh, project) = start().await;
     let add = "git clone -q . ../library; git commit -qm second --allow-empty
@@ -72,7 +72,7 @@ async fn git_works_in_a_submodule_of_a_job() {
     assert_eq!(text(&ran.stdout), here(&project, questions));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_learns_nothing_from_git_about_a_file_that_is_not_sent() {
     let (mesh, project) = start().await;
     let hide = "echo SECRET-1 > key; echo key > .gpuvineignore; git add .; git commit -qm key
@@ -83,7 +83,7 @@ async fn a_job_learns_nothing_from_git_about_a_file_that_is_not_sent() {
     assert_eq!(text(&in_job(&mesh, &project, questions).await.stdout), "0\n");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
     let (mesh, project) = start().await;
     let real = here(&project, "command -v git");
@@ -107,7 +107,7 @@ async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
     assert!(!project.join("evil").exists());
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_user_is_told_why_git_refuses_the_repository_of_somebody_else() {
     if !rustix::process::geteuid().is_root() {
         return skipped("only root can give a repository to another user");
@@ -127,7 +127,7 @@ async fn the_user_is_told_why_git_refuses_the_repository_of_somebody_else() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn files_with_rules_keep_files_at_home_in_any_encoding_or_are_named() {
     let (mesh, project) = start().await;
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();

@@ -9,7 +9,7 @@ use crate::support::{Fifo, all_free, code, gpuvine, mesh, program, text};
 
 /// Before the fix, three of three jobs got GPU 0, which had only 0.6 GiB free, although GPU 1 was
 /// idle for one of them.
-#[tokio::test]
+#[deadline::test]
 async fn a_gpu_that_another_program_uses_is_shown_and_not_given_to_a_task() {
     let mut mesh = Mesh::empty().unwrap();
     let mut other = tokio::process::Command::new("sleep");
@@ -56,7 +56,7 @@ async fn a_gpu_that_another_program_uses_is_shown_and_not_given_to_a_task() {
 }
 
 /// skypilot#3742, ray#31451: the next job got the GPU while it was still in use.
-#[tokio::test]
+#[deadline::test]
 async fn a_gpu_is_free_only_when_no_process_of_its_job_is_left() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -76,7 +76,7 @@ async fn a_gpu_is_free_only_when_no_process_of_its_job_is_left() {
 /// Before the fix, `--node alpha --gpus 4` was compared with other nodes; a node that may only
 /// submit jobs was `guest` in one place and `draining` in another; and a node whose name was the id
 /// of another made `--node` ambiguous.
-#[tokio::test]
+#[deadline::test]
 async fn a_node_is_meant_by_its_id_first_and_compared_with_no_other() {
     let mut mesh = Mesh::empty().unwrap();
     mesh.add(&program(), "alpha", &["--gpus", "sim:1xA100-80G"]).await.unwrap();

@@ -77,7 +77,7 @@ impl Terminal {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_command_joins_a_running_job_from_any_machine_of_its_user() {
     let nodes =
         [("laptop", "ada", "none"), ("gpu", "ada", "sim:1xA100-80G"), ("pc", "ada", "none")];
@@ -117,7 +117,7 @@ async fn a_command_joins_a_running_job_from_any_machine_of_its_user() {
 }
 
 /// Before the fix, the input on the way hid that the user was gone, and the command ran on.
-#[tokio::test]
+#[deadline::test]
 async fn a_command_that_reads_nothing_ends_with_its_user() {
     let mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
     let laptop = &mesh.nodes[0];
@@ -142,7 +142,7 @@ async fn a_command_that_reads_nothing_ends_with_its_user() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_shell_in_a_job_has_a_real_terminal() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -171,7 +171,7 @@ async fn a_shell_in_a_job_has_a_real_terminal() {
 }
 
 /// Before the fix, the command got SIGHUP at once, and what it printed was lost.
-#[tokio::test]
+#[deadline::test]
 async fn a_command_in_a_terminal_can_end_well_when_it_is_cancelled() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -191,7 +191,7 @@ async fn a_command_in_a_terminal_can_end_well_when_it_is_cancelled() {
 }
 
 /// A terminal that stays in raw mode shows nothing that its user types.
-#[tokio::test]
+#[deadline::test]
 async fn the_terminal_is_restored_if_the_command_is_ended_or_the_daemon_is_lost() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let job = sleeper(&mesh.nodes[0], &["-G0"]).await;
@@ -267,7 +267,7 @@ async fn ask(port: u16, request: &[u8]) -> Vec<u8> {
 }
 
 /// Two users of one node start Jupyter, and the second one gets another port than it wished for.
-#[tokio::test]
+#[deadline::test]
 async fn the_port_of_another_job_is_not_taken_for_that_of_the_own_one() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -291,7 +291,7 @@ async fn the_port_of_another_job_is_not_taken_for_that_of_the_own_one() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_port_of_a_job_is_reached_through_the_mesh_and_after_a_lost_link() {
     let mut mesh: Mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
     let job = sleeper(&mesh.nodes[0], &[]).await;
@@ -318,7 +318,7 @@ async fn a_port_of_a_job_is_reached_through_the_mesh_and_after_a_lost_link() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_port_of_a_detached_job_is_forwarded_until_its_end() {
     let mut mesh: Mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

@@ -17,7 +17,7 @@ use testnet::live::task::process;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use crate::support::{call, code, gpuvine, mesh_of_users, program, skipped, text};
+use crate::support::{call, code, gpuvine, is_root, mesh_of_users, program, skipped, text};
 use crate::survival::next_home;
 
 /// Id of an unprivileged user without a name.
@@ -61,15 +61,6 @@ pub(crate) fn as_somebody(mesh: &Mesh) -> Program {
     Program { path: "setpriv".into(), prefix }
 }
 
-/// Runs the program with its default for `task_user`. For root, `Node` sets that option unless the
-/// program names a user.
-pub(crate) fn with_own_ids() -> Program {
-    if !rustix::process::geteuid().is_root() {
-        return program();
-    }
-    Program { path: "setpriv".into(), prefix: vec!["--reuid=0".into(), program().path.into()] }
-}
-
 /// A copy of the program that all users can execute.
 fn copy(mesh: &Mesh) -> PathBuf {
     let copy = mesh.root().join("gpuvine");
@@ -82,10 +73,9 @@ fn copy(mesh: &Mesh) -> PathBuf {
 /// A mesh of one node with one GPU.
 pub(crate) async fn isolated(as_root: bool) -> Mesh {
     let mut mesh = Mesh::empty().unwrap();
-    std::fs::set_permissions(mesh.root(), Permissions::from_mode(0o755)).unwrap();
     let gpus = ["--gpus", "sim:1xA100-80G"];
     if as_root {
-        mesh.add(&with_own_ids(), "alpha", &gpus).await.unwrap();
+        mesh.add(&program(), "alpha", &gpus).await.unwrap();
         return mesh;
     }
     let Program { path, prefix } = match rustix::process::geteuid().is_root() {
@@ -114,10 +104,11 @@ fn own_id() -> u32 {
 
 /// Runs a test on each kind of node that is possible on this machine.
 pub(crate) async fn each_kind(test: impl AsyncFn(&Mesh)) {
-    let kinds: &[bool] =
-        if rustix::process::geteuid().is_root() { &[true, false] } else { &[false] };
-    for as_root in kinds {
-        let mesh = isolated(*as_root).await;
+    for as_root in [true, false] {
+        if as_root && !is_root("the part with a root daemon") {
+            continue;
+        }
+        let mesh = isolated(as_root).await;
         let status = mesh.nodes[0].client().status().await.unwrap();
         match status.notes.iter().find(|note| note.starts_with("not isolated")) {
             Some(note) => skipped(&format!("a test of isolation: {note}")),
@@ -129,7 +120,7 @@ pub(crate) async fn each_kind(test: impl AsyncFn(&Mesh)) {
 
 /// Before the fix, a task could read the node's keys through `../../../mesh.key`, and the daemon's
 /// environment.
-#[tokio::test]
+#[deadline::test]
 async fn a_task_reaches_nothing_but_its_own() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -178,7 +169,7 @@ async fn a_task_reaches_nothing_but_its_own() {
 
 /// Before the fix, on a node that does not run as root, a task could start in the folder of all
 /// tasks, which the supervisor's own directory leads to.
-#[tokio::test]
+#[deadline::test]
 async fn no_directory_leads_to_the_tasks_of_others() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -214,7 +205,7 @@ async fn no_directory_leads_to_the_tasks_of_others() {
 }
 
 /// Whoever may enter a job gets what the job has, and no more.
-#[tokio::test]
+#[deadline::test]
 async fn a_command_that_joins_a_job_is_isolated_as_the_job_is() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -240,7 +231,7 @@ async fn a_command_that_joins_a_job_is_isolated_as_the_job_is() {
 
 /// Before the fix, a node could not start tasks after its user had logged out, and after the next
 /// login tasks could reach the user's service manager.
-#[tokio::test]
+#[deadline::test]
 async fn sessions_of_the_user_come_and_go_and_tasks_neither_need_nor_see_them() {
     each_kind(async |mesh| {
         let (alpha, runtime) = (&mesh.nodes[0], mesh.root().join("runtime"));
@@ -299,7 +290,7 @@ impl Hidden {
 }
 
 /// Before the fix, a GPU was shown as free while a process of its task was still using it.
-#[tokio::test]
+#[deadline::test]
 async fn no_process_outlives_the_lease_of_a_task_whose_supervisor_was_killed() {
     each_kind(async |mesh| {
         let hidden = Hidden::start(&mesh.nodes[0]).await;
@@ -323,7 +314,7 @@ pub(crate) async fn without_namespaces() -> Option<Mesh> {
 
 /// The same without namespaces, which root cannot create in most containers. Also covers a
 /// supervisor that is killed while there is no daemon.
-#[tokio::test]
+#[deadline::test]
 async fn without_namespaces_a_task_is_ended_whole_and_status_says_what_is_missing() {
     let Some(mut mesh) = without_namespaces().await else {
         skipped("a test without namespaces: only root can give up its rights");
@@ -347,7 +338,7 @@ async fn without_namespaces_a_task_is_ended_whole_and_status_says_what_is_missin
 
 /// Before the fix, an account with the name of the job's owner could read and cancel a job that its
 /// machine had taken over.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_of_another_machine_does_not_belong_to_an_account_with_the_name_of_its_owner() {
     if !rustix::process::geteuid().is_root() {
         skipped("a test with another account: only root can use one");
@@ -385,7 +376,7 @@ async fn a_job_of_another_machine_does_not_belong_to_an_account_with_the_name_of
 }
 
 /// Programs name files after their process id, and the tasks of a user share a home.
-#[tokio::test]
+#[deadline::test]
 async fn tasks_that_run_at_the_same_time_have_different_process_ids() {
     if !Path::new("/proc/sys/kernel/ns_last_pid").exists() {
         return skipped("a test of process ids: this kernel cannot choose them");

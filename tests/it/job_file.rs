@@ -35,7 +35,7 @@ fn only_file(folder: &Path) -> (String, String) {
     (name, std::fs::read_to_string(&file).unwrap())
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_examples_of_the_docs_run() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -57,7 +57,7 @@ async fn the_examples_of_the_docs_run() {
 }
 
 /// As with `sbatch`. Before the fix, a command was missing, and the script had no `$LR`.
-#[tokio::test]
+#[deadline::test]
 async fn a_script_for_slurm_comes_from_standard_input_and_sees_its_variables() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -79,7 +79,7 @@ async fn a_script_for_slurm_comes_from_standard_input_and_sees_its_variables() {
 }
 
 /// Before the fix, the node did not find it: exit code 127.
-#[tokio::test]
+#[deadline::test]
 async fn a_script_without_options_is_sent_too() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let (alpha, folder) = (&mesh.nodes[0], mesh.root());
@@ -97,7 +97,7 @@ async fn a_script_without_options_is_sent_too() {
 }
 
 /// The file gets all output of a detached job, although the daemon of its home is killed meanwhile.
-#[tokio::test]
+#[deadline::test]
 async fn the_output_of_a_detached_job_arrives_in_a_file() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));

@@ -3,6 +3,7 @@
 
 use crate::support::lan::{Lan, PORT};
 use testnet::live::mesh::{Mesh, Node};
+use testnet::live::port;
 
 use crate::support::{code, gpuvine, program, skipped, text};
 
@@ -41,7 +42,7 @@ async fn runs(mesh: &Mesh) {
 }
 
 /// Everything works over QUIC only, and over IPv6 only.
-#[tokio::test]
+#[deadline::test]
 async fn quic_alone_and_ipv6_alone_are_enough() {
     let Some(lan) = lan(2) else { return };
     for listen in [
@@ -57,10 +58,10 @@ async fn quic_alone_and_ipv6_alone_are_enough() {
 
 /// Machines whose addresses have changed while they were off find each other by mDNS, and ignore
 /// another mesh on the same network.
-#[tokio::test]
+#[deadline::test]
 async fn members_with_new_addresses_find_each_other_by_mdns() {
     let Some(lan) = lan(3) else { return };
-    let any = format!("/ip4/0.0.0.0/tcp/{PORT}");
+    let any = port::listen("0.0.0.0", PORT);
     let mut ours = mesh(&lan, &any, &[], &GPUS).await;
     let mut theirs = Mesh::empty().unwrap();
     let other = Node::anywhere(&lan.on(2, &program()), theirs.root(), "other", &["--listen", &any]);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use gpuvine::api::{DeliveryState, JobReason, JobStatus, JobView};
 use rustix::process::Signal;
 use testnet::live::mesh::{Mesh, Node, View};
+use testnet::live::port;
 
 use crate::support::lan::{Lan, PORT, Uplink};
 use crate::support::{
@@ -42,7 +43,7 @@ impl Site {
         uplinks[0] = Uplink::Public;
         let lan = Lan::with_uplinks(&uplinks).unwrap();
         let mut mesh = Mesh::empty().unwrap();
-        let listen = format!("/ip4/0.0.0.0/tcp/{PORT}");
+        let listen = port::listen("0.0.0.0", PORT);
         for host in 0..servers + laptops {
             let kind: &[&str] = match host {
                 0 if uplink != Uplink::Public => &["--gpus", "none"],
@@ -144,22 +145,22 @@ async fn nights(few: (usize, usize), all: (usize, usize), uplink: Uplink) {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn one_server_runs_the_jobs_of_closed_laptops() {
     nights((1, 5), (1, 5), Uplink::Public).await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_lab_runs_the_jobs_of_closed_laptops() {
     nights((3, 2), (6, 20), Uplink::Public).await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn servers_on_which_people_log_in_run_their_jobs() {
     nights((3, 0), (10, 0), Uplink::Public).await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn desktops_behind_routers_run_the_jobs_of_a_closed_laptop() {
     nights((3, 1), (5, 1), Uplink::HomeRouter).await;
 }
@@ -168,7 +169,7 @@ async fn job(node: &Node, name: &str) -> JobView {
     node.client().job(name).await.unwrap()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controller() {
     let mut mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "bob", GPU)]).await;
     let [laptop, server] = &mesh.nodes[..] else { panic!() };
@@ -194,7 +195,7 @@ async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controlle
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_without_a_server_says_so_and_moves_when_one_is_back() {
     let mut mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "ada", GPU)]).await;
     mesh.node("server").unwrap().kill().await.unwrap();
@@ -222,7 +223,7 @@ async fn laptop_with_project() -> (Mesh, PathBuf) {
     (mesh, project)
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_after_a_foreground_job_starts_if_the_laptop_is_closed_right_after_that() {
     let (mesh, _) = laptop_with_project().await;
     let [laptop, server] = &mesh.nodes[..] else { panic!() };
@@ -245,7 +246,7 @@ async fn a_job_after_a_foreground_job_starts_if_the_laptop_is_closed_right_after
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_laptop_that_has_not_seen_its_server_since_its_start_says_that_a_job_needs_it() {
     let (mut mesh, _) = laptop_with_project().await;
     mesh.nodes[1].kill().await.unwrap();
@@ -260,7 +261,7 @@ async fn a_laptop_that_has_not_seen_its_server_since_its_start_says_that_a_job_n
 }
 
 /// The server has the record of the second job, but never gets its data.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_that_was_not_handed_over_is_told_so_and_blocks_no_other_with_its_files() {
     let (mut mesh, project) = laptop_with_project().await;
     let submit = |node: &Node, name: &str| {
@@ -290,7 +291,7 @@ async fn a_job_that_was_not_handed_over_is_told_so_and_blocks_no_other_with_its_
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_jobs_of_an_expelled_laptop_are_found_from_another_one_of_its_user() {
     let nodes = [("server", "bob", GPU), ("stolen", "ada", "none"), ("other", "ada", "none")];
     let mesh = mesh_of_users(&nodes).await;

@@ -10,7 +10,7 @@ const OPEN_FILES: usize = 100;
 
 /// Before the fix, with a limit of 1,024 open files, `gpuvine jobs` got no answer once 204 jobs
 /// were attached.
-#[tokio::test]
+#[deadline::test]
 async fn more_users_than_the_soft_limit_of_open_files_are_served() {
     let script = format!("ulimit -Sn {OPEN_FILES}; exec \"$0\" \"$@\" 9</dev/null");
     let path = program().path;

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 /// Ctrl-C ends the job even if the user's pager does not read the output.
-#[tokio::test]
+#[deadline::test]
 async fn ctrl_c_works_when_nobody_reads_the_output() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -49,7 +49,7 @@ async fn ctrl_c_works_when_nobody_reads_the_output() {
 }
 
 /// If output cannot be read now, the user gets an error, not an empty answer.
-#[tokio::test]
+#[deadline::test]
 async fn output_of_a_node_that_is_away_is_an_error() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();
@@ -68,7 +68,7 @@ async fn output_of_a_node_that_is_away_is_an_error() {
 }
 
 /// `--tail` while the job runs, then what it writes later, and `--tail` after its end.
-#[tokio::test]
+#[deadline::test]
 async fn the_last_lines_are_enough_and_nothing_after_them_is_lost() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

@@ -66,13 +66,13 @@ async fn follow(page: &str) -> Option<String> {
     Some(printed)
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_readme_leads_to_a_job_on_another_machine() {
     let Some(printed) = follow(&read("README.md")).await else { return };
     assert!(printed.contains(&format!("GPU 0: {}\n", Gpu::numbered(0).uuid)), "{printed}");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_first_page_leads_to_the_results_of_a_detached_job() {
     let Some(printed) = follow(&read("docs/start.md")).await else { return };
     assert!(printed.contains("\ntrained on server\n"), "{printed}");

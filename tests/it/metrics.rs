@@ -14,7 +14,9 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::notify::Server;
-use crate::support::{LAPTOP, call, code, gpuvine, on_all_nodes, program, skipped, text};
+use crate::support::{
+    LAPTOP, call, code, gpuvine, on_all_nodes, open_files, program, skipped, text,
+};
 
 const METRICS: [&str; 2] = ["--metrics", "127.0.0.1:0"];
 
@@ -167,7 +169,7 @@ async fn lab_at_work() -> Mesh {
     mesh
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn prometheus_scrapes_five_nodes_and_answers_each_query_of_the_dashboard() {
     if !has_prometheus() {
         return;
@@ -224,7 +226,7 @@ async fn prometheus_scrapes_five_nodes_and_answers_each_query_of_the_dashboard()
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn promtool_accepts_the_rules_and_each_alert_fires_in_its_test() {
     if !has_prometheus() {
         return;
@@ -236,7 +238,7 @@ async fn promtool_accepts_the_rules_and_each_alert_fires_in_its_test() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_scrape_is_answered_while_the_driver_hangs() {
     let mut mesh = Mesh::empty().unwrap();
     let driver = add_with_driver(&mut mesh, "alpha", Gpu::numbered(0)).await;
@@ -263,7 +265,7 @@ async fn a_scrape_is_answered_while_the_driver_hangs() {
     assert!(!after[1].contains("DCGM_"), "{after:?}");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn idle_and_wrong_clients_keep_no_scrape_out() {
     let mut mesh = Mesh::empty().unwrap();
     mesh.add(&program(), "alpha", &[&LAPTOP[..], &METRICS].concat()).await.unwrap();
@@ -271,7 +273,7 @@ async fn idle_and_wrong_clients_keep_no_scrape_out() {
     let address = address(alpha).await;
     let status = alpha.output(&["status"]).await.unwrap();
     assert!(status.contains(&format!("metrics     http://{address}/metrics\n")), "{status}");
-    let files = || std::fs::read_dir(format!("/proc/{}/fd", alpha.pid().unwrap())).unwrap().count();
+    let files = || open_files(alpha);
     let (before, mut idle) = (files(), Vec::new());
     for _ in 0..300 {
         let mut stream = TcpStream::connect(&address).await.unwrap();
@@ -295,7 +297,7 @@ async fn idle_and_wrong_clients_keep_no_scrape_out() {
     let _ = timeout(PATIENCE, idle[299].read_to_end(&mut rest)).await.expect("it is closed");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn metrics_are_off_by_default_and_a_wrong_address_is_named() {
     let mut mesh = Mesh::empty().unwrap();
     mesh.add(&program(), "alpha", &LAPTOP).await.unwrap();
@@ -311,7 +313,7 @@ async fn metrics_are_off_by_default_and_a_wrong_address_is_named() {
     );
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_starts_although_its_address_for_metrics_is_in_use() {
     let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = other.local_addr().unwrap().to_string();

@@ -137,7 +137,7 @@ fn gate(mesh: &Mesh) -> (std::fs::File, String) {
     (file, format!("flock --shared {} true", path.display()))
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_webhook_hears_of_the_start_and_then_of_the_end_or_the_failure() {
     let (mesh, mut server) = (mesh(&[("alpha", GPU)]).await, Server::start().await);
     let (alpha, url) = (&mesh.nodes[0], server.url());
@@ -167,7 +167,7 @@ async fn a_webhook_hears_of_the_start_and_then_of_the_end_or_the_failure() {
     server.assert_silent();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_status_counts_although_the_rest_of_the_answer_is_lost() {
     let mesh = mesh(&[("alpha", GPU)]).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -183,7 +183,7 @@ async fn a_status_counts_although_the_rest_of_the_answer_is_lost() {
     assert_eq!(done(&mesh.nodes[0], &job).await, ["start sent", "end sent"]);
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_name_of_a_job_stays_text_in_each_format() {
     let (mesh, mut server) = (mesh(&[("alpha", GPU)]).await, Server::start().await);
     let url = server.url();
@@ -217,7 +217,7 @@ async fn the_name_of_a_job_stays_text_in_each_format() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_array_and_a_job_on_two_nodes_notify_once() {
     let mesh = mesh(&[("alpha", GPU), ("beta", GPU)]).await;
     let (alpha, mut server) = (&mesh.nodes[0], Server::start().await);
@@ -233,7 +233,7 @@ async fn an_array_and_a_job_on_two_nodes_notify_once() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn failed_tries_are_repeated_and_shown_on_the_laptop() {
     let mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (laptop, mut server) = (&mesh.nodes[1], Server::start().await);
@@ -271,7 +271,7 @@ async fn failed_tries_are_repeated_and_shown_on_the_laptop() {
     server.assert_silent();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_home_sends_while_the_laptop_is_closed_and_after_it_was_killed() {
     let mut mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (mut server, (gate, waits)) = (Server::start().await, gate(&mesh));
@@ -297,7 +297,7 @@ async fn the_home_sends_while_the_laptop_is_closed_and_after_it_was_killed() {
     server.assert_silent();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_laptop_that_was_restarted_learns_what_has_become_of_a_notification() {
     let mut mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (laptop, mut server) = (&mut mesh.nodes[1], Server::start().await);
@@ -311,7 +311,7 @@ async fn a_laptop_that_was_restarted_learns_what_has_become_of_a_notification() 
     server.assert_silent();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn another_holder_sends_what_a_lost_home_has_not() {
     let mut mesh = mesh(&[("alpha", "cpu"), ("beta", GPU), ("gamma", "cpu")]).await;
     let (mut server, (gate, waits)) = (Server::start().await, gate(&mesh));
@@ -339,7 +339,7 @@ async fn another_holder_sends_what_a_lost_home_has_not() {
     server.assert_silent();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_default_counts_until_a_job_file_or_an_option_replaces_it() {
     let (mesh, mut server) = (mesh(&[("alpha", GPU)]).await, Server::start().await);
     let (alpha, url) = (&mesh.nodes[0], server.url());
@@ -371,7 +371,7 @@ async fn a_default_counts_until_a_job_file_or_an_option_replaces_it() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_wrong_url_is_refused_without_being_printed() {
     let mesh = mesh(&[("alpha", GPU)]).await;
     let alpha = &mesh.nodes[0];
@@ -405,7 +405,7 @@ fn has_key(file: &Path) -> bool {
     text(&std::fs::read(file).unwrap()).contains(KEY)
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_url_is_in_no_arguments_log_or_answer() {
     let mesh = mesh_of_users(&[("alpha", "ada", GPU), ("laptop", "bob", "none")]).await;
     let (mut server, (gate, waits)) = (Server::start().await, gate(&mesh));
@@ -428,7 +428,7 @@ async fn the_url_is_in_no_arguments_log_or_answer() {
     assert!(!has_key(&alpha.log()) && !has_key(&laptop.log()));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_url_leaves_all_disks_when_the_last_message_is_sent() {
     let mesh = mesh(&[("alpha", GPU), ("beta", "cpu"), ("gamma", "cpu"), ("laptop", "none")]).await;
     let (laptop, mut server) = (&mesh.nodes[3], Server::start().await);
@@ -452,7 +452,7 @@ async fn the_url_leaves_all_disks_when_the_last_message_is_sent() {
     assert!(timeout(POSTED_WITHIN, removed).await.is_ok(), "{}", files_with_url().await);
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_that_runs_no_tasks_calls_no_url_of_another_node() {
     let mut mesh = mesh(&[("relay", "cpu"), ("laptop", "none")]).await;
     let mut server = Server::start().await;
@@ -483,7 +483,7 @@ async fn a_node_that_runs_no_tasks_calls_no_url_of_another_node() {
     server.accept(job.trim(), "end").await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn other_users_of_the_home_do_not_see_the_notifications() {
     if !rustix::process::geteuid().is_root() {
         return skipped("a test of two accounts: it needs root");
@@ -504,7 +504,7 @@ async fn other_users_of_the_home_do_not_see_the_notifications() {
     assert!(listed.contains(&job) && !listed.contains("notify"), "{listed}");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_root_daemon_does_not_reach_the_port_of_a_task() {
     if !apart::is_possible() {
         return;

@@ -44,7 +44,7 @@ pub(crate) fn states(gpus: &[GpuView]) -> Vec<GpuStatus> {
 const SHOW: [&str; 5] = ["run", "-q", "--", "sh", "-c"];
 
 /// SchedMD/slurm 23.11: all tasks got the same MIG device. And CUDA can use only one in a process.
-#[tokio::test]
+#[deadline::test]
 async fn each_task_gets_a_slice_of_its_own_and_a_job_for_several_gpus_none() {
     let slices = ["MIG-1", "MIG-2"].map(|uuid| {
         let name = "NVIDIA A100-SXM4-80GB MIG 3g.40gb".into();
@@ -73,7 +73,7 @@ async fn each_task_gets_a_slice_of_its_own_and_a_job_for_several_gpus_none() {
 }
 
 /// ray#1480, ray#44821: the mask of the daemon was ignored, or that of the submitter used.
-#[tokio::test]
+#[deadline::test]
 async fn only_the_gpus_in_the_daemons_mask_are_given_to_tasks() {
     let gpus = ["GPU-a", "GPU-b", "GPU-c", "GPU-d"].map(Gpu::new);
     let masked = Program {
@@ -99,7 +99,7 @@ async fn only_the_gpus_in_the_daemons_mask_are_given_to_tasks() {
 
 /// gpustack#6044: a GPU that a program outside uses was given out. akash-network/support#244: the
 /// count of free GPUs was wrong after one had failed. NVIDIA/k8s-device-plugin#231.
-#[tokio::test]
+#[deadline::test]
 async fn a_gpu_is_free_again_when_it_works_and_no_program_uses_it() {
     let mut other = tokio::process::Command::new("sleep");
     let mut other = other.arg("1000").kill_on_drop(true).spawn().unwrap();
@@ -149,7 +149,7 @@ async fn a_gpu_is_free_again_when_it_works_and_no_program_uses_it() {
 }
 
 /// NVIDIA/k8s-device-plugin#231: one lost GPU made all of the node unusable.
-#[tokio::test]
+#[deadline::test]
 async fn jobs_get_the_other_gpus_of_a_node_if_one_is_lost() {
     let [a, b, c, d] = ["GPU-a", "GPU-b", "GPU-c", "GPU-d"].map(Gpu::new);
     let c = c.failing("*", code::GPU_IS_LOST);
@@ -164,7 +164,7 @@ async fn jobs_get_the_other_gpus_of_a_node_if_one_is_lost() {
 }
 
 /// kubernetes-sigs/dra-driver-nvidia-gpu#1073: GB10 has no memory of its own.
-#[tokio::test]
+#[deadline::test]
 async fn jobs_get_a_gpu_without_its_own_memory() {
     let gpu = Gpu::new("GPU-a").failing("nvmlDeviceGetMemoryInfo", code::NOT_SUPPORTED);
     let (mesh, _driver) = mesh(&Scenario::new([gpu]), &program()).await;
@@ -179,7 +179,7 @@ async fn jobs_get_a_gpu_without_its_own_memory() {
 }
 
 /// nvtop#95, aws-parallelcluster#5295: the driver was updated, or was not there yet.
-#[tokio::test]
+#[deadline::test]
 async fn a_node_finds_its_gpus_when_the_driver_works() {
     let (mut mesh, driver) = mesh(&Scenario::default(), &program()).await;
     let alpha = &mut mesh.nodes[0];
@@ -218,7 +218,7 @@ async fn a_node_finds_its_gpus_when_the_driver_works() {
 
 /// A program cannot know why its GPU fails, so its user saw only an exit code, and `--restart-on
 /// node-loss` did not help.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_whose_gpu_was_lost_says_so_and_starts_again_on_another() {
     let [a, b] = ["GPU-a", "GPU-b"].map(Gpu::new);
     let (mesh, driver) = mesh(&Scenario::new([a.clone()]), &program()).await;
@@ -257,7 +257,7 @@ async fn a_job_whose_gpu_was_lost_says_so_and_starts_again_on_another() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_whose_gpus_are_idle_is_warned_and_then_ended() {
     let strict = Program {
         path: "/usr/bin/env".into(),
@@ -283,7 +283,7 @@ async fn a_job_whose_gpus_are_idle_is_warned_and_then_ended() {
 }
 
 /// nvidia-container-toolkit#48: `systemctl daemon-reload` takes the right to use devices away.
-#[tokio::test]
+#[deadline::test]
 async fn lost_rights_to_a_gpu_are_no_mistake_of_the_user() {
     let (mesh, driver) = mesh(&Scenario::new([Gpu::new("GPU-a")]), &program()).await;
     let alpha = &mesh.nodes[0];

@@ -54,7 +54,7 @@ async fn run(node: &Node, folder: &Path, line: &[&str]) -> (i32, String, String)
     (code(&output), text(&output.stdout), text(&output.stderr))
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_has_the_packages_of_its_project() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -130,7 +130,7 @@ async fn a_job_has_the_packages_of_its_project() {
 }
 
 /// The script, a module and data beside it, its packages, and its result.
-#[tokio::test]
+#[deadline::test]
 async fn one_command_runs_a_script_on_another_machine_with_all_that_it_needs() {
     let mesh = mesh(&[("alpha", "none"), ("laptop", "none")]).await;
     let laptop = &mesh.nodes[1];
@@ -154,7 +154,7 @@ async fn one_command_runs_a_script_on_another_machine_with_all_that_it_needs() {
 }
 
 /// Before the fix, it ended one job after the other within seconds.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_leaves_a_node_that_does_not_reach_the_package_index() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -187,7 +187,7 @@ async fn a_job_leaves_a_node_that_does_not_reach_the_package_index() {
 }
 
 /// Each element that takes long is a task of its own.
-#[tokio::test]
+#[deadline::test]
 async fn the_elements_of_an_array_share_an_environment() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -205,7 +205,7 @@ async fn the_elements_of_an_array_share_an_environment() {
 }
 
 /// What is installed can be code of a stranger, which runs for as long as it wants.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_can_be_cancelled_while_its_packages_are_installed() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];

@@ -9,7 +9,7 @@ use crate::support::{code, gpuvine, mesh, text};
 /// Twenty users run 200 short tasks on three GPUs. No GPU may ever have two tasks. This is checked
 /// in three ways: with a lock that each task takes, with the order in which tasks log their start
 /// and end, and with the lease numbers of the nodes.
-#[tokio::test(flavor = "multi_thread")]
+#[deadline::test(flavor = "multi_thread")]
 async fn twenty_submitters_race_for_three_gpus_and_none_is_ever_held_twice() {
     let mesh = mesh(&[
         ("alpha", "sim:1xA100-80G"),

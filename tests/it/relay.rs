@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use testnet::live::mesh::{Mesh, Node, View};
+use testnet::live::port;
 use tokio::io::AsyncReadExt as _;
 
 use crate::lan::{lan, mesh};
@@ -18,7 +19,7 @@ const WORKER: u8 = 2;
 async fn founded(lan: &Lan, nodes: usize) -> Mesh {
     let mut gpus = vec!["none"; nodes];
     gpus[usize::from(WORKER)] = "sim:2xA100-80G";
-    mesh(lan, &format!("/ip4/0.0.0.0/tcp/{PORT}"), &[], &gpus).await
+    mesh(lan, &port::listen("0.0.0.0", PORT), &[], &gpus).await
 }
 
 fn laptop(mesh: &Mesh) -> &Node {
@@ -32,7 +33,7 @@ async fn relay(mesh: &Mesh) -> String {
 }
 
 /// A laptop at one home, a GPU at another, and one machine with a public address.
-#[tokio::test]
+#[deadline::test]
 async fn nodes_behind_different_nats_run_jobs_for_each_other() {
     let Some(lan) = lan(3) else { return };
     lan.split(&[LAPTOP], &[WORKER]).unwrap();
@@ -51,7 +52,7 @@ async fn nodes_behind_different_nats_run_jobs_for_each_other() {
 }
 
 /// Only the path between two nodes fails. A running job goes on, and a new one starts.
-#[tokio::test]
+#[deadline::test]
 async fn jobs_go_on_and_start_through_another_node_when_the_direct_path_fails() {
     let Some(lan) = lan(3) else { return };
     let mesh = founded(&lan, 3).await;
@@ -77,7 +78,7 @@ async fn jobs_go_on_and_start_through_another_node_when_the_direct_path_fails() 
 }
 
 /// The relay is killed while output flows through it.
-#[tokio::test]
+#[deadline::test]
 async fn another_node_takes_over_when_a_relay_dies() {
     let Some(lan) = lan(4) else { return };
     lan.split(&[LAPTOP], &[WORKER]).unwrap();
@@ -107,7 +108,7 @@ async fn another_node_takes_over_when_a_relay_dies() {
 }
 
 /// A daemon of another mesh knows how the worker can be reached.
-#[tokio::test]
+#[deadline::test]
 async fn a_stranger_gets_nothing_from_a_relay() {
     let Some(lan) = lan(4) else { return };
     lan.split(&[LAPTOP], &[WORKER]).unwrap();
@@ -116,7 +117,7 @@ async fn a_stranger_gets_nothing_from_a_relay() {
     let (relay, worker) = (&mesh.nodes[0], &mesh.nodes[usize::from(WORKER)]);
     let relay = relay.client().status().await.unwrap().node;
     let target = worker.client().status().await.unwrap().node;
-    let listen = format!("/ip4/0.0.0.0/tcp/{PORT}");
+    let listen = port::listen("0.0.0.0", PORT);
     let peer = format!("/ip4/10.77.0.1/tcp/{PORT}/p2p/{relay}/p2p-circuit/p2p/{target}");
     let mut others = Mesh::empty().unwrap();
     let arguments = ["--listen", &listen, "--no-mdns", "--peer", &peer];

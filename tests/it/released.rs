@@ -45,12 +45,12 @@ async fn opened(commit: &str) -> Mesh {
     mesh
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_state_folder_of_format_1_opens_whole() {
     opened("828d138").await.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_state_folder_of_format_2_opens_whole() {
     let mesh = opened("5792daa2").await;
     let node = &mesh.nodes[0];
@@ -70,7 +70,7 @@ fn plain_gpus(node: &Node) -> Vec<GpuView> {
     serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn gpus_have_numbers_without_live() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA10-24G")]).await;
     let load = |gpus: Vec<GpuView>| -> Vec<_> {

@@ -30,7 +30,7 @@ async fn jobs(node: &Node) -> Vec<JobView> {
     serde_json::from_str(&node.output(&["jobs", "--json"]).await.unwrap()).unwrap()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_user_has_the_same_jobs_on_all_of_their_nodes_and_no_others() {
     let nodes = [("alpha", "ada", "none"), ("beta", "ada", "none"), ("gamma", "bob", "none")];
     let mut mesh = mesh_of_users(&nodes).await;

@@ -34,7 +34,7 @@ pub(crate) fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| format!("{}: {error}", path.display()))
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn results_come_back_to_where_the_user_is() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let beta = &mesh.nodes[1];
@@ -86,7 +86,7 @@ async fn results_come_back_to_where_the_user_is() {
 }
 
 /// Nothing is lost when a user goes on working.
-#[tokio::test]
+#[deadline::test]
 async fn files_that_were_changed_here_stay() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -119,7 +119,7 @@ async fn files_that_were_changed_here_stay() {
 }
 
 /// Its user closes the laptop. The results are there when it is on again.
-#[tokio::test]
+#[deadline::test]
 async fn the_results_of_a_detached_job_arrive_by_themselves() {
     let nodes = [("laptop", "ada", "none"), ("alpha", "ada", "none"), ("beta", "ada", "none")];
     let mut mesh = mesh_of_users(&nodes).await;
@@ -149,7 +149,7 @@ async fn the_results_of_a_detached_job_arrive_by_themselves() {
 }
 
 /// As without `-d`, missing results must not look like success.
-#[tokio::test]
+#[deadline::test]
 async fn a_detached_job_without_all_of_its_results_has_not_succeeded() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -165,7 +165,7 @@ async fn a_detached_job_without_all_of_its_results_has_not_succeeded() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn files_are_copied_between_a_job_and_any_machine_of_its_user() {
     let nodes = [("alpha", "ada", "none"), ("beta", "ada", "none"), ("gamma", "bob", "none")];
     let mesh = mesh_of_users(&nodes).await;
@@ -248,7 +248,7 @@ async fn files_are_copied_between_a_job_and_any_machine_of_its_user() {
 }
 
 /// Each has a folder of its own, on whichever node.
-#[tokio::test]
+#[deadline::test]
 async fn the_files_of_each_element_of_an_array_can_be_copied() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -277,7 +277,7 @@ async fn the_files_of_each_element_of_an_array_can_be_copied() {
 }
 
 /// A training run continues on another node from its last checkpoint.
-#[tokio::test]
+#[deadline::test]
 async fn checkpoints_follow_a_job_whose_node_is_lost() {
     let nodes = [("alpha", "cpu"), ("beta", "sim:1xA100-80G"), ("gamma", "sim:1xA100-80G")];
     let mut mesh = mesh(&nodes).await;
@@ -315,7 +315,7 @@ fn manifests(node: &Node) -> usize {
 }
 
 /// The home of the job is lost with all that it has.
-#[tokio::test]
+#[deadline::test]
 async fn checkpoints_outlive_the_machine_that_submitted_the_job() {
     let gpu = "sim:1xA100-80G";
     let mut mesh = mesh(&[("laptop", "cpu"), ("a", "cpu"), ("b", gpu), ("c", gpu)]).await;
@@ -339,7 +339,7 @@ async fn checkpoints_outlive_the_machine_that_submitted_the_job() {
 }
 
 /// Before the fix, the job was rejected for ever.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_starts_with_older_results_if_the_latest_are_damaged() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -373,7 +373,7 @@ async fn a_job_starts_with_older_results_if_the_latest_are_damaged() {
 }
 
 /// Rank 0 has the checkpoints, and its node is lost.
-#[tokio::test]
+#[deadline::test]
 async fn a_training_on_several_nodes_starts_again_on_others_with_its_checkpoints() {
     let gpu = "sim:1xA100-80G";
     let mut mesh = mesh(&[("laptop", "cpu"), ("a", gpu), ("b", gpu), ("c", gpu)]).await;
@@ -419,7 +419,7 @@ pub(crate) async fn arrived(path: PathBuf, text: &str) {
     tokio::time::timeout(testnet::live::mesh::PATIENCE, arrived).await.expect(text);
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     let mut mesh = mesh(&[("alpha", "none"), ("laptop", "none")]).await;
     let root = project(&mesh, &[("runs/old", "")]);
@@ -446,7 +446,7 @@ async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_results_of_all_elements_of_an_array_arrive() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let (alpha, root) = (&mesh.nodes[0], project(&mesh, &[("a.txt", "")]));
@@ -474,7 +474,7 @@ async fn the_results_of_all_elements_of_an_array_arrive() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn early_results_stand_in_the_way_of_no_others() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let (alpha, root) = (&mesh.nodes[0], project(&mesh, &[("a.txt", "")]));

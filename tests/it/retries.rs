@@ -9,12 +9,12 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 
 use crate::support::{Fifo, code, gpuvine, mesh, text};
 
-#[tokio::test]
+#[deadline::test]
 async fn a_failed_job_is_started_again() {
     is_started_again(&[], "flaky").await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_failed_element_is_started_again() {
     is_started_again(&["--array", "7"], "flaky.7").await;
 }
@@ -49,7 +49,7 @@ async fn is_started_again(options: &[&str], job: &str) {
 
 /// Before the fix, a reader did not notice a new attempt if the one before had written nothing.
 /// After a restart of the daemon, it got all output again.
-#[tokio::test]
+#[deadline::test]
 async fn a_reader_knows_the_attempt_after_one_without_output() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let go_on = Fifo::new(mesh.root().join("go-on")).path;
@@ -82,12 +82,12 @@ async fn a_reader_knows_the_attempt_after_one_without_output() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_leaves_a_lost_node_when_its_task_has_ended() {
     leaves_a_lost_node(&[], "long").await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_element_leaves_a_lost_node_when_its_task_has_ended() {
     leaves_a_lost_node(&["--array", "7"], "long.7").await;
 }
@@ -123,7 +123,7 @@ async fn leaves_a_lost_node(options: &[&str], job: &str) {
 }
 
 /// All processes of the machine get SIGTERM. Before the fix, the job had failed with signal 15.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_starts_again_after_its_machine_was_shut_down() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));

@@ -6,7 +6,7 @@ use testnet::live::mesh::{Node, View};
 use crate::admin::has_act;
 use crate::support::{code, gpuvine, mesh_of_users, program, text};
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_runs_only_jobs_of_the_users_that_its_owner_allows() {
     let mut mesh = mesh_of_users(&[("ada", "ada", "none"), ("bob", "bob", "none")]).await;
     let arguments = ["--gpus", "sim:1xA100-80G", "--allow-users", "ada,root"];
@@ -30,7 +30,7 @@ async fn a_node_runs_only_jobs_of_the_users_that_its_owner_allows() {
 }
 
 /// The home is a server of another user, which may not submit jobs itself.
-#[tokio::test]
+#[deadline::test]
 async fn a_limit_applies_to_the_jobs_that_a_laptop_has_handed_over() {
     let mut mesh = mesh_of_users(&[("laptop", "ada", "none")]).await;
     let mut server = Node::new(&program(), mesh.root(), "server", &["--gpus", "sim:2xA100-80G"]);

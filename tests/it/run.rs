@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::support::{Fifo, call, code, gpuvine, mesh, noise, text};
 
 /// A node without GPUs submits jobs. The user sees where the job runs, and gets its exit code.
-#[tokio::test]
+#[deadline::test]
 async fn a_node_without_gpus_runs_on_anothers_and_every_exit_code_comes_back() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "none")]).await;
     let beta = &mesh.nodes[1];
@@ -41,7 +41,7 @@ async fn a_node_without_gpus_runs_on_anothers_and_every_exit_code_comes_back() {
 
 /// 64 MiB of output, 10,000 lines of input and output, and bytes that are not valid UTF-8 in
 /// arguments, environment and output.
-#[tokio::test]
+#[deadline::test]
 async fn bytes_arrive_as_they_were_sent() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "none")]).await;
     let beta = &mesh.nodes[1];
@@ -68,7 +68,7 @@ async fn bytes_arrive_as_they_were_sent() {
 }
 
 /// Stdout and stderr are returned separately, even if stdin is closed at once.
-#[tokio::test]
+#[deadline::test]
 async fn both_outputs_come_back_apart_and_a_private_folder_is_the_place() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -92,7 +92,7 @@ async fn both_outputs_come_back_apart_and_a_private_folder_is_the_place() {
 
 /// Before the fix, a job with a directory that no node has waited forever, with the reason "no
 /// living node has 1 GPU".
-#[tokio::test]
+#[deadline::test]
 async fn a_directory_that_is_on_no_node_ends_the_job_and_is_named_with_the_nodes() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -111,7 +111,7 @@ async fn a_directory_that_is_on_no_node_ends_the_job_and_is_named_with_the_nodes
 }
 
 /// With `--json`, stdout contains exactly one JSON value, whatever the job prints.
-#[tokio::test]
+#[deadline::test]
 async fn json_is_one_value_also_where_bytes_are_watched() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -137,7 +137,7 @@ async fn json_is_one_value_also_where_bytes_are_watched() {
 }
 
 /// `gpuvine invite` prints only the ticket to stdout, once.
-#[tokio::test]
+#[deadline::test]
 async fn an_invitation_is_printed_once() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let output = gpuvine(&mesh.nodes[0], &["invite"], b"").await;
@@ -148,7 +148,7 @@ async fn an_invitation_is_printed_once() {
 }
 
 /// The whole mesh is stopped while `gpuvine run` is waiting: it ends with one line.
-#[tokio::test]
+#[deadline::test]
 async fn a_run_whose_whole_node_is_gone_ends_with_one_line() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));
@@ -168,7 +168,7 @@ async fn a_run_whose_whole_node_is_gone_ends_with_one_line() {
 }
 
 /// Mistakes are reported in one line, with the right exit code.
-#[tokio::test]
+#[deadline::test]
 async fn mistakes_teach() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -212,7 +212,7 @@ async fn mistakes_teach() {
 
 /// A killed `gpuvine run` is noticed even if its input was not read. The stream reports its end
 /// only after that input.
-#[tokio::test]
+#[deadline::test]
 async fn a_killed_user_is_missed_though_their_input_is_unread() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

@@ -47,7 +47,7 @@ fn time(path: impl AsRef<Path>) -> Duration {
     modified.duration_since(SystemTime::UNIX_EPOCH).unwrap()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn each_run_leaves_the_files_that_it_leaves_locally() {
     let mesh = two_machines().await;
     let files =
@@ -84,7 +84,7 @@ async fn each_run_leaves_the_files_that_it_leaves_locally() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn earlier_results_are_found_by_every_kind_of_path() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let rules =
@@ -111,7 +111,7 @@ async fn earlier_results_are_found_by_every_kind_of_path() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_file_that_the_job_could_not_see_is_never_replaced() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -137,7 +137,7 @@ async fn a_file_that_the_job_could_not_see_is_never_replaced() {
 }
 
 /// They would be more than the limit of the project.
-#[tokio::test]
+#[deadline::test]
 async fn results_that_git_does_not_ignore_do_not_keep_the_next_job_from_starting() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[("runs/model", &"x".repeat(2_000))]);
@@ -147,7 +147,7 @@ async fn results_that_git_does_not_ignore_do_not_keep_the_next_job_from_starting
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn modification_times_travel_in_both_directions() {
     let mesh = two_machines().await;
     let steps = ["step-800", "step-900", "step-1000"].map(|step| format!("runs/{step}/model"));
@@ -172,7 +172,7 @@ async fn modification_times_travel_in_both_directions() {
 }
 
 /// An offline run of wandb links to a log in the user's cache.
-#[tokio::test]
+#[deadline::test]
 async fn a_link_out_of_the_results_is_named_and_no_failure() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[]);
@@ -190,7 +190,7 @@ async fn a_link_out_of_the_results_is_named_and_no_failure() {
 }
 
 /// The laptop's daemon loses its copy, so the job can only have got it from its node.
-#[tokio::test]
+#[deadline::test]
 async fn results_are_not_sent_to_the_node_from_which_they_came() {
     let mut mesh = two_machines().await;
     let root = project(&mesh, &[IGNORED]);
@@ -211,7 +211,7 @@ async fn results_are_not_sent_to_the_node_from_which_they_came() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_retry_continues_where_the_attempt_before_has_stopped() {
     let mesh = two_machines().await;
     let laptop = &mesh.nodes[1];
@@ -230,7 +230,7 @@ async fn a_retry_continues_where_the_attempt_before_has_stopped() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     let mesh = two_machines().await;
     let laptop = &mesh.nodes[1];
@@ -253,7 +253,7 @@ async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_list_of_the_nodes_is_no_file_that_the_job_has_written() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let line = ["run", "--no-upload", "-G0", "-N2", "--", "touch", "model"];
@@ -263,7 +263,7 @@ async fn the_list_of_the_nodes_is_no_file_that_the_job_has_written() {
 }
 
 /// A new database with the log of the old one is corrupt.
-#[tokio::test]
+#[deadline::test]
 async fn a_database_travels_with_its_side_files() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root =
@@ -277,7 +277,7 @@ async fn a_database_travels_with_its_side_files() {
 }
 
 /// The node prepares an environment for it, and holds the input back until then.
-#[tokio::test]
+#[deadline::test]
 async fn a_python_program_without_a_time_limit_gets_its_input() {
     if !on_all_nodes("python3") {
         return skipped("the input of a Python program: it needs python3");
@@ -291,7 +291,7 @@ async fn a_python_program_without_a_time_limit_gets_its_input() {
 }
 
 /// With another name, Lightning numbers its runs by `SLURM_JOB_ID`.
-#[tokio::test]
+#[deadline::test]
 async fn a_plain_job_does_not_look_like_a_batch_job() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[("train.sh", "#!/bin/sh\necho $SLURM_JOB_NAME $GPUVINE_JOB_NAME")]);
@@ -302,7 +302,7 @@ async fn a_plain_job_does_not_look_like_a_batch_job() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn data_may_consist_of_links_as_in_the_cache_of_hugging_face() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[("a", "")]);

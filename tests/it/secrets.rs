@@ -75,7 +75,7 @@ async fn until_removed(mesh: &Mesh, after: &str) {
     assert!(is_removed, "after {after}: {:?}", in_state_folders(mesh));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_secret_is_set_given_to_jobs_overridden_and_removed() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -115,7 +115,7 @@ async fn a_secret_is_set_given_to_jobs_overridden_and_removed() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_prompt_does_not_show_what_is_typed() {
     let folder = tempfile::tempdir().unwrap();
     let (mut terminal, device) = pty_process::open().unwrap();
@@ -133,7 +133,7 @@ async fn the_prompt_does_not_show_what_is_typed() {
     assert_eq!(fs::read_to_string(folder.path().join("gpuvine/secrets/HF_TOKEN")).unwrap(), VALUE);
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn no_node_keeps_or_shows_a_secret_of_an_ended_job() {
     let prefix = vec!["GPUVINE_LOG=info,gpuvine=trace".into(), program().path.into()];
     let verbose = Program { path: "env".into(), prefix };

@@ -78,7 +78,7 @@ impl Machine {
 
 /// Before the fix, `gpuvine init` as root and the service used different folders, and only root
 /// could submit jobs.
-#[tokio::test]
+#[deadline::test]
 async fn members_of_the_services_group_submit_as_themselves() {
     let Some(machine) = Machine::new() else {
         skipped("a test of the service: only root can test it with other users");
@@ -146,7 +146,7 @@ async fn members_of_the_services_group_submit_as_themselves() {
     assert!(!machine.root.path().join("etc/systemd/system/gpuvine.service").exists());
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_user_installs_a_service_of_their_own() {
     let home = tempfile::tempdir().unwrap();
     symlink("/bin/true", home.path().join("systemctl")).unwrap();
@@ -166,7 +166,7 @@ async fn a_user_installs_a_service_of_their_own() {
 }
 
 /// systemd ignores settings that it does not understand, and mentions them only in its log.
-#[tokio::test]
+#[deadline::test]
 async fn systemd_understands_the_units() {
     let folder = tempfile::tempdir().unwrap();
     for kind in [&["--group", "root"][..], &["--user"]] {

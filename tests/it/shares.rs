@@ -65,7 +65,7 @@ fn pid_of(job: &str) -> u32 {
 
 const SHARE: [&str; 3] = ["--share", "--gpu-mem", "24G"];
 
-#[tokio::test]
+#[deadline::test]
 async fn three_jobs_share_a_gpu_and_a_fourth_waits_until_one_has_ended() {
     let (mesh, driver) = mesh(&program()).await;
     let alpha = &mesh.nodes[0];
@@ -107,7 +107,7 @@ async fn three_jobs_share_a_gpu_and_a_fourth_waits_until_one_has_ended() {
 }
 
 /// gpustack#6044, HAMi#1069: a GPU that an outside process used was given out.
-#[tokio::test]
+#[deadline::test]
 async fn other_programs_count_with_what_they_use_and_a_job_over_its_share_is_ended() {
     let strict = Program {
         path: "/usr/bin/env".into(),

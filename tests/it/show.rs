@@ -12,7 +12,7 @@ async fn git(folder: &Path, line: &[&str]) {
     assert_eq!(code(&done), 0, "{}", text(&done.stderr));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_is_kept_with_its_command_and_its_code() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];

@@ -10,7 +10,7 @@ const SCRIPT: &str = r#"printf '%s\n' '#!/bin/bash' '#SBATCH --gres=gpu:1' \
     'module load cuda 2>/dev/null' 'echo "$(id -un) $(printenv COLOR_OF_$(id -u))"' \
     'cat input >result' >job.sh; echo 41 >input"#;
 
-#[tokio::test]
+#[deadline::test]
 async fn a_script_runs_in_place_only_where_its_directory_is_seen_and_its_account_is_allowed() {
     let Some(lan) = lan(2) else { return };
     let (laptop, server) =
@@ -52,7 +52,7 @@ async fn a_script_runs_in_place_only_where_its_directory_is_seen_and_its_account
     assert!(printed.ends_with("\nada \n41\n") && told.contains("no node sees"), "{printed}{told}");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_links_hide_no_slurm_and_replace_no_file() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;

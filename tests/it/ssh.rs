@@ -51,7 +51,7 @@ pub(crate) fn is_missing(program: &str) -> bool {
     is_missing
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_programs_of_openssh_work_in_a_job() {
     if ["ssh", "scp", "sshd"].into_iter().any(is_missing) {
         return;
@@ -139,8 +139,9 @@ async fn socks(client: &Client, host: &str) {
         listener.accept().await.unwrap().0.write_all(b"pong").await.unwrap();
     });
     // `ssh` cannot choose a free port itself.
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let forward = ["-o", "ExitOnForwardFailure=yes", "-D", &free.to_string(), host];
+    let port = testnet::live::port::ReservedPort::new().unwrap();
+    let free = format!("127.0.0.1:{}", port.number);
+    let forward = ["-o", "ExitOnForwardFailure=yes", "-D", &free, host];
     let mut ssh = client.command("ssh", &forward);
     // The proxy is there before the command.
     ssh.args(["echo ready; exec cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());

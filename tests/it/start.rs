@@ -12,7 +12,7 @@ async fn status(host: &Host, user: &str) -> Value {
     serde_json::from_str(&host.run_as(user, "gpuvine status --json").await).unwrap()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_daemon_is_back_after_a_reboot_with_its_options_and_variables() {
     let Some(lan) = lan(1) else { return };
     let mut alpha = Host::boot(&lan, 0, "alpha").await;
@@ -61,7 +61,7 @@ async fn a_daemon_is_back_after_a_reboot_with_its_options_and_variables() {
     assert_eq!(alpha.run_as("ada", "crontab -l").await, "@daily backup\n");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_node_of_a_user_becomes_that_of_the_machine_and_stays_in_its_mesh() {
     let Some(lan) = lan(2) else { return };
     let (alpha, beta) = tokio::join!(Host::boot(&lan, 0, "alpha"), Host::boot(&lan, 1, "beta"));
@@ -94,7 +94,7 @@ async fn the_node_of_a_user_becomes_that_of_the_machine_and_stays_in_its_mesh() 
     assert_eq!(ran, "beta\n");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn what_keeps_a_daemon_from_starting_is_said() {
     let Some(lan) = lan(2) else { return };
     let (alpha, beta) = tokio::join!(Host::boot(&lan, 0, "alpha"), Host::boot(&lan, 1, "beta"));

@@ -23,7 +23,7 @@ async fn submit(node: &Node, options: &[&str], script: &str) {
 }
 
 /// The numbers go to the process on beta and back, and both daemons are killed in the middle.
-#[tokio::test]
+#[deadline::test]
 async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
     let mut mesh = mesh(&TWO).await;
     let [begun, sent] = ["begun", "sent"].map(|name| fifo(&mesh, name));
@@ -51,7 +51,7 @@ async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_task_can_use_its_own_job_and_no_other() {
     let mesh = mesh(&TWO).await;
     let alpha = &mesh.nodes[0];
@@ -75,7 +75,7 @@ async fn a_task_can_use_its_own_job_and_no_other() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_child_that_goes_on_writing_does_not_keep_its_step() {
     let mesh = mesh(&TWO).await;
     let script = "srun sh -c 'while echo tick; do sleep 0.01; done & echo over' | grep -c over";
@@ -86,7 +86,7 @@ async fn a_child_that_goes_on_writing_does_not_keep_its_step() {
 }
 
 /// The laptop has handed the job over, so its home is another node.
-#[tokio::test]
+#[deadline::test]
 async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again() {
     let nodes = [("server", "bob", "sim:1xA100-80G"), ("laptop", "ada", "none")];
     let mesh = mesh_of_users(&nodes).await;

@@ -1,20 +1,18 @@
 //! Supervisors that are killed or reused, and what they must not leave behind.
 
-use std::path::Path;
-
 use gpuvine::api::{GpuStatus, JobStatus};
-use testnet::live::leftovers::belonging;
+use testnet::live::leftovers::{belonging, parent, pids};
 use testnet::live::mesh::Node;
 use testnet::live::task::{Counter, process};
 
-use crate::support::{all_free, code, gpuvine, mesh, text};
+use crate::support::{all_free, code, gpuvine, is_root, mesh, open_files, text};
 
 /// Prints the supervisor of a task, for [`process`].
 const SUPERVISOR: &str = "echo $(readlink /proc/self/ns/pid) $PPID";
 
 /// If a supervisor is killed, the daemon ends the rest of its task, the job is lost and its GPU
 /// becomes free.
-#[tokio::test]
+#[deadline::test]
 async fn a_killed_supervisor_costs_its_task_and_nothing_else() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -34,7 +32,7 @@ async fn a_killed_supervisor_costs_its_task_and_nothing_else() {
 
 /// The server that forks supervisors may be killed: running tasks continue, and the next task
 /// starts a new server.
-#[tokio::test]
+#[deadline::test]
 async fn a_killed_fork_server_costs_nothing() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -42,7 +40,7 @@ async fn a_killed_fork_server_costs_nothing() {
     let tasks = alpha.dir.join("tasks");
     let idle: Vec<u32> = belonging(&tasks)
         .into_iter()
-        .filter(|pid| is_supervisor(*pid) && place(*pid) == Path::new("/"))
+        .filter(|pid| is_supervisor(*pid) && !has_task(*pid))
         .collect();
     assert!(!idle.is_empty(), "there is a server");
     for pid in idle {
@@ -59,14 +57,11 @@ async fn a_killed_fork_server_costs_nothing() {
 }
 
 /// A hundred short tasks leave no process and no open file behind.
-#[tokio::test]
+#[deadline::test]
 async fn a_hundred_tasks_leave_nothing_open() {
     let mesh = mesh(&[("alpha", "sim:4xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
-    let files = || {
-        let pid = alpha.pid().expect("it runs");
-        std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()
-    };
+    let files = || open_files(alpha);
     let run = async || {
         let output = gpuvine(alpha, &["run", "-q", "--", "true"], b"").await;
         assert_eq!(code(&output), 0, "{}", text(&output.stderr));
@@ -84,15 +79,18 @@ async fn a_hundred_tasks_leave_nothing_open() {
     // for the next tasks.
     let tasks = alpha.dir.join("tasks");
     let left = belonging(&tasks);
-    let is_in_task = |pid: &u32| place(*pid).parent().is_some_and(|it| it.starts_with(&tasks));
-    assert!(!left.iter().any(is_in_task), "{left:?}");
+    if is_root("the working directories of supervisors") {
+        for place in left.iter().flat_map(|pid| std::fs::read_link(format!("/proc/{pid}/cwd"))) {
+            assert!(place == tasks || !place.starts_with(&tasks), "{place:?}");
+        }
+    }
     assert!(left.len() <= 1 + 1 + 8, "the daemon, a server, and what it keeps waiting: {left:?}");
     mesh.stop().await.unwrap();
 }
 
 /// A supervisor is reused for later tasks. Nothing of the earlier task may remain: no input, no
 /// late request, no working directory.
-#[tokio::test]
+#[deadline::test]
 async fn one_supervisor_sees_many_tasks_out_and_tells_none_of_another() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -128,16 +126,15 @@ async fn one_supervisor_sees_many_tasks_out_and_tells_none_of_another() {
 /// The supervisor of the only task on a node.
 pub(crate) fn supervisor_of(node: &Node) -> rustix::process::Pid {
     let tasks = node.dir.join("tasks");
-    // A spare supervisor is not in a task's folder yet.
-    let is_it = |pid: &u32| is_supervisor(*pid) && place(*pid).starts_with(&tasks);
+    let is_it = |pid: &u32| is_supervisor(*pid) && has_task(*pid);
     let supervisor = belonging(&tasks).into_iter().find(is_it);
     let supervisor = supervisor.expect("there is a supervisor");
     rustix::process::Pid::from_raw(supervisor.try_into().unwrap()).unwrap()
 }
 
-/// The working directory of a process.
-fn place(pid: u32) -> std::path::PathBuf {
-    std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default()
+/// Whether a supervisor has started a command.
+fn has_task(supervisor: u32) -> bool {
+    pids().any(|pid| parent(pid) == Some((supervisor, false)) && !is_supervisor(pid))
 }
 
 /// Whether a process is a supervisor or the server that forks them.

@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use data_encoding::BASE64;
 use gpuvine::api::{GpuStatus, Submit};
-use testnet::live::mesh::{Mesh, Node, Program, View};
+use testnet::live::mesh::{Mesh, Node, Program, View, share_with_tasks};
+pub(crate) use testnet::testing::skipped;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe::{OpenOptions, Receiver};
 
@@ -101,6 +102,7 @@ impl Fifo {
     pub(crate) fn new(path: PathBuf) -> Self {
         let made = std::process::Command::new("mkfifo").arg(&path).status().expect("mkfifo runs");
         assert!(made.success(), "mkfifo {}", path.display());
+        share_with_tasks(&path).unwrap();
         // Also opened for writing, so that it does not reach its end when the first writer closes
         // it.
         let end = OpenOptions::new().read_write(true).open_receiver(&path);
@@ -161,12 +163,21 @@ pub(crate) fn on_all_nodes(program: &str) -> bool {
     ["/usr/local/bin", "/usr/bin"].iter().any(|folder| Path::new(folder).join(program).exists())
 }
 
-/// Reports a skipped test. Writes to the terminal directly, because the test runner captures
-/// stderr.
-pub(crate) fn skipped(what: &str) {
-    assert!(std::env::var_os("CI").is_none(), "CI may skip nothing: {what}");
-    if let Ok(mut terminal) = std::fs::File::options().append(true).open("/dev/stderr") {
-        let _ =
-            std::io::Write::write_all(&mut terminal, format!("\n*** SKIPPED, {what}\n").as_bytes());
+/// Whether the test runs as root. If not, `what` is reported as skipped.
+pub(crate) fn is_root(what: &str) -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
+        skipped(&format!("{what}: it needs root"));
+    }
+    is_root
+}
+
+/// How many files a daemon has open. It hides their list from its own account, but since Linux 6.2
+/// the size of that folder is their number.
+pub(crate) fn open_files(node: &Node) -> usize {
+    let folder = PathBuf::from(format!("/proc/{}/fd", node.pid().expect("it runs")));
+    match folder.metadata().unwrap().len() {
+        0 if is_root("counting open files on this kernel") => folder.read_dir().unwrap().count(),
+        count => count as usize,
     }
 }

@@ -45,7 +45,7 @@ fn newer_program(root: &Path) -> Program {
 /// The machine that submitted it is gone for good, then its next home, then the controller. Then
 /// the daemon of the node that runs it is replaced. Its user gets the whole output and the exit
 /// code.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_outlives_its_homes_and_runs_once() {
     let adas = ["laptop", "alpha", "beta", "gamma", "delta"].map(|name| (name, "ada", "cpu"));
     let mut mesh = mesh_of_users(&adas).await;
@@ -112,13 +112,13 @@ async fn a_job_outlives_its_homes_and_runs_once() {
 }
 
 /// A command does not fail because the job has no home at that moment.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_can_be_cancelled_right_after_its_home_was_lost() {
     is_cancelled_without_home(async |laptop| laptop.kill().await.unwrap()).await;
 }
 
 /// Before the fix, the other machines said for ten seconds that there was no such job.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_can_be_cancelled_right_after_its_home_has_left() {
     is_cancelled_without_home(async |laptop| laptop.leave().await.unwrap()).await;
 }
@@ -141,7 +141,7 @@ async fn is_cancelled_without_home(end: impl AsyncFn(&mut Node)) {
 
 /// Before the fix, the list was empty for some seconds: a script would believe that the job had
 /// ended.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_is_listed_right_after_its_home_was_lost() {
     let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -159,7 +159,7 @@ async fn a_job_is_listed_right_after_its_home_was_lost() {
 
 /// Before the fix, they said that the job or its output was lost when another node had become its
 /// home.
-#[tokio::test]
+#[deadline::test]
 async fn those_who_follow_a_job_find_its_next_home() {
     let nodes = [("laptop", "cpu"), ("alpha", "cpu"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -201,7 +201,7 @@ async fn those_who_follow_a_job_find_its_next_home() {
 
 /// Before the fix, it did not know how any element had ended once one was cancelled, nor where
 /// their earlier attempts had run.
-#[tokio::test]
+#[deadline::test]
 async fn the_next_home_of_an_array_knows_its_elements() {
     let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -230,7 +230,7 @@ async fn the_next_home_of_an_array_knows_its_elements() {
 }
 
 /// Before the fix, the first home then showed the output and files of the failed attempt.
-#[tokio::test]
+#[deadline::test]
 async fn a_home_that_is_back_knows_the_latest_attempt_of_an_element() {
     let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -258,7 +258,7 @@ async fn a_home_that_is_back_knows_the_latest_attempt_of_an_element() {
 }
 
 /// Its user closes the laptop when the job has ended, and looks at the result from elsewhere.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_that_has_ended_is_found_without_its_home() {
     let nodes = [("laptop", "cpu"), ("alpha", "cpu"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;

@@ -65,7 +65,7 @@ fn has_file(folder: &Path, name: &str) -> bool {
 const DOWNLOAD: &str = "[ -e ~/.cache/model ] && echo cached || \
                         { mkdir -p ~/.cache; touch ~/.cache/model; echo downloaded; }";
 
-#[tokio::test]
+#[deadline::test]
 async fn each_user_downloads_a_model_once_on_each_node() {
     let nodes = [("gpu", "admin", "none"), ("laptop", "ada", "none"), ("pc", "bob", "none")];
     let mesh = mesh_of_users(&nodes).await;
@@ -82,7 +82,7 @@ async fn each_user_downloads_a_model_once_on_each_node() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_task_of_a_root_daemon_has_a_shell_and_a_home_that_is_not_removed_under_it() {
     if !rustix::process::geteuid().is_root() {
         return skipped("a test of a daemon that runs as root");
@@ -99,7 +99,7 @@ async fn a_task_of_a_root_daemon_has_a_shell_and_a_home_that_is_not_removed_unde
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn temporary_files_and_shared_memory_are_private_and_end_with_the_task() {
     let of_node = tempfile::NamedTempFile::new_in("/tmp").unwrap();
     each_kind(async |mesh| {
@@ -121,7 +121,7 @@ async fn temporary_files_and_shared_memory_are_private_and_end_with_the_task() {
     .await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_task_finds_its_directory_its_program_and_its_state_folder_in_tmp() {
     let folders = [(); 3].map(|()| tempfile::tempdir_in("/tmp").unwrap());
     let [state, directory, programs] = folders.each_ref().map(|folder| folder.path());
@@ -148,7 +148,7 @@ async fn a_task_finds_its_directory_its_program_and_its_state_folder_in_tmp() {
 }
 
 /// The workers of a `DataLoader` pass their tensors through such a socket.
-#[tokio::test]
+#[deadline::test]
 async fn sockets_can_be_made_in_tmpdir_however_long_the_path_of_the_state_folder_is() {
     if !on_all_nodes("python3") {
         return skipped("a test of TMPDIR: it needs python3");
@@ -176,7 +176,7 @@ async fn sockets_can_be_made_in_tmpdir_however_long_the_path_of_the_state_folder
 const WHERE: &str =
     "{ pwd -P; printenv PWD SLURM_SUBMIT_DIR; echo $GPUVINE_PROJECT_DIR/src; } | uniq";
 
-#[tokio::test]
+#[deadline::test]
 async fn a_task_has_the_path_that_the_project_has_on_the_machine_of_its_user() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -212,7 +212,7 @@ async fn a_task_has_the_path_that_the_project_has_on_the_machine_of_its_user() {
 }
 
 /// The project is in a home directory that the node has, too, but without the project.
-#[tokio::test]
+#[deadline::test]
 async fn files_next_to_a_project_that_the_node_lacks_are_those_of_the_node() {
     each_kind(async |mesh| {
         let root = project(mesh, "project", &[("main.py", "")]);
@@ -231,7 +231,7 @@ async fn files_next_to_a_project_that_the_node_lacks_are_those_of_the_node() {
     .await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_task_is_told_why_it_does_not_get_the_path_of_its_project() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -267,7 +267,7 @@ async fn a_task_is_told_why_it_does_not_get_the_path_of_its_project() {
     .await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn steps_on_other_nodes_start_in_the_same_folder_of_the_project() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let root = project(&mesh, "project", &[("main.py", "")]);
@@ -276,7 +276,7 @@ async fn steps_on_other_nodes_start_in_the_same_folder_of_the_project() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn without_namespaces_a_task_is_told_the_path_of_its_copy() {
     let Some(mesh) = without_namespaces().await else {
         return skipped("a test without namespaces: only root can give up its rights");
@@ -287,7 +287,7 @@ async fn without_namespaces_a_task_is_told_the_path_of_its_copy() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn files_written_next_to_data_are_private_and_end_with_the_task() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -306,7 +306,7 @@ async fn files_written_next_to_data_are_private_and_end_with_the_task() {
 }
 
 /// `torchrun` takes the default of `--master-port` from this variable, and else 29500.
-#[tokio::test]
+#[deadline::test]
 async fn two_jobs_on_one_node_get_different_ports_for_torchrun() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -377,7 +377,7 @@ async fn stop_trainers(node: &Node, root: &Path, line: &[&str], trainers: usize,
     run.wait().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     if !on_all_nodes("python3") {
         return skipped("a test of stop signals: it needs python3");
@@ -413,7 +413,7 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_trainer_saves_at_its_time_limit_and_other_processes_are_asked_before_they_are_killed() {
     if !on_all_nodes("python3") {
         return skipped("a test of stop signals: it needs python3");
@@ -437,7 +437,7 @@ fn system(line: &str) -> bool {
 }
 
 /// A copy of the image of a disk has what the disk has after a loss of power.
-#[tokio::test]
+#[deadline::test]
 async fn the_results_of_a_job_that_has_succeeded_are_on_the_disk() {
     let mut mesh = Mesh::empty().unwrap();
     let top = mesh.root().display().to_string();
@@ -479,7 +479,7 @@ fn with_installer(mesh: &Mesh, script: &str) -> (std::path::PathBuf, String) {
     (root, format!("-ePATH={}:/usr/local/bin:/usr/bin:/bin", bin.display()))
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn preparing_does_not_count_towards_the_time_limit() {
     if !["uv", "python3"].into_iter().all(on_all_nodes) {
         return skipped("a test of the time limit: it needs uv and python3");
@@ -492,7 +492,7 @@ async fn preparing_does_not_count_towards_the_time_limit() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn packages_are_fetched_through_the_proxy_of_the_daemon() {
     if !["uv", "python3"].into_iter().all(on_all_nodes) {
         return skipped("a test of proxies: it needs uv and python3");

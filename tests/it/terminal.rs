@@ -79,7 +79,7 @@ async fn until_job(node: &Node, state: JobStatus) -> Option<i32> {
 
 /// Before the fix, the job got SIGTERM twice, and a Python job that was shutting down correctly was
 /// recorded as killed.
-#[tokio::test]
+#[deadline::test]
 async fn a_job_whose_terminal_is_closed_gets_one_sigterm() {
     let (mesh, mut go) = place().await;
     let alpha = &mesh.nodes[0];
@@ -106,7 +106,7 @@ async fn a_job_whose_terminal_is_closed_gets_one_sigterm() {
 }
 
 /// Before the fix, the question came after minutes of silence.
-#[tokio::test]
+#[deadline::test]
 async fn the_user_is_asked_before_large_files_are_read() {
     let (mesh, _go) = place().await;
     let answered = Fifo::new(mesh.root().join("answered"));
@@ -121,7 +121,7 @@ async fn the_user_is_asked_before_large_files_are_read() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn nohup_keeps_a_job_when_its_terminal_is_closed() {
     let (mesh, mut go) = place().await;
     let alpha = &mesh.nodes[0];
@@ -137,7 +137,7 @@ async fn nohup_keeps_a_job_when_its_terminal_is_closed() {
 }
 
 /// Before the fix, the job was stopped because `gpuvine run` read from the terminal.
-#[tokio::test]
+#[deadline::test]
 async fn a_run_in_the_background_leaves_the_terminal_to_the_shell() {
     let (mesh, _go) = place().await;
     let ended = Fifo::new(mesh.root().join("ended"));
@@ -159,7 +159,7 @@ async fn a_run_in_the_background_leaves_the_terminal_to_the_shell() {
 }
 
 /// Before the fix, the daemon was killed by SIGHUP, and the other nodes showed it as `down`.
-#[tokio::test]
+#[deadline::test]
 async fn a_daemon_whose_terminal_is_closed_says_goodbye() {
     let (mesh, _go) = place().await;
     let alpha = &mesh.nodes[0];
@@ -200,19 +200,19 @@ async fn ends_with(expected: i32, script: &str) {
 
 /// Before the fix, the task was killed after the grace period, because a stopped process does not
 /// handle SIGTERM.
-#[tokio::test]
+#[deadline::test]
 async fn a_stopped_task_is_continued_to_end_well() {
     ends_with(7, "trap 'exit 7' TERM; echo > $0; kill -STOP $$; while :; do sleep 1; done").await;
 }
 
 /// Before the fix, Python was ended by SIGTERM and could not save its work.
-#[tokio::test]
+#[deadline::test]
 async fn a_program_that_handles_only_sigint_gets_that() {
     ends_with(7, "trap 'exit 7' INT; echo > $0; while :; do sleep 1; done").await;
 }
 
 /// Before the fix, bash started the next command.
-#[tokio::test]
+#[deadline::test]
 async fn ctrl_c_ends_a_script_and_not_only_a_command_of_it() {
     ends_with(130, "sh -c 'echo > $0; exec sleep 1000' $0; exit 9").await;
 }

@@ -149,7 +149,7 @@ fn pid_of_top(mesh: &Mesh) -> Pid {
     Pid::from_raw(pid.trim().parse().unwrap()).unwrap()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn gpus_and_the_queue_are_shown_at_every_size_and_can_be_filtered() {
     let mut mesh = Mesh::empty().unwrap();
     let busy = Gpu { utilization: 73, ..Gpu::new("GPU-a") };
@@ -197,7 +197,7 @@ async fn gpus_and_the_queue_are_shown_at_every_size_and_can_be_filtered() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_is_opened_read_entered_and_cancelled() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -246,7 +246,7 @@ async fn a_job_is_opened_read_entered_and_cancelled() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -282,7 +282,7 @@ async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn bars_of_80_columns_are_redrawn_and_a_missing_start_is_named() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let bars = r"for n in $(seq 1500); do printf '\r\033[Atrain%75s\neval%76s' $n $n; done";
@@ -301,7 +301,7 @@ async fn bars_of_80_columns_are_redrawn_and_a_missing_start_is_named() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn each_rank_and_each_element_has_its_own_log() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -325,7 +325,7 @@ async fn each_rank_and_each_element_has_its_own_log() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_time_in_a_reason_is_local() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     submit(&mesh.nodes[0], "later", &["--begin", "2099-01-01T23:00:00Z"], "true").await;
@@ -336,7 +336,7 @@ async fn the_time_in_a_reason_is_local() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_job_of_another_user_is_shown_but_not_read_entered_or_cancelled() {
     let users =
         [("alpha", "alice", "cpu"), ("beta", "bob", "sim:1xT4-16G"), ("desk", "chen", "cpu")];
@@ -358,7 +358,7 @@ async fn the_job_of_another_user_is_shown_but_not_read_entered_or_cancelled() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_killed_node_and_a_daemon_that_hangs_or_restarts_do_not_block_the_view() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xT4-16G")]).await;
     let Some(tmux) = Tmux::open(&mesh, "").await else { return };
@@ -381,7 +381,7 @@ async fn a_killed_node_and_a_daemon_that_hangs_or_restarts_do_not_block_the_view
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_terminal_is_restored_after_ctrl_z_and_signals() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let Some(tmux) = Tmux::open(&mesh, "NO_COLOR=1").await else { return };
@@ -401,7 +401,7 @@ async fn the_terminal_is_restored_after_ctrl_z_and_signals() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn without_a_terminal_one_picture_is_printed() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:2xT4-16G")]).await;
     let alpha = &mesh.nodes[0];

@@ -27,7 +27,7 @@ fn saved(text: &str) -> [(Vec<u8>, &'static str); 5] {
     ]
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_capital_m_is_never_taken_for_months() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -47,7 +47,7 @@ async fn a_capital_m_is_never_taken_for_months() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_a10_is_not_an_a100() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let options = ["--gres=gpu:a10:1", "--gpu-model=A10", "--where=model ~ a10", "--where=a10"];
@@ -64,7 +64,7 @@ async fn an_a10_is_not_an_a100() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_file_means_what_it_says_however_it_is_saved() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let folder = tempfile::tempdir().unwrap();
@@ -81,7 +81,7 @@ async fn a_job_file_means_what_it_says_however_it_is_saved() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_script_from_another_system_runs_or_is_refused_with_the_cause() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let folder = tempfile::tempdir().unwrap();
@@ -119,7 +119,7 @@ async fn a_script_from_another_system_runs_or_is_refused_with_the_cause() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_that_waits_for_a_failure_is_rejected_after_a_cancellation() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -135,7 +135,7 @@ async fn a_job_that_waits_for_a_failure_is_rejected_after_a_cancellation() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_array_may_list_its_indexes() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -146,7 +146,7 @@ async fn an_array_may_list_its_indexes() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_ticket_from_a_mail_joins() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();

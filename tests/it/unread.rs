@@ -27,7 +27,7 @@ fn start(node: &Node, arguments: &[&str]) -> (Child, [PipeReader; 2]) {
     (command.spawn().unwrap(), [out, err])
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_daemon_whose_output_nobody_reads_serves_and_ends() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -51,7 +51,7 @@ async fn a_daemon_whose_output_nobody_reads_serves_and_ends() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_daemon_that_cannot_start_ends_though_nobody_reads_why() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::new(&program(), root.path(), "alpha", &[]);

@@ -9,7 +9,7 @@ use gpuvine::api::JobStatus;
 use serde_json::Value;
 use testnet::live::mesh::{Mesh, Node, Program};
 
-use crate::support::{code, program, text};
+use crate::support::{code, is_root, program, text};
 
 /// A program that accepts the settings of a node, and then fails as its daemon.
 const FAILS_LATER: &str = r#"#include <stdio.h>
@@ -64,7 +64,7 @@ fn restarts(mesh: &Mesh) -> Vec<usize> {
     mesh.nodes.iter().map(|node| log(node).matches("trying a new program").count()).collect()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     let names = ["a", "b", "c", "d", "e"];
     let mesh = mesh(&names).await;
@@ -106,9 +106,12 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     let upgraded = names.map(|name| format!("{name} upgraded: {}", env!("CARGO_PKG_VERSION")));
     assert_eq!((exit, rows), (0, upgraded.into()), "{told}");
     for node in &mesh.nodes {
-        let runs = fs::read(format!("/proc/{}/exe", node.pid().unwrap())).unwrap();
+        if is_root("reading the program that a daemon runs") {
+            let runs = fs::read(format!("/proc/{}/exe", node.pid().unwrap())).unwrap();
+            assert!(runs == new, "{}", node.name);
+        }
         let file = installed(&mesh, &node.name);
-        assert!(runs == new && fs::read(&file).unwrap() == new, "{}", node.name);
+        assert!(fs::read(&file).unwrap() == new, "{}", node.name);
         assert_eq!(fs::read_dir(file.parent().unwrap()).unwrap().count(), 1);
     }
     let (_, rows, told) = upgrade(admin, &root.join("new")).await;
@@ -124,7 +127,7 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
 }
 
 /// Its keeper would start the program from before, and the node would be back.
-#[tokio::test]
+#[deadline::test]
 async fn a_program_on_trial_refuses_to_leave() {
     let mut mesh = Mesh::empty().unwrap();
     // It ends with its standard input, as when its keeper is gone.
@@ -136,7 +139,7 @@ async fn a_program_on_trial_refuses_to_leave() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn only_an_admin_upgrades_and_only_nodes_that_allow_it() {
     let mesh = mesh(&["admin", "member", "strict"]).await;
     let (exit, _, told) = upgrade(&mesh.nodes[1], &mesh.root().join("new")).await;

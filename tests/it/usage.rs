@@ -73,7 +73,7 @@ async fn let_time_pass(node: &Node) {
     node.output(&line).await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn usage_is_what_the_tasks_measured_across_a_restart_and_a_lost_home() {
     let mut mesh = mesh_of_users(&[
         ("desk", "alice", "cpu"),
@@ -130,7 +130,7 @@ async fn usage_is_what_the_tasks_measured_across_a_restart_and_a_lost_home() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_lost_task_keeps_its_time_through_restarts_and_without_the_gpus() {
     let mut mesh = mesh(&[("desk", "cpu"), ("executor", "sim:1xA100-80G"), ("other", "cpu")]).await;
     let root = mesh.root().to_owned();
@@ -157,7 +157,7 @@ async fn a_lost_task_keeps_its_time_through_restarts_and_without_the_gpus() {
     assert_eq!(figures, [figures[0]; 3]);
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn idle_gpus_are_counted_and_named_at_the_end_of_a_job() {
     let gpu = |uuid, utilization| Gpu { utilization, ..Gpu::new(uuid) };
     let scenario = Scenario::new([
@@ -195,7 +195,7 @@ async fn idle_gpus_are_counted_and_named_at_the_end_of_a_job() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn csv_keeps_the_names_of_jobs_as_text() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -210,7 +210,7 @@ async fn csv_keeps_the_names_of_jobs_as_text() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn wrong_filters_and_cursors_are_named() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     for (line, named) in [
@@ -248,7 +248,7 @@ async fn run_job(mesh: &Mesh, name: &str, command: &str) {
     gpuvine(alpha, &["wait", name], b"").await;
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn an_event_names_all_nodes_and_a_later_attempt() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -270,7 +270,7 @@ async fn an_event_names_all_nodes_and_a_later_attempt() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn events_are_followed_across_a_restart_and_none_comes_twice() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     run_job(&mesh, "first", "true").await;

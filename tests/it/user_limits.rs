@@ -16,7 +16,7 @@ fn is_running(name: &'static str) -> impl Fn(&View) -> Option<()> {
 
 /// The limit is set on alpha, which has no GPUs. A user who has reached it waits, and another user
 /// gets the last GPU meanwhile.
-#[tokio::test]
+#[deadline::test]
 async fn a_user_gets_no_more_gpus_than_the_founder_allows() {
     let mut mesh = Mesh::empty().unwrap();
     let alpha = Node::new(&program(), mesh.root(), "alpha", &["--gpus", "none"]);

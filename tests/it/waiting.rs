@@ -9,7 +9,7 @@ use crate::support::{code, gpuvine, mesh, text};
 
 /// While no GPU is free, jobs wait in order and `jobs` shows why. The next free GPU goes to the
 /// first one.
-#[tokio::test]
+#[deadline::test]
 async fn requests_wait_in_order_and_say_why() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "none")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);
@@ -53,7 +53,7 @@ async fn requests_wait_in_order_and_say_why() {
 }
 
 /// `gpuvine why` names the node that comes closest and the job that holds the missing GPU.
-#[tokio::test]
+#[deadline::test]
 async fn a_waiting_job_knows_who_has_its_gpus() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "none")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);
@@ -91,7 +91,7 @@ async fn a_waiting_job_knows_who_has_its_gpus() {
 
 /// A job that is cancelled while it waits never runs. If a running job is cancelled, all of its
 /// processes are ended, including those that left its process group and ignore SIGTERM.
-#[tokio::test]
+#[deadline::test]
 async fn cancelling_ends_what_waits_and_everything_that_runs() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

@@ -77,7 +77,7 @@ async fn submit(node: &Node, script: &str) -> String {
     job["id"].as_str().unwrap().to_owned()
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn all_but_the_files_of_the_page_need_the_key_of_this_start() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -111,7 +111,7 @@ async fn all_but_the_files_of_the_page_need_the_key_of_this_start() {
     assert_eq!(alpha.client().wait(&job).await.unwrap().state.to_string(), "cancelled");
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn other_sites_are_refused_even_with_the_key_and_a_tunnel_is_not() {
     let mesh = mesh(&[("alpha", "cpu")]).await;
     let web = Web::start(&mesh.nodes[0]).await;
@@ -134,7 +134,7 @@ async fn other_sites_are_refused_even_with_the_key_and_a_tunnel_is_not() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_key_opens_only_the_paths_that_the_page_needs() {
     let mesh = mesh(&[("alpha", "cpu")]).await;
     let web = Web::start(&mesh.nodes[0]).await;
@@ -152,7 +152,7 @@ async fn the_key_opens_only_the_paths_that_the_page_needs() {
     assert!(wrong.status == 400 && wrong.body.contains("sleepy"), "{}", wrong.body);
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_file_of_a_job_is_sent_as_a_download_and_a_link_is_not_followed() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -178,7 +178,7 @@ async fn a_file_of_a_job_is_sent_as_a_download_and_a_link_is_not_followed() {
     assert_eq!(file("large").await.refusal(), (400, "too_large".into()));
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_page_has_only_the_rights_of_its_user() {
     let nodes = [("alpha", "ada", "sim:1xA100-80G"), ("beta", "bob", "cpu")];
     let mesh = mesh_of_users(&nodes).await;
@@ -193,7 +193,7 @@ async fn the_page_has_only_the_rights_of_its_user() {
     mesh.nodes[0].output(&["cancel", "--now", &job]).await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_port_that_is_in_use_is_named() {
     let mesh = mesh(&[("alpha", "cpu")]).await;
     let web = Web::start(&mesh.nodes[0]).await;

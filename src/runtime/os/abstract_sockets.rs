@@ -5,9 +5,8 @@
 
 use std::io;
 
-/// `LANDLOCK_SCOPE_ABSTRACT_UNIX_SOCKET` of landlock(7).
 #[cfg(target_os = "linux")]
-const SCOPE: u64 = 1;
+use landlock::{CompatLevel, Compatible as _, Ruleset, RulesetAttr as _, RulesetCreated, Scope};
 
 /// Whether the kernel can do it.
 pub(crate) fn can_separate() -> bool {
@@ -17,33 +16,16 @@ pub(crate) fn can_separate() -> bool {
 /// Lets this process and its future children connect only to each other's abstract sockets.
 #[cfg(target_os = "linux")]
 pub(crate) fn separate() -> io::Result<()> {
-    use std::os::fd::AsRawFd as _;
+    use landlock::RulesetCreatedAttr as _;
 
-    use nix::libc::{SYS_landlock_restrict_self, syscall};
-
-    let ruleset = ruleset()?;
-    // SAFETY: the call takes two numbers and touches no memory of this process.
-    #[expect(unsafe_code, reason = "neither nix nor rustix has Landlock")]
-    let result = unsafe { syscall(SYS_landlock_restrict_self, ruleset.as_raw_fd(), 0_u32) };
-    Ok(nix::errno::Errno::result(result).map(drop)?)
+    // The sandbox decides when a task loses the right to gain privileges.
+    ruleset()?.no_new_privs(false).restrict_self().map(drop).map_err(io::Error::other)
 }
 
 #[cfg(target_os = "linux")]
-fn ruleset() -> io::Result<std::os::fd::OwnedFd> {
-    use std::os::fd::{FromRawFd as _, OwnedFd, RawFd};
-
-    use nix::libc::{SYS_landlock_create_ruleset, syscall};
-
-    // `struct landlock_ruleset_attr`: no rules for files, none for TCP, and the scope.
-    let attributes: [u64; 3] = [0, 0, SCOPE];
-    let size = size_of_val(&attributes);
-    // SAFETY: the kernel reads `size` bytes of the array. It returns a new descriptor, which
-    // nothing else owns.
-    #[expect(unsafe_code, reason = "neither nix nor rustix has Landlock")]
-    unsafe {
-        let result = syscall(SYS_landlock_create_ruleset, attributes.as_ptr(), size, 0_u32);
-        Ok(OwnedFd::from_raw_fd(nix::errno::Errno::result(result)? as RawFd))
-    }
+fn ruleset() -> io::Result<RulesetCreated> {
+    let ruleset = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    ruleset.scope(Scope::AbstractUnixSocket).and_then(Ruleset::create).map_err(io::Error::other)
 }
 
 #[cfg(not(target_os = "linux"))]

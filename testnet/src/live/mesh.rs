@@ -3,8 +3,11 @@
 //! Every wait has a deadline. Dropping a [`Mesh`] kills all its processes, also after a failure.
 
 use std::ffi::OsString;
+use std::fs::Permissions;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -16,6 +19,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
 use super::leftovers::{self, end_leftovers};
+use super::port::{ReservedPort, listen};
 use crate::stopwatch::Stopwatch;
 
 /// How to run `gpuvine`: a path and its first arguments.
@@ -30,6 +34,8 @@ pub struct Program {
 impl Program {
     /// A command with a minimal environment; its process is killed when dropped.
     pub fn command(&self) -> Command {
+        static SIGNALS: Once = Once::new();
+        SIGNALS.call_once(restore_signals_of_children);
         let mut command = Command::new(&self.path);
         command.args(&self.prefix).env_clear().kill_on_drop(true);
         // Not in a project, whose files would be sent with each job.
@@ -41,11 +47,18 @@ impl Program {
         }
         command
     }
+}
 
-    /// Whether it runs as root. `setpriv --reuid` in the prefix selects another user.
-    fn is_root(&self) -> bool {
-        let other = self.prefix.iter().any(|word| word.to_string_lossy().starts_with("--reuid"));
-        rustix::process::geteuid().is_root() && !other
+/// Replaces "ignore" by an empty handler for the signals that `&` and `nohup` turn off. Children
+/// inherit an ignored signal, but not a handler, so they react to Ctrl-C as in a terminal.
+fn restore_signals_of_children() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    for signal in [Signal::HUP, Signal::INT, Signal::QUIT].map(Signal::as_raw) {
+        if ignored >> (signal - 1) & 1 == 1 {
+            let _ = signal_hook::flag::register(signal, Arc::default());
+        }
     }
 }
 
@@ -58,33 +71,33 @@ pub struct Node {
     pub dir: PathBuf,
     program: Program,
     arguments: Vec<OsString>,
+    is_on_loopback: bool,
+    /// Its port on loopback, at which the other nodes find it again after a restart.
+    port: Option<ReservedPort>,
     process: Option<Child>,
 }
 
 /// How long to wait for a daemon to start, or for a state to be reached.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The group of `nobody`, which the tasks of a root daemon have.
+const TASK_GROUP: u32 = 65_534;
 
 impl Node {
     /// A node on loopback, not started yet. `arguments` are passed to `gpuvine up` at every start.
     pub fn new(program: &Program, root: &Path, name: &str, arguments: &[&str]) -> Self {
-        let fixed = ["--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns"];
-        Self::anywhere(program, root, name, &[&fixed, arguments].concat())
+        Self { is_on_loopback: true, ..Self::anywhere(program, root, name, arguments) }
     }
 
-    /// A node that listens where `arguments` say, not started yet. If it runs as root, so do its
-    /// tasks (unless `--task-user` is given), because they write to folders that root owns.
+    /// A node that listens where `arguments` say, not started yet.
     pub fn anywhere(program: &Program, root: &Path, name: &str, arguments: &[&str]) -> Self {
-        let named = ["--name", name];
-        let as_root: &[&str] = match program.is_root() && !arguments.contains(&"--task-user") {
-            true => &["--task-user", "root"],
-            false => &[],
-        };
-        let arguments = named.iter().chain(as_root).chain(arguments);
         Self {
             name: name.to_owned(),
             dir: root.join(name),
             program: program.clone(),
-            arguments: arguments.map(OsString::from).collect(),
+            arguments: ["--name", name].iter().chain(arguments).map(OsString::from).collect(),
+            is_on_loopback: false,
+            port: None,
             process: None,
         }
     }
@@ -111,7 +124,10 @@ impl Node {
 
     /// Runs `gpuvine` with these arguments and returns its standard output.
     pub async fn output(&self, arguments: &[&str]) -> Result<String> {
-        let output = self.gpuvine(arguments).stdin(Stdio::null()).output().await?;
+        let output = self.gpuvine(arguments).stdin(Stdio::null()).output();
+        let output = tokio::time::timeout(3 * PATIENCE, output).await.with_context(|| {
+            format!("`gpuvine {}` on {} did not end in time", arguments.join(" "), self.name)
+        })??;
         ensure!(
             output.status.success(),
             "`gpuvine {}` on {} ended with {}: {}",
@@ -128,6 +144,11 @@ impl Node {
         std::fs::create_dir_all(&self.dir)?;
         let log = std::fs::File::options().create(true).append(true).open(self.log())?;
         let mut command = self.gpuvine(&["--json", "up"]);
+        if self.is_on_loopback {
+            let port = self.port.take().map_or_else(ReservedPort::new, Ok)?;
+            command.args(["--no-mdns", "--listen", &listen("127.0.0.1", port.number)]);
+            self.port = Some(port);
+        }
         command.args(&self.arguments);
         // The default depends on the battery of this machine. `--always-on` comes before it.
         command.env("GPUVINE_ALWAYS_ON", "true");
@@ -142,21 +163,10 @@ impl Node {
         // failed.
         let mut lines = BufReader::new(stdout).lines();
         match tokio::time::timeout(PATIENCE, lines.next_line()).await {
-            Ok(Ok(Some(_ready))) => self.keep_port().await,
+            Ok(Ok(Some(_ready))) => Ok(()),
             Ok(_) => Err(anyhow!("{} did not start: {}", self.name, self.log_tail())),
             Err(_) => Err(anyhow!("{} was not ready in time: {}", self.name, self.log_tail())),
         }
-    }
-
-    /// Keeps the port that the node got, so that others find it again after a restart.
-    async fn keep_port(&mut self) -> Result<()> {
-        let addresses = self.client().addresses().await?.addresses;
-        let address = addresses.first().and_then(|address| address.split("/p2p/").next());
-        let any = self.arguments.iter().position(|argument| argument == "/ip4/127.0.0.1/tcp/0");
-        if let (Some(address), Some(at)) = (address, any) {
-            self.arguments[at] = address.into();
-        }
-        Ok(())
     }
 
     /// The next start uses this program.
@@ -273,6 +283,17 @@ impl View {
     }
 }
 
+/// Lets tasks write to a file, or create files in a folder. Those of a root daemon run under other
+/// ids than the test.
+pub fn share_with_tasks(path: &Path) -> std::io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    chown(path, None, Some(TASK_GROUP))?;
+    let mode = if path.is_dir() { 0o1775 } else { 0o664 };
+    std::fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
 /// Nodes of one mesh, in one temporary folder.
 #[derive(Debug)]
 pub struct Mesh {
@@ -296,6 +317,7 @@ impl Mesh {
     /// A mesh without nodes.
     pub fn empty() -> Result<Self> {
         let root = tempfile::Builder::new().prefix("gpuvine-").tempdir()?;
+        share_with_tasks(root.path())?;
         Ok(Self { nodes: Vec::new(), root })
     }
 
@@ -404,10 +426,25 @@ impl Drop for Mesh {
             }
         }
         end_leftovers(self.root.path());
+        if std::thread::panicking() {
+            // A second panic would abort all tests.
+            let _ = self.keep_logs();
+        }
     }
 }
 
 impl Mesh {
+    /// Copies the daemons' logs to a folder that outlasts a failed test.
+    #[expect(clippy::print_stderr, reason = "the test runner shows this with the failure")]
+    fn keep_logs(&self) -> Result<()> {
+        let kept = tempfile::Builder::new().prefix("gpuvine-failed-").tempdir()?.keep();
+        eprintln!("the daemons' logs are in {}", kept.display());
+        for node in &self.nodes {
+            std::fs::copy(node.log(), kept.join(&node.name).with_extension("log"))?;
+        }
+        Ok(())
+    }
+
     /// The CPU seconds that each daemon has used so far.
     pub fn cpu_seconds(&self) -> Result<Vec<f64>> {
         let ticks = rustix::param::clock_ticks_per_second() as f64;

@@ -16,7 +16,7 @@ use crate::isolation::{SOMEBODY, isolated};
 use crate::support::{call, code, mesh, program, skipped, text};
 
 /// The daemon's own tasks can write the files in its home directory.
-#[tokio::test]
+#[deadline::test]
 async fn a_download_obeys_neither_a_curlrc_nor_the_search_path_of_the_daemon() {
     let mut mesh = Mesh::empty().unwrap();
     let curl = "#!/bin/sh\nprintf 'of another curl'";
@@ -50,7 +50,7 @@ async fn a_download_obeys_neither_a_curlrc_nor_the_search_path_of_the_daemon() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_daemon_of_a_user_refuses_other_users() {
     if !rustix::process::geteuid().is_root() {
         return skipped("a test with another account: only root can use one");
@@ -76,7 +76,7 @@ async fn the_daemon_of_a_user_refuses_other_users() {
 }
 
 /// systemd deletes the folder with the socket when its user logs out.
-#[tokio::test]
+#[deadline::test]
 async fn a_socket_that_is_deleted_comes_back() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let runtime = mesh.root().join("runtime");
@@ -109,7 +109,7 @@ fn on_machine(name: &str, id: &Path) -> Program {
     Program { path: "unshare".into(), prefix }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_state_folder_is_refused_on_another_machine_until_it_has_moved_there() {
     let is_container = rustix::fs::statfs("/").unwrap().f_type == 0x794c_7630;
     if !rustix::process::geteuid().is_root()
@@ -172,7 +172,7 @@ async fn a_state_folder_is_refused_on_another_machine_until_it_has_moved_there()
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn names_of_other_nodes_cannot_control_the_terminal() {
     let mut hostnames = program().command();
     hostnames.arg("hostnames").env("SLURM_JOB_NODELIST", "a\x1b]0;x\x07,b\nc");

@@ -8,8 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::run;
-use crate::isolation::with_own_ids;
-use crate::support::{on_all_nodes, skipped};
+use crate::support::{on_all_nodes, program, skipped};
 
 /// One node, and what `make_index.py` creates at `url`.
 pub(super) struct Lab {
@@ -27,7 +26,7 @@ impl Lab {
             ));
             return None;
         }
-        let mesh = Mesh::start(&with_own_ids(), &[("alpha", "none")]).await.unwrap();
+        let mesh = Mesh::start(&program(), &[("alpha", "none")]).await.unwrap();
         let root = mesh.root().join("index");
         fs::create_dir(&root).unwrap();
         let mut make = std::process::Command::new("python3");

@@ -19,7 +19,7 @@ const PACKAGE: [(&str, &str); 3] = [
     ("src/own.py", "def main(): print('first')"),
 ];
 
-#[tokio::test]
+#[deadline::test]
 async fn a_plain_pyproject_gives_its_dependencies_and_its_own_package() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let built = lab.project("built", &PACKAGE);
@@ -43,7 +43,7 @@ async fn a_plain_pyproject_gives_its_dependencies_and_its_own_package() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn poetry_projects_get_their_locked_versions() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let source = "[[tool.poetry.source]]\nname = 'a'\nurl = 'URL/a'\n";
@@ -85,7 +85,7 @@ async fn poetry_projects_get_their_locked_versions() {
 }
 
 /// The expected versions are those that pip installs.
-#[tokio::test]
+#[deadline::test]
 async fn requirements_install_what_pip_installs() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let hashed = format!("tiny==1.0 \\\r\n  --hash=sha256:{}\r\n", lab.hash("a-tiny-1.0"));
@@ -112,7 +112,7 @@ async fn requirements_install_what_pip_installs() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_folder_in_the_requirements_has_the_code_of_this_job() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let root = lab.project("project", &PACKAGE);
@@ -134,7 +134,7 @@ async fn a_folder_in_the_requirements_has_the_code_of_this_job() {
 /// Prints a variable of an activation script, and the version of a package from an index.
 const ACTIVATED: &str = "import os, tiny; print(os.environ['WORD'], tiny.version)";
 
-#[tokio::test]
+#[deadline::test]
 async fn a_conda_environment_is_installed_and_activated() {
     let Some(lab) = Lab::new(&["micromamba"]).await else { return };
     let list = "name: x\nchannels:\n  - URL/channel\n  - nodefaults\ndependencies:\n  - greeting\n  \
@@ -149,7 +149,7 @@ async fn a_conda_environment_is_installed_and_activated() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_pixi_project_is_installed_and_activated() {
     let Some(lab) = Lab::new(&["pixi"]).await else { return };
     let platform = std::env::consts::ARCH.replace("x86_64", "64");

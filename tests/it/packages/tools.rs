@@ -9,7 +9,7 @@ use super::index::Lab;
 use super::run;
 use crate::support::program;
 
-#[tokio::test]
+#[deadline::test]
 async fn every_way_to_install_in_a_job_installs_for_that_job_alone() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let index = format!("PIP_INDEX_URL={}/a", lab.url);
@@ -28,7 +28,7 @@ async fn every_way_to_install_in_a_job_installs_for_that_job_alone() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_next_job_has_the_compiled_modules_unless_a_job_has_changed_the_packages() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let root = lab.project("kept", &[("requirements.txt", "tiny==1.0")]);
@@ -48,7 +48,7 @@ async fn the_next_job_has_the_compiled_modules_unless_a_job_has_changed_the_pack
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_without_a_list_has_the_packages_of_the_node() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let code = "import sys; print('\\n'.join(sys.path))";
@@ -61,7 +61,7 @@ async fn a_job_without_a_list_has_the_packages_of_the_node() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_failed_import_names_the_list() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let listed = lab.project("listed", &[("requirements.txt", "tiny\n")]);
@@ -88,7 +88,7 @@ async fn a_failed_import_names_the_list() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_uv_that_was_sent_wins_over_an_old_one() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let old = "#!/bin/sh\n[ $1 = --version ] && echo uv 0.4.30 && exit\nexit 2\n";
@@ -102,7 +102,7 @@ async fn the_uv_that_was_sent_wins_over_an_old_one() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_busy_or_silent_index_is_a_problem_of_the_node() {
     for (list, why) in [
         ("tiny @ URL/busy/tiny-1.0-py3-none-any.whl", "lets it download no more now"),
@@ -118,7 +118,7 @@ async fn a_busy_or_silent_index_is_a_problem_of_the_node() {
     }
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_node_gets_the_installer_that_a_job_needs() {
     let Some(lab) = Lab::new(&["micromamba"]).await else { return };
     let list = "channels: [URL/channel, nodefaults]\ndependencies: [python]\n";
@@ -132,7 +132,7 @@ async fn a_node_gets_the_installer_that_a_job_needs() {
     lab.mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn packages_come_through_the_proxy_of_the_daemon() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let prefix = vec![format!("http_proxy={}", lab.url).into(), program().path.into()];

@@ -27,7 +27,7 @@ fn flip(path: &Path) {
     fs::set_permissions(path, before.permissions()).unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn damaged_data_is_fetched_again() {
     let mut mesh = two_machines().await;
     let root = project(&mesh, &[("a", "code"), ("set/weights", "weights")]);
@@ -51,7 +51,7 @@ async fn damaged_data_is_fetched_again() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_damaged_result_is_named_and_replaces_nothing() {
     let mesh = two_machines().await;
     let [alpha, laptop] = &mesh.nodes[..] else { panic!() };

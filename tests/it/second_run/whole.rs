@@ -7,7 +7,7 @@ use super::{IGNORED, OUT, names, succeeds, two_machines};
 use crate::results::{arrived, gpuvine, project, read, run};
 use crate::support::{Fifo, code, mesh, text};
 
-#[tokio::test]
+#[deadline::test]
 async fn a_reader_of_a_growing_file_gets_the_rest_and_half_a_checkpoint_stays_away() {
     let mesh = two_machines().await;
     let root = project(&mesh, &[IGNORED, ("runs/model", "old"), ("runs/table.csv", "a,b\n")]);
@@ -40,7 +40,7 @@ async fn a_reader_of_a_growing_file_gets_the_rest_and_half_a_checkpoint_stays_aw
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn the_next_attempt_gets_the_last_whole_checkpoint() {
     let gpu = "sim:1xA100-80G";
     let mut mesh = mesh(&[("laptop", "cpu"), ("a", gpu), ("b", gpu)]).await;
@@ -72,7 +72,7 @@ async fn the_next_attempt_gets_the_last_whole_checkpoint() {
     mesh.stop().await.unwrap();
 }
 
-#[tokio::test]
+#[deadline::test]
 async fn a_job_that_dies_while_it_saves_leaves_the_good_file() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[IGNORED, ("runs/model", &"x".repeat(9_000)), ("runs/step", "99")]);

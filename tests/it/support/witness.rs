@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use testnet::live::leftovers::pids;
+use testnet::live::mesh::share_with_tasks;
 
 /// The environment variable that tells tasks where the folder is. It also identifies their
 /// processes.
@@ -58,6 +59,7 @@ impl Witness {
     pub(crate) fn new(root: &Path) -> Result<Self> {
         let folder = root.join("witness");
         fs::create_dir(&folder)?;
+        share_with_tasks(&folder)?;
         Ok(Self { folder })
     }
 
