@@ -16,6 +16,7 @@ pub(crate) mod mesh;
 mod parameters;
 pub mod setup;
 pub mod start;
+mod streams;
 pub(crate) mod upgrade;
 mod views;
 mod watch;

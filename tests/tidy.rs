@@ -5,7 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -139,7 +139,7 @@ fn paths(text: &str) -> Vec<String> {
 impl Source {
     /// The module path of the file: `core::mesh::election`.
     fn module(&self) -> Option<String> {
-        let path = self.path.strip_prefix("src/")?.strip_suffix(".rs")?;
+        let path = self.path.split_once("src/")?.1.strip_suffix(".rs")?;
         (!self.is_test() && path != "lib" && path != "main").then(|| path.replace('/', "::"))
     }
 
@@ -152,14 +152,16 @@ impl Source {
         let mut found = Vec::new();
         for (at, _) in code.match_indices("::") {
             let start = code[..at].rfind(|c: char| !c.is_alphanumeric() && c != '_');
-            let from = match &code[start.map_or(0, |start| start + 1)..at] {
-                "crate" => Some(""),
-                "super" => Some(module.rsplit_once("::").map_or("", |(above, _)| above)),
-                _ => None,
+            let (before, first) = code[..at].split_at(start.map_or(0, |start| start + 1));
+            let from = match first {
+                _ if before.ends_with("::") => continue,
+                "crate" => String::new(),
+                "self" => module.clone(),
+                "super" => module.rsplit_once("::").map_or("", |(above, _)| above).to_owned(),
+                inner if code.contains(&format!("mod {inner};")) => format!("{module}::{inner}"),
+                _ => continue,
             };
-            let Some(from) = from else { continue };
-            let all = paths(&code[at + 2..]);
-            found.extend(all.iter().map(|path| format!("{from}::{path}")));
+            found.extend(paths(&code[at..]).iter().map(|path| format!("{from}{path}")));
         }
         found.iter().map(|path| path.trim_start_matches("::").to_owned()).collect()
     }
@@ -194,25 +196,50 @@ fn an_import_from_above_is_seen() {
     assert_eq!(forbidden_imports(&bad), ["net", "core::jobs"]);
 }
 
-#[test]
-fn no_two_modules_import_each_other() {
-    let sources = sources();
+/// The imports that are part of a circle of any length. A file in `foo/` may use `foo.rs`.
+fn circular_imports(sources: &[Source]) -> Vec<String> {
     let modules: Vec<String> = sources.iter().filter_map(Source::module).collect();
-    let of = |path: &str| {
-        let within = modules.iter().filter(|module| is_within(path, module));
-        within.max_by_key(|module| module.len()).cloned()
+    let module_of = |path: String| {
+        let within = modules.iter().filter(|module| is_within(&path, module));
+        within.max_by_key(|module| module.len())
     };
-    let mut edges = BTreeSet::new();
-    for source in &sources {
+    let mut imports: BTreeMap<String, BTreeSet<&String>> = BTreeMap::new();
+    for source in sources {
         let Some(from) = source.module() else { continue };
-        let to = source.imports().iter().filter_map(|path| of(path)).collect::<Vec<_>>();
-        // `foo.rs` and the files in `foo/` count as one module.
-        let apart = to.into_iter().filter(|to| !is_within(to, &from) && !is_within(&from, to));
-        edges.extend(apart.map(|to| (from.clone(), to)));
+        let imported = source.imports().into_iter().filter_map(module_of);
+        let imported = imported.filter(|to| !is_within(&from, to)).collect();
+        imports.insert(from, imported);
     }
-    let both = |(a, b): &&(String, String)| a < b && edges.contains(&(b.clone(), a.clone()));
-    let circles: Vec<_> = edges.iter().filter(both).collect();
-    assert!(circles.is_empty(), "these modules import each other: {circles:#?}");
+    let mut circular = Vec::new();
+    for (to, next) in &imports {
+        let mut reached = BTreeSet::new();
+        let mut open = Vec::from_iter(next);
+        while let Some(module) = open.pop() {
+            if reached.insert(*module) {
+                open.extend(&imports[*module]);
+            }
+        }
+        let closing = reached.into_iter().filter(|from| imports[*from].contains(to));
+        circular.extend(closing.map(|from| format!("{from} -> {to}")));
+    }
+    circular
+}
+
+#[test]
+fn imports_form_no_circle() {
+    let circular = circular_imports(&sources());
+    assert!(circular.is_empty(), "these imports form circles: {circular:#?}");
+}
+
+#[test]
+fn a_circle_through_an_inner_module_is_seen() {
+    let sources = [
+        Source::new("src/a.rs", "use self::inner::X;"),
+        Source::new("src/a/inner.rs", "use super::Y;\nuse crate::b;"),
+        Source::new("src/b.rs", "use crate::{a, c};"),
+        Source::new("src/c.rs", ""),
+    ];
+    assert_eq!(circular_imports(&sources), ["b -> a", "a -> a::inner", "a::inner -> b"]);
 }
 
 fn impure(source: &Source) -> Vec<usize> {
@@ -309,15 +336,13 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 9] = [
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
     // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.
     "src/gpu/cuda.rs",
     // `nvml-wrapper` has no safe function for these calls.
     "src/gpu/nvml/raw.rs",
-    // Neither `nix` nor `rustix` has the calls of Landlock.
-    "src/runtime/os/abstract_sockets.rs",
     // It closes inherited file descriptors, which nothing else in this program owns.
     "src/runtime/os/open_files.rs",
     // `fork` is always unsafe; this process has no other threads.

@@ -72,6 +72,11 @@ impl ClientError {
 /// How long to wait for the next daemon after one has stopped.
 pub const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
 
+/// A job in the background is followed for as long as nodes keep its output by default, also if the
+/// daemon is down for days.
+pub(crate) const FOLLOWED_FOR: Duration = Duration::from_hours(7 * 24);
+pub(crate) const FOLLOW_AGAIN: Duration = Duration::from_secs(2);
+
 /// Time before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(100);
 

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use self::attachment::{Attachment, UserInput};
 use self::carrying::carry_last;
 use super::inbox::Inbox;
-use super::links::Streams;
+use super::streams::Streams;
 use crate::api::attach;
 use crate::core::jobs::Input;
 use crate::core::jobs::input::Limits;

@@ -21,6 +21,7 @@ mod in_place;
 mod jobs;
 mod logs;
 mod maintenance;
+mod member_routes;
 mod mesh;
 mod of_job;
 mod openapi;
@@ -54,9 +55,9 @@ use self::revision::Revisions;
 use super::home::deliveries::Deliveries;
 use super::host::unix_users;
 use super::inbox::{self, Inbox};
-use super::links::Streams;
 use super::mesh::administration::Administration;
 use super::start::socket::{ApiSocket, listen_for_tasks};
+use super::streams::Streams;
 use super::watch::history::History;
 use super::watch::observer::Observer;
 use crate::api::{
@@ -376,7 +377,7 @@ pub(super) async fn serve(
     remote_clients: mpsc::Receiver<RemoteClient>,
     api: Api,
 ) {
-    let remote = remote::router(api.clone()).into_make_service_with_connect_info::<Peer>();
+    let remote = member_routes::router(api.clone()).into_make_service_with_connect_info::<Peer>();
     let for_tasks = listen_for_tasks(api.streams.executor.launcher.files.program_folder()).await;
     let local = router(api).into_make_service_with_connect_info::<Peer>();
     let remote = axum::serve(RemoteClients(remote_clients), remote).into_future();

@@ -7,7 +7,7 @@
 //! A GPU that is divided into MIG slices is not offered. Its slices are devices of their own, with
 //! its index and their own UUIDs.
 
-mod driver;
+pub(super) mod driver;
 mod files;
 mod raw;
 #[cfg(test)]
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use nvml_wrapper::enum_wrappers::device::ComputeMode;
 use nvml_wrapper::error::NvmlError;
 
-use self::driver::{Answers, Driver, GpuAnswers};
+use self::driver::{Answers, Driver, GpuAnswers, no_driver};
 use super::checker::Checker;
 use super::mask::HIDES_ALL;
 use super::{Device, MPS, Mask, Probe, Process, Query, Reading};
@@ -186,28 +186,6 @@ impl Nvml {
             };
             (device.health, device.has_fault) = (GpuHealth::Broken(why), true);
         }
-    }
-}
-
-/// The UUIDs of the GPUs that a newly loaded library can open, or why it cannot be loaded.
-pub(super) fn working_gpus(library: Option<&Path>) -> Result<Vec<String>, String> {
-    let uuids = Driver::load(library).and_then(|driver| driver.uuids());
-    uuids.map_err(|error| no_driver(&error, library.is_some()))
-}
-
-/// Why the driver cannot be used.
-fn no_driver(error: &NvmlError, is_own_library: bool) -> String {
-    match error {
-        NvmlError::LibloadingError(error) if is_own_library => {
-            format!("cannot load nvml_library of config.toml: {error}")
-        }
-        NvmlError::LibloadingError(_) | NvmlError::LibraryNotFound => {
-            "no NVIDIA driver is installed".to_owned()
-        }
-        NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".to_owned(),
-        NvmlError::NoPermission => "no permission to use the NVIDIA driver".to_owned(),
-        NvmlError::LibRmVersionMismatch => UPDATED.to_owned(),
-        other => format!("the NVIDIA driver failed: {other}"),
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::mpsc::sync_channel;
 use serde::{Deserialize, Serialize};
 
 use super::cuda::{self, Cuda, CudaError};
-use super::nvml::working_gpus;
+use super::nvml::driver::working_gpus;
 use crate::clock;
 use crate::model::time::{Duration, Instant};
 

@@ -15,7 +15,7 @@ use tokio::net::UnixStream;
 use super::environment::Variable;
 use super::os::account::Account;
 use super::os::processes::ForeignProcess;
-use super::storage::data::SharedData;
+use super::storage::shared_data::SharedData;
 use crate::model::access::LoginName;
 use crate::model::array::Batch;
 use crate::model::cbor;

@@ -8,6 +8,7 @@ pub(super) mod data;
 pub(super) mod folder;
 pub(super) mod folders;
 pub(super) mod output;
+pub(super) mod shared_data;
 pub(super) mod spare_copies;
 pub(super) mod task_files;
 pub(super) mod task_folder;

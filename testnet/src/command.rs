@@ -1,6 +1,5 @@
 //! The command line of `testnet`.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -61,14 +60,4 @@ pub fn main() -> ExitCode {
         #[cfg(feature = "live")]
         Command::Live(command) => command.run(),
     }
-}
-
-/// Prints a line to standard output. Returns `false` if it is closed.
-pub(crate) fn print(line: &str) -> bool {
-    writeln!(std::io::stdout(), "{line}").is_ok()
-}
-
-/// Prints a message to standard error. A closed stderr is not fatal.
-pub(crate) fn tell(line: &str) {
-    let _ = writeln!(std::io::stderr(), "testnet: {line}");
 }

@@ -4,6 +4,7 @@
 //! sans-IO core only. Building it that way proves that the core does not import the rest.
 
 pub mod command;
+mod console;
 mod exhaustive;
 mod figures;
 mod scale;

@@ -8,6 +8,7 @@ pub mod leftovers;
 pub mod mesh;
 pub mod port;
 mod queue;
+mod report;
 mod talk;
 pub mod task;
 mod up;

@@ -21,7 +21,7 @@ use tokio::net::UnixListener;
 
 use self::simulation::Simulation;
 use self::workload::Setup;
-use crate::command::{print, tell};
+use crate::console::{print, tell};
 
 /// The sizes of a mesh. With fewer nodes, users would share a home. More could not be told apart.
 const NODES: std::ops::RangeInclusive<usize> = 10..=1_000;

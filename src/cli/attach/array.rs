@@ -11,12 +11,12 @@ use futures::stream::{FuturesUnordered, unfold};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::api::attach::{self, Frame};
-use crate::api::client::{Attached, Client, RESTARTS_WITHIN};
+use crate::api::client::{Attached, Client, FOLLOW_AGAIN, FOLLOWED_FOR, RESTARTS_WITHIN};
 use crate::api::{ApiError, ElementsWithOutput, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::cli::run::output_files::{CommonFiles, OutputFiles};
-use crate::cli::run::session::{FOLLOW_AGAIN, FOLLOWED_FOR, Session};
+use crate::cli::run::session::Session;
 use crate::client::job::output::OutputOptions;
 use crate::clock;
 use crate::model::stream::{Offsets, Output};

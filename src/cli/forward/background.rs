@@ -10,11 +10,10 @@ use futures::future::select_all;
 
 use super::{Forwarded, Ports, listen, pass_on};
 use crate::api::ApiError;
-use crate::api::client::Client;
+use crate::api::client::{Client, FOLLOW_AGAIN, FOLLOWED_FOR};
 use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
-use crate::cli::run::session::{FOLLOW_AGAIN, FOLLOWED_FOR};
 use crate::clock;
 use crate::model::time::Duration;
 

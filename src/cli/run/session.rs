@@ -15,7 +15,6 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
 
 use self::ranks::next_frame;
-pub(in crate::cli) use self::reconnect::{FOLLOW_AGAIN, FOLLOWED_FOR};
 use self::results::receive;
 use super::input::{Input, send, stdin};
 use super::interrupts::{Interrupts, Request};

@@ -59,7 +59,7 @@ impl Files {
                 let folder = tasks.data_folder(wanted.user, wanted.account, data.manifest);
                 self.get_data(data, &folder, &wanted, tasks, starting).await?;
                 self.early.forget(data.manifest);
-                shared.push(SharedData::new(folder, data.path.clone()));
+                shared.push(SharedData::new(folder.path, data.path.clone()));
             }
             Ok(shared)
         };

@@ -12,7 +12,7 @@ use crate::clock;
 use crate::content::{self, Fetch, FetchError, Latest, Selection, Store, ask};
 use crate::core::jobs::Input;
 use crate::daemon::inbox::{Carrying, Inbox, Request};
-use crate::daemon::links::Streams;
+use crate::daemon::streams::Streams;
 use crate::model::backoff::Backoff;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::folder::FolderOf;

@@ -10,13 +10,11 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{self, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::Response;
-use axum::routing::{get, post};
 use axum::serve::{IncomingStream, Listener};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
@@ -28,17 +26,13 @@ use tokio::time::timeout;
 
 use super::clients::LocalClient;
 use super::hangup::Hangup;
-use super::{
-    Api, Peer, User, admin, board, drain, history, jobs, maintenance, no_such_path, tasks,
-    with_layers,
-};
+use super::{Api, Peer, User, no_such_path};
 use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER, TASK_KEY_HEADER};
 use crate::auth::Deed;
 use crate::content;
 use crate::core::node::Input;
 use crate::daemon::executor::Caller;
 use crate::daemon::inbox;
-use crate::daemon::watch::members_api;
 use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::clip;
@@ -123,23 +117,6 @@ impl Connected<IncomingStream<'_, RemoteClients>> for Peer {
         let user = User::Remote { name: user.clone(), is_admin: rights.admin };
         Self { user, node: Some(*node), hangup: Hangup::unknown(), _client: LocalClient::default() }
     }
-}
-
-/// What other nodes can ask for: existing jobs, to drain or upgrade this node or end its tasks, the
-/// acts of admins, the lists of jobs and the history, and to be dialled.
-pub(super) fn router(api: Api) -> Router {
-    let router = Router::new()
-        .route("/v1/drain", post(drain::drain))
-        .route("/v1/jobs", get(jobs::list_accessible))
-        .route("/v1/tasks/{job}/end", post(tasks::end));
-    let of_members = Router::new()
-        .route(members_api::HISTORY, get(history::history_for_member))
-        .route(members_api::JOBS, get(board::jobs_for_member))
-        .route(members_api::USAGE, get(history::usage_for_member))
-        .with_state(api.clone())
-        .merge(admin::exchange_router(api.clone()))
-        .merge(maintenance::member_router(api.clone()));
-    with_layers(router, api).merge(of_members)
 }
 
 /// Whether a request of another node is made as an admin.

@@ -22,7 +22,7 @@ use crate::auth::{Act, ActError, Acts, Arrivals, Digest, Envelope, Page};
 use crate::clock;
 use crate::config::Paths;
 use crate::daemon::inbox::{Inbox, Request};
-use crate::daemon::links::Streams;
+use crate::daemon::streams::Streams;
 use crate::fs::lane::Lane;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::signed::Key;

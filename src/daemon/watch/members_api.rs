@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::api::ErrorBody;
 use crate::core::node::Input;
 use crate::daemon::inbox::Inbox;
-use crate::daemon::links::Streams;
+use crate::daemon::streams::Streams;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
 

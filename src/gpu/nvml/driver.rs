@@ -15,6 +15,7 @@ use nvml_wrapper::{
     Device as Handle, Nvml as Library, cuda_driver_version_major, cuda_driver_version_minor,
 };
 
+use super::UPDATED;
 use super::files::{of_gpu, of_slice};
 use super::raw::{Xids, old_memory_info};
 use super::topology::Topology;
@@ -257,4 +258,26 @@ fn processes(list: &[ProcessInfo], graphics: bool) -> Vec<Process> {
         Process { pid: Some(info.pid).filter(|pid| *pid != 0), memory_bytes, graphics }
     };
     list.iter().map(process).collect()
+}
+
+/// The UUIDs of the GPUs that a newly loaded library can open, or why it cannot be loaded.
+pub(in crate::gpu) fn working_gpus(library: Option<&Path>) -> Result<Vec<String>, String> {
+    let uuids = Driver::load(library).and_then(|driver| driver.uuids());
+    uuids.map_err(|error| no_driver(&error, library.is_some()))
+}
+
+/// Why the driver cannot be used.
+pub(super) fn no_driver(error: &NvmlError, is_own_library: bool) -> String {
+    match error {
+        NvmlError::LibloadingError(error) if is_own_library => {
+            format!("cannot load nvml_library of config.toml: {error}")
+        }
+        NvmlError::LibloadingError(_) | NvmlError::LibraryNotFound => {
+            "no NVIDIA driver is installed".to_owned()
+        }
+        NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".to_owned(),
+        NvmlError::NoPermission => "no permission to use the NVIDIA driver".to_owned(),
+        NvmlError::LibRmVersionMismatch => UPDATED.to_owned(),
+        other => format!("the NVIDIA driver failed: {other}"),
+    }
 }

@@ -21,14 +21,24 @@ use redb::backends::FileBackend;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use self::cleaner::NOTICES_MAX;
-pub(crate) use self::cleaner::Notice;
 pub(crate) use self::retention::Limits;
 use crate::clock;
 use crate::model::replica::TaskHome;
 use crate::model::stream::Offsets;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, WallTime};
+
+/// Capacity of the notice queue.
+const NOTICES_MAX: usize = 1_024;
+
+/// A message to the archive.
+#[derive(Debug)]
+pub(crate) enum Notice {
+    /// A task has ended.
+    Ended(Box<Record>),
+    /// The home of an archived task has recorded its outcome.
+    Acknowledged(TaskId),
+}
 
 /// Size of the database's page cache in bytes.
 const CACHE: usize = 4 * 1024 * 1024;

@@ -4,21 +4,16 @@
 //! supervisors keep them locked. The files in them are links to stored contents, so they take no
 //! space of their own.
 
-use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
-
 use super::caches::{CACHES, DATA, make_root, name_for, touch, unused_for};
-use super::copies::PROJECT;
 use super::folder::{make_dir, open_append};
-use super::folders::{WORK, remove};
+use super::folders::remove;
 use super::task_files::TaskFiles;
 use crate::clock;
 use crate::fs::space::Space;
@@ -30,16 +25,6 @@ use crate::runtime::os::account::Account;
 /// Data that was used more recently does not give way to other data: a task that is about to start
 /// may have it.
 const GIVES_WAY_AFTER: Duration = Duration::from_mins(10);
-
-/// What a task only reads.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SharedData {
-    /// Its folder on the node.
-    pub(crate) folder: ByteBuf,
-    /// Where it appears in the copy of the project. There is an empty folder, or a link to it if
-    /// tasks are not isolated.
-    pub(crate) at: ByteBuf,
-}
 
 /// A folder for the data of a user, which may exist.
 #[derive(Clone, Debug)]
@@ -95,7 +80,7 @@ impl DataFolder {
     /// Lets tasks read what was downloaded.
     pub(crate) fn finish(&self, download: &Download) -> io::Result<()> {
         download.file.set_permissions(Permissions::from_mode(0o444))?;
-        // It is never compared again.
+        // Flush here: no later check would detect a truncated download.
         download.file.sync_all()?;
         self.open_to_tasks(&download.folder)
     }
@@ -105,40 +90,6 @@ impl DataFolder {
         self.group.map_or(Ok(()), |group| chown(new, None, Some(group)))?;
         fs::set_permissions(new, Permissions::from_mode(0o550))?;
         fs::rename(new, &self.path)
-    }
-}
-
-impl SharedData {
-    pub(crate) fn new(folder: DataFolder, at: ByteBuf) -> Self {
-        Self { folder: folder.path.into_os_string().into_vec().into(), at }
-    }
-
-    pub(crate) fn folder(&self) -> &Path {
-        Path::new(OsStr::from_bytes(&self.folder))
-    }
-
-    /// Where the task finds it, relative to the folder of the task.
-    pub(crate) fn place(&self) -> PathBuf {
-        Path::new(WORK).join(PROJECT).join(OsStr::from_bytes(&self.at))
-    }
-
-    /// Whether it is what prepares the task, such as an image, and not data that the user named.
-    #[cfg(target_os = "linux")]
-    pub(crate) fn is_tool(&self) -> bool {
-        self.at.starts_with(b".gpuvine-")
-    }
-
-    /// Its folder, relative to that of a task. Supervisors cannot use its absolute path.
-    pub(crate) fn seen_from(&self, task: &Path) -> io::Result<PathBuf> {
-        let below = self.folder().strip_prefix(task.parent().unwrap_or(task));
-        Ok(Path::new("..").join(below.map_err(io::Error::other)?))
-    }
-
-    /// Keeps it from being removed, for the task with this folder, which must be the current one.
-    pub(crate) fn lock(&self, task: &Path) -> io::Result<File> {
-        let folder = File::open(self.seen_from(task)?)?;
-        folder.try_lock_shared()?;
-        Ok(folder)
     }
 }
 
@@ -239,6 +190,7 @@ mod tests {
     use super::*;
     use crate::model::time::WallTime;
     use crate::runtime::storage::caches::sweep;
+    use crate::runtime::storage::shared_data::SharedData;
 
     #[tokio::test]
     async fn data_is_kept_while_a_task_reads_it_and_for_some_time_after() {
@@ -261,7 +213,7 @@ mod tests {
         };
         assert_eq!(known().await, [id(1), id(2)]);
         let task = root.path().join("task");
-        let shared = SharedData::new(used.clone(), b"set".to_vec().into());
+        let shared = SharedData::new(used.path.clone(), b"set".to_vec().into());
         fs::create_dir_all(task.join(shared.place()).parent().unwrap()).unwrap();
         std::os::unix::fs::symlink(&used.path, task.join(shared.place())).unwrap();
         let lock = File::open(task.join(shared.place())).unwrap();

@@ -25,10 +25,16 @@ use nvml_wrapper_sys::bindings::{
 
 use super::installed::scenario_of;
 use super::scenario::{Errors, Gpu, Scenario, code};
-use super::state::has_failed_at_start;
 
 /// A value that no enumeration has.
 const NEW_VALUE: c_uint = 4_711;
+
+/// The indices of the GPUs that could not be opened when the session began.
+pub(super) static FAILED: Mutex<Vec<c_uint>> = Mutex::new(Vec::new());
+
+fn has_failed_at_start(index: c_uint) -> bool {
+    FAILED.lock().unwrap_or_else(PoisonError::into_inner).contains(&index)
+}
 
 /// How many XID errors of each registered GPU were delivered.
 static DELIVERED: Mutex<BTreeMap<usize, usize>> = Mutex::new(BTreeMap::new());

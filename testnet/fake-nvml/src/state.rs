@@ -3,7 +3,7 @@
 
 use std::ffi::{c_int, c_uint};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
 use std::{fs, process, slice};
 
 use nvml_wrapper_sys::bindings::field_id::NVML_FI_DEV_GET_GPU_RECOVERY_ACTION;
@@ -12,16 +12,9 @@ use nvml_wrapper_sys::bindings::{
     nvmlValueType_enum_NVML_VALUE_TYPE_UNSIGNED_INT as UNSIGNED_INT,
 };
 
-use super::functions::{answer, answer_about, library};
+use super::functions::{FAILED, answer, answer_about, library};
 use super::installed::CLIENT;
 use super::scenario::code;
-
-/// The indices of the GPUs that could not be opened when the session began.
-static FAILED: Mutex<Vec<c_uint>> = Mutex::new(Vec::new());
-
-pub(super) fn has_failed_at_start(index: c_uint) -> bool {
-    FAILED.lock().unwrap_or_else(PoisonError::into_inner).contains(&index)
-}
 
 /// Exists while this process has a session.
 fn client_file() -> Option<PathBuf> {

@@ -11,7 +11,7 @@ use super::gangs::Gangs;
 use super::leasing::Leasing;
 use super::models;
 use super::recording::Recording;
-use crate::command::{print, tell};
+use crate::console::{print, tell};
 use crate::stopwatch::Stopwatch;
 
 /// Time between two progress reports.

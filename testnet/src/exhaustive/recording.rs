@@ -16,13 +16,14 @@ mod tests;
 
 use std::rc::Rc;
 
+use gpuvine::model::replica::Message;
 use gpuvine::model::signed::Key;
 
 pub(super) use self::job::{JOB, executor, number_of, spec};
 use self::member::{Event, Member, TaskAnswer, Turn};
 use self::packet::Packet;
 use self::rules::Write;
-use super::checker::{Answers, Model, Sight, Sights, Step};
+use super::checker::{Answers, Model, Sight, Sights, Step, broken};
 use super::pool::Pool;
 use crate::sim::invariants::Violation;
 
@@ -397,5 +398,40 @@ impl Model for Recording {
             }
             Action::End(task) => format!("task {task} ends"),
         }
+    }
+}
+
+impl Packet {
+    /// Whether it can still have an effect. Answers to earlier writes have none. Neither have the
+    /// questions that lead only to such answers.
+    fn is_live(&self, members: &[&Member], tasks: &[Task]) -> bool {
+        match self {
+            Self::Ask { home, start, task, .. } => {
+                let is_open = members[*home].start() == *start && members[*home].is_at(*task);
+                is_open || tasks[*task] == Task::Unknown
+            }
+            Self::Record { from, to, message } => match message {
+                Message::Accept { ballot, .. } | Message::Prepare { ballot, .. } => {
+                    members[*from].is_asking(message) || !members[*to].refuses(*ballot)
+                }
+                _ => members[*to].is_asking(message),
+            },
+        }
+    }
+}
+
+impl Write {
+    /// Checks that a majority of the holders has it on disk, and its home if that is one.
+    fn is_stored(&self, members: &[&Member]) -> Result<(), Violation> {
+        let holders = self.holders();
+        let has = |node: &_| {
+            let disk = members.iter().find(|member| member.id() == *node).and_then(|it| it.disk());
+            disk.and_then(|register| register.accepted()) >= Some(self.ballot)
+        };
+        let home = self.ballot.node;
+        if holders.agree(has) && (has(&home) || holders.all().all(|holder| holder != home)) {
+            return Ok(());
+        }
+        broken("stored_before_told", format!("write {} is on too few disks", self.ballot.number))
     }
 }

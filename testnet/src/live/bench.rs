@@ -10,7 +10,6 @@ mod idle;
 pub(super) mod losses;
 mod streams;
 pub(super) mod submissions;
-mod transfers;
 mod work;
 
 use std::path::PathBuf;
@@ -19,8 +18,8 @@ use anyhow::{Result, ensure};
 use clap::Args;
 
 use self::losses::Role;
-use super::command::{distribution, show};
 use super::mesh::{Mesh, Program};
+use super::report::{distribution, show};
 use super::talk::Talk;
 use crate::figures::Figure;
 

@@ -10,8 +10,8 @@ use gpuvine::api::GpuStatus;
 
 use super::bench::losses::{self, Role};
 use super::bench::submissions;
-use super::command::distribution;
 use super::mesh::{Mesh, Node, Program, View};
+use super::report::distribution;
 use super::talk::Talk;
 use super::task::Counter;
 use crate::figures::Figure;

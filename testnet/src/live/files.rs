@@ -12,8 +12,8 @@ use rand::rngs::ChaCha12Rng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::process::Command;
 
-use super::command::{distribution, show};
 use super::mesh::{Mesh, Program};
+use super::report::{distribution, show};
 use super::talk::Talk;
 use crate::stopwatch::Stopwatch;
 

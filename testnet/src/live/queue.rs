@@ -8,8 +8,8 @@ use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use gpuvine::api::Submit;
 
-use super::command::{distribution, show};
 use super::mesh::{Mesh, Node, Program};
+use super::report::{distribution, show};
 use super::talk::Talk;
 use crate::figures::Figure;
 use crate::stopwatch::Stopwatch;

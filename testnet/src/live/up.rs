@@ -4,8 +4,8 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use fake_nvml::{Gpu, Scenario};
 
-use super::command::print;
 use super::mesh::{Mesh, Program};
+use super::report::print;
 use super::talk::Talk;
 
 /// The mesh to start.

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::phases::Run;
-use crate::command::{print, tell};
+use crate::console::{print, tell};
 use crate::figures::{Figure, number};
 
 /// At least four, because the controller and another node are killed. The maximum is below the

@@ -14,7 +14,7 @@ use gpuvine::model::signed::Key;
 use gpuvine::model::time::{Instant, WallTime};
 
 use super::command::table;
-use crate::command::print;
+use crate::console::print;
 use crate::figures::Figure;
 use crate::stopwatch::Stopwatch;
 

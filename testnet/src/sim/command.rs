@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use super::options::{Options, Wishes};
 use super::{scenarios, sweep};
-use crate::command::{print, tell};
+use crate::console::{print, tell};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sim {

@@ -1,6 +1,6 @@
 //! One simulated machine: a clock, a disk, GPUs, processes, and a daemon when one runs.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use gpuvine::core::executor::input::TaskInput;
@@ -24,10 +24,7 @@ use gpuvine::model::task::{Outcome, TaskId};
 use gpuvine::model::time::{Duration, Instant, WallTime};
 
 use super::disk::Disk;
-use super::network::LinkId;
-use super::streams::{INPUT, StreamId};
-use super::world::Event;
-use super::world::notifier::Sender;
+use super::streams::{INPUT, LinkId, StreamId};
 
 /// A task on its machine: its processes, and then its folder, which a restarted daemon finds.
 #[derive(Clone, Debug)]
@@ -281,7 +278,6 @@ pub(crate) struct Machine {
     pub(crate) has_old_disk: bool,
     /// Stopped by SIGSTOP or suspended. Events are held until it continues.
     pub(crate) frozen: bool,
-    pub(crate) held: VecDeque<Event>,
     pub(crate) clock: Clock,
     pub(crate) disk: Disk,
     pub(crate) gpus: Vec<Gpu>,
@@ -306,7 +302,6 @@ impl Machine {
             gone_for_good: false,
             has_old_disk: false,
             frozen: false,
-            held: VecDeque::new(),
             clock: Clock::default(),
             disk: Disk::default(),
             gpus: (0..gpus).map(|gpu| new_gpu(index, gpu)).collect(),
@@ -386,4 +381,15 @@ impl Clock {
 
 fn nanos(count: i128) -> Duration {
     Duration::from_nanos(u64::try_from(count.max(0)).unwrap_or(u64::MAX))
+}
+
+/// Sends one notification until it is done.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sender {
+    pub(crate) number: u64,
+    pub(crate) machine: usize,
+    pub(crate) job: JobId,
+    pub(crate) event: NotifyEvent,
+    /// That of the record when it began.
+    pub(crate) epoch: u64,
 }

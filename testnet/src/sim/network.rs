@@ -11,17 +11,13 @@ use gpuvine::model::time::{Duration, Instant};
 use rand::RngExt as _;
 use rand::rngs::ChaCha12Rng;
 
-use super::streams::{Packet, StreamId};
+use super::streams::{LinkId, Packet, StreamId};
 
 /// How long sent data may stay unacknowledged before the link is reset.
 pub(crate) const GIVE_UP: Duration = Duration::from_secs(10);
 
 /// How long a dial waits for an answer.
 pub(crate) const DIAL_FOR: Duration = Duration::from_secs(5);
-
-/// The id of a connection. Ids are not reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LinkId(pub(crate) u64);
 
 /// What a link carries.
 #[derive(Clone, Debug)]

@@ -9,8 +9,6 @@ use gpuvine::model::replica::TaskHome;
 use gpuvine::model::stream::{Frame, Offer, Output, ToExecutor, ToHome};
 use gpuvine::model::task::TaskId;
 
-use super::network::LinkId;
-
 /// Small, so that a few bytes need several frames and credit.
 pub(crate) const INPUT: Limits = Limits { frame: 2, window: 4 };
 
@@ -70,3 +68,7 @@ pub(crate) fn content(job: JobId, output: Option<Output>, from: u64, len: u64) -
     let start = job.bits().wrapping_mul(31) + output.map_or(0, |output| 7 + output as u64);
     (from..from + len).map(|at| start.wrapping_add(at * 13) as u8).collect()
 }
+
+/// The id of a connection. Ids are not reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LinkId(pub(crate) u64);

@@ -68,6 +68,8 @@ pub(crate) struct World {
     pub(crate) now: Instant,
     pub(crate) agenda: Agenda<Event>,
     pub(crate) machines: Vec<Machine>,
+    /// The events that wait for each stopped machine.
+    held: BTreeMap<usize, Vec<Event>>,
     /// The machine of each node id. Copies of machines come after these.
     originals: BTreeMap<NodeId, usize>,
     pub(crate) network: Network,
@@ -111,6 +113,7 @@ impl World {
             agenda: Agenda::new(),
             originals: machines.iter().map(|machine| machine.id).zip(0..).collect(),
             machines,
+            held: BTreeMap::new(),
             network: Network::new(options.rng(1), options.latency),
             streams: BTreeMap::new(),
             ids_made: 0,
@@ -185,7 +188,7 @@ impl World {
             }
         };
         match waits_at {
-            Some(machine) => self.machines[machine].held.push_back(event),
+            Some(machine) => self.held.entry(machine).or_default().push(event),
             None => (event.run)(self),
         }
     }

@@ -11,7 +11,8 @@ use gpuvine::model::report::Gpu;
 use serde::Serialize;
 
 use super::workload::USERS;
-use crate::sim::network::{Hop, LinkId};
+use crate::sim::network::Hop;
+use crate::sim::streams::LinkId;
 use crate::sim::world::World;
 use crate::sim::world::watched::Observation;
 

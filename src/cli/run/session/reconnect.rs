@@ -1,7 +1,7 @@
 //! Attaches to a job again after its daemon was restarted.
 
 use super::{PATIENCE, Session, interrupted};
-use crate::api::client::{Attached, ClientError, RESTARTS_WITHIN};
+use crate::api::client::{Attached, ClientError, FOLLOW_AGAIN, FOLLOWED_FOR, RESTARTS_WITHIN};
 use crate::api::{ApiError, NO_ANSWER, NO_SUCH_JOB};
 use crate::cli::exit::Failure;
 use crate::clock;
@@ -9,11 +9,6 @@ use crate::model::time::Duration;
 
 /// Time between two attempts to connect to a daemon that has stopped.
 const TRY_AGAIN: Duration = Duration::from_millis(250);
-
-/// A job in the background is followed for as long as nodes keep its output by default, also if the
-/// daemon is down for days.
-pub(in crate::cli) const FOLLOWED_FOR: Duration = Duration::from_hours(7 * 24);
-pub(in crate::cli) const FOLLOW_AGAIN: Duration = Duration::from_secs(2);
 
 impl Session<'_> {
     /// Waits for the daemon to come back and attaches again; the task continues meanwhile. `input`

@@ -19,7 +19,7 @@ use super::Administration;
 use crate::api::ApiError;
 use crate::auth::{Arrivals, Digest, Page, Pull, RECEIVED_MAX};
 use crate::clock;
-use crate::daemon::links::Streams;
+use crate::daemon::streams::Streams;
 use crate::daemon::watch::members_api;
 use crate::model::cbor;
 use crate::model::id::NodeId;

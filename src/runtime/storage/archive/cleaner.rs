@@ -4,7 +4,7 @@
 //! inspecting tasks is not delayed.
 
 use super::retention::{Limits, Retention};
-use super::{Change, Files, Record};
+use super::{Change, Files, Notice, Record};
 use crate::clock;
 use crate::fs::space::Space;
 use crate::model::backoff::Backoff;
@@ -18,9 +18,6 @@ use crate::runtime::storage::folders::{
 use crate::runtime::storage::output::are_intact;
 use crate::runtime::storage::task_files::TaskFiles;
 
-/// Capacity of the notice queue.
-pub(in crate::runtime) const NOTICES_MAX: usize = 1_024;
-
 /// Changes per commit, and removals per step.
 const CHANGES_MAX: usize = 256;
 
@@ -33,15 +30,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How long to collect ended tasks for one commit. Shorter at first, so that they do not pile up
 /// if the daemon is restarted again and again.
 const COLLECT: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(300));
-
-/// A message to the archive.
-#[derive(Debug)]
-pub(crate) enum Notice {
-    /// A task has ended.
-    Ended(Box<Record>),
-    /// The home of an archived task has recorded its outcome.
-    Acknowledged(TaskId),
-}
 
 /// Called when an ended task is in the archive, before its folder may be removed.
 pub(crate) type Release = Box<dyn Fn(TaskId) + Send>;

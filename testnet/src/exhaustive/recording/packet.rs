@@ -4,9 +4,6 @@ use std::fmt;
 
 use gpuvine::model::replica::Message;
 
-use super::Task;
-use super::member::Member;
-
 /// A message in the network. It may arrive at any time, several times, or never.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Packet {
@@ -15,25 +12,6 @@ pub(super) enum Packet {
     /// From a start of a home to the node with a task: an offer, or the question whether the node
     /// has it.
     Ask { home: usize, start: u64, task: usize, offers: bool },
-}
-
-impl Packet {
-    /// Whether it can still have an effect. Answers to earlier writes have none. Neither have the
-    /// questions that lead only to such answers.
-    pub(super) fn is_live(&self, members: &[&Member], tasks: &[Task]) -> bool {
-        match self {
-            Self::Ask { home, start, task, .. } => {
-                let is_open = members[*home].start() == *start && members[*home].is_at(*task);
-                is_open || tasks[*task] == Task::Unknown
-            }
-            Self::Record { from, to, message } => match message {
-                Message::Accept { ballot, .. } | Message::Prepare { ballot, .. } => {
-                    members[*from].is_asking(message) || !members[*to].refuses(*ballot)
-                }
-                _ => members[*to].is_asking(message),
-            },
-        }
-    }
 }
 
 impl fmt::Display for Packet {

@@ -6,7 +6,6 @@ use gpuvine::model::replica::{Ballot, Holders, Replica};
 use gpuvine::model::task::Outcome;
 use serde::Deserialize;
 
-use super::member::Member;
 use super::{ATTEMPTS, Task};
 use crate::exhaustive::checker::broken;
 use crate::sim::invariants::Violation;
@@ -14,7 +13,7 @@ use crate::sim::invariants::Violation;
 /// A write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Write {
-    ballot: Ballot,
+    pub(super) ballot: Ballot,
     replica: Replica,
     /// How far the job is: the attempt, and its progress.
     progress: (u64, u8),
@@ -48,20 +47,6 @@ impl Write {
 
     pub(super) fn is_before(&self, other: &Self) -> bool {
         self.ballot < other.ballot
-    }
-
-    /// Checks that a majority of the holders has it on disk, and its home if that is one.
-    pub(super) fn is_stored(&self, members: &[&Member]) -> Result<(), Violation> {
-        let holders = &self.replica.holders;
-        let has = |node: &_| {
-            let disk = members.iter().find(|member| member.id() == *node).and_then(|it| it.disk());
-            disk.and_then(|register| register.accepted()) >= Some(self.ballot)
-        };
-        let home = self.ballot.node;
-        if holders.agree(has) && (has(&home) || holders.all().all(|holder| holder != home)) {
-            return Ok(());
-        }
-        broken("stored_before_told", format!("write {} is on too few disks", self.ballot.number))
     }
 
     /// Compares it with another write that a home relied on.

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::figures::Figure;
-use crate::live::command::distribution;
 use crate::live::mesh::{Mesh, Node, Program};
+use crate::live::report::distribution;
 use crate::stopwatch::Stopwatch;
 
 /// GPUs of the mesh, all on one node.

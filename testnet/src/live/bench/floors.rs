@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 
 use super::streams;
 use crate::figures::Figure;
-use crate::live::command::distribution;
+use crate::live::report::distribution;
 use crate::stopwatch::Stopwatch;
 
 /// How often processes and syncs are measured.

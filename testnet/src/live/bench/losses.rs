@@ -5,8 +5,8 @@ use futures::future::try_join_all;
 use gpuvine::api::client::Client;
 
 use crate::figures::Figure;
-use crate::live::command::distribution;
 use crate::live::mesh::{Mesh, PATIENCE};
+use crate::live::report::distribution;
 use crate::stopwatch::Stopwatch;
 
 /// Which daemon to kill.

@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
 use crate::figures::Figure;
-use crate::live::command::distribution;
 use crate::live::mesh::{Mesh, Node};
+use crate::live::report::distribution;
 use crate::stopwatch::Stopwatch;
 
 /// Tasks that run before the measurement starts.

@@ -1,6 +1,8 @@
 //! Real work through gpuvine, in turn with what people do without it: rsync over SSH, and a virtual
 //! environment on the server.
 
+mod transfers;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,12 +10,12 @@ use clap::{Args, ValueEnum};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::process::Command;
 
-use super::{arrays, transfers};
+use super::arrays;
 use crate::figures::Figure;
-use crate::live::command::distribution;
 use crate::live::files::{create, time};
 use crate::live::mesh::{Mesh, Program};
 use crate::live::queue;
+use crate::live::report::distribution;
 use crate::live::talk::Talk;
 use crate::stopwatch::Stopwatch;
 

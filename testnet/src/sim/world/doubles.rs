@@ -11,7 +11,7 @@ use gpuvine::model::id::NodeId;
 use super::World;
 use crate::sim::invariants::Fact;
 use crate::sim::machine::Machine;
-use crate::sim::network::LinkId;
+use crate::sim::streams::LinkId;
 
 /// The most machines that are copied or removed in a run. With two copies, two machines might know
 /// only the addresses of each other's copies and never reconnect.

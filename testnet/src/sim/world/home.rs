@@ -19,9 +19,9 @@ use rand::RngExt as _;
 use super::World;
 use crate::sim::invariants::Fact;
 use crate::sim::machine::{Home, Opening};
-use crate::sim::network::{Cargo, LinkId};
+use crate::sim::network::Cargo;
 use crate::sim::sabotage::Sabotage;
-use crate::sim::streams::{Packet, Stream, StreamId, content};
+use crate::sim::streams::{LinkId, Packet, Stream, StreamId, content};
 
 /// How long opening a stream waits for a link that is being dialled.
 const LINK_WAIT: Duration = Duration::from_secs(5);

@@ -7,8 +7,9 @@ use rand::RngExt as _;
 
 use super::watched::Observation;
 use super::{Scope, World};
-use crate::sim::network::{Cargo, DIAL_FOR, GIVE_UP, Hop, LinkId};
+use crate::sim::network::{Cargo, DIAL_FOR, GIVE_UP, Hop};
 use crate::sim::sabotage::Sabotage;
+use crate::sim::streams::LinkId;
 
 impl World {
     pub(crate) fn dial(&mut self, from: usize, to: usize) {

@@ -15,7 +15,7 @@ use rand::RngExt as _;
 
 use super::World;
 use crate::sim::invariants::Fact;
-use crate::sim::machine::Temper;
+use crate::sim::machine::{Sender, Temper};
 use crate::sim::options::Fault;
 use crate::sim::sabotage::Sabotage;
 
@@ -27,17 +27,6 @@ const REPEAT_EVERY: Duration = Duration::from_secs(10);
 
 /// The receiver answers after so many failed tries at the latest, which take two minutes.
 const FAILURES_MAX: u32 = 7;
-
-/// Sends one notification until it is done.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Sender {
-    number: u64,
-    machine: usize,
-    job: JobId,
-    event: NotifyEvent,
-    /// That of the record when it began.
-    epoch: u64,
-}
 
 /// What the spec of a job says about these events.
 pub(super) fn notify(events: &[NotifyEvent]) -> Option<Box<Notify>> {

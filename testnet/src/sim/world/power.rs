@@ -159,7 +159,7 @@ impl World {
         let here = &mut self.machines[machine];
         here.node = None;
         here.frozen = false;
-        here.held.clear();
+        self.held.remove(&machine);
         here.memory = Memory::default();
         let writes = here.disk.crash(left, latest);
         self.checks.see_forgotten(machine, &writes);
@@ -234,7 +234,7 @@ impl World {
             return;
         }
         here.frozen = false;
-        let held = std::mem::take(&mut here.held);
+        let held = self.held.remove(&machine).unwrap_or_default();
         self.say(machine, "thawed", format_args!("{} events waited", held.len()));
         self.network.silent.remove(&machine);
         self.unstall();

@@ -18,8 +18,9 @@ use rand::RngExt as _;
 
 use super::{Scope, World};
 use crate::sim::disk::Write;
-use crate::sim::network::{Hop, LinkId};
+use crate::sim::network::Hop;
 use crate::sim::options::Options;
+use crate::sim::streams::LinkId;
 
 /// Where the wall clock of a watched world begins: 2026-01-05 09:00 UTC. It is fixed, so that a
 /// seed always gives the same answers.

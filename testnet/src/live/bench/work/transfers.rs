@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
 use tokio::process::Command;
 
-use super::work::{Bench, compared};
+use super::{Bench, compared};
 use crate::figures::Figure;
 use crate::live::files::time;
 
