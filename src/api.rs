@@ -27,7 +27,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 pub use self::client::{Explained, ExplainedNode, Revision};
-pub(crate) use self::codes::NO_REQUEUE;
+pub(crate) use self::codes::Code;
 pub use self::codes::{
     AMBIGUOUS_JOB, ENDED, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY, NOT_RUNNING,
     NOT_STORED, PORT_CLOSED, STOPPING,

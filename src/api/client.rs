@@ -12,6 +12,7 @@ mod maintenance;
 mod mesh;
 mod output;
 mod revision;
+mod versions;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -227,9 +228,8 @@ impl Client {
     /// See [`Client::status`].
     pub async fn submit(&self, submit: &Submit) -> Result<JobView, ClientError> {
         let body = serde_json::to_vec(submit).map_err(lost)?;
-        self.exchange(Method::POST, &submit_path(submit), body.into())
-            .await
-            .map_err(mesh::name_old_daemon)
+        let answer = self.exchange(Method::POST, &submit_path(submit), body.into()).await;
+        self.name_other_version(answer).await
     }
 
     /// Makes a job of a process that already uses GPUs of this machine. If `name` is empty, it gets
@@ -336,9 +336,8 @@ impl Client {
     /// See [`Client::status`].
     pub async fn run(&self, submit: &Submit) -> Result<Attached, ClientError> {
         let body = serde_json::to_vec(submit).map_err(lost)?;
-        self.upgrade(Method::POST, &submit_path(submit), body.into())
-            .await
-            .map_err(mesh::name_old_daemon)
+        let answer = self.upgrade(Method::POST, &submit_path(submit), body.into()).await;
+        self.name_other_version(answer).await
     }
 
     /// Attaches to a job again. Output continues at `next`; with `tail` it begins with so many last

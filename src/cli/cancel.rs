@@ -3,7 +3,7 @@
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::client::{Client, ClientError};
-use crate::api::{JobReason, JobStatus, JobView, NO_SUCH_JOB};
+use crate::api::{Code, JobReason, JobStatus, JobView};
 use crate::client::progress::Notice;
 
 #[derive(Debug, clap::Args)]
@@ -30,7 +30,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 pub(super) async fn cancel(client: &Client, job: &str, now: bool) -> Result<JobView, ClientError> {
     match client.at_home(job, async |home, job| home.cancel(job, now).await).await {
         // It may be somebody else's, or its home may be gone.
-        Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {
+        Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {
             client.end_tasks_anywhere(job, now).await.ok_or_else(|| error.into())
         }
         // Its task may still be running.

@@ -13,7 +13,7 @@ use serde_bytes::ByteBuf;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::client::progress::Notice;
 use crate::client::progress::size;
@@ -147,7 +147,7 @@ async fn get(
     left_out.append(&mut receipt.refused);
     not_copied(&left_out).for_each(|told| printer.message(&told));
     if !has_some && left_out.is_empty() {
-        let error = ApiError::new("no_files", format!("job {} has no file {path}", found.id));
+        let error = Code::NoFiles.error(format!("job {} has no file {path}", found.id));
         let hint = match found.state.is_ended() {
             true => "files that a job has not changed are removed at its end",
             false => "paths are relative to the directory in which the job has started",

@@ -10,9 +10,9 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::{logs, usage};
 use crate::api::client::{Client, ClientError};
-use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, EventsQuery, What};
+use crate::api::events::{Event, EventJob, Events, EventsQuery, What};
 use crate::api::mesh::JobsQuery;
-use crate::api::{ApiError, JobStatus, messages};
+use crate::api::{Code, JobStatus, messages};
 use crate::client::when;
 use crate::clock;
 use crate::model::text::{printable, printable_json};
@@ -122,7 +122,7 @@ pub(crate) async fn run(
         };
         let Events { mut events, cursor } = match answer {
             // With the user's own cursor, the latest events would repeat what was handled before.
-            Err(ClientError::Api(error)) if error.code == CURSOR_EXPIRED && query.wait => {
+            Err(ClientError::Api(error)) if error.is(Code::CursorExpired) && query.wait => {
                 printer.message("some events may be missing: the daemon no longer has them");
                 query.cursor = None;
                 continue;
@@ -155,7 +155,7 @@ async fn check_user(
     }
     let told = format!("no job of a user `{user}` is known; `gpuvine top` shows the known jobs");
     if !follow {
-        return Err(ApiError::new("no_such_user", told).into());
+        return Err(Code::NoSuchUser.error(told).into());
     }
     printer.message(&told);
     Ok(())

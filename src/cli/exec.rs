@@ -14,7 +14,7 @@ use super::run::are_typed;
 use super::terminal::{self, RawMode, UserInput};
 use super::{logs, run, stderr};
 use crate::api::client::Client;
-use crate::api::{ApiError, messages};
+use crate::api::{Code, messages};
 use crate::model::access::{Command, INPUT_AHEAD, ToTask, ToUser};
 use crate::model::stream::{Frame, Output, ProtocolError};
 use crate::model::time::Duration;
@@ -95,7 +95,7 @@ pub(super) async fn in_job(
     drop(raw);
     match ended {
         Ok(Ok(code)) => Ok(Exit::Task(code)),
-        Ok(Err(why)) => Err(ApiError::new("no_access", why).into()),
+        Ok(Err(why)) => Err(Code::NoAccess.error(why).into()),
         Err(StreamError::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             Ok(Exit::Task(128 + 13))
         }
@@ -114,11 +114,11 @@ pub(super) async fn lost(home: &Client, job: &str, in_terminal: bool) -> Failure
     match ended {
         Ok(Ok(job)) if job.state.is_ended() => {
             let told = messages::with_reason(&messages::job_state(&job), &job);
-            ApiError::new("lost", told).into()
+            Code::Lost.error(told).into()
         }
         _ => {
             let told = format!("lost the connection to job {job}, which may still be running");
-            let error = Failure::from(ApiError::new("lost", told));
+            let error = Failure::from(Code::Lost.error(told));
             error.hint(format!("to connect again: gpuvine shell {job}"))
         }
     }

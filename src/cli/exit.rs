@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use crate::api::{ApiError, JobStatus, JobView};
+use crate::api::{ApiError, Code, JobStatus, JobView};
 use crate::client::{self, ErrorKind};
 
 /// How the program ends.
@@ -71,7 +71,7 @@ impl Failure {
     }
 
     /// An error with all its causes in the message.
-    pub(crate) fn because(code: &str, error: impl Into<anyhow::Error>) -> Self {
+    pub(crate) fn because(code: Code, error: impl Into<anyhow::Error>) -> Self {
         client::Error::because(code, error).into()
     }
 

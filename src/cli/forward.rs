@@ -23,7 +23,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::stderr;
 use crate::api::client::{Attached, Client, ClientError};
-use crate::api::{ApiError, ENDED, NOT_RUNNING, PORT_CLOSED, messages};
+use crate::api::{Code, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
 use crate::model::time::Duration;
@@ -118,7 +118,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let (_, job) = client.find(&args.job).await?;
     if args.detach && job.state.is_ended() {
-        return Err(ApiError::new(ENDED, messages::job_state(&job)).into());
+        return Err(Code::Ended.error(messages::job_state(&job)).into());
     }
     let job = job.id;
     if args.background {
@@ -282,14 +282,11 @@ async fn reach<T>(
             Err(error) => error,
         };
         let is_early = match &error {
-            ClientError::Api(ApiError { code, .. }) if code == ENDED => return Ok(None),
-            ClientError::Api(ApiError { code, .. }) => {
-                [NOT_RUNNING, PORT_CLOSED].contains(&code.as_str())
-            }
+            ClientError::Api(error) if error.is(Code::Ended) => return Ok(None),
+            ClientError::Api(error) => error.is(Code::NotRunning) || error.is(Code::PortClosed),
             _ => false,
         };
-        let is_busy =
-            matches!(&error, ClientError::Api(error) if error.code == "too_many_requests");
+        let is_busy = matches!(&error, ClientError::Api(error) if error.is(Code::TooManyRequests));
         let is_temporary = error.is_temporary() || is_busy;
         if !(is_early && waits || is_temporary && clock::now() < until) {
             return Err(error);

@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use crate::api::Code;
 use crate::api::admin::{Invite, Invited};
 use crate::api::client::{Client, ClientError};
 use crate::api::messages;
@@ -104,7 +105,7 @@ pub(super) fn needs_own_key(error: &ClientError, globals: &Globals) -> bool {
     let ClientError::Api(error) = error else { return false };
     let has_key =
         || globals.paths().is_ok_and(|paths| std::fs::File::open(paths.mesh_key()).is_ok());
-    error.code == "no_such_path" || error.code == "not_allowed" && has_key()
+    error.is(Code::NoSuchPath) || error.is(Code::NotAllowed) && has_key()
 }
 
 /// Parses `--user`: the name is shown as the owner of jobs.

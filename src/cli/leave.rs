@@ -3,7 +3,7 @@
 use super::drain::tell_of_held_jobs;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::{Client, ClientError};
 use crate::client::progress::Notice;
 use crate::model::time::Duration;
@@ -48,7 +48,8 @@ fn hangs(pid: Option<i32>) -> Failure {
     let process = pid.map_or_else(String::new, |pid| format!(" (process {pid})"));
     let told = format!("the daemon{process} did not stop within {secs} seconds");
     let kill = pid.map_or_else(|| "kill it".to_owned(), |pid| format!("run `kill -9 {pid}`"));
-    ApiError::new("not_stopped", told)
+    Code::NotStopped
+        .error(told)
         .hint(format!("{kill}; its tasks continue, and the next daemon takes them over"))
         .into()
 }

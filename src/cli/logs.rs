@@ -14,7 +14,7 @@ use super::ranks::Ranks;
 use super::terminal;
 use crate::api::attach::{Frame, Position};
 use crate::api::client::{Client, OutputReader, Wanted};
-use crate::api::{ApiError, JobStatus, JobView, messages};
+use crate::api::{Code, JobStatus, JobView, messages};
 use crate::client::when;
 use crate::model::stream::{Latest, Output};
 use crate::model::text::printable_json;
@@ -147,7 +147,7 @@ async fn pieces(mut reader: OutputReader, printer: &Printer) -> Result<Exit, Fai
             }
             Ok(Frame::OutputUnavailable(why)) => {
                 exit = Some(Exit::Failed);
-                json!({ "error": ApiError::new("output_incomplete", why) })
+                json!({ "error": Code::OutputIncomplete.error(why) })
             }
             Ok(Frame::Ended(job)) => {
                 exit = Some(if is_missing { Exit::Failed } else { Exit::Done });
@@ -157,7 +157,7 @@ async fn pieces(mut reader: OutputReader, printer: &Printer) -> Result<Exit, Fai
             Err(_) => {
                 exit = Some(Exit::Failed);
                 let told = "the connection to the daemon failed: the output is incomplete";
-                json!({ "error": ApiError::new("connection_lost", told) })
+                json!({ "error": Code::ConnectionLost.error(told) })
             }
         };
         printer.line(&printable_json(&format!("{before}{piece}")))?;
@@ -171,7 +171,7 @@ async fn pieces(mut reader: OutputReader, printer: &Printer) -> Result<Exit, Fai
 fn ended(job: &JobView, unread: Option<String>, printer: &Printer) -> Result<(), Failure> {
     if let Some(why) = unread {
         let message = format!("the output of job {} is incomplete: {why}", job.id);
-        return Err(ApiError::new("output_incomplete", message).into());
+        return Err(Code::OutputIncomplete.error(message).into());
     }
     let lacks = match job.state {
         JobStatus::Waiting | JobStatus::Starting => "has no output yet",

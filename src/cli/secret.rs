@@ -15,7 +15,7 @@ use serde_json::json;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::terminal::RawMode;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::client::job::notify;
 use crate::client::saved_text::decoded;
 use crate::model::secret::is_ours;
@@ -74,7 +74,7 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
         Action::Remove { name } => {
             if !names(&folder)?.contains(&name) {
                 check_name(&name)?;
-                let told = ApiError::new("no_such_secret", format!("there is no secret {name}"));
+                let told = Code::NoSuchSecret.error(format!("there is no secret {name}"));
                 return Err(told.hint("see `gpuvine secret list`").into());
             }
             let path = folder.join(&name);
@@ -180,7 +180,7 @@ fn store(folder: &Path, name: &str, value: &[u8]) -> Result<(), Failure> {
 }
 
 fn cannot_use(path: &Path, error: &io::Error) -> Failure {
-    ApiError::new("io", format!("cannot use {}: {error}", path.display())).into()
+    Code::Io.error(format!("cannot use {}: {error}", path.display())).into()
 }
 
 /// Reads a value without its last line end. `None` after Ctrl-C.

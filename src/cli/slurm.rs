@@ -118,16 +118,14 @@ fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {
     }
 }
 
-/// The code of an error whose message is printed as it is, because scripts look for it.
-const VERBATIM: &str = "verbatim";
-
+/// An error whose message is printed as it is, because scripts look for it.
 fn verbatim(text: impl Into<String>) -> Failure {
-    crate::api::ApiError::new(VERBATIM, text).into()
+    Code::Verbatim.error(text).into()
 }
 
 fn report(name: &str, failure: &Failure) -> ExitCode {
     let (error, mut out) = (&failure.error, io::stderr().lock());
-    let prefix = if error.code == VERBATIM { String::new() } else { format!("{name}: error: ") };
+    let prefix = if error.is(Code::Verbatim) { String::new() } else { format!("{name}: error: ") };
     for line in [&error.message].into_iter().chain(&error.hints) {
         let _ = writeln!(out, "{prefix}{}", printable(line));
     }

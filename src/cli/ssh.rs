@@ -16,7 +16,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::run::input::stdin;
 use super::terminal;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::inside::ssh_key;
 use crate::model::access::{LoginName, ToTask, ToUser};
@@ -62,8 +62,9 @@ pub(super) fn config(
         return printer.line(&text);
     }
     let folder = folder()?;
-    install(&folder, &text)
-        .map_err(|error| Failure::because("ssh_config", error).hint("see `gpuvine ssh-config`"))?;
+    install(&folder, &text).map_err(|error| {
+        Failure::because(Code::SshConfig, error).hint("see `gpuvine ssh-config`")
+    })?;
     printer.message(&format!(
         "{} now includes {CONFIG}; connect to a running job with: ssh JOB{DOMAIN}",
         folder.join("config").display()
@@ -165,11 +166,11 @@ pub(super) async fn proxy(args: ProxyArgs, client: &Client) -> Result<Exit, Fail
     };
     let (home, job) = client.find(job).await?;
     let mut ends = split(Box::new(home.log_in(&job.id, &login).await?));
-    let closed = |_| ApiError::new("lost", "the node closed the connection");
+    let closed = |_| Code::Lost.error("the node closed the connection");
     ends.1.message(&ToTask::Ssh { key }).await.map_err(closed)?;
     match ends.0.message().await.map_err(closed)? {
         ToUser::Ready => {}
-        ToUser::Failed(why) => return Err(ApiError::new("no_ssh", why).into()),
+        ToUser::Failed(why) => return Err(Code::NoSsh.error(why).into()),
         ToUser::Ended(_) => return Err(closed(StreamError::Closed).into()),
     }
     let (mut from_job, mut to_job) = tokio::io::split(unframed(ends));

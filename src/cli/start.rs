@@ -19,7 +19,7 @@ use super::service::{detached, environment};
 use super::ticket::Join;
 use super::{leave, up};
 use crate::api::client::Client;
-use crate::api::{ApiError, NodeView};
+use crate::api::{Code, NodeView};
 use crate::auth::Ticket;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
@@ -299,7 +299,7 @@ async fn wait(
             .await;
     }
     let hint = format!("see `{}` and `gpuvine doctor`", manager.log(&paths));
-    Err(ApiError::new("not_started", lacks).hint(hint).into())
+    Err(Code::NotStarted.error(lacks).hint(hint).into())
 }
 
 /// Ends a daemon that waits for the folder of the one that answers, which was in an upgrade and so

@@ -134,7 +134,7 @@ fn chosen(mut nodes: Vec<NodeView>, names: &[String]) -> Result<Vec<NodeView>, F
     if !is_admin && nodes.iter().any(|node| !node.me) {
         let told = "only an admin's machine can upgrade other nodes";
         let hint = format!("for this node alone, add --node {own}");
-        return Err(ApiError::new("not_allowed", told).hint(hint).into());
+        return Err(Code::NotAllowed.error(told).hint(hint).into());
     }
     nodes.sort_by_key(|node| (node.me, node.controller));
     Ok(nodes)
@@ -153,9 +153,7 @@ async fn look(node: NodeView, program: &NewProgram, client: &Client) -> Row {
         Ok(now) => {
             obstacle(&now, program).into_iter().for_each(|why| row.set(Verdict::Skipped, why));
         }
-        Err(ClientError::Api(error))
-            if error.code == "no_such_path" || is_earlier(&error, &row) =>
-        {
+        Err(ClientError::Api(error)) if error.is(Code::NoSuchPath) || is_earlier(&error, &row) => {
             row.set(Verdict::Skipped, "its version cannot do this: replace its program by hand");
         }
         Err(error) => row.set(Verdict::Skipped, error.to_string()),
@@ -165,7 +163,7 @@ async fn look(node: NodeView, program: &NewProgram, client: &Client) -> Row {
 
 /// Released versions know no admins, and refuse their requests. They do not report `always_on`.
 fn is_earlier(error: &ApiError, row: &Row) -> bool {
-    error.code == "not_allowed" && !row.node.me && row.node.always_on.is_none()
+    error.is(Code::NotAllowed) && !row.node.me && row.node.always_on.is_none()
 }
 
 fn obstacle(now: &ProgramView, program: &NewProgram) -> Option<String> {

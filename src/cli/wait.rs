@@ -6,7 +6,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::usage;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
-use crate::api::{DeliveryState, JobStatus, JobView, NO_ANSWER, NO_SUCH_JOB, messages};
+use crate::api::{Code, DeliveryState, JobStatus, JobView, messages};
 use crate::client::task_files::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
@@ -75,7 +75,7 @@ pub(super) async fn ended(client: &Client, job: &str) -> Result<JobView, ClientE
             Ok(now) => (job, answered) = (now, clock::now()),
             // Another node may be its home now.
             Err(ClientError::Api(error))
-                if [NO_SUCH_JOB, NO_ANSWER].contains(&error.code.as_str())
+                if matches!(error.known_code(), Some(Code::NoSuchJob | Code::NoAnswer))
                     && answered + RESTARTS_WITHIN > asked =>
             {
                 match client.find(&job.id).await {

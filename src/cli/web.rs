@@ -17,7 +17,7 @@ pub use self::assets::Extension;
 pub use self::server::Server;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::signals::Signals;
 
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let port = args.port.unwrap_or(0);
     let server = Server::bind(port).await.map_err(|error| {
         let told = format!("cannot listen on port {port} of localhost: {error}");
-        ApiError::new("cannot_listen", told).hint("choose another one with --port")
+        Code::CannotListen.error(told).hint("choose another one with --port")
     })?;
     let mut signals = Signals::new()?;
     let link = server.link();

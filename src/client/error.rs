@@ -25,12 +25,12 @@ pub(crate) enum ErrorKind {
 impl Error {
     /// Wrong usage.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
-        Self { kind: ErrorKind::Usage, error: ApiError::new("usage", message) }
+        Self { kind: ErrorKind::Usage, error: Code::Usage.error(message) }
     }
 
     /// An error with all its causes in the message.
-    pub(crate) fn because(code: &str, error: impl Into<anyhow::Error>) -> Self {
-        ApiError::new(code, format!("{:#}", error.into())).into()
+    pub(crate) fn because(code: Code, error: impl Into<anyhow::Error>) -> Self {
+        code.error(format!("{:#}", error.into())).into()
     }
 
     /// Adds a hint: what the user can do about it.
@@ -45,12 +45,12 @@ impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
         match error {
             ClientError::Api(error) => error.into(),
-            ClientError::ConnectionFailed(_) => Self::because("connection_lost", error),
+            ClientError::ConnectionFailed(_) => Self::because(Code::ConnectionLost, error),
             ClientError::Unreachable { ref socket, ref source }
                 if source.kind() == std::io::ErrorKind::PermissionDenied =>
             {
                 let told = format!("no permission to use the daemon's socket {}", socket.display());
-                let error = ApiError::new("daemon_unreachable", told);
+                let error = Code::DaemonUnreachable.error(told);
                 Self { kind: ErrorKind::Unreachable, error }.hint(match group_of(socket) {
                     _ if is_private(socket) => {
                         "only its owner can use it: start your own daemon with `gpuvine start`, or \
@@ -66,7 +66,7 @@ impl From<ClientError> for Error {
             }
             ClientError::Unreachable { .. } => Self {
                 kind: ErrorKind::Unreachable,
-                ..Self::because("daemon_unreachable", error)
+                ..Self::because(Code::DaemonUnreachable, error)
             }
             .hint(
                 "start it with `gpuvine start` or `gpuvine up`, or choose another node with --dir",
@@ -95,13 +95,13 @@ impl From<ApiError> for Error {
 
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        Self::because("io", error)
+        Self::because(Code::Io, error)
     }
 }
 
 impl From<anyhow::Error> for Error {
     fn from(error: anyhow::Error) -> Self {
-        Self::because("failed", error)
+        Self::because(Code::Failed, error)
     }
 }
 

@@ -16,7 +16,7 @@ use super::job::JobOptions;
 use super::project::upload::Upload;
 use super::project::{Chosen, Earlier, Project, RESULTS_MAX, is_summary};
 use crate::api::client::Client;
-use crate::api::{ApiError, JobStatus, JobView, Results};
+use crate::api::{Code, JobStatus, JobView, Results};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
@@ -273,7 +273,7 @@ impl Arriving {
             let new = suffix(job);
             let from = format!("{}:{}", job.id, printable(first));
             let hint = format!("to get them: mkdir {new} && gpuvine cp '{from}' {new}");
-            Error { error: ApiError::new("no_results", told), ..failure }.hint(hint)
+            Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
         let (mut receipt, named) = (self.destination.take_receipt(), printable(&named.join(", ")));
         left_out.append(&mut receipt.refused);
@@ -314,7 +314,7 @@ impl Arriving {
     pub(crate) fn sync(&self) -> Result<(), Error> {
         self.destination.sync().map_err(|error| {
             let root = self.results.root.display();
-            ApiError::new("no_results", format!("cannot write results to {root}: {error}")).into()
+            Code::NoResults.error(format!("cannot write results to {root}: {error}")).into()
         })
     }
 

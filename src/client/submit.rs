@@ -15,7 +15,7 @@ use super::project::upload::Upload;
 use super::project::{self, Earlier, Project, image, packages, revision};
 use super::{Error, results};
 use crate::api::client::{Client, ClientError};
-use crate::api::{ApiError, Explained, JobStatus, JobView, NOT_READY, Results, Submit};
+use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
 use crate::api::{NodeView, SubmitFiles, messages};
 use crate::clock;
 use crate::content::hash;
@@ -222,13 +222,13 @@ impl Sender<'_> {
         let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
         if job.state == JobStatus::Rejected {
             let told = messages::with_reason(&messages::job_state(&job), &job);
-            return Err(ApiError::new("rejected", told).into());
+            return Err(Code::Rejected.error(told).into());
         }
         Ok(job)
     }
 }
 
-/// Submits a job. Retries while the daemon answers [`NOT_READY`], which it does for a few seconds
+/// Submits a job. Retries while the daemon answers [`Code::NotReady`], which it does for a few seconds
 /// after its start.
 pub(crate) async fn when_ready<T>(
     mut notice: Notice<'_>,
@@ -237,7 +237,7 @@ pub(crate) async fn when_ready<T>(
     loop {
         let accepted = || "waiting for the nodes that store the job".into();
         match notice.during(accepted, submit()).await {
-            Err(ClientError::Api(error)) if error.code == NOT_READY => {
+            Err(ClientError::Api(error)) if error.is(Code::NotReady) => {
                 let again = clock::sleep_until(Some(clock::now() + TRY_AGAIN));
                 notice.during(|| format!("waiting: {}", error.message), again).await;
             }

@@ -5,7 +5,7 @@ use tokio::time::timeout;
 
 use super::Error;
 use super::progress::{Progress, size};
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::clock;
 use crate::content::{
@@ -185,14 +185,14 @@ fn refusal(answer: FromFolder) -> FetchError {
 }
 
 fn failed(why: &str) -> Error {
-    ApiError::new("not_copied", printable(why)).into()
+    Code::NotCopied.error(printable(why)).into()
 }
 
 fn explain(error: ClientError) -> Error {
     match error {
-        ClientError::Api(error) if error.code == "no_such_path" => {
+        ClientError::Api(error) if error.is(Code::NoSuchPath) => {
             let told = "the daemon of the job's home is too old to copy files of jobs";
-            ApiError::new("old_daemon", told).hint("restart it after an update").into()
+            Code::OldDaemon.error(told).hint("restart it after an update").into()
         }
         error => error.into(),
     }

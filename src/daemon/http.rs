@@ -37,7 +37,6 @@ use axum::Json;
 use axum::Router;
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post, put};
@@ -60,10 +59,7 @@ use super::start::socket::{ApiSocket, listen_for_tasks};
 use super::streams::Streams;
 use super::watch::history::History;
 use super::watch::observer::Observer;
-use crate::api::{
-    AMBIGUOUS_JOB, ApiError, ErrorBody, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NOT_READY,
-    NOT_STORED, STOPPING, messages,
-};
+use crate::api::{ApiError, Code, ErrorBody, messages};
 use crate::core::policy::{Action, Denied, LocalUser, Principal, RemoteUser};
 use crate::fs::places::Places;
 use crate::model::id::{JobId, NodeId};
@@ -149,18 +145,20 @@ impl Api {
             }),
         };
         principal.check(action).map_err(|denied| match denied {
-            Denied::Contained => ApiError::new("from_a_task", messages::denied(denied)),
-            Denied::NoAdminRole => ApiError::new("not_allowed", messages::denied(denied))
+            Denied::Contained => Code::FromATask.error(messages::denied(denied)),
+            Denied::NoAdminRole => Code::NotAllowed
+                .error(messages::denied(denied))
                 .hint("run this on an admin's machine: `gpuvine nodes --json` says which are"),
-            Denied::NoSubmitRole => ApiError::new("may_not_submit", own.why_no_jobs())
+            Denied::NoSubmitRole => Code::MayNotSubmit
+                .error(own.why_no_jobs())
                 .hint("join again with a ticket from `gpuvine invite --role node,submit`"),
             Denied::NotOwner { .. } | Denied::NotOwnerHere { .. } => {
-                ApiError::new("not_yours", messages::denied(denied))
+                Code::NotYours.error(messages::denied(denied))
             }
             Denied::NotSameUser => {
-                ApiError::new("not_allowed", messages::denied(denied)).hint(messages::ONE_USER)
+                Code::NotAllowed.error(messages::denied(denied)).hint(messages::ONE_USER)
             }
-            _ => ApiError::new("not_allowed", messages::denied(denied)),
+            _ => Code::NotAllowed.error(messages::denied(denied)),
         })
     }
 
@@ -178,7 +176,7 @@ impl Api {
             return Ok(());
         }
         let message = "the change applies now but is not on disk: it may be lost at a restart";
-        Err(ApiError::new(NOT_STORED, message).hint("see `gpuvine status`"))
+        Err(Code::NotStored.error(message).hint("see `gpuvine status`"))
     }
 }
 
@@ -389,25 +387,15 @@ pub(super) async fn serve(
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let status = match self.code.as_str() {
-            AMBIGUOUS_JOB => StatusCode::CONFLICT,
-            "from_a_task" | "may_not_submit" | "not_allowed" | "not_yours" => StatusCode::FORBIDDEN,
-            NO_SUCH_JOB | NO_SUCH_ELEMENT | "no_such_path" => StatusCode::NOT_FOUND,
-            NO_ANSWER => StatusCode::BAD_GATEWAY,
-            NOT_READY | STOPPING | "too_many_readers" | "too_many_requests" => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
-            "upgrade_required" => StatusCode::UPGRADE_REQUIRED,
-            _ => StatusCode::BAD_REQUEST,
-        };
+        let status = self.status();
         (status, Json(ErrorBody { error: self })).into_response()
     }
 }
 
 fn no_such_path() -> ApiError {
-    ApiError::new("no_such_path", "this path does not exist")
+    Code::NoSuchPath.error("this path does not exist")
 }
 
 fn stopping() -> ApiError {
-    ApiError::new(STOPPING, "the daemon is stopping")
+    Code::Stopping.error("the daemon is stopping")
 }

@@ -4,7 +4,7 @@ use axum::extract::{FromRequestParts, Query};
 use axum::http::request::Parts;
 use serde::de::DeserializeOwned;
 
-use crate::api::ApiError;
+use crate::api::{ApiError, Code};
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
 
@@ -30,7 +30,7 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Checked<T> {
 /// The error for a wrong value. `advice` says what is right.
 pub(super) fn bad(name: &str, value: &str, advice: &str) -> ApiError {
     let value = shorten(printable(value), SHOWN_MAX);
-    ApiError::new("bad_parameter", format!("invalid {name} `{value}`: {advice}"))
+    Code::BadParameter.error(format!("invalid {name} `{value}`: {advice}"))
 }
 
 /// Parses a time, with any offset from UTC.

@@ -24,8 +24,8 @@ use tokio::time::timeout;
 
 use self::keeper::Plan;
 pub(crate) use self::keeper::{KEEPER, keeper_main};
-use crate::api::ApiError;
 use crate::api::maintenance::{Checked, PROGRAM_MAX, ProgramView};
+use crate::api::{ApiError, Code};
 use crate::config::{Config, Paths};
 use crate::content::hash_file;
 use crate::fs::lane::Lane;
@@ -244,7 +244,7 @@ pub(super) fn in_upgrade() -> ApiError {
 }
 
 fn failed(why: impl Into<String>) -> ApiError {
-    ApiError::new("not_upgraded", why)
+    Code::NotUpgraded.error(why)
 }
 
 /// The arguments of this daemon without `--join`: its ticket is stored, and its input was read.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::{
-    AMBIGUOUS_JOB, ApiError, ArrayView, AttemptView, ControllerView, FailureView, GangView,
-    GpuView, JobView, NodeView, RankView, ShareView, Status, messages,
+    ApiError, ArrayView, AttemptView, Code, ControllerView, FailureView, GangView, GpuView,
+    JobView, NodeView, RankView, ShareView, Status, messages,
 };
 use crate::core::jobs::EarlierAttempt;
 use crate::core::node::snapshot::{
@@ -38,7 +38,7 @@ pub(super) fn nodes_of(job: &JobView) -> Vec<String> {
 /// The error if a text matches several jobs.
 pub(super) fn ambiguous(text: &str, jobs: &[JobId]) -> ApiError {
     let ids: Vec<String> = jobs.iter().take(LISTED_MAX).map(JobId::to_string).collect();
-    ApiError::new(AMBIGUOUS_JOB, format!("`{text}` matches several jobs: {}", ids.join(", ")))
+    Code::AmbiguousJob.error(format!("`{text}` matches several jobs: {}", ids.join(", ")))
 }
 
 /// The command of a job. It may contain secrets, so [`job`] leaves it out.

@@ -13,8 +13,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::api::Code;
 use crate::api::client::{Client, ClientError};
-use crate::api::{ENDED, NOT_RUNNING};
 use crate::inside::connect_to_keeper;
 use crate::model::access::{ToTask, ToUser};
 use crate::model::backoff::Backoff;
@@ -156,8 +156,10 @@ enum Unreached {
 impl From<ClientError> for Unreached {
     fn from(error: ClientError) -> Self {
         match &error {
-            ClientError::Api(it) if it.code == ENDED => Self::ForEver(error.to_string()),
-            ClientError::Api(it) if [NOT_RUNNING, "too_many_requests"].contains(&&*it.code) => {
+            ClientError::Api(it) if it.is(Code::Ended) => Self::ForEver(error.to_string()),
+            ClientError::Api(it)
+                if matches!(it.known_code(), Some(Code::NotRunning | Code::TooManyRequests)) =>
+            {
                 Self::ForNow(error.to_string())
             }
             _ if error.is_temporary() => Self::ForNow(error.to_string()),

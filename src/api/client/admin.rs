@@ -7,11 +7,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
+use super::versions::name_old_daemon;
 use super::{Client, ClientError, Method, lost};
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
-use crate::api::{
-    AMBIGUOUS_JOB, ApiError, Drain, JobView, NO_ANSWER, NO_SUCH_ELEMENT, NodeView, messages,
-};
+use crate::api::{Code, Drain, JobView, NodeView, messages};
 use crate::model::id::JobId;
 use crate::model::time::{Duration, WallTime};
 
@@ -52,7 +51,7 @@ impl Client {
     }
 
     pub(crate) async fn limits(&self) -> Result<Limits, ClientError> {
-        self.get("/v1/limits").await.map_err(explain_earlier)
+        self.get("/v1/limits").await.map_err(name_old_daemon)
     }
 
     pub(crate) async fn change_limit(&self, change: &LimitChange) -> Result<Limits, ClientError> {
@@ -60,7 +59,7 @@ impl Client {
     }
 
     pub(crate) async fn audit(&self, since: WallTime) -> Result<Vec<ActView>, ClientError> {
-        self.get(&format!("/v1/audit?since={}", since.0)).await.map_err(explain_earlier)
+        self.get(&format!("/v1/audit?since={}", since.0)).await.map_err(name_old_daemon)
     }
 
     async fn post<T: DeserializeOwned>(
@@ -69,7 +68,7 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T, ClientError> {
         let body = serde_json::to_vec(body).map_err(lost)?;
-        self.exchange(Method::POST, path, body.into()).await.map_err(explain_earlier)
+        self.exchange(Method::POST, path, body.into()).await.map_err(name_old_daemon)
     }
 
     /// For an admin, the jobs of all other nodes, and for each node that did not answer, why.
@@ -80,7 +79,7 @@ impl Client {
             match result {
                 Ok(more) => jobs.extend(more),
                 // This user is no admin, or that node has an earlier version.
-                Err(ClientError::Api(error)) if error.code == "not_allowed" => {}
+                Err(ClientError::Api(error)) if error.is(Code::NotAllowed) => {}
                 Err(error) => missing.push(error.to_string()),
             }
         }
@@ -100,7 +99,10 @@ impl Client {
             match result {
                 Ok(job) => found.push((client, job)),
                 Err(ClientError::Api(error))
-                    if [AMBIGUOUS_JOB, NO_SUCH_ELEMENT].contains(&error.code.as_str()) =>
+                    if matches!(
+                        error.known_code(),
+                        Some(Code::AmbiguousJob | Code::NoSuchElement)
+                    ) =>
                 {
                     return Err(error.into());
                 }
@@ -111,7 +113,7 @@ impl Client {
         if found.len() > 1 {
             let names = found.iter().map(|(_, job)| format!("{} on {}", job.id, job.home));
             let message = format!("`{text}` matches several jobs: {}", messages::list(names));
-            return Err(ApiError::new(AMBIGUOUS_JOB, message).into());
+            return Err(Code::AmbiguousJob.error(message).into());
         }
         Ok(found.pop())
     }
@@ -143,20 +145,9 @@ impl Client {
         let answers = nodes.iter().map(async |node| {
             let client = Self { as_admin: true, ..self.of_home(node.id.clone()) };
             let result = timeout_at(until, ask(&client)).await;
-            let silent = || ApiError::new(NO_ANSWER, format!("{} does not answer", node.name));
+            let silent = || Code::NoAnswer.error(format!("{} does not answer", node.name));
             (client, result.unwrap_or_else(|_| Err(silent().into())))
         });
         Ok(stream::iter(answers).buffer_unordered(AT_ONCE).collect().await)
-    }
-}
-
-/// Says what it means that the daemon does not know a request.
-pub(super) fn explain_earlier(error: ClientError) -> ClientError {
-    match error {
-        ClientError::Api(error) if error.code == "no_such_path" => {
-            let message = "the daemon has an earlier version of gpuvine, which cannot do this";
-            ApiError::new("no_such_path", message).hint("restart it with this version").into()
-        }
-        error => error,
     }
 }

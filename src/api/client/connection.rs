@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 use super::{Attached, Client, ClientError, lost};
-use crate::api::{ApiError, ErrorBody, TASK_KEY_HEADER, attach};
+use crate::api::{Code, ErrorBody, TASK_KEY_HEADER, attach};
 use crate::model::time::Duration;
 
 /// Largest response in bytes; enough for a list of thousands of GPUs.
@@ -97,7 +97,7 @@ impl Client {
         }
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             let message = "the command with its variables is too long: use a file instead";
-            return Err(ApiError::new("command_too_long", message).into());
+            return Err(Code::CommandTooLong.error(message).into());
         }
         let body = read(response).await?;
         let error: ErrorBody = serde_json::from_slice(&body).map_err(lost)?;

@@ -5,9 +5,7 @@ use futures::stream;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Client, ClientError};
-use crate::api::{
-    AMBIGUOUS_JOB, ApiError, JobView, NO_ANSWER, NO_SUCH_ELEMENT, NO_SUCH_JOB, NodeView, messages,
-};
+use crate::api::{ApiError, Code, JobView, NodeView, messages};
 use crate::model::id::split_element;
 use crate::model::time::Duration;
 
@@ -105,7 +103,7 @@ impl Client {
         let (mut home, mut job) = self.find(job).await?;
         for _ in 0..MOVES_MAX {
             match request(&home, &job.id).await {
-                Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {}
+                Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
                 result => return result,
             }
             (home, job) = self.find(&job.id).await?;
@@ -127,10 +125,10 @@ impl Client {
                 found => return found,
             };
             if is_known || self.is_listed(text).await? {
-                if error.code == NO_SUCH_JOB {
+                if error.is(Code::NoSuchJob) {
                     // All nodes have answered, because its home has left the mesh.
                     let message = format!("job `{text}` has no home now");
-                    error = ApiError::new(NO_ANSWER, message);
+                    error = Code::NoAnswer.error(message);
                 }
                 if !std::mem::replace(&mut is_known, true) {
                     let what = format!("{}; waiting until another node continues", error.message);
@@ -191,7 +189,7 @@ impl Client {
                 return Ok((self.clone(), job));
             }
             Ok(job) => (vec![(self.clone(), job)], None),
-            Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => (Vec::new(), Some(error)),
+            Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => (Vec::new(), Some(error)),
             Err(error) => return Err(error),
         };
         let mut missing = Vec::new();
@@ -208,9 +206,12 @@ impl Client {
         for Answer { client, result, is_up } in answers {
             match result {
                 Ok(job) => found.push((client, job)),
-                Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {}
+                Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
                 Err(ClientError::Api(error))
-                    if [AMBIGUOUS_JOB, NO_SUCH_ELEMENT].contains(&error.code.as_str()) =>
+                    if matches!(
+                        error.known_code(),
+                        Some(Code::AmbiguousJob | Code::NoSuchElement)
+                    ) =>
                 {
                     return Err(error.into());
                 }
@@ -233,12 +234,12 @@ impl Client {
         if found.len() > 1 {
             let names = found.iter().map(|(_, job)| format!("{} on {}", job.id, job.home));
             let message = format!("`{text}` matches several jobs: {}", messages::list(names));
-            return Err(ApiError::new(AMBIGUOUS_JOB, message).into());
+            return Err(Code::AmbiguousJob.error(message).into());
         }
         if let Some(found) = found.pop() {
             return Ok(found);
         }
-        let unknown = unknown.unwrap_or_else(|| ApiError::new(NO_SUCH_JOB, ""));
+        let unknown = unknown.unwrap_or_else(|| Code::NoSuchJob.error(""));
         Err(if is_alone {
             unknown.hint(messages::ONE_USER)
         } else if missing.is_empty() {
@@ -246,7 +247,7 @@ impl Client {
             ApiError { message, ..unknown }
         } else {
             let message = format!("cannot find job `{text}`: {}", messages::list(missing));
-            ApiError::new(NO_ANSWER, message)
+            Code::NoAnswer.error(message)
         }
         .into())
     }
@@ -277,7 +278,7 @@ impl Client {
                 true => timeout_at(until, ask(&client)).await.ok(),
                 false => None,
             };
-            let silent = || ApiError::new(NO_ANSWER, format!("{} does not answer", node.name));
+            let silent = || Code::NoAnswer.error(format!("{} does not answer", node.name));
             let result = result.unwrap_or_else(|| Err(silent().into()));
             Answer { client, result, is_up: node.state.is_alive() }
         });
@@ -287,7 +288,7 @@ impl Client {
 
 /// Whether a job that was not found may exist.
 fn is_without_home(error: &ApiError) -> bool {
-    [NO_ANSWER, NO_SUCH_JOB].contains(&error.code.as_str())
+    matches!(error.known_code(), Some(Code::NoAnswer | Code::NoSuchJob))
 }
 
 /// The id of a job, and the text with which its user means it. For an element of an array, both are

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::admin::explain_earlier;
+use super::versions::name_old_daemon;
 use super::{Client, ClientError, Method};
 use crate::api::NodeView;
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
@@ -60,14 +60,14 @@ impl Client {
             true => format!("/v1/upgrade{rest}"),
             false => format!("/v1/admin/{}/upgrade{rest}", node.id),
         };
-        self.exchange(method, &path, body).await.map_err(explain_earlier)
+        self.exchange(method, &path, body).await.map_err(name_old_daemon)
     }
 
     pub(crate) async fn reachability(&self) -> Result<Vec<Reach>, ClientError> {
-        self.get("/v1/reachability").await.map_err(explain_earlier)
+        self.get("/v1/reachability").await.map_err(name_old_daemon)
     }
 
     pub(crate) async fn setup(&self) -> Result<Setup, ClientError> {
-        self.get("/v1/setup").await.map_err(explain_earlier)
+        self.get("/v1/setup").await.map_err(name_old_daemon)
     }
 }

@@ -6,12 +6,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::connection::read_at_most;
+use super::versions::name_old_daemon;
 use super::{Bytes, Client, ClientError, escape, lost};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView, SilentNode};
-use crate::api::{ApiError, JobView, NO_SUCH_JOB};
+use crate::api::{Code, JobView};
 
 /// Largest list of all jobs in bytes; enough for those that a daemon can list.
 const ALL_JOBS_MAX: usize = 512 * 1024 * 1024;
@@ -49,7 +50,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn mesh_job(&self, job: &str) -> Result<MeshJob, ClientError> {
         if job.is_empty() {
-            return Err(ApiError::new(NO_SUCH_JOB, "the name of the job is empty").into());
+            return Err(Code::NoSuchJob.error("the name of the job is empty").into());
         }
         self.get(&format!("/v1/mesh/jobs/{}", escape(job))).await.map_err(name_old_daemon)
     }
@@ -84,19 +85,5 @@ impl Client {
     ) -> Result<T, ClientError> {
         let query = serde_urlencoded::to_string(query).map_err(lost)?;
         self.get(&format!("{path}?{query}")).await.map_err(name_old_daemon)
-    }
-}
-
-/// A daemon keeps running when its program is replaced, so it may lack routes and options.
-pub(super) fn name_old_daemon(error: ClientError) -> ClientError {
-    let is_old = |error: &ApiError| {
-        error.code == "no_such_path" || error.message.contains("unknown field `notify`")
-    };
-    match error {
-        ClientError::Api(error) if is_old(&error) => {
-            let message = "the daemon runs an earlier version of gpuvine".into();
-            ApiError { message, ..error }.hint("restart it: gpuvine start --restart").into()
-        }
-        error => error,
     }
 }

@@ -7,7 +7,7 @@ use tokio_util::codec::FramedRead;
 
 use super::{Attached, Bytes, Client, ClientError, Method, PAUSE, escape, query};
 use crate::api::attach::{self, Frame, Frames, Position};
-use crate::api::{JobView, NO_SUCH_JOB};
+use crate::api::{Code, JobView};
 use crate::model::stream::{Latest, Output};
 
 /// Which output of a job is wanted.
@@ -88,7 +88,7 @@ impl OutputReader {
         let mut reader = Self { client: client.clone(), wanted, job: found, frames: None };
         match home.logs(&reader.job.id, &reader.wanted).await {
             // Another node has just become its home.
-            Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => reader.reopen().await?,
+            Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => reader.reopen().await?,
             stream => reader.frames = Some(attach::frames(stream?)),
         }
         Ok(reader)

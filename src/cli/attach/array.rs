@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 
 use crate::api::attach::{self, Frame};
 use crate::api::client::{Attached, Client, FOLLOW_AGAIN, FOLLOWED_FOR, RESTARTS_WITHIN};
-use crate::api::{ApiError, ElementsWithOutput, JobView};
+use crate::api::{Code, ElementsWithOutput, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::cli::run::output_files::{CommonFiles, OutputFiles};
@@ -183,7 +183,7 @@ impl Follower {
             };
             if folder.is_some_and(|folder| !folder.exists()) {
                 let told = format!("array {} is lost: its state folder was deleted", self.array.id);
-                return Err(ApiError::new("lost", told).into());
+                return Err(Code::Lost.error(told).into());
             }
             // Another node may be the home until this one has taken the array back.
             if clock::now() >= until || !(self.is_background || error.is_temporary()) {

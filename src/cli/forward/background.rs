@@ -9,7 +9,7 @@ use std::process::Stdio;
 use futures::future::select_all;
 
 use super::{Forwarded, Ports, listen, pass_on};
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::{Client, FOLLOW_AGAIN, FOLLOWED_FOR};
 use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
@@ -34,7 +34,7 @@ pub(in crate::cli) fn start(
     command.arg(job).args(ports.iter().map(Ports::to_string)).stdout(Stdio::piped());
     let line = command.spawn()?.stdout.and_then(|told| BufReader::new(told).lines().next()?.ok());
     line.and_then(|line| serde_json::from_str(&line).ok()).ok_or_else(|| {
-        let told = ApiError::new("not_forwarded", "cannot forward the ports in the background");
+        let told = Code::NotForwarded.error("cannot forward the ports in the background");
         told.hint(format!("to see why: gpuvine forward {job} PORT")).into()
     })
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use nix::unistd::{Gid, Uid, User, setgid, setuid};
 use rustix::fs::Mode;
 
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
@@ -48,7 +48,7 @@ pub(in crate::cli) fn begin(args: &Args) -> Result<(Delivery, Option<File>), Fai
     // The directory server may not answer.
     become_user(delivery.uid).map_err(|error| {
         let told = format!("cannot write as the user {}: {error}", delivery.uid);
-        ApiError::new("another_user", told)
+        Code::AnotherUser.error(told)
     })?;
     // Files are readable for others, as on most machines.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);

@@ -22,7 +22,7 @@ use super::output_files::OutputFiles;
 use super::printing::{Printing, Target};
 use crate::api::attach::{self, Frame, Position};
 use crate::api::client::{Attached, Client};
-use crate::api::{ApiError, JobReason, JobStatus, JobView, Submit, messages};
+use crate::api::{Code, JobReason, JobStatus, JobView, Submit, messages};
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::{Ports, forward};
 use crate::cli::output::Printer;
@@ -433,6 +433,6 @@ impl<'a> Session<'a> {
 }
 
 fn interrupted(signal: u8) -> Failure {
-    let error = ApiError::new("interrupted", "interrupted");
+    let error = Code::Interrupted.error("interrupted");
     Failure { exit: Exit::after_signal(signal), error }
 }

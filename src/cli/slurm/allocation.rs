@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::jobs::{self, Filter, Id};
 use super::nodes::{self, ALL, Node, PARTITION};
 use super::{Context, Options, split_list};
-use crate::api::{ApiError, ExpectedEnd, SubmitAfter};
+use crate::api::{Code, ExpectedEnd, SubmitAfter};
 use crate::cli::exit::{Exit, Failure};
 use crate::client::in_place;
 use crate::client::job::{Job, JobOptions, Merge as _};
@@ -254,7 +254,7 @@ pub(super) async fn try_in_place(
     if nodes.fitting < needed {
         let told = "Batch job submission failed: Requested node configuration is not available";
         let hint = "`sinfo -N -o '%N %c %m %G %f'` lists what the nodes have";
-        return Err(ApiError::new("rejected", told).hint(hint).into());
+        return Err(Code::Rejected.error(told).hint(hint).into());
     }
     let is_in_place = nodes.seeing.len() >= needed;
     job.setup.is_in_place = is_in_place;

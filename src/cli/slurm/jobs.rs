@@ -7,7 +7,7 @@ use super::fields::{self, Part, Row, state};
 use super::nodes::ALL;
 use super::{Options, allows, split_list};
 use crate::api::client::{Client, ClientError};
-use crate::api::{JobReason, JobStatus, JobView, NO_SUCH_JOB};
+use crate::api::{Code, JobReason, JobStatus, JobView};
 use crate::cli::exit::Failure;
 use crate::cli::stderr;
 use crate::client::slurm::hostlist;
@@ -108,7 +108,7 @@ async fn one(client: &Client, number: u64) -> Result<Option<JobView>, Failure> {
     };
     match found {
         Ok(job) => Ok((u64::from(job.number) == number).then_some(job)),
-        Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => Ok(None),
+        Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -3,7 +3,7 @@
 use super::jobs::{self, Id};
 use super::verbatim;
 use crate::api::client::{Client, ClientError};
-use crate::api::{JobView, NO_REQUEUE};
+use crate::api::{Code, JobView};
 use crate::cli::exit::{Exit, Failure};
 use crate::client::slurm::{nice, priority, time_limit};
 use crate::model::change::JobChange;
@@ -97,7 +97,7 @@ pub(super) async fn requeue(ids: &[String], client: &Client) -> Result<Exit, Fai
                 .await
             {
                 Err(ClientError::Api(error))
-                    if error.code == NO_REQUEUE && job.details.forbids_requeue =>
+                    if error.is(Code::NoRequeue) && job.details.forbids_requeue =>
                 {
                     let number = id.number;
                     return Err(verbatim(format!(

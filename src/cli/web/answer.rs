@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use crate::api::{ApiError, ErrorBody, NO_ANSWER, NO_SUCH_JOB, STOPPING};
+use crate::api::{ApiError, ErrorBody};
 use crate::cli::exit::Failure;
 
 /// The answer to a request that has failed.
@@ -14,14 +14,7 @@ pub(super) struct Refusal(pub(super) StatusCode, pub(super) ApiError);
 impl<E: Into<Failure>> From<E> for Refusal {
     fn from(error: E) -> Self {
         let Failure { error, .. } = error.into();
-        let status = match error.code.as_str() {
-            NO_ANSWER | STOPPING | "connection_lost" | "daemon_unreachable" => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
-            NO_SUCH_JOB | "no_files" => StatusCode::NOT_FOUND,
-            _ => StatusCode::BAD_REQUEST,
-        };
-        Self(status, error)
+        Self(error.status_on_page(), error)
     }
 }
 

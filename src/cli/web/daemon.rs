@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use super::answer::Refusal;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 
 /// The only paths that are passed on. They only read, so the key of the page cannot start a job.
@@ -29,5 +29,5 @@ async fn pass_on(State(client): State<Client>, uri: Uri) -> Result<Response, Ref
 
 async fn unknown(uri: Uri) -> impl IntoResponse {
     let told = format!("the page has nothing at `{}`", uri.path());
-    Refusal(StatusCode::NOT_FOUND, ApiError::new("no_such_path", told))
+    Refusal(StatusCode::NOT_FOUND, Code::NoSuchPath.error(told))
 }

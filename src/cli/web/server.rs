@@ -109,7 +109,7 @@ impl Guard {
         if given == Some(self.authorization) {
             return Ok(());
         }
-        let error = ApiError::new("wrong_key", "the key of this page is missing or out of date");
+        let error = Code::WrongKey.error("the key of this page is missing or out of date");
         Err(Refusal(StatusCode::UNAUTHORIZED, error.hint("open the link that the command printed")))
     }
 }
@@ -136,8 +136,8 @@ async fn answer(State(guard): State<Arc<Guard>>, request: Request, next: Next) -
 /// `Host` may be any, because `ssh -L` changes it.
 fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-    let refuse = |code, told: String| {
-        let error = ApiError::new(code, told).hint("open the link that the command printed");
+    let refuse = |code: Code, told: String| {
+        let error = code.error(told).hint("open the link that the command printed");
         Err(Refusal(StatusCode::FORBIDDEN, error))
     };
     let host = headers.get(HOST).map(text).unwrap_or_default();
@@ -146,11 +146,14 @@ fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
         _ => &host,
     };
     if !["localhost", "127.0.0.1", "[::1]"].contains(&name) {
-        return refuse("wrong_host", format!("the page is served for localhost, not for `{host}`"));
+        return refuse(
+            Code::WrongHost,
+            format!("the page is served for localhost, not for `{host}`"),
+        );
     }
     match headers.get(ORIGIN).map(text) {
         Some(origin) if origin.strip_prefix("http://") != Some(host.as_str()) => {
-            refuse("wrong_origin", format!("requests from `{origin}` are not accepted"))
+            refuse(Code::WrongOrigin, format!("requests from `{origin}` are not accepted"))
         }
         _ => Ok(()),
     }

@@ -7,8 +7,8 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::{mpsc, oneshot};
 
 use super::answer::Refusal;
+use crate::api::Code;
 use crate::api::client::Client;
-use crate::api::{ApiError, STOPPING};
 
 /// Most pieces of work at once. More wait until one has ended.
 const AT_ONCE: usize = 256;
@@ -56,5 +56,5 @@ impl Worker {
 
 /// The error of work that was dropped.
 pub(super) fn stopping() -> Refusal {
-    ApiError::new(STOPPING, "`gpuvine web` is ending").into()
+    Code::Stopping.error("`gpuvine web` is ending").into()
 }

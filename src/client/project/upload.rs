@@ -14,7 +14,7 @@ use data_encoding::BASE64;
 use super::lending::lend;
 use super::{Chosen, Earlier, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
 use crate::api::client::{Client, ClientError};
-use crate::api::{ApiError, SubmitFiles};
+use crate::api::{ApiError, Code, SubmitFiles};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
@@ -233,7 +233,7 @@ impl Upload<'_> {
                     return Ok(End::Lent);
                 }
                 Ok(Request::Done) => return Ok(End::Done(sent)),
-                Ok(Request::Failed(why)) => return Err(ApiError::new("not_sent", why).into()),
+                Ok(Request::Failed(why)) => return Err(Code::NotSent.error(why).into()),
                 Err(error) => return Ok(lost(error)),
             }
         }
@@ -351,7 +351,7 @@ fn is_setting(path: &str) -> bool {
 }
 
 pub(in crate::client) fn not_sent(why: &str) -> ApiError {
-    ApiError::new("not_sent", format!("cannot send the files: {why}"))
+    Code::NotSent.error(format!("cannot send the files: {why}"))
 }
 
 /// A file was not as it was a moment ago.
@@ -377,9 +377,8 @@ fn largest(files: &[(&[u8], u64)]) -> String {
 
 fn explain(error: ClientError) -> Error {
     match error {
-        ClientError::Api(error) if error.code == "no_such_path" => {
-            let told =
-                ApiError::new("old_daemon", "the daemon is too old to take the files of jobs");
+        ClientError::Api(error) if error.is(Code::NoSuchPath) => {
+            let told = Code::OldDaemon.error("the daemon is too old to take the files of jobs");
             told.hint("restart it after an update, or use --no-upload").into()
         }
         error => error.into(),

@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use crate::api::events::{CURSOR_EXPIRED, Event, EventJob, Events, EventsQuery, What};
-use crate::api::{ApiError, JobStatus, JobView, messages};
+use crate::api::events::{Event, EventJob, Events, EventsQuery, What};
+use crate::api::{ApiError, Code, JobStatus, JobView, messages};
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::daemon::views;
 use crate::model::report::GpuHealth;
@@ -48,16 +48,16 @@ impl EventLog {
         let Some((epoch, number)): Option<(u64, usize)> = cursor.split_once('-').and_then(parse)
         else {
             let message = format!("`{shown}` is not a cursor: use the `cursor` of an answer");
-            return Err(ApiError::new("bad_cursor", message));
+            return Err(Code::BadCursor.error(message));
         };
         if epoch != self.epoch || number < self.dropped {
             let message = format!("the events after cursor `{shown}` are gone");
             let hint = "list the jobs again, and continue with the cursor of that list";
-            return Err(ApiError::new(CURSOR_EXPIRED, message).hint(hint));
+            return Err(Code::CursorExpired.error(message).hint(hint));
         }
         if number - self.dropped > self.events.len() {
             let message = format!("cursor `{shown}` is after the last event: {}", self.cursor());
-            return Err(ApiError::new("bad_cursor", message));
+            return Err(Code::BadCursor.error(message));
         }
         let mut events = Vec::new();
         let mut next = number;

@@ -14,7 +14,7 @@ use serde::de::value::Error;
 use super::Board;
 use super::listed::{Access, ListedJob};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob};
-use crate::api::{ApiError, JobReason, JobStatus, JobView, NO_SUCH_JOB};
+use crate::api::{ApiError, Code, JobReason, JobStatus, JobView};
 use crate::core::node::snapshot::NodeStatus;
 use crate::core::scheduler::placement::forecast::{Queued, expected_starts};
 use crate::daemon::parameters::{self, bad};
@@ -189,7 +189,7 @@ impl Board {
                 let message = format!("there is no job `{}` in the mesh", printable(text));
                 let silent = self.silent(at).into_iter().take(3);
                 let hints = silent.map(|node| node.to_string()).collect();
-                Err(ApiError { hints, ..ApiError::new(NO_SUCH_JOB, message) })
+                Err(ApiError { hints, ..Code::NoSuchJob.error(message) })
             }
             _ => {
                 let ids: Vec<JobId> = found.iter().map(|(_, row)| row.job.id).collect();

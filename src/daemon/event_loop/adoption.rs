@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::EventLoop;
-use crate::api::ApiError;
+use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::executor::ledger::{self, LeaseRecord};
 use crate::core::jobs::{self, JobRecord, JobSpec, JobState, Place, StartOptions};
@@ -34,7 +34,7 @@ impl EventLoop {
     /// restart. There is no moment at which another job could get the GPUs.
     pub(super) fn adopt(&mut self, adoption: Adoption) -> Result<Found, ApiError> {
         let Adoption { process, gpus, owner, name, command_line } = adoption;
-        let refused = |why: String| ApiError::new("cannot_adopt", why);
+        let refused = |why: String| Code::CannotAdopt.error(why);
         let leased = self.next_leases(&gpus).map_err(refused)?;
         let (me, now, (id, _)) = (self.node.id(), clock::wall(), self.new_id());
         let attempt = AttemptId { job: id, attempt: Attempt(1) };

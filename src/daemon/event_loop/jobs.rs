@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::EventLoop;
-use crate::api::{ApiError, NO_SUCH_ELEMENT, NO_SUCH_JOB, messages};
+use crate::api::{ApiError, Code, messages};
 use crate::clock;
 use crate::core::jobs::stream::First;
 use crate::core::jobs::{self, JobRecord, JobSpec, JobState};
@@ -299,7 +299,8 @@ impl EventLoop {
             return Err(views::ambiguous(prefix, &found));
         }
         found.first().and_then(|id| self.watch(*id)).ok_or_else(|| {
-            ApiError::new(NO_SUCH_JOB, format!("there is no job `{prefix}` on this node"))
+            Code::NoSuchJob
+                .error(format!("there is no job `{prefix}` on this node"))
                 .hint("run `gpuvine jobs` to list your jobs")
         })
     }
@@ -335,7 +336,7 @@ impl EventLoop {
         let job = job.ok_or_else(|| {
             let whole = self.node.jobs().find(array).map(|it| self.node.job_snapshot(it, now));
             let why = whole.map(|whole| messages::no_part(&whole, index));
-            ApiError::new(NO_SUCH_ELEMENT, why.unwrap_or_else(|| format!("no job {array}")))
+            Code::NoSuchElement.error(why.unwrap_or_else(|| format!("no job {array}")))
         })?;
         if attempt.is_some() {
             return Ok(Found { changes: watch::channel(job.clone()).1, job });

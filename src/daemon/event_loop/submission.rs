@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{oneshot, watch};
 
 use super::EventLoop;
-use crate::api::{ApiError, NOT_READY, messages};
+use crate::api::{ApiError, messages};
 use crate::clock;
 use crate::core::jobs::replicas::HOLDERS;
 use crate::core::jobs::{self, JobSpec, replicas};
@@ -201,7 +201,7 @@ impl EventLoop {
         }
         // It may be too long now.
         let written = filter.to_string().parse();
-        written.map_err(|error: FilterError| ApiError::new("bad_condition", error.to_string()))
+        written.map_err(|error: FilterError| Code::BadCondition.error(error.to_string()))
     }
 
     /// The nodes that will hold the record of a new job.
@@ -256,7 +256,7 @@ impl EventLoop {
     /// Right after the start the client may retry, because the problem may be temporary.
     fn too_early(&self, message: String) -> ApiError {
         match self.is_settling() {
-            true => ApiError::new(NOT_READY, message),
+            true => Code::NotReady.error(message),
             false => not_taken_on(message),
         }
     }
@@ -306,5 +306,5 @@ impl EventLoop {
 }
 
 fn not_taken_on(message: impl Into<String>) -> ApiError {
-    ApiError::new("not_taken_on", message)
+    Code::NotTakenOn.error(message)
 }

@@ -17,7 +17,7 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::api::{ApiError, DELIVER, JobStatus};
+use crate::api::{ApiError, Code, DELIVER, JobStatus};
 use crate::clock;
 use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
@@ -109,7 +109,7 @@ impl Deliveries {
             let message = "the results cannot be written to your files: the daemon runs as \
                            another user";
             let hint = "leave out -d, or get them with `gpuvine cp` when the job has ended";
-            ApiError::new("another_user", message).hint(hint)
+            Code::AnotherUser.error(message).hint(hint)
         })?;
         let state = DeliveryState::Coming;
         let delivery = Delivery { uid, results, state, at: clock::wall() };
@@ -122,7 +122,7 @@ impl Deliveries {
             }
             if is_new && known.len() >= KEPT_MAX {
                 let message = format!("the results of {KEPT_MAX} jobs are already expected here");
-                return Err(ApiError::new("too_many_results", message));
+                return Err(Code::TooManyResults.error(message));
             }
             let delivery = known.entry(job).or_insert(delivery).clone();
             self.write(job, Some(delivery), Some(move || _ = tell.send(())));
@@ -131,7 +131,7 @@ impl Deliveries {
         if is_new {
             tokio::spawn(self.clone().follow(job));
         }
-        let too_slow = |_| ApiError::new("not_stored", "the disk of this node is too slow");
+        let too_slow = |_| Code::NotStored.error("the disk of this node is too slow");
         stored.await.map_err(too_slow)
     }
 

@@ -4,7 +4,7 @@ use axum::Json;
 use tokio::time::timeout;
 
 use super::{Api, stopping};
-use crate::api::{ApiError, JobReason, JobView, NOT_STORED};
+use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::home::sharing::Sharing;
@@ -48,7 +48,7 @@ pub(super) async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<Job
             let message = "the job was not accepted: most of the nodes that should store it did \
                            not answer";
             let hint = "submit it again: the mesh now leaves out nodes that are gone";
-            return Err(ApiError::new(NOT_STORED, message).hint(hint));
+            return Err(Code::NotStored.error(message).hint(hint));
         }
     }
     let is_handed_over = submitted.sharing.as_ref().is_some_and(Sharing::is_hand_over);

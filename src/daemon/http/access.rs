@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::attach::Upgrade;
 use super::jobs::find_with_output;
 use super::{Api, Peer, stopping};
-use crate::api::{ApiError, ENDED, NO_ANSWER, NOT_RUNNING, PORT_CLOSED, messages};
+use crate::api::{ApiError, Code, messages};
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::inbox::Found;
 use crate::daemon::views;
@@ -58,7 +58,7 @@ pub(super) async fn access(
     };
     let place = api.accesses.part(&job.owner, ACCESSES_MAX).try_take().ok_or_else(|| {
         let message = format!("{} already has {ACCESSES_MAX} connections to jobs", job.owner);
-        ApiError::new("too_many_requests", message).hint("close some of them")
+        Code::TooManyRequests.error(message).hint("close some of them")
     })?;
     let to = match port {
         Some(port) if look => AccessTo::PortOpen(port),
@@ -72,7 +72,7 @@ pub(super) async fn access(
             StreamError::Closed => "it may have an earlier version of gpuvine".into(),
             error => error.to_string(),
         };
-        ApiError::new(NO_ANSWER, format!("cannot reach the job on {}: {message}", node.name))
+        Code::NoAnswer.error(format!("cannot reach the job on {}: {message}", node.name))
     })?;
     match answer {
         ToHome::Accessed => {}
@@ -80,16 +80,16 @@ pub(super) async fn access(
         ToHome::NoAccess(NoAccess::PortClosed) => {
             let port = port.unwrap_or_default();
             let message = format!("nothing listens on port {port} in job {}", views::id(&job));
-            return Err(ApiError::new(PORT_CLOSED, message));
+            return Err(Code::PortClosed.error(message));
         }
         ToHome::NoAccess(NoAccess::PortOfOther) => {
             let port = port.unwrap_or_default();
             let message = format!("another job on {} uses port {port}", node.name);
             let hint = "servers often take the next port then: see the output of your job";
-            return Err(ApiError::new("port_of_other", message).hint(hint));
+            return Err(Code::PortOfOther.error(message).hint(hint));
         }
-        ToHome::NoAccess(NoAccess::Other(why)) => return Err(ApiError::new("no_access", why)),
-        _ => return Err(ApiError::new(NO_ANSWER, format!("unexpected answer from {}", node.name))),
+        ToHome::NoAccess(NoAccess::Other(why)) => return Err(Code::NoAccess.error(why)),
+        _ => return Err(Code::NoAnswer.error(format!("unexpected answer from {}", node.name))),
     }
     Ok(upgrade.accept(async move |stream| {
         if let Some(stream) = stream {
@@ -114,6 +114,6 @@ pub(super) async fn ask(
 
 fn not_running(job: &JobSnapshot) -> ApiError {
     let state = messages::job_state(&views::job(job));
-    let code = if job.state.is_ended() { ENDED } else { NOT_RUNNING };
-    ApiError::new(code, format!("{state}: only running jobs can be accessed"))
+    let code = if job.state.is_ended() { Code::Ended } else { Code::NotRunning };
+    code.error(format!("{state}: only running jobs can be accessed"))
 }

@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{Api, Parameters, Peer, User, no_such_path};
-use crate::api::ApiError;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
+use crate::api::{ApiError, Code};
 use crate::auth::{Deed, Grantee, Roles, Subject, TICKET_USES_MAX, Ticket};
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, LocalUser};
@@ -41,7 +41,7 @@ impl Api {
         self.check(&peer.user, Action::Administer { has_mesh_key: mesh_key.is_some() })?;
         if mesh_key.is_none() && self.ask(Request::IsExpelled).await? {
             let message = "this machine is no admin: it was expelled from the mesh";
-            return Err(ApiError::new("not_allowed", message));
+            return Err(Code::NotAllowed.error(message));
         }
         self.administration.admin(peer.account().await.unwrap_or_default(), mesh_key)
     }
@@ -105,7 +105,7 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
 }
 
 fn invalid(why: impl std::fmt::Display) -> ApiError {
-    ApiError::new("bad_request", format!("invalid request: {}", printable(&why.to_string())))
+    Code::BadRequest.error(format!("invalid request: {}", printable(&why.to_string())))
 }
 
 fn check_user(user: &str) -> Result<(), ApiError> {
@@ -131,7 +131,7 @@ pub(super) async fn invite(
     let own = api.streams.own.roles();
     if !admin.has_mesh_key() && !own.includes(roles) {
         let message = format!("this machine has the roles {own}, and cannot give {roles}");
-        return Err(ApiError::new("not_allowed", message).hint("choose others with --role"));
+        return Err(Code::NotAllowed.error(message).hint("choose others with --role"));
     }
     let snapshot = api.ask(Request::Snapshot).await?;
     let (id, token) = admin.invite(Grantee { roles, user, expires: Some(expires), uses }).await?;
@@ -169,7 +169,7 @@ pub(super) async fn ban(
             if !force && !is_known_user(&api, &user).await? {
                 let message = format!("no known machine or ticket names the user {user}");
                 let hint = "check the name in `gpuvine nodes --json`, or add --force";
-                return Err(ApiError::new("no_such_user", message).hint(hint));
+                return Err(Code::NoSuchUser.error(message).hint(hint));
             }
             answer.removed = Some(user.clone());
             (Subject::User(user), since)
@@ -180,7 +180,8 @@ pub(super) async fn ban(
                 Err(_) => api.administration.find_ticket(ticket).await?,
             };
             let id = id.ok_or_else(|| {
-                ApiError::new("no_such_ticket", "this is neither a ticket of this mesh nor its id")
+                Code::NoSuchTicket
+                    .error("this is neither a ticket of this mesh nor its id")
                     .hint("`gpuvine audit` lists the ids")
             })?;
             answer.revoked = Some(id.to_string());
@@ -253,8 +254,7 @@ async fn pull(
 ) -> Result<Bytes, ApiError> {
     let node = peer.node.ok_or_else(no_such_path)?;
     let place = api.pages.part(&node.to_string(), PAGES_MAX).try_take();
-    let place =
-        place.ok_or_else(|| ApiError::new("too_many_requests", "read one page at a time"))?;
+    let place = place.ok_or_else(|| Code::TooManyRequests.error("read one page at a time"))?;
     let page = api.administration.page(cbor::decode(&body).map_err(invalid)?).await?;
     Ok(Bytes::from_owner(Unsent { page, _place: place }))
 }

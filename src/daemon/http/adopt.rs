@@ -6,7 +6,7 @@ use axum::extract::{ConnectInfo, Path, Query, State};
 
 use super::draft::check_name;
 use super::{Api, Parameters, Peer, stopping};
-use crate::api::{ApiError, JobReason, JobView};
+use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;
 use crate::daemon::host::unix_users;
@@ -20,7 +20,7 @@ use crate::model::text::printable;
 use crate::runtime::{ForeignProcess, task_above, user_of};
 
 fn refused(why: impl Into<String>) -> ApiError {
-    ApiError::new("cannot_adopt", why)
+    Code::CannotAdopt.error(why)
 }
 
 pub(super) async fn adopt(

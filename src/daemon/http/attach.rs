@@ -17,8 +17,8 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 
 use super::hangup::Hangup;
-use crate::api::ApiError;
 use crate::api::attach::{self, Frame};
+use crate::api::{ApiError, Code};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::CancelOnDrop;
 use crate::daemon::views;
@@ -36,7 +36,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Upgrade {
         let upgrade = parts.extensions.remove::<OnUpgrade>().filter(|_| wants);
         upgrade.map(Self).ok_or_else(|| {
             let message = format!("this path requires the header `Upgrade: {}`", attach::UPGRADE);
-            ApiError::new("upgrade_required", message)
+            Code::UpgradeRequired.error(message)
         })
     }
 }

@@ -12,13 +12,13 @@ use super::{Api, Peer, no_such_path, stopping};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
-use crate::api::{ApiError, JobView, NO_ANSWER, messages};
+use crate::api::{ApiError, Code, JobView, messages};
 use crate::clock;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::board::{Access, Board, ListedJob};
 use crate::daemon::parameters::{self, Checked};
 use crate::daemon::watch::job_feed::{FeedCursor, FeedPage};
-use crate::daemon::watch::members_api::{JOBS, MAY_NOT_SEE};
+use crate::daemon::watch::members_api::JOBS;
 use crate::daemon::watch::observer::Watched;
 use crate::fs::places::Place;
 use crate::model::results::DeliveryState;
@@ -69,10 +69,10 @@ impl Api {
         let rights = self.streams.net.rights(node).unwrap_or(Rights::NONE);
         Principal::Peer(node, rights)
             .check(Action::SeeJobs)
-            .map_err(|denied| ApiError::new(MAY_NOT_SEE, messages::denied(denied)))?;
+            .map_err(|denied| Code::MayNotSee.error(messages::denied(denied)))?;
         self.viewers.part(&format!("{node}{route}"), OF_MEMBER_MAX).try_take().ok_or_else(|| {
             let message = format!("this node has {OF_MEMBER_MAX} open requests already");
-            ApiError::new("too_many_requests", message)
+            Code::TooManyRequests.error(message)
         })
     }
 }
@@ -129,7 +129,7 @@ pub(super) async fn all_jobs(
         let is_other = |job: &ListedJob| !ids.contains(&job.id) && job.lasts_until(since);
         let mut before = None;
         for job in own.chain(board.of_other_homes(is_other, access, at)) {
-            let failed = |error| ApiError::new(NO_ANSWER, format!("cannot list a job: {error}"));
+            let failed = |error| Code::NoAnswer.error(format!("cannot list a job: {error}"));
             all.push(before.as_deref(), &job).map_err(failed)?;
             before = Some(job);
         }

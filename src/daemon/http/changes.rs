@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::draft::{check_name, check_priority};
 use super::jobs::{change_job, find, find_whole};
 use super::{Api, Peer, of_job};
-use crate::api::{ApiError, ENDED, JobView, NO_ANSWER, NOT_RUNNING, NOT_STORED, messages};
+use crate::api::{ApiError, Code, JobView, messages};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::inbox::{self, Found};
@@ -32,7 +32,7 @@ pub(super) async fn update(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let change: JobChange = serde_json::from_slice(&body)
-        .map_err(|error| ApiError::new("bad_request", format!("invalid change: {error}")))?;
+        .map_err(|error| Code::BadRequest.error(format!("invalid change: {error}")))?;
     let job = find_whole(&api, &peer, job).await?.job;
     check(&change, &job)?;
     let id = job.task.job;
@@ -44,7 +44,7 @@ pub(super) async fn update(
     let job = change_job(&api, &peer, &job, Input::Update(id, Box::new(change.clone()))).await?;
     if !is_changed(&job, &change) {
         let message = format!("job {id} is not changed: it is moving to another home");
-        return Err(ApiError::new(NOT_STORED, message).hint("try again"));
+        return Err(Code::NotStored.error(message).hint("try again"));
     }
     if let Some(secs) = change.time_limit_secs.filter(|_| job.array.is_none()) {
         let job = started(&api, &peer, id.to_string()).await?;
@@ -60,7 +60,7 @@ pub(super) async fn update(
 fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
     if job.state.is_ended() {
         let state = messages::job_state(&views::job(job));
-        return Err(ApiError::new(ENDED, format!("{state}: it cannot be changed")));
+        return Err(Code::Ended.error(format!("{state}: it cannot be changed")));
     }
     change.priority.map_or(Ok(()), check_priority)?;
     let steps = change.steps.as_deref().unwrap_or_default();
@@ -76,7 +76,7 @@ fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
     } else {
         return Ok(());
     };
-    Err(ApiError::new("bad_request", wrong))
+    Err(Code::BadRequest.error(wrong))
 }
 
 /// A node that is not sure to be the home ignores a change.
@@ -109,13 +109,14 @@ pub(super) async fn requeue(
         let element = job.element.map(|element| element.index);
         return match tell(&api, &peer, &job, TaskChange::Requeue(element)).await? {
             true => Ok(Json(view)),
-            false => Err(ApiError::new(ENDED, format!("job {id} has just ended"))),
+            false => Err(Code::Ended.error(format!("job {id} has just ended"))),
         };
     } else {
         let message = format!("{}: only running jobs can be requeued", messages::job_state(&view));
-        return Err(ApiError::new(if job.state.is_ended() { ENDED } else { NOT_RUNNING }, message));
+        let code = if job.state.is_ended() { Code::Ended } else { Code::NotRunning };
+        return Err(code.error(message));
     };
-    Err(ApiError::new(crate::api::NO_REQUEUE, refusal))
+    Err(Code::NoRequeue.error(refusal))
 }
 
 /// Finds a job, and waits for a moment if it is starting.
@@ -137,7 +138,7 @@ async fn tell(
         tasks.push(find(api, peer, format!("{}.{rank}", job.task.job)).await?.job);
     }
     let tell_one = async |task: &JobSnapshot| {
-        let node = task.started_on().ok_or_else(|| ApiError::new(NOT_RUNNING, "it is starting"))?;
+        let node = task.started_on().ok_or_else(|| Code::NotRunning.error("it is starting"))?;
         let request = ToExecutor::Change { task: task.task, change, secret: task.secret };
         let why = match timeout(ANSWERS_WITHIN, api.streams.ask_node(node.id, &request)).await {
             Ok(Ok(ToHome::Changed)) => return Ok(true),
@@ -145,7 +146,7 @@ async fn tell(
             Ok(Ok(ToHome::NoAccess(NoAccess::Other(why)))) => why,
             _ => "it does not answer, or has an earlier version of gpuvine".to_owned(),
         };
-        Err(ApiError::new(NO_ANSWER, format!("cannot change the job on {}: {why}", node.name)))
+        Err(Code::NoAnswer.error(format!("cannot change the job on {}: {why}", node.name)))
     };
     let told = join_all(tasks.iter().map(tell_one)).await;
     let runs = told.iter().any(|it| matches!(it, Ok(true)));

@@ -42,7 +42,7 @@ const SIGNALS: RangeInclusive<i32> = 1..=31;
 /// Reads the body of a request.
 pub(super) fn parse(body: &[u8]) -> Result<Submit, ApiError> {
     serde_json::from_slice(body)
-        .map_err(|error| ApiError::new("bad_request", format!("invalid job submission: {error}")))
+        .map_err(|error| Code::BadRequest.error(format!("invalid job submission: {error}")))
 }
 
 /// Checks a submission and converts it for the core.
@@ -54,7 +54,7 @@ pub(super) fn draft(
 ) -> Result<Draft, ApiError> {
     let args = submit.args.iter().map(|arg| decoded(arg)).collect::<Result<Vec<_>, _>>()?;
     if args.first().is_none_or(|program| program.is_empty()) {
-        return Err(ApiError::new("no_command", "no command given"));
+        return Err(Code::NoCommand.error("no command given"));
     }
     let env = variables(&submit)?;
     check_size(args.iter().chain(env.iter().flat_map(|(name, value)| [name, value])))?;
@@ -113,22 +113,22 @@ pub(super) fn draft(
 fn decoded(text: &str) -> Result<ByteBuf, ApiError> {
     let bytes = BASE64
         .decode(text.as_bytes())
-        .map_err(|error| ApiError::new("bad_base64", format!("`{text}` is not base64: {error}")))?;
+        .map_err(|error| Code::BadBase64.error(format!("`{text}` is not base64: {error}")))?;
     if bytes.contains(&0) {
         let message = "arguments, variables and directories may not contain NUL bytes";
-        return Err(ApiError::new("nul_byte", message));
+        return Err(Code::NulByte.error(message));
     }
     Ok(bytes.into())
 }
 
 fn notify(SubmitNotify { url, on }: SubmitNotify) -> Result<Notify, ApiError> {
     let events = if on.is_empty() { vec![NotifyEvent::Start, NotifyEvent::End] } else { on };
-    Notify::new(url, &events).map_err(|why| ApiError::new("bad_notify", format!("notify: {why}")))
+    Notify::new(url, &events).map_err(|why| Code::BadNotify.error(format!("notify: {why}")))
 }
 
 fn check_gpus(submit: &Submit) -> Result<(), ApiError> {
     if submit.gpu_model.as_ref().is_some_and(|model| model.len() > 256) {
-        return Err(ApiError::new("model_too_long", "a GPU model may have at most 256 bytes"));
+        return Err(Code::ModelTooLong.error("a GPU model may have at most 256 bytes"));
     }
     check_share(submit)?;
     check_range(submit)
@@ -136,7 +136,7 @@ fn check_gpus(submit: &Submit) -> Result<(), ApiError> {
 
 /// A job that shares GPUs has to say how much of their memory it needs.
 fn check_share(submit: &Submit) -> Result<(), ApiError> {
-    let refused = |why: &str, hint| Err(ApiError::new("bad_share", why).hint(hint));
+    let refused = |why: &str, hint| Err(Code::BadShare.error(why).hint(hint));
     match submit {
         Submit { shared: false, .. } => Ok(()),
         Submit { exclusive: true, .. } => {
@@ -153,7 +153,7 @@ fn check_share(submit: &Submit) -> Result<(), ApiError> {
 
 /// Only a job that has some GPUs of one node for itself can use a range of them.
 fn check_range(submit: &Submit) -> Result<(), ApiError> {
-    let refused = |why: &str, hint| Err(ApiError::new("bad_range", why).hint(hint));
+    let refused = |why: &str, hint| Err(Code::BadRange.error(why).hint(hint));
     match submit {
         Submit { gpus_most: None, .. } => Ok(()),
         Submit { gpus, gpus_most: Some(most), .. } if *gpus == 0 || most <= gpus => {
@@ -181,7 +181,7 @@ fn check_size<'a>(words: impl Iterator<Item = &'a ByteBuf>) -> Result<(), ApiErr
         "arguments and variables have {size} bytes, but the limit is {COMMAND_MAX}: use a file \
          instead"
     );
-    Err(ApiError::new("command_too_long", message))
+    Err(Code::CommandTooLong.error(message))
 }
 
 /// Checks the results that a user wants: this node remembers them for as long as the job runs.
@@ -190,7 +190,7 @@ pub(super) fn check_results(results: &Results) -> Result<(), ApiError> {
     let count = wanted.patterns.len().max(named.len());
     if count > PATTERNS_MAX {
         let message = format!("{count} results are too many: the limit is {PATTERNS_MAX}");
-        return Err(ApiError::new("too_many_results", message).hint("name the folder they are in"));
+        return Err(Code::TooManyResults.error(message).hint("name the folder they are in"));
     }
     let texts = wanted.patterns.iter().chain(named).map(String::len).sum::<usize>();
     let unsent = unsent.iter().map(|path| path.len() + 1).sum::<usize>();
@@ -200,7 +200,7 @@ pub(super) fn check_results(results: &Results) -> Result<(), ApiError> {
             "the names of the results have {size} bytes, but the limit is {RESULTS_MAX}: name the \
              folder they are in"
         );
-        return Err(ApiError::new("results_too_long", message));
+        return Err(Code::ResultsTooLong.error(message));
     }
     Ok(())
 }
@@ -221,7 +221,7 @@ fn variables(submit: &Submit) -> Result<Vec<(ByteBuf, ByteBuf)>, ApiError> {
     let env = submit.env.iter().map(variable).collect::<Result<Vec<_>, ApiError>>()?;
     if env.iter().any(|(name, _)| name.is_empty() || name.contains(&b'=')) {
         let message = "the name of a variable may not be empty or contain `=`";
-        return Err(ApiError::new("bad_variable", message));
+        return Err(Code::BadVariable.error(message));
     }
     Ok(env)
 }
@@ -230,14 +230,14 @@ fn job_files(submit: &Submit) -> Result<Option<JobFiles>, ApiError> {
     let Some(files) = &submit.files else { return Ok(None) };
     if submit.chdir.is_some() {
         let message = "a job starts in a directory of the node or in a copy of its files, not both";
-        return Err(ApiError::new("two_directories", message));
+        return Err(Code::TwoDirectories.error(message));
     }
     let manifest = parse_hash(&files.manifest)?;
     Ok(Some(JobFiles { manifest, folder: decoded(&files.folder)? }))
 }
 
 fn job_data(submit: &Submit) -> Result<Vec<JobData>, ApiError> {
-    let refused = |message: String| Err(ApiError::new("bad_data", message));
+    let refused = |message: String| Err(Code::BadData.error(message));
     match submit.data.len() {
         0 => {}
         _ if submit.files.is_none() => {
@@ -254,11 +254,11 @@ fn job_data(submit: &Submit) -> Result<Vec<JobData>, ApiError> {
         let is_on_node = address.as_deref().and_then(node_folder).is_some();
         if is_on_node && submit.image.is_some() {
             let message = "--data node: does not work with --image".to_owned();
-            return Err(ApiError::new("bad_data", message).hint("name a directory of this machine"));
+            return Err(Code::BadData.error(message).hint("name a directory of this machine"));
         }
         if !is_on_node && address.as_ref().is_some_and(|it| name_of(it, manifest).is_none()) {
             let message = "an address of data names no file, or another one".to_owned();
-            return Err(ApiError::new("bad_data", message));
+            return Err(Code::BadData.error(message));
         }
         Ok(JobData { manifest, address, path: decoded(&data.path)?, packed: data.packed })
     });
@@ -269,11 +269,11 @@ fn image(image: Image) -> Result<Image, ApiError> {
     // Otherwise the container engine would take it for an option.
     if image.name.is_empty() || image.name.starts_with('-') || !is_printable(&image.name) {
         let message = format!("`{}` is not the name of an image", printable(&image.name));
-        return Err(ApiError::new("bad_image", message).hint("example: ubuntu:24.04"));
+        return Err(Code::BadImage.error(message).hint("example: ubuntu:24.04"));
     }
     if image.name.len() > IMAGE_MAX {
         let message = format!("the name of an image may have at most {IMAGE_MAX} bytes");
-        return Err(ApiError::new("bad_image", message));
+        return Err(Code::BadImage.error(message));
     }
     Ok(image)
 }
@@ -281,18 +281,18 @@ fn image(image: Image) -> Result<Image, ApiError> {
 pub(super) fn check_priority(priority: i8) -> Result<(), ApiError> {
     if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
         let message = format!("a priority must be between -{PRIORITY_MAX} and {PRIORITY_MAX}");
-        return Err(ApiError::new("bad_priority", message));
+        return Err(Code::BadPriority.error(message));
     }
     Ok(())
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), ApiError> {
     if name.len() > 256 {
-        return Err(ApiError::new("name_too_long", "a job name may have at most 256 bytes"));
+        return Err(Code::NameTooLong.error("a job name may have at most 256 bytes"));
     }
     if !is_printable(name) {
         let message = "a job name may only contain visible characters and spaces";
-        return Err(ApiError::new("bad_name", message));
+        return Err(Code::BadName.error(message));
     }
     Ok(())
 }
@@ -301,18 +301,18 @@ pub(super) fn check_name(name: &str) -> Result<(), ApiError> {
 fn start_options(submit: &Submit, after: Vec<After>) -> Result<StartOptions, ApiError> {
     if !submit.detached && (submit.retries.is_some() || submit.contact_limit.is_some()) {
         let message = "only a detached job can start again";
-        return Err(ApiError::new("not_detached", message).hint("add `-d`"));
+        return Err(Code::NotDetached.error(message).hint("add `-d`"));
     }
     let retries = submit.retries.unwrap_or(0);
     if retries > RETRIES_MAX {
         let message = format!("a job can have at most {RETRIES_MAX} retries, not {retries}");
-        return Err(ApiError::new("too_many_retries", message));
+        return Err(Code::TooManyRetries.error(message));
     }
     if let Some(limit) = submit.contact_limit
         && !(ContactLimit::MIN..=ContactLimit::MAX).contains(&limit)
     {
         let message = format!("a contact limit must be 10 s to 24 h, not {} s", limit.0);
-        return Err(ApiError::new("bad_contact_limit", message));
+        return Err(Code::BadContactLimit.error(message));
     }
     let begin = submit.begin.as_deref().map(time).transpose()?;
     Ok(StartOptions { begin, after, retries, held: submit.held })
@@ -321,21 +321,20 @@ fn start_options(submit: &Submit, after: Vec<After>) -> Result<StartOptions, Api
 /// Reads the elements of an array, and refuses what they cannot do.
 fn array(submit: &Submit) -> Result<Option<Array>, ApiError> {
     let Some(text) = &submit.array else { return Ok(None) };
-    let refused = |message: &str| Err(ApiError::new("bad_array", message));
+    let refused = |message: &str| Err(Code::BadArray.error(message));
     if !submit.detached {
         return refused("an array must be detached: its elements have no user who reads them");
     }
     if submit.stdin {
         return refused("the elements of an array have no standard input: pass a file to them");
     }
-    let array =
-        text.parse::<Array>().map_err(|error| ApiError::new("bad_array", error.to_string()));
+    let array = text.parse::<Array>().map_err(|error| Code::BadArray.error(error.to_string()));
     array.map(Some)
 }
 
 /// Checks a job over several nodes, and refuses what it cannot do.
 fn gang(submit: &Submit) -> Result<Option<Gang>, ApiError> {
-    let refused = |message: &str| Err(ApiError::new("bad_nodes", message));
+    let refused = |message: &str| Err(Code::BadNodes.error(message));
     let nodes = match submit.nodes {
         None | Some(1) => return Ok(None),
         Some(nodes) => nodes,
@@ -360,7 +359,7 @@ fn gang(submit: &Submit) -> Result<Option<Gang>, ApiError> {
 }
 
 fn time(text: &str) -> Result<WallTime, ApiError> {
-    text.parse().map_err(|error| ApiError::new("bad_time", format!("`{text}`: {error}")))
+    text.parse().map_err(|error| Code::BadTime.error(format!("`{text}`: {error}")))
 }
 
 /// Checks a time limit.
@@ -378,7 +377,7 @@ fn time_limit(limit: TimeLimit) -> Result<TimeLimit, ApiError> {
         ),
         _ => return Ok(limit),
     };
-    Err(ApiError::new("bad_time_limit", wrong))
+    Err(Code::BadTimeLimit.error(wrong))
 }
 
 #[cfg(test)]

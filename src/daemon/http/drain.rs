@@ -8,7 +8,7 @@ use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::response::{IntoResponse as _, Response};
 
 use super::{Api, Peer, remote, stopping};
-use crate::api::{ApiError, Drain, NodeView};
+use crate::api::{ApiError, Code, Drain, NodeView};
 use crate::auth::Deed;
 use crate::core::policy::Action;
 use crate::daemon::{inbox, views};
@@ -22,9 +22,9 @@ pub(super) async fn drain(
 ) -> Result<Response, ApiError> {
     api.check(&peer.user, Action::Drain)?;
     let Drain { node, drained, reason } = serde_json::from_slice(&body)
-        .map_err(|error| ApiError::new("bad_request", format!("invalid request: {error}")))?;
+        .map_err(|error| Code::BadRequest.error(format!("invalid request: {error}")))?;
     if !reason.as_deref().is_none_or(fits) {
-        return Err(ApiError::new("reason_too_long", "a reason may have at most 512 bytes"));
+        return Err(Code::ReasonTooLong.error("a reason may have at most 512 bytes"));
     }
     let node = match node {
         Some(name) => api.ask(|reply| inbox::Request::Resolve { name, reply }).await??,
@@ -43,7 +43,7 @@ pub(super) async fn drain(
                 .header(HOST, "gpuvine")
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body.unwrap_or_default()))
-                .map_err(|error| ApiError::new("bad_request", error.to_string()))?;
+                .map_err(|error| Code::BadRequest.error(error.to_string()))?;
             let as_admin = api.check_admin(&peer).is_ok();
             remote::send(&api, &peer, node, request, as_admin).await?.0.map(Body::new)
         }

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use super::attach::Upgrade;
 use super::jobs::find_whole;
 use super::{Api, Peer};
-use crate::api::ApiError;
 use crate::api::attach::{self, Frame};
+use crate::api::{ApiError, Code};
 use crate::core::node::snapshot::{JobSnapshot, OutputSearch};
 use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::views;
@@ -22,7 +22,7 @@ pub(super) async fn elements(
     let found = find_whole(&api, &peer, job).await?;
     if found.job.array.is_none() {
         let message = format!("job {} is not an array", found.job.task.job);
-        return Err(ApiError::new("not_an_array", message));
+        return Err(Code::NotAnArray.error(message));
     }
     let (place, inbox) = (api.reader()?, api.inbox);
     Ok(upgrade.accept(async move |stream| {

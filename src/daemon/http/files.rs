@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::attach::Upgrade;
 use super::{Api, Peer};
-use crate::api::ApiError;
+use crate::api::{ApiError, Code};
 use crate::content::{self, Fetch, Store};
 use crate::core::policy::Action;
 use crate::model::files::FileHash;
@@ -34,7 +34,7 @@ pub(super) async fn receive(
     let manifest: FileHash = parse_hash(&manifest)?;
     let store = api.files().of_user(peer.uid()).await.map_err(|error| {
         let message = format!("cannot read which files are here: {error}");
-        ApiError::new("not_stored", message)
+        Code::NotStored.error(message)
     })?;
     let borrows = match lend.filter(|_| may_lend(&peer)) {
         Some(bytes) if bytes > COPIED_MAX || !store.can_keep(bytes).await.unwrap_or(true) => {
@@ -62,7 +62,7 @@ fn may_lend(peer: &Peer) -> bool {
 }
 
 pub(super) fn parse_hash(text: &str) -> Result<FileHash, ApiError> {
-    text.parse().map_err(|error| ApiError::new("bad_hash", format!("`{text}`: {error}")))
+    text.parse().map_err(|error| Code::BadHash.error(format!("`{text}`: {error}")))
 }
 
 impl Api {
@@ -90,7 +90,7 @@ impl Api {
             let is_lent = is_data && !detached && may_lend(peer) && lenders.has(manifest);
             if !is_here && !is_lent {
                 let message = format!("the files {manifest} are not here");
-                return Err(ApiError::new("no_files", message).hint("send them again"));
+                return Err(Code::NoFiles.error(message).hint("send them again"));
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use axum::response::Response;
 use super::attach::Upgrade;
 use super::jobs::find;
 use super::{Api, Peer};
-use crate::api::{ApiError, NO_ANSWER, messages};
+use crate::api::{ApiError, Code, messages};
 use crate::content;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::views;
@@ -40,18 +40,18 @@ async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
     if let Some(array) = &job.array {
         let index = array.spec.indexes.get(0).unwrap_or_default();
         let message = format!("job {id} is an array: name the element whose files you mean");
-        return Err(ApiError::new("is_array", message).hint(format!("for example: {id}.{index}")));
+        return Err(Code::IsArray.error(message).hint(format!("for example: {id}.{index}")));
     }
     let Some(node) = job.started_on() else {
         let state = messages::job_state(&views::job(job));
         let message = format!("there are no files yet: {state}");
-        return Err(ApiError::new("no_files", message));
+        return Err(Code::NoFiles.error(message));
     };
     if !job.directory.is_empty() {
         let directory = printable(&job.directory);
         let message = format!("job {id} has no folder of its own: it uses {directory} on its node");
         let hint = format!("while it runs: gpuvine exec {id} -- ls");
-        return Err(ApiError::new("no_folder", message).hint(hint));
+        return Err(Code::NoFolder.error(message).hint(hint));
     }
     let element = job.element.map(|element| element.index);
     let folder = FolderOf { task: job.task, secret: job.secret, element };
@@ -63,6 +63,6 @@ async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
     };
     connect.await.map_err(|why: String| {
         let message = format!("cannot reach {}, which has the files of job {id}: {why}", node.name);
-        ApiError::new(NO_ANSWER, message)
+        Code::NoAnswer.error(message)
     })
 }

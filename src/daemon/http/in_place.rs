@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::draft::draft;
 use super::{Api, Peer};
-use crate::api::ApiError;
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
+use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::policy::Action;
 use crate::core::scheduler::placement::{could_fill, fits_always_on};
@@ -92,10 +92,10 @@ pub(super) async fn nodes(
 ) -> Result<Json<InPlaceNodes>, ApiError> {
     api.check(&peer.user, Action::Submit)?;
     let InPlace { job, token, inode } = serde_json::from_slice(&body)
-        .map_err(|error| ApiError::new("bad_request", format!("invalid request: {error}")))?;
+        .map_err(|error| Code::BadRequest.error(format!("invalid request: {error}")))?;
     let draft = draft(job, Vec::new(), String::new(), None)?;
     let folder = draft.command.chdir;
-    let folder = folder.ok_or_else(|| ApiError::new("bad_request", "the job has no `chdir`"))?;
+    let folder = folder.ok_or_else(|| Code::BadRequest.error("the job has no `chdir`"))?;
     let (need, node) = (draft.need, draft.node);
     let need = api.ask(|reply| Request::Need { need, node, reply }).await??;
     let mesh = api.ask(Request::Snapshot).await?;

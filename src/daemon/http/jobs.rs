@@ -15,7 +15,7 @@ use super::attach::{Pieces, Upgrade, Watch};
 use super::draft::{carried, check_results, draft};
 use super::viewer::viewer;
 use super::{Api, Parameters, Peer, User, stopping};
-use crate::api::{ApiError, JobReason, JobView, NO_SUCH_JOB, NOT_STORED, SubmitAfter, messages};
+use crate::api::{ApiError, Code, JobReason, JobView, SubmitAfter, messages};
 use crate::auth::Deed;
 use crate::core::jobs::{AFTER_MAX, After, Input};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
@@ -124,7 +124,7 @@ pub(super) async fn find(api: &Api, peer: &Peer, text: String) -> Result<Found, 
     // With a whole id, it cannot be the name of a job.
     if array.parse::<JobId>().is_err() {
         match find_job(api, peer, text.clone()).await {
-            Err(error) if error.code == NO_SUCH_JOB => {}
+            Err(error) if error.is(Code::NoSuchJob) => {}
             found => return found,
         }
     }
@@ -133,7 +133,7 @@ pub(super) async fn find(api: &Api, peer: &Peer, text: String) -> Result<Found, 
             let array = job.task.job;
             api.ask(|reply| Request::Element { array, index, attempt: None, reply }).await?
         }
-        Err(error) if error.code != NO_SUCH_JOB => Err(error),
+        Err(error) if !error.is(Code::NoSuchJob) => Err(error),
         _ => find_job(api, peer, text).await,
     }
 }
@@ -143,7 +143,7 @@ pub(super) async fn find_whole(api: &Api, peer: &Peer, text: String) -> Result<F
     let found = find(api, peer, text).await?;
     if let Some(element) = found.job.element {
         let message = format!("this works only for a whole array: use {}", element.array);
-        return Err(ApiError::new("not_whole", message));
+        return Err(Code::NotWhole.error(message));
     }
     Ok(found)
 }
@@ -161,7 +161,7 @@ pub(super) async fn find_with_output(
     let index = failed.or_else(|| array.spec.indexes.get(0)).unwrap_or_default();
     let id = found.job.task.job;
     let message = format!("job {id} is an array: each of its elements has its own output");
-    Err(ApiError::new("is_array", message).hint(format!("for example: gpuvine logs {id}.{index}")))
+    Err(Code::IsArray.error(message).hint(format!("for example: gpuvine logs {id}.{index}")))
 }
 
 /// By its id, the start of its id, its number, or its name.
@@ -212,7 +212,7 @@ pub(super) async fn cancel(
     {
         let message = "a task of a job over several nodes cannot be cancelled alone";
         let hint = format!("to cancel the job: gpuvine cancel {}", task.array);
-        return Err(ApiError::new("not_whole", message).hint(hint));
+        return Err(Code::NotWhole.error(message).hint(hint));
     }
     let change = match found.job.element {
         Some(ElementSnapshot { array, index, .. }) => Input::CancelElement { array, index, now },
@@ -240,7 +240,7 @@ pub(super) async fn hold(
     if job.reason != Some(JobReason::Held) {
         let state = messages::job_state(&views::job(&job));
         let message = format!("{state}: only waiting jobs can be held");
-        return Err(ApiError::new("not_waiting", message));
+        return Err(Code::NotWaiting.error(message));
     }
     Ok(Json(views::job(&job)))
 }
@@ -302,7 +302,7 @@ pub(super) async fn change_job(
                 true => "this node repeats it until they do",
                 false => "this node repeats it until they do, but forgets it if it is restarted",
             };
-            return Err(ApiError::new(NOT_STORED, message).hint(hint));
+            return Err(Code::NotStored.error(message).hint(hint));
         }
     }
     Ok(find(api, peer, id).await?.job)
@@ -379,14 +379,14 @@ async fn awaited_jobs(
 ) -> Result<Vec<After>, ApiError> {
     if jobs.len() > AFTER_MAX {
         let message = format!("a job can start after at most {AFTER_MAX} others");
-        return Err(ApiError::new("too_many_jobs", message));
+        return Err(Code::TooManyJobs.error(message));
     }
     let mut found = Vec::new();
     for SubmitAfter { job, end } in jobs {
         let job = match (find_whole(api, peer, job.clone()).await, job.parse()) {
             (Ok(known), _) => known.job.task.job,
             // Another node is its home, and will say how it has ended.
-            (Err(error), Ok(id)) if error.code == NO_SUCH_JOB => id,
+            (Err(error), Ok(id)) if error.is(Code::NoSuchJob) => id,
             (Err(error), _) => return Err(error),
         };
         found.push(After { job, end: *end });
@@ -429,7 +429,7 @@ pub(super) async fn attach(
     let is_attached = !found.job.detached;
     if is_attached && matches!(peer.user, User::Remote { .. }) {
         let message = format!("job {job} belongs to a `gpuvine run` on its home");
-        return Err(ApiError::new("not_detached", message));
+        return Err(Code::NotDetached.error(message));
     }
     let place = if is_attached { None } else { Some(api.reader()?) };
     let wanted = [Some(from.stdout), Some(from.stderr)];

@@ -12,7 +12,7 @@ use super::attach::Upgrade;
 use super::jobs::find_with_output;
 use super::viewer::viewer;
 use super::{Api, Peer};
-use crate::api::{ApiError, attach, messages};
+use crate::api::{ApiError, Code, attach, messages};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
 use crate::daemon::inbox::{Found, Request};
 use crate::daemon::views;
@@ -49,7 +49,7 @@ impl Api {
         Arc::clone(&self.readers).try_acquire_owned().map_err(|_| {
             let message =
                 format!("{READERS_MAX} clients are already reading output through this node");
-            ApiError::new("too_many_readers", message).hint("try again later")
+            Code::TooManyReaders.error(message).hint("try again later")
         })
     }
 }
@@ -58,14 +58,14 @@ fn no_such(attempt: u64, job: &JobSnapshot) -> ApiError {
     let ran = job.earlier.iter().map(|earlier| earlier.attempt).chain([job.attempt()]);
     let ran = messages::list(ran.map(|attempt| attempt.to_string()));
     let message = format!("job {} has no attempt {attempt}, only {ran}", views::id(job));
-    ApiError::new("no_such_attempt", message)
+    Code::NoSuchAttempt.error(message)
 }
 
 /// Several elements of an array as if they were one.
 async fn joined(api: &Api, first: JobSnapshot, last: u32) -> Result<JobSnapshot, ApiError> {
     let not_joined = || {
         let message = format!("the element with index {last} did not run in the same task later");
-        ApiError::new("not_one_task", message)
+        Code::NotOneTask.error(message)
     };
     let mut element = first.element.ok_or_else(not_joined)?;
     let array = element.array;
@@ -89,11 +89,11 @@ pub(super) async fn logs(
         "" | "both" => [Some(which.stdout), Some(which.stderr)],
         other => {
             let message = format!("unknown output `{other}`: use stdout, stderr or both");
-            return Err(ApiError::new("bad_stream", message));
+            return Err(Code::BadStream.error(message));
         }
     };
     let since = which.since.map(|since| since.parse()).transpose().map_err(|error| {
-        ApiError::new("bad_time", format!("`since` is not a time in ISO 8601: {error}"))
+        Code::BadTime.error(format!("`since` is not a time in ISO 8601: {error}"))
     })?;
     let found = find_with_output(&api, &peer, job).await?;
     let attempt = which.attempt.filter(|attempt| *attempt != found.job.attempt().0);

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::{Api, Peer, no_such_path, remote};
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
-use crate::api::{ApiError, JobStatus};
+use crate::api::{ApiError, Code, JobStatus};
 use crate::auth::Deed;
 use crate::clock;
 use crate::config::Config;
@@ -69,7 +69,7 @@ pub(super) struct Parameters {
 
 impl Parameters {
     fn hash(&self) -> Result<FileHash, ApiError> {
-        let wrong = |_| ApiError::new("bad_request", "invalid request: `hash` is no BLAKE3 hash");
+        let wrong = |_| Code::BadRequest.error("invalid request: `hash` is no BLAKE3 hash");
         self.hash.parse().map_err(wrong)
     }
 }
@@ -100,8 +100,7 @@ async fn program(
     let waiting =
         jobs.iter().filter(|job| job.state == JobStatus::Waiting && !job.detached).count();
     let view = api.maintenance.upgrades.view(api.upgrades(&peer).is_ok(), waiting).await;
-    view.map(Json)
-        .map_err(|error| ApiError::new("failed", format!("cannot read the program: {error}")))
+    view.map(Json).map_err(|error| Code::Failed.error(format!("cannot read the program: {error}")))
 }
 
 async fn receive(
@@ -151,7 +150,7 @@ async fn start(
 }
 
 fn not_stored(_: ApiError) -> ApiError {
-    ApiError::new("not_stored", "the node cannot write to its state folder: is the disk full?")
+    Code::NotStored.error("the node cannot write to its state folder: is the disk full?")
 }
 
 /// Lets another node check a program, which runs it there, and records that.
@@ -203,7 +202,7 @@ async fn dial_back(
 ) -> Result<Json<Dialled>, ApiError> {
     let node = peer.node.ok_or_else(no_such_path)?;
     let place = api.maintenance.dials.part(&node.to_string(), 1).try_take();
-    let _place = place.ok_or_else(|| ApiError::new("too_many_requests", "ask once at a time"))?;
+    let _place = place.ok_or_else(|| Code::TooManyRequests.error("ask once at a time"))?;
     let is_reached = reaches(&api.ask(inbox::Request::Snapshot).await?, node).await;
     Ok(Json(Dialled { is_reached, now: clock::wall() }))
 }

@@ -5,7 +5,7 @@ use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Query, State};
 
 use super::{Api, Parameters, Peer, stopping};
-use crate::api::{Addresses, ApiError, Changes, NodeView, Status};
+use crate::api::{Addresses, ApiError, Changes, Code, NodeView, Status};
 use crate::auth::Expulsion;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::Action;
@@ -58,11 +58,11 @@ pub(super) async fn expel(
     State(api): State<Api>,
     body: Bytes,
 ) -> Result<Json<serde_json::Value>, ApiError> {
-    let invalid = |error| ApiError::new("bad_request", format!("invalid expulsion: {error}"));
+    let invalid = |error| Code::BadRequest.error(format!("invalid expulsion: {error}"));
     let expulsion: Signed<Expulsion> = cbor::decode(&body).map_err(invalid)?;
     let node = expulsion.value().node.to_string();
     let expelled = api.ask(|reply| Request::Expel { expulsion, reply }).await?;
-    expelled.map_err(|why| ApiError::new("not_expelled", why))?;
+    expelled.map_err(|why| Code::NotExpelled.error(why))?;
     api.stored().await?;
     Ok(Json(serde_json::json!({ "expelled": node })))
 }

@@ -15,7 +15,7 @@ use axum::response::Response;
 use super::attach::Upgrade;
 use super::remote::{self, FOR_JOB};
 use super::{Api, Peer, User, access};
-use crate::api::{ApiError, ENDED, NO_ANSWER, NO_SUCH_JOB, TASK_KEY_HEADER};
+use crate::api::{ApiError, Code, TASK_KEY_HEADER};
 use crate::core::node::Input;
 use crate::core::policy::LocalUser;
 use crate::daemon::executor::local_tasks::LocalTask;
@@ -43,7 +43,7 @@ pub(super) async fn identify(
         let job = headers.get(FOR_JOB).and_then(|it| it.to_str().ok()?.parse().ok());
         if let Some(job) = job.filter(|job| is_about(path, *job)) {
             if !api.ask(|reply| inbox::Request::IsInvolved(job, node, reply)).await? {
-                return Err(ApiError::new(NO_SUCH_JOB, format!("job {job} has no task there")));
+                return Err(Code::NoSuchJob.error(format!("job {job} has no task there")));
             }
             peer.user = User::Job(job);
         }
@@ -67,7 +67,7 @@ pub(super) async fn identify(
 fn task(api: &Api, headers: &HeaderMap) -> Result<(Arc<LocalTask>, bool), ApiError> {
     let key = headers.get(TASK_KEY_HEADER).map_or(&[][..], HeaderValue::as_bytes);
     // After a restart, the daemon may not have found the task yet.
-    let unknown = || ApiError::new(NO_ANSWER, "no task that runs on this node has this key");
+    let unknown = || Code::NoAnswer.error("no task that runs on this node has this key");
     api.streams.executor.launcher.task_with_key(key).ok_or_else(unknown)
 }
 
@@ -99,20 +99,16 @@ pub(super) async fn rank(
     upgrade: Upgrade,
 ) -> Result<Response, ApiError> {
     let (own, _) = task(&api, &headers)?;
-    let unknown =
-        || ApiError::new(ENDED, format!("the job has no task {rank} that this node knows"));
+    let unknown = || Code::Ended.error(format!("the job has no task {rank} that this node knows"));
     let &(node, task) = own.team.get(rank).ok_or_else(unknown)?;
     let place =
         api.accesses.part(&own.task.to_string(), STREAMS_MAX).try_take().ok_or_else(|| {
-            ApiError::new(
-                "too_many_requests",
-                format!("the task already has {STREAMS_MAX} streams"),
-            )
+            Code::TooManyRequests.error(format!("the task already has {STREAMS_MAX} streams"))
         })?;
     api.inbox.input(Input::RequestLink(node)).await;
     let request = ToExecutor::Access { task, to: AccessTo::Process { login: None }, secret: 0 };
     let asked = access::ask(&api, node, &request).await;
-    match asked.map_err(|error| ApiError::new(NO_ANSWER, error.to_string()))? {
+    match asked.map_err(|error| Code::NoAnswer.error(error.to_string()))? {
         (ends, ToHome::Accessed) => Ok(upgrade.accept(async move |stream| {
             if let Some(stream) = stream {
                 join(stream, unframed(ends)).await;
@@ -120,8 +116,8 @@ pub(super) async fn rank(
             drop(place);
         })),
         (_, ToHome::NoAccess(NoAccess::NotRunning)) => {
-            Err(ApiError::new(ENDED, format!("task {rank} of the job has ended")))
+            Err(Code::Ended.error(format!("task {rank} of the job has ended")))
         }
-        _ => Err(ApiError::new(NO_ANSWER, format!("cannot enter task {rank} of the job"))),
+        _ => Err(Code::NoAnswer.error(format!("cannot enter task {rank} of the job"))),
     }
 }

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use super::clients::LocalClient;
 use super::hangup::Hangup;
 use super::{Api, Peer, User, no_such_path};
-use crate::api::{ApiError, JobStatus, JobView, NO_ANSWER, TASK_KEY_HEADER};
+use crate::api::{ApiError, Code, JobStatus, JobView, TASK_KEY_HEADER};
 use crate::auth::Deed;
 use crate::content;
 use crate::core::node::Input;
@@ -68,7 +68,7 @@ impl Forwarded {
         if *own >= left {
             let message = format!("you already have {own} open requests to other nodes");
             let hint = "close some of them: each connection to a forwarded port is one";
-            return Err(ApiError::new("too_many_requests", message).hint(hint));
+            return Err(Code::TooManyRequests.error(message).hint(hint));
         }
         *own += 1;
         Ok(Place(self.clone(), uid))
@@ -148,17 +148,17 @@ pub(super) async fn forward(
         api.check_admin(&peer)?;
         if !is_for_admins(&request) {
             let message = "the job is not one of yours: an admin can only look at it or cancel it";
-            return Err(ApiError::new("not_yours", message));
+            return Err(Code::NotYours.error(message));
         }
     }
     let mut parts = path.splitn(5, '/').skip(3);
     let (Some(node), Some(rest)) = (parts.next(), parts.next()) else { return Err(no_such_path()) };
     let node: NodeId = node.parse().map_err(|_| {
         let message = format!("`{node}` is not a node id: see `gpuvine nodes --json`");
-        ApiError::new("bad_node", message)
+        Code::BadNode.error(message)
     })?;
     if node == api.streams.me {
-        return Err(ApiError::new("bad_node", format!("this is the node itself: use /v1/{rest}")));
+        return Err(Code::BadNode.error(format!("this is the node itself: use /v1/{rest}")));
     }
     let uri: Uri = format!("/v1/{rest}").parse().map_err(|_| no_such_path())?;
     *request.uri_mut() = uri;
@@ -191,7 +191,7 @@ pub(super) async fn forward(
 async fn record_cancel(api: &Api, peer: &Peer, response: Response) -> Result<Response, ApiError> {
     let (head, body) = response.into_parts();
     let body = axum::body::to_bytes(body, JOB_VIEW_MAX).await;
-    let body = body.map_err(|error| ApiError::new(NO_ANSWER, error.to_string()))?;
+    let body = body.map_err(|error| Code::NoAnswer.error(error.to_string()))?;
     if let Ok(job) = serde_json::from_slice::<JobView>(&body)
         && (!job.state.is_ended() || job.state == JobStatus::Cancelled)
     {
@@ -250,7 +250,7 @@ pub(super) async fn send_as(
         Ok(response) => Ok((response, place)),
         Err(why) => {
             let name = api.ask(inbox::Request::Snapshot).await?.name(node);
-            Err(ApiError::new(NO_ANSWER, format!("cannot reach {name}: {why}")))
+            Err(Code::NoAnswer.error(format!("cannot reach {name}: {why}")))
         }
     }
 }

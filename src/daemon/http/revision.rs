@@ -11,7 +11,7 @@ use axum::extract::{ConnectInfo, Path as InPath, State};
 
 use super::jobs::find_whole;
 use super::{Api, Peer};
-use crate::api::{ApiError, Revision};
+use crate::api::{ApiError, Code, Revision};
 use crate::fs::lane::Lane;
 use crate::model::id::JobId;
 
@@ -85,5 +85,5 @@ pub(super) async fn get(
 }
 
 fn failed(error: &io::Error) -> ApiError {
-    ApiError::new("no_revision", format!("cannot use the stored git commits of jobs: {error}"))
+    Code::NoRevision.error(format!("cannot use the stored git commits of jobs: {error}"))
 }

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 
 use super::{Api, Parameters, Peer};
-use crate::api::{ApiError, JobReason, JobView, NO_SUCH_JOB};
+use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::auth::Deed;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;
@@ -30,7 +30,7 @@ pub(super) async fn end(
     let found = running.filter(|found| jobs.contains(&found.task.job)).collect::<Vec<_>>();
     let [job] = &found[..] else {
         let message = format!("no job of another node that runs here is meant by `{text}`");
-        return Err(ApiError::new(NO_SUCH_JOB, message));
+        return Err(Code::NoSuchJob.error(message));
     };
     let launcher = &api.streams.executor.launcher;
     let grace = if now { Duration::ZERO } else { launcher.grace };

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 pub(crate) use self::audit::describe;
 pub(crate) use self::commands::Admin;
 use super::admission::AdmissionPolicy;
-use crate::api::{ApiError, NOT_STORED};
+use crate::api::{ApiError, Code};
 use crate::auth::{Act, ActError, Acts, Arrivals, Digest, Envelope, Page};
 use crate::clock;
 use crate::config::Paths;
@@ -154,7 +154,7 @@ impl Administration {
     ) -> Result<T, ApiError> {
         let this = Arc::clone(self);
         let done = self.work.run(move || Ok(work(&this))).await;
-        done.map_err(|error| ApiError::new("failed", format!("cannot use the acts: {error}")))
+        done.map_err(|error| Code::Failed.error(format!("cannot use the acts: {error}")))
     }
 
     /// Adds acts and enforces them. Returns how many were new. Runs on a thread of `work`.
@@ -185,7 +185,7 @@ impl Administration {
             return Ok(());
         };
         let message = format!("the change applies now but is not on this node's disk: {error}");
-        Err(ApiError::new(NOT_STORED, message).hint("see `gpuvine status`"))
+        Err(Code::NotStored.error(message).hint("see `gpuvine status`"))
     }
 
     fn write_now(&self) -> io::Result<()> {

@@ -23,8 +23,8 @@ use tokio::time::timeout;
 use self::recorder::{Card, Recorder, Slice};
 use self::series::{ALL, Folder, USAGE};
 pub(crate) use self::usage::NodeUsage;
-use crate::api::ApiError;
 use crate::api::history::{NodeHistory, UsageBy};
+use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::executor::ledger::LeaseRecord;
 use crate::daemon::host::gpus::Gpus;
@@ -32,9 +32,6 @@ use crate::fs::lane::Lane;
 use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
-
-/// The error code of a node that cannot read its history.
-pub(crate) const UNREADABLE: &str = "history_unreadable";
 
 /// Time between two samples while a task has GPUs, and otherwise. The second is less than the
 /// interval of the readings that happen anyway, so it replaces them.
@@ -202,7 +199,7 @@ impl History {
         };
         self.0.reader.run(work).await.map_err(|error| {
             tracing::warn!(%error, "cannot read the history of the GPUs");
-            ApiError::new(UNREADABLE, format!("cannot read the history of the GPUs: {error}"))
+            Code::HistoryUnreadable.error(format!("cannot read the history of the GPUs: {error}"))
         })
     }
 }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::ErrorBody;
+use crate::api::{Code, ErrorBody};
 use crate::core::node::Input;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::streams::Streams;
@@ -24,9 +24,6 @@ use crate::model::time::Duration;
 pub(crate) const JOBS: &str = "/v1/member/jobs";
 pub(crate) const HISTORY: &str = "/v1/member/history";
 pub(crate) const USAGE: &str = "/v1/member/usage";
-
-/// The error code with which a node refuses to show these.
-pub(crate) const MAY_NOT_SEE: &str = "may_not_see";
 
 /// Bytes of an answer. A page of jobs has about 0.4 MB.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
@@ -86,11 +83,11 @@ pub(crate) async fn get<T: DeserializeOwned + Send + 'static>(
         return parsed.await.ok().flatten().ok_or(MemberError::Unreadable);
     }
     let error: ErrorBody = serde_json::from_slice(&body).map_err(|_| MemberError::Unreadable)?;
-    Err(match error.error.code.as_str() {
+    Err(match error.error.known_code() {
         // An earlier version checks the user before it looks for the path.
-        "no_such_path" | "not_allowed" => MemberError::Earlier,
-        MAY_NOT_SEE => MemberError::Refused,
-        super::history::UNREADABLE => MemberError::Failed,
+        Some(Code::NoSuchPath | Code::NotAllowed) => MemberError::Earlier,
+        Some(Code::MayNotSee) => MemberError::Refused,
+        Some(Code::HistoryUnreadable) => MemberError::Failed,
         _ => MemberError::Unreachable,
     })
 }

@@ -44,9 +44,8 @@ impl From<JsonRejection> for Refusal {
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let status = match self.0.code.as_str() {
-            "no_answer" => StatusCode::SERVICE_UNAVAILABLE,
-            "no_such_job" | "not_simulated" => StatusCode::NOT_FOUND,
-            _ => StatusCode::BAD_REQUEST,
+            "not_simulated" => StatusCode::NOT_FOUND,
+            _ => self.0.status_on_page(),
         };
         (status, Json(json!({ "error": self.0 }))).into_response()
     }

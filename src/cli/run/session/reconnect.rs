@@ -1,8 +1,8 @@
 //! Attaches to a job again after its daemon was restarted.
 
 use super::{PATIENCE, Session, interrupted};
+use crate::api::Code;
 use crate::api::client::{Attached, ClientError, FOLLOW_AGAIN, FOLLOWED_FOR, RESTARTS_WITHIN};
-use crate::api::{ApiError, NO_ANSWER, NO_SUCH_JOB};
 use crate::cli::exit::Failure;
 use crate::clock;
 use crate::model::time::Duration;
@@ -30,7 +30,7 @@ impl Session<'_> {
         loop {
             if self.folder.as_ref().is_some_and(|folder| !folder.exists()) {
                 let told = format!("job {job} is lost: the state folder of its node was deleted");
-                return Err(ApiError::new("lost", told).into());
+                return Err(Code::Lost.error(told).into());
             }
             if tell_at.take_if(|at| *at <= clock::now()).is_some() {
                 let told = format!("no daemon follows job {job} now; waiting for one");
@@ -50,7 +50,7 @@ impl Session<'_> {
                 // Another node may be the home of the job until this one has taken it back.
                 Err(_) if is_background && clock::now() < until => {}
                 Err(ClientError::Api(error))
-                    if [NO_SUCH_JOB, NO_ANSWER].contains(&error.code.as_str())
+                    if matches!(error.known_code(), Some(Code::NoSuchJob | Code::NoAnswer))
                         && clock::now() < until =>
                 {
                     self.find_home(&job).await?;
@@ -82,9 +82,9 @@ impl Session<'_> {
         };
         match found {
             Ok((home, _)) => self.client = home,
-            Err(ClientError::Api(error)) if error.code == NO_SUCH_JOB => {
+            Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {
                 let told = format!("job {job} is lost: the daemon was killed before saving it");
-                return Err(ApiError::new("lost", told).hint("submit it again").into());
+                return Err(Code::Lost.error(told).hint("submit it again").into());
             }
             // The caller tries again.
             Err(_) => {}

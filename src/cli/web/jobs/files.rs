@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio_util::io::ReaderStream;
 
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::cli::copy::Staging;
 use crate::cli::exit::Failure;
@@ -72,14 +72,14 @@ async fn copy(client: &Client, job: &str, path: &str) -> Result<File, Failure> {
     let files = TaskFiles::new(&home, &job.id);
     let missing = || {
         let told = format!("job {} has no regular file `{path}`", job.id);
-        Failure::from(ApiError::new("no_files", told))
+        Failure::from(Code::NoFiles.error(told))
     };
     let (entries, _) = files.list(folder.as_bytes()).await?;
     let entry = entries.iter().find(|entry| entry.name.as_slice() == name.as_bytes());
     let entry = entry.filter(|entry| entry.kind == ListedKind::File).ok_or_else(missing)?;
     if entry.size > FILE_MAX {
         let told = format!("`{path}` has {}, more than {}", size(entry.size), size(FILE_MAX));
-        return Err(ApiError::new("too_large", told).hint("copy it with `gpuvine cp`").into());
+        return Err(Code::TooLarge.error(told).hint("copy it with `gpuvine cp`").into());
     }
     let patterns = vec![escape_glob(name)];
     let selection = Selection::new(&patterns).map_err(|it| Failure::usage(it.to_string()))?;
@@ -91,7 +91,7 @@ async fn copy(client: &Client, job: &str, path: &str) -> Result<File, Failure> {
     let (_, mut left_out) = files.get(&wanted, &destination).await?;
     left_out.append(&mut destination.take_receipt().refused);
     if let Some(why) = not_copied(&left_out).next() {
-        return Err(ApiError::new("not_copied", why).into());
+        return Err(Code::NotCopied.error(why).into());
     }
     // The job may have replaced the file by a link, which would lead to a file of this machine.
     let copy = staging.0.join(COPY);

@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::cli::forward::{self, Forwarded};
 use crate::cli::web::answer::Refusal;
@@ -62,7 +62,7 @@ pub(super) async fn open(
     }
     if forwards.open.lock().len() >= PORTS_MAX {
         let told = format!("{PORTS_MAX} ports are forwarded already");
-        return Err(ApiError::new("too_many_ports", told).hint("close one of them").into());
+        return Err(Code::TooManyPorts.error(told).hint("close one of them").into());
     }
     let ((tell, told), (alive, closed)) = (oneshot::channel(), oneshot::channel::<()>());
     let id = job.clone();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::{Administration, DISK_WITHIN};
-use crate::api::ApiError;
 use crate::api::admin::LimitChange;
+use crate::api::{ApiError, Code};
 use crate::auth::{
     ACTS_MAX, ActError, Actor, Arrivals, Deed, Envelope, Grantee, MeshKey, Signer, Subject,
     TicketId, Token, WITH_BANS_MAX,
@@ -50,7 +50,7 @@ impl Administration {
         let path = self.own.paths.mesh_key();
         let read = self.disk.run(move || secret::read(&path).map_err(std::io::Error::other));
         let read = timeout(DISK_WITHIN, read).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let fail = |error| ApiError::new("failed", format!("cannot read the mesh key: {error}"));
+        let fail = |error| Code::Failed.error(format!("cannot read the mesh key: {error}"));
         let key = read.map_err(fail)?.map(|seed| MeshKey::from_seed(*seed));
         Ok(key.filter(|key| key.mesh() == self.own.mesh))
     }
@@ -69,7 +69,7 @@ impl Administration {
             None => {
                 let own =
                     self.policy.with(|membership| membership.credential()).map_err(|why| {
-                        ApiError::new("not_allowed", format!("this machine is no admin: {why}"))
+                        Code::NotAllowed.error(format!("this machine is no admin: {why}"))
                     })?;
                 Signer::of_admin(self.own.mesh, *self.own.seed, own)
             }
@@ -140,11 +140,10 @@ impl Admin {
         };
         match self.administration.compute(add).await? {
             Ok(_) => Ok(()),
-            Err(error @ ActError::Full(_)) => Err(ApiError::new("acts_full", error.to_string())
+            Err(error @ ActError::Full(_)) => Err(Code::ActsFull
+                .error(error.to_string())
                 .hint("if a stolen machine has filled it: gpuvine expel NODE --since WHEN")),
-            Err(error) => {
-                Err(ApiError::new("not_allowed", format!("cannot act as an admin: {error}")))
-            }
+            Err(error) => Err(Code::NotAllowed.error(format!("cannot act as an admin: {error}"))),
         }
     }
 
@@ -170,7 +169,7 @@ impl Admin {
     ) -> Result<(TicketId, Token), ApiError> {
         let Administration { policy, own, .. } = &*self.administration;
         let after = policy.with(|membership| membership.removals(grantee.user.as_deref()));
-        let fail = |error| ApiError::new("not_invited", format!("cannot make the ticket: {error}"));
+        let fail = |error| Code::NotInvited.error(format!("cannot make the ticket: {error}"));
         let token = self.signer.mint(&grantee, &after).map_err(fail)?;
         // Binding makes a token larger, so only that shows whether it can be used.
         let bound = token.bind(own.mesh, self.administration.key().id()).map_err(fail)?;
@@ -209,7 +208,7 @@ impl Admin {
         });
         let ban = ban.await?.ok_or_else(|| {
             let message = "this would end the membership of this machine, too";
-            ApiError::new("is_own", message).hint("run the command on another admin's machine")
+            Code::IsOwn.error(message).hint("run the command on another admin's machine")
         })?;
         let spared = ban.spared.iter().copied().collect();
         let before = all.compute(count_valid).await?;

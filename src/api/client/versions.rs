@@ -1,0 +1,41 @@
+//! A daemon keeps running when its program is replaced, so it may lack routes and options.
+
+use super::{Client, ClientError};
+use crate::api::{ApiError, Code};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const RESTART: &str = "restart it with this version: gpuvine start --restart";
+
+/// Explains the error of a route that the daemon does not have.
+pub(super) fn name_old_daemon(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Api(error) if error.is(Code::NoSuchPath) => {
+            let message = "the daemon runs an earlier version of gpuvine, which cannot do this";
+            Code::NoSuchPath.error(message).hint(RESTART).into()
+        }
+        error => error,
+    }
+}
+
+impl Client {
+    /// Names both versions if the daemon could not read a request, and has another one.
+    pub(super) async fn name_other_version<T>(
+        &self,
+        answer: Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let error = match answer {
+            Err(ClientError::Api(error)) if error.is(Code::BadRequest) => error,
+            answer => return answer,
+        };
+        match self.status().await {
+            Ok(status) if status.version != VERSION => {
+                let message = format!(
+                    "the daemon runs gpuvine {}, and cannot read this request of {VERSION}",
+                    status.version
+                );
+                Err(ApiError { message, ..error }.hint(RESTART).into())
+            }
+            _ => Err(error.into()),
+        }
+    }
+}
