@@ -2,13 +2,14 @@
 
 mod filter;
 
+use std::collections::HashSet;
 use std::io::{self, IsTerminal as _};
 
 use self::filter::Filter;
 use super::exit::{Exit, Failure};
 use super::output::{Printer, ago};
-use crate::api::client::{Client, keep_one_of_each};
-use crate::api::{JobReason, JobStatus, JobView, messages};
+use crate::api::client::{Client, ClientError, keep_one_of_each};
+use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::clock;
 use crate::model::text::shorten;
 use crate::model::time::WallTime;
@@ -24,7 +25,7 @@ const REASON_MAX: usize = 120;
     after_help = "Examples:\n  gpuvine jobs --all\n  gpuvine jobs --failed --since yesterday\n  gpuvine jobs --state running,waiting --name llama"
 )]
 pub(crate) struct Args {
-    /// Include the running jobs of all other nodes; for an admin, all of their jobs
+    /// Include the running and waiting jobs of all users; for an admin, their ended jobs too
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
@@ -37,13 +38,18 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         let (more, silent) = client.jobs_as_admin().await?;
         elsewhere.extend(more);
         missing.extend(silent);
-        missing.sort_unstable();
-        missing.dedup();
     }
+    let mut jobs = merge(client.jobs(args.all).await?, elsewhere);
+    if args.all {
+        missing.extend(add_queue(client, &mut jobs).await?);
+    }
+    missing.sort_unstable();
+    missing.dedup();
     if !missing.is_empty() {
         printer.message(&format!("some jobs may be missing: {}", messages::list(missing)));
     }
-    let mut jobs = merge(client.jobs(args.all).await?, elsewhere);
+    // The running jobs of others have no such time and come last.
+    jobs.sort_by_cached_key(|job| (job.submitted.is_none(), job.submitted.clone()));
     let known = jobs.len();
     jobs.retain(|job| args.filter.includes(job));
     if !printer.json && io::stdout().is_terminal() && args.filter == Filter::default() {
@@ -70,15 +76,22 @@ fn leave_out_old(jobs: &mut Vec<JobView>) -> usize {
     all - jobs.len()
 }
 
-/// All jobs, the newest last. A job's home knows more about it than this node.
+/// Adds the other unended jobs that `top` and `squeue` show. Returns why some may be missing.
+async fn add_queue(client: &Client, jobs: &mut Vec<JobView>) -> Result<Vec<String>, ClientError> {
+    let listed: HashSet<String> = jobs.iter().map(|job| job.id.clone()).collect();
+    let add = |job: &JobView| jobs.extend((!listed.contains(&job.id)).then(|| job.clone()));
+    match client.visit_jobs(None, add).await {
+        Ok(silent) => Ok(silent.iter().map(ToString::to_string).collect()),
+        Err(ClientError::Api(error)) if error.is(Code::NoSuchPath) => Ok(vec![error.message]),
+        Err(error) => Err(error),
+    }
+}
+
+/// One view of each job. A job's home knows more about it than this node.
 fn merge(mut here: Vec<JobView>, elsewhere: Vec<JobView>) -> Vec<JobView> {
     here.retain(|job| !elsewhere.iter().any(|other| other.id == job.id && other.home == job.home));
     here.extend(elsewhere);
     keep_one_of_each(&mut here, |job| job);
-    // The running jobs of others have no such time and come last.
-    here.sort_by(|a, b| {
-        (a.submitted.is_none(), &a.submitted).cmp(&(b.submitted.is_none(), &b.submitted))
-    });
     here
 }
 

@@ -223,3 +223,22 @@ async fn a_wrong_parameter_is_named() {
     assert!(told(client.usage(&query).await.unwrap_err()).contains("gamma"));
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn each_list_has_a_job_at_once_and_other_users_see_that_it_waits() {
+    let nodes = [("alpha", "ada", "cpu"), ("beta", "bob", "none")];
+    let mesh = mesh_of_users(&nodes).await;
+    let [alpha, beta] = &mesh.nodes[..] else { panic!() };
+    for count in 1..=10 {
+        alpha.output(&["submit", "-G0", "--hold", "--", "echo", "private"]).await.unwrap();
+        let page = alpha.client().mesh_jobs(&JobsQuery::default()).await.unwrap();
+        assert_eq!(page.total, count);
+    }
+    // This request waits until alpha has told beta its jobs.
+    let last = alpha.client().jobs(false).await.unwrap().pop().unwrap();
+    beta.client().mesh_job(&last.id).await.unwrap();
+    let listed = beta.output(&["jobs", "--all"]).await.unwrap();
+    assert_eq!(listed.lines().filter(|line| line.contains(" waiting ")).count(), 10, "{listed}");
+    assert!(!listed.contains("private"), "{listed}");
+    mesh.stop().await.unwrap();
+}

@@ -143,6 +143,12 @@ impl JobTable {
         all.filter(|(at, (_, job))| *at == 0 || job.realm.is_some()).map(|(_, (_, job))| job)
     }
 
+    /// The claims of one source, shown or not.
+    pub(super) fn of_source(&self, source: NodeId) -> impl Iterator<Item = &Arc<ListedJob>> {
+        let claims = self.jobs.values().flat_map(|job| &job.claims);
+        claims.filter(move |(node, _)| *node == source).map(|(_, job)| job)
+    }
+
     /// Whether the shown claim to a job is from a node that does not answer.
     pub(super) fn is_stale(&self, id: JobId) -> bool {
         let source = self.jobs.get(&id).and_then(|job| self.sources.get(&job.claims.first()?.0));

@@ -198,6 +198,13 @@ impl Board {
         }
     }
 
+    /// The jobs that this node lists itself, the newest last.
+    pub(crate) fn own_jobs(&self) -> Vec<Arc<ListedJob>> {
+        let mut own: Vec<_> = self.jobs.of_source(self.snapshot.me).cloned().collect();
+        own.sort_by(|one, other| one.view.submitted.cmp(&other.view.submitted));
+        own
+    }
+
     /// The wanted jobs whose home is another node, in the order of pages.
     pub(crate) fn of_other_homes<'a>(
         &'a mut self,

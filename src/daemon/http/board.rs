@@ -45,13 +45,14 @@ impl Api {
         Ok(watched)
     }
 
-    /// Asks a board with the rights of a client.
+    /// Asks a board with the rights of a client. It has all jobs that this node has accepted.
     pub(super) async fn ask_board<T: Send + 'static>(
         &self,
-        watched: &Watched,
+        watched: &Arc<Watched>,
         peer: &Peer,
         ask: impl FnOnce(&mut Board, &Access<'_>) -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
+        self.observer.catch_up(watched).await.ok_or_else(stopping)?;
         let (api, user) = (self.clone(), peer.user_with_account().await);
         let is_admin = self.check_admin(peer).is_ok();
         let answer = watched.with(move |board| {
@@ -100,7 +101,6 @@ pub(super) async fn jobs(
     api.ask_board(&watched, &peer, list).await
 }
 
-/// This home's jobs do not come from the board, which lacks one that was just submitted.
 pub(super) async fn all_jobs(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -108,12 +108,9 @@ pub(super) async fn all_jobs(
 ) -> Result<Json<AllJobs>, ApiError> {
     let since = parameters::time("since", since.as_deref())?;
     let watched = api.board(false, LIST_WITHIN).await?;
-    let mut own = api.observer.feed().current().await.ok_or_else(stopping)?;
     let deliveries = api.deliveries.clone();
     let list = move |board: &mut Board, access: &Access<'_>| {
-        own.sort_by(|one, other| {
-            (&one.view.submitted, one.id).cmp(&(&other.view.submitted, other.id))
-        });
+        let own = board.own_jobs();
         let ids: HashSet<_> = own.iter().map(|job| job.id).collect();
         let own = own.iter().filter_map(|job| {
             let results = deliveries.find(job.id).map(|delivery| delivery.state);
@@ -152,7 +149,7 @@ pub(super) async fn job(
         };
         api.ask_board(&watched, &peer, find).await
     };
-    // A job that was submitted a moment ago may not be on the board yet.
+    // A job that another node has accepted a moment ago may not be on the board yet.
     let until = clock::now() + LIST_WITHIN;
     loop {
         let found = find().await;

@@ -12,7 +12,7 @@ use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::clock;
-use crate::daemon::board::ListedJob;
+use crate::daemon::board::{HomeJobs, ListedJob};
 use crate::daemon::inbox::{Changes, Inbox, Request};
 use crate::model::id::JobId;
 use crate::model::time::{Duration, Instant};
@@ -117,18 +117,16 @@ impl JobFeed {
         }
     }
 
-    /// All jobs with their latest changes. `None` if the daemon is stopping.
-    pub(crate) async fn current(&self) -> Option<Vec<Arc<ListedJob>>> {
-        let feed = self.clone();
-        let current = async move {
-            let mut list = feed.list().await;
-            // A short list costs little to compare, and then its reasons to wait are current too.
-            let all = list.compare_at <= list.read_at || list.numbers.len() <= PAGE_MAX;
-            feed.refresh(&mut list, all).await?;
-            Some(list.jobs.values().filter_map(|(_, job)| job.clone()).collect())
-        };
-        // In a task of its own, for the same reason as in `read`.
-        tokio::spawn(current).await.ok()?
+    /// All changes up to this moment after a cursor, which is advanced. `None` if the daemon is
+    /// stopping. Do not drop this future: it holds changes that were taken from the event loop.
+    pub(super) async fn changes_after(&self, cursor: &mut FeedCursor) -> Option<HomeJobs> {
+        let mut list = self.list().await;
+        // A short list costs little to compare, and then its reasons to wait are current too.
+        let all = list.compare_at <= list.read_at || list.numbers.len() <= PAGE_MAX;
+        self.refresh(&mut list, all).await?;
+        let page = list.after(*cursor, usize::MAX);
+        *cursor = page.cursor;
+        Some(HomeJobs { is_whole: page.is_first, jobs: page.jobs, forgotten: page.forgotten })
     }
 
     async fn page(self, cursor: FeedCursor) -> Option<(FeedPage<Arc<ListedJob>>, u64)> {
@@ -137,7 +135,7 @@ impl JobFeed {
         if list.refresh_at <= list.read_at && (all || *self.changes.borrow() != list.seen) {
             self.refresh(&mut list, all).await?;
         }
-        Some((list.after(cursor), list.seen))
+        Some((list.after(cursor, PAGE_MAX), list.seen))
     }
 
     /// Locks the list for a reader, and begins one if there is none.
@@ -215,7 +213,7 @@ impl List {
         self.jobs.insert(self.latest.number, (id, job));
     }
 
-    fn after(&self, cursor: FeedCursor) -> FeedPage<Arc<ListedJob>> {
+    fn after(&self, cursor: FeedCursor, most: usize) -> FeedPage<Arc<ListedJob>> {
         let is_first = cursor.epoch != self.latest.epoch || cursor.number > self.latest.number;
         let from = if is_first { 0 } else { cursor.number };
         let mut page = FeedPage {
@@ -225,7 +223,7 @@ impl List {
             jobs: Vec::new(),
             forgotten: Vec::new(),
         };
-        for (number, (id, job)) in self.jobs.range(from + 1..).take(PAGE_MAX) {
+        for (number, (id, job)) in self.jobs.range(from + 1..).take(most) {
             page.cursor.number = *number;
             match job {
                 Some(job) => page.jobs.push(Arc::clone(job)),

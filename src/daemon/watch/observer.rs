@@ -66,6 +66,9 @@ pub(crate) struct Observer {
 pub(crate) struct Watched {
     board: Arc<tokio::sync::Mutex<Board>>,
     version: watch::Sender<u64>,
+    /// How far the board has the jobs of this node. Locked while changes are added, to keep their
+    /// order.
+    own_jobs: tokio::sync::Mutex<FeedCursor>,
     looked_at: Mutex<Instant>,
     /// When the load was first and last wanted without a break.
     load_wanted: watch::Sender<Option<(Instant, Instant)>>,
@@ -154,6 +157,7 @@ impl Observer {
             let watched = Arc::new(Watched {
                 version: watch::Sender::new(board.version()),
                 board: Arc::new(tokio::sync::Mutex::new(board)),
+                own_jobs: tokio::sync::Mutex::default(),
                 looked_at: Mutex::new(clock::now()),
                 load_wanted: watch::Sender::new(None),
                 began: clock::now(),
@@ -162,6 +166,22 @@ impl Observer {
             watched
         };
         Some(Arc::clone(self.current.lock().get_or_insert_with(start)))
+    }
+
+    /// Puts the latest changes of this node's jobs on the board, so that an answer has a job that
+    /// was just submitted. `None` if the daemon is stopping.
+    pub(crate) async fn catch_up(&self, watched: &Arc<Watched>) -> Option<FeedCursor> {
+        let me = self.streams.me;
+        let feed = self.feed.clone();
+        let watched = Arc::clone(watched);
+        // In a task of its own: the changes must reach the board also if the caller leaves.
+        let update = tokio::spawn(async move {
+            let mut cursor = watched.own_jobs.lock().await;
+            let news = feed.changes_after(&mut cursor).await?;
+            watched.with(move |board| board.on_jobs(me, news, clock::wall())).await?;
+            Some(*cursor)
+        });
+        update.await.ok()?
     }
 
     async fn follow_mesh(mut self, watched: Arc<Watched>) {
@@ -204,6 +224,12 @@ impl Observer {
             let _ = timeout(DIAL_WITHIN, links.wait_for(is_linked)).await;
         }
         match topic {
+            Topic::Jobs if node == self.streams.me => {
+                while let Some(cursor) = self.catch_up(&watched).await {
+                    sleep(PAUSE).await;
+                    self.feed.read(cursor).await;
+                }
+            }
             Topic::Jobs => self.follow_jobs(watched, node).await,
             Topic::Load => self.follow_load(watched, node).await,
         }
@@ -265,9 +291,6 @@ impl Observer {
         home: NodeId,
         cursor: FeedCursor,
     ) -> Result<FeedPage<Arc<ListedJob>>, MemberError> {
-        if home == self.streams.me {
-            return self.feed.read(cursor).await.ok_or(MemberError::Unreachable);
-        }
         let waits = cursor != FeedCursor::default();
         let within = ANSWER_WITHIN + if waits { job_feed::WAIT_MAX } else { Duration::ZERO };
         let request = (members_api::JOBS, &cursor);
