@@ -1,5 +1,6 @@
 //! The project that travels with a job: the folder that a user works in, as it is now.
 
+mod cache;
 pub(super) mod data;
 mod git;
 mod hashes;
@@ -17,7 +18,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-pub(super) use self::hashes::{caches, hashed, unread};
+pub(super) use self::hashes::{hashed, unread};
 pub(super) use self::scan::{
     Chosen, Earlier, LINK_TO, LeftOut, RESULTS_MAX, Scan, only_file, only_places, scan, scan_data,
 };

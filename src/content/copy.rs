@@ -19,7 +19,7 @@ use super::store::{Folders, Store};
 use crate::clock;
 use crate::fs::space::Space;
 use crate::fs::stamp::SECOND;
-use crate::fs::stamp::{FileTime, changed, file_time, timestamps};
+use crate::fs::stamp::{FileTime, Stamp, file_time, timestamps};
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
 use crate::model::time::Duration;
 use crate::runtime::{Account, Copied, Copies, FOLDER, Given, Project, Spare, SpareSet, modified};
@@ -321,7 +321,7 @@ fn finish_entry(entry: &Entry, folder: &OwnedFd, now: i64, is_old: bool) -> io::
             look()?
         }
     };
-    let (inode, changed) = changed(&found);
+    let (inode, changed) = Stamp::from(&found).version();
     Ok(Made { inode, changed, modified: modified(&found), size: found.st_size.cast_unsigned() })
 }
 

@@ -37,7 +37,7 @@ use super::selection::Selection;
 use super::whole::Interrupted;
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
-use crate::fs::stamp::{changed, new_name, timestamps};
+use crate::fs::stamp::{Stamp, new_name, timestamps};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
@@ -352,7 +352,7 @@ impl Destination {
     fn note(&self, folder: &OwnedFd, name: &[u8], path: &[u8], kind: &Kind) -> io::Result<()> {
         let mut state = self.state.lock();
         if let Some(Guard { attempt, .. }) = self.guard {
-            let stamp = changed(&statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?);
+            let stamp = Stamp::from(&statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)?).version();
             let own = Own { path: path.to_vec().into(), stamp, kind: kind.clone(), attempt };
             state.set_own(&join(split(path).0, name), Some(own));
         }

@@ -19,6 +19,7 @@ use super::copy::{CopyError, set_folder_times};
 use super::pack::is_pack;
 use super::store::{Folders, Store};
 use crate::fs::stamp::SECOND;
+use crate::fs::stamp::Stamp;
 use crate::fs::stamp::timestamps;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
 use crate::runtime::{DataFolder, remove_folder};
@@ -109,7 +110,7 @@ impl Folders {
             found => found?,
         };
         // This daemon has compared the newer ones when they arrived.
-        let is_old = (found.ctime(), found.ctime_nsec()) < self.opened;
+        let is_old = Stamp::from(&found).changed_at() < self.opened;
         if (is_old || found.len() != size) && !self.is_intact(content) {
             return Ok(false);
         }

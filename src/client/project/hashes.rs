@@ -6,24 +6,16 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
-use super::scan::{Found, Scan, Stamp, What, unless_gone};
+use super::cache::Cache;
+use super::scan::{Found, Scan, What, unless_gone};
 use crate::client::Error;
 use crate::clock;
 use crate::content::{hash, hash_file, map_parallel};
+use crate::fs::stamp::Stamp;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
-use crate::model::time::Duration;
 
 /// Hashes are remembered only for projects with more bytes: others are read as fast.
 const REMEMBERED_MIN: u64 = 1024 * 1024;
-
-/// A file that was changed this recently may change again without getting another time. Most file
-/// systems count in ticks of some milliseconds, and some in seconds, or in two.
-const RECENT_NANOS: i128 = SECOND / 20;
-const RECENT_NANOS_COARSE: i128 = 2 * SECOND;
-const SECOND: i128 = 1_000_000_000;
-
-/// Hashes that were not written for this long are removed.
-const FORGOTTEN_AFTER: Duration = Duration::from_hours(90 * 24);
 
 /// Names one version of a file: the hash of its path and its stamp.
 pub(super) type Version = [u8; 32];
@@ -60,15 +52,6 @@ pub(super) fn known(cache: Option<&Path>) -> Known {
 fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Version {
     let (size, inode) = (size.to_le_bytes(), inode.to_le_bytes());
     hash(&[&size, &inode, &modified.to_le_bytes()[..], &changed.to_le_bytes(), path].concat()).0
-}
-
-/// Whether the next change of a file is certain to give it another stamp.
-pub(super) fn is_settled(stamp: &Stamp, now: i128) -> bool {
-    let is_coarse = stamp.changed % SECOND == 0 || stamp.modified % SECOND == 0;
-    // A write sets the time when it begins. This allows for 50 MB in a second.
-    let recent =
-        if is_coarse { RECENT_NANOS_COARSE } else { RECENT_NANOS + 20 * i128::from(stamp.size) };
-    stamp.changed.max(stamp.modified) + recent.min(RECENT_NANOS_COARSE) < now
 }
 
 /// The manifest of a project. `root` is its folder.
@@ -118,49 +101,22 @@ fn content(root: &Path, found: &Found, known: &Known) -> Result<Option<Content>,
             was_read: false,
         }));
     }
-    let version = is_settled(stamp, i128::from(clock::wall().0) * 1_000_000).then_some(version);
+    let version = stamp.is_settled(clock::wall()).then_some(version);
     let path = root.join(std::ffi::OsStr::from_bytes(&found.path));
     let read = unless_gone(&path, File::open(&path).and_then(hash_file))?;
     Ok(read.map(|(hash, size)| Content { hash, size, version, was_read: true }))
 }
 
-/// The folder for what can be created again.
-pub(in crate::client) fn caches() -> Option<PathBuf> {
-    let folder = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
-    folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))
-}
-
 /// Where the hashes of a project are remembered.
 pub(super) fn cache(root: &Path) -> Option<PathBuf> {
     let name = hash(&root.as_os_str().to_owned().into_vec()).to_string();
-    Some(caches()?.join("gpuvine").join(&name[..16]))
+    Some(Cache::Hashes.folder()?.join(&name[..16]))
 }
 
 pub(super) fn remember(cache: &Path, known: &[u8]) -> io::Result<()> {
     let Some(folder) = cache.parent() else { return Ok(()) };
-    fs::create_dir_all(folder)?;
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        // Projects that nobody uses any more.
-        if entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > FORGOTTEN_AFTER) {
-            fs::remove_file(entry.path())?;
-        }
-    }
+    Cache::Hashes.prepare(folder)?;
     let new = cache.with_extension(std::process::id().to_string());
     fs::write(&new, known)?;
     fs::rename(new, cache)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_hash_is_remembered_only_when_the_clock_of_its_file_has_moved_on() {
-        let at = |time| Stamp { size: 1, inode: 1, modified: time, changed: time };
-        assert!(!is_settled(&at(SECOND + 1), SECOND + SECOND / 100));
-        assert!(is_settled(&at(SECOND + 1), 2 * SECOND));
-        assert!(!is_settled(&at(SECOND), 2 * SECOND));
-        assert!(is_settled(&at(SECOND), 4 * SECOND));
-    }
 }

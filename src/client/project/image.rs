@@ -4,15 +4,11 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::UNIX_EPOCH;
 
-use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
-
-use super::caches;
+use super::cache::Cache;
 use super::data::Data;
 use crate::client::Error;
 use crate::client::job::JobOptions;
@@ -25,9 +21,6 @@ use crate::model::time::Duration;
 /// Begins the names of images that are sent even if a registry seems to have them. Some versions of
 /// Docker say that of all.
 const LOCAL: &str = "local:";
-
-/// Exported images that were not used for this long are removed.
-const KEPT_FOR: Duration = Duration::from_hours(7 * 24);
 
 /// Engines that may have the image, and how each exports one ($1) to a folder ($2).
 const ENGINES: [(&str, &str); 2] = [
@@ -76,11 +69,9 @@ fn export(named: &str) -> Result<Option<PathBuf>, Error> {
         let hint = "save it to a file of your project: --image docker-archive:FILE";
         Error::usage(told).hint(hint)
     };
-    let caches = caches().ok_or_else(|| cannot(&"HOME is not set"))?.join("gpuvine-images");
+    let caches = Cache::Images.folder().ok_or_else(|| cannot(&"HOME is not set"))?;
     let (folder, new) = (caches.join(&id), caches.join(format!("{id}.{}", std::process::id())));
-    // Other users must not read them.
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&caches);
-    made.and_then(|()| clean(&caches)).map_err(|error| cannot(&error))?;
+    Cache::Images.prepare(&caches).map_err(|error| cannot(&error))?;
     if !folder.exists() {
         let mut export = Command::new("sh");
         let output = export.args(["-c", script, "sh", name]).arg(&new).output()?;
@@ -105,35 +96,9 @@ fn own_id(found: &str, is_own: bool) -> Option<String> {
     (is_own && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then(|| id.to_owned())
 }
 
-/// Removes what is old, and what a command has not completed.
-fn clean(caches: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(caches)? {
-        let path = entry?.path();
-        let pid = path.extension().and_then(|pid| Pid::from_raw(pid.to_str()?.parse().ok()?));
-        let is_given_up = pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
-        let used = path.metadata().and_then(|found| found.modified()).map(|used| used.elapsed());
-        if is_given_up || matches!(used, Ok(Ok(age)) if age > KEPT_FOR) {
-            fs::remove_dir_all(path)?;
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn exports_that_were_given_up_are_removed() {
-        let caches = tempfile::tempdir().unwrap();
-        let mut ended = Command::new("true").spawn().unwrap();
-        ended.wait().unwrap();
-        let names =
-            ["ab12".into(), format!("cd.{}", std::process::id()), format!("ef.{}", ended.id())];
-        names.iter().for_each(|name| fs::create_dir(caches.path().join(name)).unwrap());
-        clean(caches.path()).unwrap();
-        assert_eq!(names.map(|name| caches.path().join(name).exists()), [true, true, false]);
-    }
 
     #[test]
     fn images_of_registries_are_not_sent() {

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::hashes::{Version, cache, hashed, is_settled, known, remember};
+use super::hashes::{Version, cache, hashed, known, remember};
 use super::rules::OWN;
 use super::scan::{Found, LeftOut, Scan, What, has_more_than, stream_data};
 use crate::client::Error;
@@ -19,6 +19,7 @@ use crate::clock;
 use crate::content::{INDEX_MAX, ITEMS_MAX, Index, Item, Open, Opened, PACK, Packed};
 use crate::content::{hash, hash_file, map_each};
 use crate::model::files::{Entry, Kind, Manifest, split};
+use crate::model::time::WallTime;
 
 /// A data set with no more files, folders and links has no packs.
 const UNPACKED_MAX: usize = 4_096;
@@ -77,7 +78,7 @@ struct Packer {
     large: BTreeMap<Vec<u8>, Found>,
     count: usize,
     /// In nanoseconds since 1970.
-    now: i128,
+    now: WallTime,
 }
 
 /// Whether the data in a folder is worth packs.
@@ -102,7 +103,7 @@ impl Packer {
         let what = match found.what {
             What::File { stamp, executable, .. } => {
                 pack.bytes += stamp.size;
-                pack.has_unsettled |= !is_settled(&stamp, self.now);
+                pack.has_unsettled |= !stamp.is_settled(self.now);
                 pack.stamps.extend(stamp.inode.to_le_bytes());
                 pack.stamps.extend(stamp.changed.to_le_bytes());
                 if executable { Packed::Program(stamp.size) } else { Packed::File(stamp.size) }
@@ -140,8 +141,7 @@ impl Filling {
 impl PackedData {
     /// Lists the data in a folder, and reads what has changed since the last time. Blocks.
     pub(super) fn read(root: &Path) -> Result<Self, Error> {
-        let mut packer =
-            Packer { now: i128::from(clock::wall().0) * 1_000_000, ..Packer::default() };
+        let mut packer = Packer { now: clock::wall(), ..Packer::default() };
         let left_out = stream_data(root, |found| {
             packer.count += 1;
             packer.add(found);
@@ -220,7 +220,7 @@ impl<R: io::Read> io::Read for Filled<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::project::scan::Stamp;
+    use crate::fs::stamp::Stamp;
 
     fn pack(numbers: impl Iterator<Item = u32>, size: u64) -> Packer {
         let mut packer = Packer { now: i128::MAX, ..Packer::default() };

@@ -18,6 +18,7 @@ pub(super) use self::stream::{has_more_than, stream_data};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
 use crate::content::map_parallel;
+use crate::fs::stamp::Stamp;
 use crate::model::files::{ENTRIES_MAX, join, portable_link, split};
 use crate::model::folder::resolve;
 
@@ -66,16 +67,6 @@ pub(super) enum What {
     Link(Vec<u8>),
 }
 
-/// A file with the same stamp has the same content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp {
-    pub(super) size: u64,
-    pub(super) inode: u64,
-    /// Nanoseconds since 1970.
-    pub(super) modified: i128,
-    pub(super) changed: i128,
-}
-
 /// A file or folder that is not sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) struct LeftOut {
@@ -122,7 +113,7 @@ impl Scan {
 impl Found {
     /// A file or a folder.
     fn new(path: Vec<u8>, found: &Metadata) -> Self {
-        let stamp = Stamp::of(found);
+        let stamp = Stamp::from(found);
         let executable = found.mode() & 0o100 != 0;
         let private = found.mode() & 0o004 == 0;
         let what =
@@ -135,18 +126,6 @@ impl Found {
         match &self.what {
             What::File { stamp, .. } => Some(stamp),
             _ => None,
-        }
-    }
-}
-
-impl Stamp {
-    fn of(found: &Metadata) -> Self {
-        let nanos = |secs: i64, nanos: i64| i128::from(secs) * 1_000_000_000 + i128::from(nanos);
-        Self {
-            size: found.len(),
-            inode: found.ino(),
-            modified: nanos(found.mtime(), found.mtime_nsec()),
-            changed: nanos(found.ctime(), found.ctime_nsec()),
         }
     }
 }
@@ -301,7 +280,7 @@ impl<'a> Search<'a> {
             let is_out = self.is_project && self.follow(&path, &at).is_some_and(|it| it.is_dir());
             if let Some(to) = self.portable(&path, &at, &to).filter(|_| !is_out) {
                 let modified =
-                    entry.metadata().ok().and_then(|it| Stamp::of(&it).modified.try_into().ok());
+                    entry.metadata().ok().and_then(|it| Stamp::from(&it).modified.try_into().ok());
                 self.scan.found.push(Found { path, what: What::Link(to), modified });
                 return Ok(());
             }

@@ -12,7 +12,7 @@ use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_log, is_
 use crate::content::{hash, hash_file};
 use crate::fs::below::{open_below, open_file_below};
 use crate::fs::lane::Lane;
-use crate::fs::stamp::changed;
+use crate::fs::stamp::Stamp;
 use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
 use crate::runtime::modified;
@@ -105,7 +105,7 @@ impl Source {
             Version::Closed | Version::AsItIs | Version::Growing => file.rewind()?,
         }
         let (hash, size) = hash_start(&file, &about, go_on)?;
-        if may_change && changed(&fstat(&file)?) != changed(&about) {
+        if may_change && Stamp::from(&fstat(&file)?) != Stamp::from(&about) {
             if !is_record(path) {
                 return Err(io::Error::other(BEING_WRITTEN));
             }

@@ -15,7 +15,7 @@ use crate::content::fetch::{FetchError, receive_all, while_wanted};
 use crate::content::incoming::{Incoming, Target};
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
-use crate::fs::stamp::{changed, timestamps};
+use crate::fs::stamp::{Stamp, timestamps};
 use crate::model::files::{Entry, Kind, Manifest, split};
 use crate::wire::stream::Ends;
 
@@ -109,7 +109,7 @@ impl Target for Shorter {
     }
 
     fn keep(&mut self, entry: &Entry, mut new: File, (): ()) -> io::Result<()> {
-        if changed(&fstat(&self.file)?) != changed(&self.about) {
+        if Stamp::from(&fstat(&self.file)?) != Stamp::from(&self.about) {
             return Ok(());
         }
         new.rewind()?;

@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, Stat, statat};
 use serde_bytes::ByteBuf;
 
 use super::Destination;
-use crate::fs::stamp::{FileTime, changed, is_special};
+use crate::fs::stamp::{FileTime, Stamp, is_special};
 use crate::model::files::{Entry, is_in_or_at, join, split};
 
 /// Which files are protected, and what is added to the names of those that arrive for them.
@@ -41,12 +41,19 @@ impl Destination {
     /// Why the job may not change what has this path here, if so.
     pub(super) fn protection(&self, here: &[u8], found: &Stat) -> Option<Kept> {
         let guard = self.guard.as_ref()?;
-        if self.state.lock().own.get(here).is_some_and(|own| own.stamp == changed(found)) {
+        if self
+            .state
+            .lock()
+            .own
+            .get(here)
+            .is_some_and(|own| own.stamp == Stamp::from(found).version())
+        {
             None
         } else if guard.unsent.iter().any(|unsent| is_in_or_at(here, unsent)) {
             Some(Kept::Unsent)
         } else {
-            (is_special(found) || changed(found).1 >= guard.since).then_some(Kept::Changed)
+            (is_special(found) || Stamp::from(found).changed_at() >= guard.since)
+                .then_some(Kept::Changed)
         }
     }
 

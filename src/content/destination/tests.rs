@@ -93,7 +93,8 @@ async fn what_was_changed_here_is_never_replaced() {
     let since = loop {
         // The clock of a file system has steps of some milliseconds.
         let now = file_time(&open(&place.to)).unwrap();
-        if now > changed(&statat(open(&place.to), "a", AtFlags::empty()).unwrap()).1 {
+        if now > Stamp::from(&statat(open(&place.to), "a", AtFlags::empty()).unwrap()).changed_at()
+        {
             break now;
         }
     };

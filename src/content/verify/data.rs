@@ -17,7 +17,7 @@ use crate::content::checked::{Check, LISTS};
 use crate::content::pack::{Index, is_pack};
 use crate::content::store::{Folders, Store};
 use crate::content::{Selection, Source, hash, hash_file, map_each, map_parallel};
-use crate::fs::stamp::{FileTime, file_time};
+use crate::fs::stamp::{FileTime, Stamp, file_time};
 use crate::model::cbor;
 use crate::model::data::JobData;
 use crate::model::files::{Entry, FileHash, Manifest};
@@ -192,7 +192,7 @@ fn damage(folder: &Path, entry: &Entry, since: Option<FileTime>) -> Option<FileH
 /// Whether a file was not changed since this time. `None` if there is no such file.
 fn is_unchanged(file: &Path, since: Option<FileTime>) -> Option<bool> {
     let found = fs::symlink_metadata(file).ok().filter(fs::Metadata::is_file)?;
-    Some(since.is_some_and(|since| (found.ctime(), found.ctime_nsec()) < since))
+    Some(since.is_some_and(|since| Stamp::from(&found).changed_at() < since))
 }
 
 /// When to look for changes again, if that takes so long.

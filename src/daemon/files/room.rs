@@ -1,12 +1,31 @@
-//! Keeps the stored files within their limit, and gives the room of unused ones to jobs that lack
-//! it.
+//! Decides what a node gives up first when it lacks disk space. Each kind of file has its own rules
+//! for which ones may go.
 
+use std::collections::BTreeSet;
 use std::io;
+
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Files;
 use crate::daemon::inbox::Request;
 use crate::fs::space::NoRoom;
-use crate::runtime::TaskFiles;
+use crate::model::files::FileHash;
+use crate::model::time::Duration;
+use crate::runtime::{Limits, TaskFiles};
+
+/// How often the free space and the ages of caches are checked.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// A reason to remove files.
+#[derive(Clone, Copy, Debug)]
+enum Occasion {
+    /// The stored files of jobs may exceed their limit.
+    StoreGrown,
+    /// The files of a job do not fit on the disk.
+    JobLacks(NoRoom),
+    /// The regular check.
+    Check,
+}
 
 impl Files {
     /// Frees space if this error says that some is missing. The task is refused nevertheless, and
@@ -16,25 +35,52 @@ impl Files {
     }
 
     /// Removes what no job needs, for as long as the daemon runs.
-    pub(crate) async fn keep_room(self, tasks: TaskFiles) {
+    pub(crate) async fn keep_room(self, tasks: TaskFiles, limits: Limits) {
         let mut lacks = self.lack.subscribe();
+        let mut checks = tokio::time::interval_at(Instant::now() + CHECK_EVERY, CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let lack = tokio::select! {
-                () = self.store.has_grown() => None,
-                Ok(()) = lacks.changed() => *lacks.borrow_and_update(),
+            let occasion = tokio::select! {
+                () = self.store.has_grown() => Occasion::StoreGrown,
+                Ok(()) = lacks.changed() => {
+                    let lack = lacks.borrow_and_update().filter(NoRoom::can_be_made);
+                    lack.map_or(Occasion::StoreGrown, Occasion::JobLacks)
+                }
+                _ = checks.tick() => Occasion::Check,
             };
-            if let Err(error) = self.make_room(lack.filter(NoRoom::can_be_made), &tasks).await {
+            if let Err(error) = self.make_room(occasion, &tasks, &limits).await {
                 tracing::warn!(%error, "cannot remove files that no job needs");
             }
         }
     }
 
-    async fn make_room(&self, lack: Option<NoRoom>, tasks: &TaskFiles) -> io::Result<()> {
-        let Some(mut needed) = self.inbox.ask(Request::FilesInUse).await else { return Ok(()) };
+    async fn make_room(
+        &self,
+        occasion: Occasion,
+        tasks: &TaskFiles,
+        limits: &Limits,
+    ) -> io::Result<()> {
+        match occasion {
+            Occasion::StoreGrown => self.store.sweep(self.in_use().await?).await?,
+            Occasion::JobLacks(lack) => {
+                // The store goes first, because the large files of data are links to stored ones.
+                self.store.empty(self.in_use().await?).await?;
+                tasks.sweep_data(lack.bytes).await?;
+            }
+            Occasion::Check => {
+                // Caches go first, because results cannot be made again.
+                let is_still_full = tasks.sweep_caches(limits).await?;
+                tasks.let_ended_give_way(is_still_full);
+            }
+        }
+        Ok(())
+    }
+
+    /// The manifests that jobs need.
+    async fn in_use(&self) -> io::Result<BTreeSet<FileHash>> {
+        let needed = self.inbox.ask(Request::FilesInUse).await;
+        let mut needed = needed.ok_or_else(|| io::Error::other("the daemon is stopping"))?;
         needed.extend(self.early.needed());
-        let Some(lack) = lack else { return self.store.sweep(needed).await };
-        // First, because the large files of data are links to stored ones.
-        self.store.empty(needed).await?;
-        tasks.make_room(lack.bytes).await
+        Ok(needed)
     }
 }

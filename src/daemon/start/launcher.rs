@@ -58,19 +58,19 @@ pub(super) async fn launcher(
         hides_gpus: config.hide_gpus,
         variables: config.task_env.clone(),
     };
-    tokio::spawn(archive(config, &launcher));
-    tokio::spawn(launcher.job_files.clone().keep_room(launcher.files.clone()));
-    tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
-    tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
-    Ok((Arc::new(launcher), isolation))
-}
-
-fn archive(config: &Config, launcher: &Launcher) -> impl Future<Output = ()> + use<> {
     let limits = Limits {
         keep_for: config.keep_for,
         user_bytes: config.keep_user_bytes,
         free_bytes: config.keep_free_bytes,
     };
+    tokio::spawn(archive(limits.clone(), &launcher));
+    tokio::spawn(launcher.job_files.clone().keep_room(launcher.files.clone(), limits));
+    tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
+    tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
+    Ok((Arc::new(launcher), isolation))
+}
+
+fn archive(limits: Limits, launcher: &Launcher) -> impl Future<Output = ()> + use<> {
     let Launcher { files, inbox, table, .. } = launcher;
     let (files, inbox, table) = (files.clone(), inbox.clone(), table.clone());
     let release = Box::new(move |task| table.release(task));

@@ -14,6 +14,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use redb::ReadableDatabase as _;
@@ -122,12 +123,20 @@ pub(crate) struct Archive {
     pub(crate) notices: mpsc::Sender<Notice>,
     /// Receiver of the notices, until the cleaner takes it.
     inbox: Mutex<Option<mpsc::Receiver<Notice>>>,
+    /// Whether a full disk may cost files of ended tasks: the caches have been swept already.
+    may_make_room: AtomicBool,
 }
 
 impl Archive {
     pub(crate) fn new(path: PathBuf) -> Self {
         let (notices, inbox) = mpsc::channel(NOTICES_MAX);
-        Self { path, database: Mutex::default(), notices, inbox: Mutex::new(Some(inbox)) }
+        Self {
+            path,
+            database: Mutex::default(),
+            notices,
+            may_make_room: AtomicBool::new(false),
+            inbox: Mutex::new(Some(inbox)),
+        }
     }
 
     /// The record of a task. An error does not mean that there is none.

@@ -24,9 +24,11 @@ use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
 pub(crate) use self::transfer::InUse;
+use super::archive::Limits;
 use super::folder::make_dir;
 use super::folders::{bytes, remove};
 use super::task_files::{TaskFiles, in_time};
+use crate::clock;
 use crate::fs::space::Space;
 use crate::model::grant::Refusal;
 use crate::model::time::{Duration, WallTime};
@@ -51,6 +53,20 @@ const REPLACED_GRACE: Duration = Duration::from_mins(1);
 const SMALL: u64 = 4 * 1024 * 1024;
 
 impl TaskFiles {
+    /// Removes the caches, homes and data that are too old, or that a full disk has to give up.
+    /// Returns whether the disk is still too full.
+    pub(crate) async fn sweep_caches(&self, limits: &Limits) -> io::Result<bool> {
+        let files = self.clone();
+        let Limits { keep_for, free_bytes, .. } = *limits;
+        let work = move || {
+            if sweep(&files.root, clock::wall(), keep_for, free_bytes) {
+                files.data_removed.notify_one();
+            }
+            Ok(is_too_full(&files.root, free_bytes))
+        };
+        self.disk.run(work).await
+    }
+
     /// The cache of a user, for tasks that run as this account. Creates it if it does not exist.
     pub(crate) async fn cache(
         &self,
@@ -158,8 +174,7 @@ pub(crate) fn unused_for(file: &File, now: WallTime) -> io::Result<Duration> {
 /// longest while the disk is too full. If that is not enough, replaces the largest one. Returns
 /// whether data was removed.
 pub(crate) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u64) -> bool {
-    let is_full = |space: Space| space.is_full(true) || space.free < free_min;
-    let is_full = || Space::of(root).is_ok_and(is_full);
+    let is_full = || is_too_full(root, free_min);
     let root = root.join(CACHES);
     let latest = latest(&root);
     let (mut unused, mut kept, mut is_replacing) = (Vec::new(), Vec::new(), false);
@@ -203,6 +218,10 @@ pub(crate) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u6
         replace_largest(&root, kept);
     }
     has_removed_data
+}
+
+fn is_too_full(root: &Path, free_min: u64) -> bool {
+    Space::of(root).is_ok_and(|space| space.is_full(true) || space.free < free_min)
 }
 
 fn own((name, number): (&str, u64)) -> (String, u64) {

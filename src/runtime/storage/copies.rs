@@ -28,7 +28,7 @@ use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
 use crate::clock;
 use crate::fs::below::{Top, open_below};
-use crate::fs::stamp::SECOND;
+use crate::fs::stamp::{SECOND, Stamp};
 use crate::model::cbor;
 use crate::model::files::{is_in_or_at, join, split};
 use crate::model::folder::resolve;
@@ -175,7 +175,7 @@ impl Copies {
 
     /// Whether the copy with this index was not changed.
     fn is_unchanged(&self, index: usize, found: &Stat) -> bool {
-        let changed = (found.st_ctime, found.st_ctime_nsec as i64);
+        let changed = Stamp::from(found).changed_at();
         let number = found.st_mtime_nsec as i64;
         let has_its_time = match self.given.get(index) {
             Some(given) => *given == Given::Copy(modified(found)),

@@ -136,7 +136,7 @@ impl TaskFiles {
     }
 
     /// Removes the data that no task has read for longest, until so many bytes fit on the disk.
-    pub(crate) async fn make_room(&self, bytes: u64) -> io::Result<()> {
+    pub(crate) async fn sweep_data(&self, bytes: u64) -> io::Result<()> {
         let root = self.root.clone();
         let make = move || {
             let is_data =

@@ -6,23 +6,19 @@
 use std::fmt::Write as _;
 use std::hash::{BuildHasher as _, RandomState};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::GitError;
 use super::folders::{GitFolders, named_in, read_small};
 use super::summary::{self, Sent};
-use crate::client::project::caches;
+use crate::client::project::cache::Cache;
+use crate::fs::stamp::Stamp;
 use crate::model::files::{Kind, Manifest};
 use crate::model::time::Duration;
 
 /// How long git may take for one summary.
 const MADE_WITHIN: Duration = Duration::from_secs(10);
-
-/// How many entries are kept, and for how long the others are: a run may still be sending them.
-const KEPT: usize = 32;
-const KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// The parts of an entry: the summary, and the list of its files.
 const SUMMARY: &str = "git";
@@ -33,7 +29,7 @@ const LISTING: &str = "files";
 /// `root` is the project and `sent` has its files. `inside` is the folder of the repository in the
 /// project: empty, except for a submodule. `None` if that is no repository, or after a warning.
 pub(in crate::client) fn summary(root: &Path, inside: &Path, sent: &Manifest) -> Option<PathBuf> {
-    let cache = caches()?.join("gpuvine-git");
+    let cache = Cache::Git.folder()?;
     let found = summary_in(&cache, &Sent { root, inside, manifest: sent });
     found.inspect_err(|error| error.warn("git will not work in the job")).ok().flatten()
 }
@@ -42,11 +38,11 @@ pub(super) fn summary_in(cache: &Path, sent: &Sent<'_>) -> Result<Option<PathBuf
     let Some(folders) = GitFolders::of(&sent.repository()) else { return Ok(None) };
     let entry = std::path::absolute(cache)?.join(key(&folders, sent));
     if !is_whole(&entry) {
+        Cache::Git.prepare(cache)?;
         let new = entry.with_extension(unique_name());
         let made = make(&new, &folders, sent).and_then(|()| Ok(publish(&new, &entry)?));
         // Left over after a failure, or if another run was faster.
         let _ = fs::remove_dir_all(&new);
-        let _ = remove_old(cache);
         made?;
     }
     Ok(Some(entry.join(SUMMARY)))
@@ -58,8 +54,7 @@ fn unique_name() -> String {
 }
 
 fn make(new: &Path, folders: &GitFolders, sent: &Sent<'_>) -> Result<(), GitError> {
-    let named = |error| io::Error::other(format!("cannot create {}: {error}", new.display()));
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(new).map_err(named)?;
+    fs::create_dir(new)?;
     let to = new.join(SUMMARY);
     let write = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -102,18 +97,6 @@ fn listing(folder: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-fn remove_old(cache: &Path) -> io::Result<()> {
-    let age = |entry: &fs::DirEntry| entry.metadata().ok()?.modified().ok()?.elapsed().ok();
-    let entries = fs::read_dir(cache)?.flatten();
-    let mut entries: Vec<_> = entries.filter_map(|it| Some((age(&it)?, it.path()))).collect();
-    entries.sort_unstable();
-    for (_, path) in entries.iter().skip(KEPT).filter(|(age, _)| *age > KEPT_FOR) {
-        // Another run may be removing it too.
-        let _ = fs::remove_dir_all(path);
-    }
-    Ok(())
-}
-
 /// Changes with the state of the repository, with the files that are sent, and with this program.
 fn key(GitFolders { own, common }: &GitFolders, sent: &Sent<'_>) -> String {
     let mut key = blake3::Hasher::new();
@@ -132,8 +115,8 @@ fn key(GitFolders { own, common }: &GitFolders, sent: &Sent<'_>) -> String {
     watched.extend(shared.map(|name| common.join(name)));
     watched.extend(ref_folders(common));
     for path in watched {
-        let stamp = |it: fs::Metadata| (it.ino(), it.len(), it.ctime(), it.ctime_nsec());
-        add(format!("{:?}", path.metadata().ok().map(stamp)).as_bytes());
+        let stamp = path.metadata().ok().map(|found| Stamp::from(&found));
+        add(format!("{stamp:?}").as_bytes());
     }
     for entry in &sent.manifest.entries {
         add(&entry.path);
@@ -161,26 +144,4 @@ fn ref_folders(common: &Path) -> Vec<PathBuf> {
         next += 1;
     }
     folders
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_entries_are_removed_but_none_that_a_run_may_be_sending() {
-        let cache = tempfile::tempdir().unwrap();
-        let left = |count: usize, age: Duration| {
-            for index in 0..count {
-                let entry = cache.path().join(format!("{age:?}-{index}"));
-                fs::create_dir_all(entry.join(SUMMARY)).unwrap();
-                let entry = fs::File::open(entry).unwrap();
-                entry.set_modified(entry.metadata().unwrap().modified().unwrap() - age).unwrap();
-            }
-            remove_old(cache.path()).unwrap();
-            fs::read_dir(cache.path()).unwrap().count()
-        };
-        assert_eq!(left(KEPT + 5, 2 * KEPT_FOR), KEPT);
-        assert_eq!(left(KEPT + 3, KEPT_FOR / 2), KEPT + 3);
-    }
 }

@@ -17,6 +17,7 @@ use serde_bytes::ByteBuf;
 
 use super::{Format, requirements};
 use crate::clock;
+use crate::fs::stamp::Stamp;
 use crate::model::cbor;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::prepare::places::KEPT_FOR;
@@ -40,9 +41,6 @@ const MOVING: [&str; 6] = ["git+", "git =", "-f ", "find-links", "${", "/archive
 
 /// The folders in which Python keeps compiled modules.
 const COMPILED: &str = "__pycache__";
-
-/// A folder that was changed this recently may change again without getting another time.
-const RECENT: Duration = Duration::from_secs(2);
 
 /// The environments that a list can use.
 #[derive(Debug, PartialEq, Eq)]
@@ -191,9 +189,8 @@ impl Inventory {
 }
 
 fn changed(folder: &Path) -> io::Result<Option<(i64, i64)>> {
-    let found = fs::symlink_metadata(folder)?;
-    let is_settled = found.ctime() + RECENT.as_secs().cast_signed() < clock::wall().secs() as i64;
-    Ok(is_settled.then(|| (found.ctime(), found.ctime_nsec())))
+    let stamp = Stamp::from(&fs::symlink_metadata(folder)?);
+    Ok(stamp.is_settled(clock::wall()).then(|| stamp.changed_at()))
 }
 
 /// See [`Folder`]. Calls `on_folder` with the name of each folder in it.

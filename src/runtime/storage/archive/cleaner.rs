@@ -3,6 +3,8 @@
 //! Works in steps of at most one second, outside the async runtime's threads, so that starting and
 //! inspecting tasks is not delayed.
 
+use std::sync::atomic::Ordering;
+
 use super::retention::{Limits, Retention};
 use super::{Change, Files, Notice, Record};
 use crate::clock;
@@ -11,7 +13,6 @@ use crate::model::backoff::Backoff;
 use crate::model::replica::TaskHome;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::storage::caches::sweep;
 use crate::runtime::storage::folders::{
     SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks,
 };
@@ -24,7 +25,7 @@ const CHANGES_MAX: usize = 256;
 /// Time limit for removing files in one step.
 const STEP: Duration = Duration::from_secs(1);
 
-/// How often file ages and free space are checked.
+/// How often the ages of files are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// How long to collect ended tasks for one commit. Shorter at first, so that they do not pile up
@@ -53,6 +54,11 @@ struct Cleaner {
 }
 
 impl TaskFiles {
+    /// Sets whether the archive may remove the oldest files of ended tasks while the disk is too full.
+    pub(crate) fn let_ended_give_way(&self, is_allowed: bool) {
+        self.archive.may_make_room.store(is_allowed, Ordering::Relaxed);
+    }
+
     /// Archives ended tasks and removes the oldest files until the daemon stops.
     pub(crate) async fn archive(&self, limits: Limits, release: Release, give_up: GiveUp) {
         let Some(inbox) = self.archive.inbox.lock().take() else { return };
@@ -184,12 +190,12 @@ impl Cleaner {
     fn remove(&mut self) {
         let until = clock::now() + STEP;
         self.busy = false;
-        let Limits { keep_for, free_bytes, .. } = *self.retention.limits();
-        if sweep(&self.files.root, clock::wall(), keep_for, free_bytes) {
-            self.files.data_removed.notify_one();
-        }
         for _ in 0..CHANGES_MAX {
-            let Ok(space) = Space::of(&self.files.root) else { return };
+            let Ok(mut space) = Space::of(&self.files.root) else { return };
+            if !self.files.archive.may_make_room.load(Ordering::Relaxed) {
+                // Only the limits of age, of each user and of the number of tasks apply.
+                space = Space { free: u64::MAX, files: None, ..space };
+            }
             let now = clock::wall();
             let Some((task, why)) = self.retention.next(now, space) else { break };
             self.discard(task);

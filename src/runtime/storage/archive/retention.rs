@@ -67,10 +67,6 @@ impl Retention {
         Self { limits, users: BTreeMap::new(), removed, unacknowledged }
     }
 
-    pub(super) const fn limits(&self) -> &Limits {
-        &self.limits
-    }
-
     pub(super) fn insert(&mut self, record: &Record) {
         let key = record.key();
         if !record.acknowledged {

@@ -1,0 +1,102 @@
+//! The caches on a user's machine, and how long their entries stay.
+
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
+
+use crate::model::time::Duration;
+
+/// A folder whose entries can be made again.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cache {
+    /// A file for each project, with the hashes of its files.
+    Hashes,
+    /// Summaries of repositories.
+    Git,
+    /// Exported container images.
+    Images,
+}
+
+impl Cache {
+    /// `None` if the user has no home directory.
+    pub(super) fn folder(self) -> Option<PathBuf> {
+        let path = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+        let caches = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")))?;
+        Some(caches.join(match self {
+            Self::Hashes => "gpuvine",
+            Self::Git => "gpuvine-git",
+            Self::Images => "gpuvine-images",
+        }))
+    }
+
+    /// How many of the newest entries always stay, and for how long the others do.
+    const fn keeps(self) -> (usize, Duration) {
+        match self {
+            Self::Hashes => (0, Duration::from_hours(90 * 24)),
+            // A run may still be sending a recent summary.
+            Self::Git => (32, Duration::from_mins(10)),
+            Self::Images => (0, Duration::from_hours(7 * 24)),
+        }
+    }
+
+    /// Creates the folder, closed to other users. Removes old entries, and unfinished ones
+    /// (`NAME.PID`) whose process has ended.
+    pub(super) fn prepare(self, folder: &Path) -> io::Result<()> {
+        let named =
+            |error| io::Error::other(format!("cannot create {}: {error}", folder.display()));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(named)?;
+        let with_age = |entry: fs::DirEntry| {
+            let age = entry.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+            Some((age, entry.path()))
+        };
+        let mut entries: Vec<_> = fs::read_dir(folder)?.flatten().filter_map(with_age).collect();
+        entries.sort_unstable();
+        let (newest, kept_for) = self.keeps();
+        for (rank, (age, path)) in entries.into_iter().enumerate() {
+            let pid = path.extension().and_then(|pid| Pid::from_raw(pid.to_str()?.parse().ok()?));
+            let is_given_up = pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
+            if is_given_up || rank >= newest && age > kept_for {
+                // Errors are ignored: another run may be removing the same entry.
+                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_entries_are_removed_but_none_that_a_run_may_be_sending() {
+        let cache = tempfile::tempdir().unwrap();
+        let left = |count: usize, age: Duration| {
+            for index in 0..count {
+                let entry = cache.path().join(format!("{age:?}-{index}"));
+                fs::create_dir_all(entry.join("git")).unwrap();
+                let entry = fs::File::open(entry).unwrap();
+                entry.set_modified(entry.metadata().unwrap().modified().unwrap() - age).unwrap();
+            }
+            Cache::Git.prepare(cache.path()).unwrap();
+            fs::read_dir(cache.path()).unwrap().count()
+        };
+        assert_eq!(left(37, Duration::from_mins(20)), 32);
+        assert_eq!(left(35, Duration::from_mins(5)), 35);
+    }
+
+    #[test]
+    fn exports_that_were_given_up_are_removed() {
+        let caches = tempfile::tempdir().unwrap();
+        let mut ended = std::process::Command::new("true").spawn().unwrap();
+        ended.wait().unwrap();
+        let names =
+            ["ab12".into(), format!("cd.{}", std::process::id()), format!("ef.{}", ended.id())];
+        names.iter().for_each(|name| fs::create_dir(caches.path().join(name)).unwrap());
+        Cache::Images.prepare(caches.path()).unwrap();
+        assert_eq!(names.map(|name| caches.path().join(name).exists()), [true, true, false]);
+    }
+}
