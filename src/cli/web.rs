@@ -8,6 +8,7 @@ mod answer;
 mod assets;
 mod daemon;
 mod jobs;
+mod proxy;
 mod server;
 mod worker;
 
@@ -23,22 +24,26 @@ use crate::signals::Signals;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n\nOpen the link that it prints. Anybody on this machine who has the link can read and cancel your jobs, until you end the command."
+    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n  gpuvine web --port 8265 --url https://hub.example.org/user/ada/proxy/8265/\n\nOpen the link that it prints. Anybody on this machine who has the link can read and cancel your jobs, until you end the command."
 )]
 pub(crate) struct Args {
     /// Listen on this port of localhost; by default on any free one
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// The address at which a proxy shows that port, if its host is not localhost
+    #[arg(long, value_name = "URL", requires = "port")]
+    url: Option<proxy::ProxyUrl>,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     // Without a daemon the page would be empty, so that is reported here.
     client.status().await?;
     let port = args.port.unwrap_or(0);
-    let server = Server::bind(port).await.map_err(|error| {
+    let mut server = Server::bind(port).await.map_err(|error| {
         let told = format!("cannot listen on port {port} of localhost: {error}");
         Code::CannotListen.error(told).hint("choose another one with --port")
     })?;
+    server.proxy = args.url;
     let mut signals = Signals::new()?;
     let link = server.link();
     printer.value(&json!({ "url": link }), |_| link.clone())?;

@@ -2,7 +2,7 @@
 //!
 //! Every user of the machine can connect, and every site in the user's browser can send requests.
 //! So all but the page's own files need a secret key. The link has it in its fragment, which
-//! browsers do not send. The page stores it for its origin and sends it in `Authorization`. A
+//! browsers do not send. The page stores it for its origin and sends it in a header. A
 //! cookie would also go to all other ports of localhost, including those that lead into jobs.
 
 use std::future::IntoFuture as _;
@@ -23,6 +23,7 @@ use tokio::net::TcpListener;
 
 use super::answer::Refusal;
 use super::assets::{self, Extension};
+use super::proxy::ProxyUrl;
 use crate::api::ApiError;
 use crate::cli::forward::listen_on;
 
@@ -44,11 +45,15 @@ const HEADERS: [(&str, &str); 6] = [
     ("x-content-type-options", "nosniff"),
 ];
 
+/// The header with the key. Proxies take `Authorization`, which works too, for their own login.
+const KEY_HEADER: &str = "gpuvine-key";
+
 /// A port of localhost for the page, and the key to it.
 pub struct Server {
     listeners: Vec<TcpListener>,
     port: u16,
     key: String,
+    pub(super) proxy: Option<ProxyUrl>,
 }
 
 impl std::fmt::Debug for Server {
@@ -72,12 +77,15 @@ impl Server {
             }
         }
         let (listeners, port) = bound?;
-        Ok(Self { listeners, port, key: HEXLOWER.encode(&key) })
+        Ok(Self { listeners, port, key: HEXLOWER.encode(&key), proxy: None })
     }
 
     /// The link for the user. It contains the key.
     pub fn link(&self) -> String {
-        format!("http://localhost:{}/#key={}", self.port, self.key)
+        match &self.proxy {
+            Some(ProxyUrl { origin, path, .. }) => format!("{origin}{path}/#key={}", self.key),
+            None => format!("http://localhost:{}/#key={}", self.port, self.key),
+        }
     }
 
     /// Serves the page until the future is dropped. `api` gets all other requests that have the
@@ -87,7 +95,8 @@ impl Server {
     /// If a listener fails.
     pub async fn serve(self, api: Router, extension: Option<Extension>) -> io::Result<()> {
         let guard = Guard {
-            authorization: blake3::hash(format!("Bearer {}", self.key).as_bytes()),
+            key: blake3::hash(self.key.as_bytes()),
+            proxy: self.proxy,
             extension: extension.unwrap_or_default(),
         };
         let router = api.layer(from_fn_with_state(Arc::new(guard), answer));
@@ -98,15 +107,17 @@ impl Server {
 }
 
 struct Guard {
-    /// The hash of the right `Authorization`. Hashes are compared in constant time.
-    authorization: blake3::Hash,
+    /// The hash of the right key. Hashes are compared in constant time.
+    key: blake3::Hash,
+    proxy: Option<ProxyUrl>,
     extension: Extension,
 }
 
 impl Guard {
     fn check_key(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let given = headers.get(AUTHORIZATION).map(|value| blake3::hash(value.as_bytes()));
-        if given == Some(self.authorization) {
+        let bearer = || headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ");
+        let given = headers.get(KEY_HEADER).map(HeaderValue::as_bytes).or_else(bearer);
+        if given.map(blake3::hash) == Some(self.key) {
             return Ok(());
         }
         let error = Code::WrongKey.error("the key of this page is missing or out of date");
@@ -117,7 +128,7 @@ impl Guard {
 async fn answer(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     let asset = assets::find(request.uri().path(), &guard.extension).filter(|_| is_read);
-    let checked = check_site(request.headers()).and_then(|()| match asset {
+    let checked = check_site(request.headers(), guard.proxy.as_ref()).and_then(|()| match asset {
         Some(_) => Ok(()),
         None => guard.check_key(request.headers()),
     });
@@ -134,10 +145,12 @@ async fn answer(State(guard): State<Arc<Guard>>, request: Request, next: Next) -
 
 /// Refuses other sites, also those whose name resolves to this machine (DNS rebinding). The port in
 /// `Host` may be any, because `ssh -L` changes it.
-fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_site(headers: &HeaderMap, proxy: Option<&ProxyUrl>) -> Result<(), Refusal> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let refuse = |code: Code, told: String| {
         let error = code.error(told).hint("open the link that the command printed");
+        let error =
+            error.hint("behind a proxy, name the address: gpuvine web --port PORT --url URL");
         Err(Refusal(StatusCode::FORBIDDEN, error))
     };
     let host = headers.get(HOST).map(text).unwrap_or_default();
@@ -145,13 +158,15 @@ fn check_site(headers: &HeaderMap) -> Result<(), Refusal> {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
         _ => &host,
     };
-    if !["localhost", "127.0.0.1", "[::1]"].contains(&name) {
+    let is_proxy = proxy.is_some_and(|proxy| proxy.host == name);
+    if !is_proxy && !["localhost", "127.0.0.1", "[::1]"].contains(&name) {
         return refuse(
             Code::WrongHost,
             format!("the page is served for localhost, not for `{host}`"),
         );
     }
     match headers.get(ORIGIN).map(text) {
+        Some(origin) if proxy.is_some_and(|proxy| proxy.origin == origin) => Ok(()),
         Some(origin) if origin.strip_prefix("http://") != Some(host.as_str()) => {
             refuse(Code::WrongOrigin, format!("requests from `{origin}` are not accepted"))
         }

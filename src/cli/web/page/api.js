@@ -25,8 +25,10 @@ export class ApiError extends Error {
  */
 export function stored(name, value) {
   try {
-    if (value !== undefined) localStorage.setItem(name, value);
-    return localStorage.getItem(name);
+    // Below a path of a proxy, pages of other users may share `localStorage` with this one.
+    const storage = name === KEY && location.pathname !== "/" ? sessionStorage : localStorage;
+    if (value !== undefined) storage.setItem(name, value);
+    return storage.getItem(name);
   } catch {
     return null;
   }
@@ -47,11 +49,12 @@ export function takeKey() {
  * @param {RequestOptions} options
  */
 export async function request(path, { method = "GET", query = {}, body, signal } = {}) {
-  const url = new URL(path, location.origin);
+  // The address is relative, because a proxy may show the page below a path.
+  const url = new URL(`.${path}`, location.href);
   for (const [name, value] of Object.entries(query)) {
     if (value !== undefined && value !== "") url.searchParams.set(name, String(value));
   }
-  const headers = new Headers({ Authorization: `Bearer ${stored(KEY) ?? linkKey}` });
+  const headers = new Headers({ "Gpuvine-Key": stored(KEY) ?? linkKey });
   if (body !== undefined) headers.set("Content-Type", "application/json");
   const sent = fetch(url, { method, headers, body: JSON.stringify(body), signal });
   const response = await sent.catch((error) => Promise.reject(toApiError(error)));
