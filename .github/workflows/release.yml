@@ -10,6 +10,15 @@ permissions:
   contents: read
 
 jobs:
+  api:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: rustup update stable && cargo install --locked cargo-semver-checks
+      # Without `minor`, a step from 0.1 to 0.2 would be allowed to break anything.
+      - run: cargo semver-checks -p gpuvine --baseline-rev 3df14bfa --release-type minor
   packages:
     strategy:
       matrix:
