@@ -211,7 +211,7 @@ const MEANINGS: [(&str, &str); 2] = [
     // Slurm
     (
         "--port",
-        "-p makes a port of the job available here; for a partition of Slurm, use sbatch or srun",
+        "-p makes a port of the job available here; for a partition, use --where partition=NAME",
     ),
 ];
 

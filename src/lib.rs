@@ -48,6 +48,11 @@ mod steps;
 pub mod store;
 pub mod wire;
 
+/// Compiles the example of the manual.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/reference/rust.md")]
+struct Manual;
+
 /// Runs a process that the daemon starts from its own program, if the first argument names one.
 /// `arguments` start with the program's name.
 #[cfg(feature = "daemon")]

@@ -30,6 +30,7 @@ use super::args::{Color, Globals};
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::wait;
+use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::client::slurm::PROGRAMS;
 use crate::client::slurm::getopt::{Given, scan_all};

@@ -13,7 +13,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::client::{Client, ClientError};
 use crate::api::maintenance::ProgramView;
-use crate::api::{ApiError, NodeStatus, NodeView, messages};
+use crate::api::{ApiError, Code, NodeStatus, NodeView, messages};
 use crate::client::progress::size;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::model::time::Duration;

@@ -3,8 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::api::ApiError;
 use crate::api::client::ClientError;
+use crate::api::{ApiError, Code};
 
 /// What went wrong, and what the user can do about it.
 #[derive(Debug)]

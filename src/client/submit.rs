@@ -78,7 +78,7 @@ impl Sender<'_> {
         }
         if !options.only_in_slurm.is_empty() && !self.quiet {
             let names = printable(&options.only_in_slurm.join(", "));
-            let why = "gpuvine has no partitions, accounts or QOS";
+            let why = "only sbatch and srun know partitions, and gpuvine has no accounts or QOS";
             self.progress.message(&format!("ignored {names}: {why}"));
         }
         options.files.check()?;

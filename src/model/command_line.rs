@@ -38,7 +38,8 @@ pub struct CommandLine {
     pub details: Details,
 }
 
-/// Facts about a job for Slurm's commands. Scheduling does not depend on them. Texts may be empty.
+/// Further facts and options of a job. This type can get new fields; those that contain it cannot.
+/// Texts may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -1,14 +1,39 @@
-//! Checks whether another program already uses the port on which the daemon wants to listen.
+//! Opens the daemon's ports, and checks whether another program already uses one.
 //!
 //! libp2p sets `SO_REUSEPORT` on its TCP sockets. Without this check, two daemons could start on
 //! one port, and each would get some of the other's connections.
 
 use std::net::{IpAddr, SocketAddr};
 
-use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
+use libp2p::swarm::NetworkBehaviour;
+use libp2p::{Multiaddr, Swarm};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, bind, listen, socket, sockopt};
+
+/// Listens on the addresses. Fails only if none of them works.
+pub(super) fn listen_on_all(
+    swarm: &mut Swarm<impl NetworkBehaviour>,
+    addresses: Vec<Multiaddr>,
+) -> anyhow::Result<()> {
+    let mut failed = None;
+    let mut listens = false;
+    for address in addresses {
+        match swarm.listen_on(address.clone()) {
+            Ok(_) => listens = true,
+            Err(error) => {
+                let error = anyhow::Error::new(error).root_cause().to_string();
+                // Normal on a machine without IPv6.
+                tracing::warn!(%address, %error, "cannot listen on an address");
+                failed = Some((address, error));
+            }
+        }
+    }
+    if let (false, Some((address, error))) = (listens, failed) {
+        anyhow::bail!("cannot listen on {address}: {error}");
+    }
+    Ok(())
+}
 
 /// Whether another program listens on a TCP address. `false` if that cannot be determined.
 pub(crate) fn is_taken(address: &Multiaddr) -> bool {

@@ -152,21 +152,7 @@ impl SwarmTask {
             events: events.clone(),
         };
         let mut swarm = swarm(&config, &keypair, admitter)?;
-        let mut failed = None;
-        let mut listens = false;
-        for address in config.listen {
-            match swarm.listen_on(address.clone()) {
-                Ok(_) => listens = true,
-                Err(error) => {
-                    // Normal on a machine without IPv6.
-                    tracing::warn!(%address, %error, "cannot listen on an address");
-                    failed = Some((address, error));
-                }
-            }
-        }
-        if let (false, Some((address, error))) = (listens, failed) {
-            bail!("cannot listen on {address}: {}", anyhow::Error::new(error).root_cause());
-        }
+        port::listen_on_all(&mut swarm, config.listen)?;
         Ok(Self {
             swarm,
             mesh: config.mesh,

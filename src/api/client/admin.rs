@@ -99,10 +99,7 @@ impl Client {
             match result {
                 Ok(job) => found.push((client, job)),
                 Err(ClientError::Api(error))
-                    if matches!(
-                        error.known_code(),
-                        Some(Code::AmbiguousJob | Code::NoSuchElement)
-                    ) =>
+                    if error.is(Code::AmbiguousJob) || error.is(Code::NoSuchElement) =>
                 {
                     return Err(error.into());
                 }

@@ -208,10 +208,7 @@ impl Client {
                 Ok(job) => found.push((client, job)),
                 Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
                 Err(ClientError::Api(error))
-                    if matches!(
-                        error.known_code(),
-                        Some(Code::AmbiguousJob | Code::NoSuchElement)
-                    ) =>
+                    if error.is(Code::AmbiguousJob) || error.is(Code::NoSuchElement) =>
                 {
                     return Err(error.into());
                 }

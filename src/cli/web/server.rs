@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use super::answer::Refusal;
 use super::assets::{self, Extension};
 use super::proxy::ProxyUrl;
-use crate::api::ApiError;
+use crate::api::Code;
 use crate::cli::forward::listen_on;
 
 /// How often a free port of IPv4 may turn out to be in use for IPv6.

@@ -81,6 +81,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_repository_without_commits_has_no_revision() {
+        if testnet::testing::lacks("git") {
+            return;
+        }
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join(".git")).unwrap();
         assert_eq!(find(Some(root.path())).await, None);

@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{oneshot, watch};
 
 use super::EventLoop;
-use crate::api::{ApiError, messages};
+use crate::api::{ApiError, Code, messages};
 use crate::clock;
 use crate::core::jobs::replicas::HOLDERS;
 use crate::core::jobs::{self, JobSpec, replicas};

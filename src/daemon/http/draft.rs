@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 
 use super::command_line::command_line;
 use super::files::parse_hash;
-use crate::api::{ApiError, Results, Submit, SubmitNotify};
+use crate::api::{ApiError, Code, Results, Submit, SubmitNotify};
 use crate::core::jobs::{After, RETRIES_MAX, StartOptions};
 use crate::daemon::files::name_of;
 use crate::daemon::home::attachment::Attachment;

@@ -283,6 +283,13 @@ impl View {
     }
 }
 
+/// The value of `--gpus` for a node without GPUs: the default, unless that would find real ones.
+pub fn no_gpus() -> &'static str {
+    let has_driver =
+        ["/proc/driver/nvidia", "/dev/dxg"].iter().any(|path| Path::new(path).exists());
+    if has_driver { "none" } else { "auto" }
+}
+
 /// Lets tasks write to a file, or create files in a folder. Those of a root daemon run under other
 /// ids than the test.
 pub fn share_with_tasks(path: &Path) -> std::io::Result<()> {

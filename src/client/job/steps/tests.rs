@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
+use testnet::live::port::ReservedPort;
+use testnet::testing::lacks;
 
 use super::*;
 
@@ -60,14 +62,11 @@ impl Job {
     }
 }
 
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
-
 /// Runs a script on two nodes. Returns its exit code and the lines that both nodes have printed,
 /// in order.
 fn run(script: &str) -> (Option<i32>, Vec<String>) {
-    let job = Job::new(free_port());
+    let reserved = ReservedPort::new().unwrap();
+    let job = Job::new(reserved.number);
     let (first, other) = (job.start(0, script), job.start(1, script));
     let first = first.wait_with_output().unwrap();
     let code = first.status.code();
@@ -88,6 +87,9 @@ fn lines(output: &Output) -> Vec<String> {
 
 #[test]
 fn strangers_can_neither_give_commands_nor_get_them() {
+    if lacks("python3") {
+        return;
+    }
     // One of them takes the port before the first node does.
     let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
     let job = Job::new(stranger.local_addr().unwrap().port());
@@ -120,6 +122,9 @@ fn strangers_can_neither_give_commands_nor_get_them() {
 
 #[test]
 fn a_script_runs_once_and_starts_processes_on_all_nodes() {
+    if lacks("python3") {
+        return;
+    }
     let names = "srun -n4 sh -c 'echo $RANK/$WORLD_SIZE/$LOCAL_RANK/$GPUVINE_NODE'; echo once";
     let expected = ["0/4/0/alpha", "1/4/1/alpha", "once", "2/4/0/beta", "3/4/1/beta"];
     assert_eq!(run(names), (Some(0), expected.map(str::to_owned).into()));
@@ -138,6 +143,9 @@ fn a_script_runs_once_and_starts_processes_on_all_nodes() {
 
 #[test]
 fn each_process_of_a_step_can_have_its_own_file() {
+    if lacks("python3") {
+        return;
+    }
     let script = "srun true; echo old >../1_00.log
         srun -n 3 -o ../%s_%2t.log -e ../errors sh -c 'echo $SLURM_STEP_NODELIST; echo e >&2'
         cd .. && grep . 1_*.log errors";
@@ -147,12 +155,18 @@ fn each_process_of_a_step_can_have_its_own_file() {
 
 #[test]
 fn each_process_on_the_first_node_gets_the_input() {
+    if lacks("python3") {
+        return;
+    }
     let script = "echo 'echo $SLURM_PROCID $A' | srun -N 1 -n 2 --export=ALL,A=b sh";
     assert_eq!(run(script), (Some(0), vec!["0 b".to_owned(), "1 b".into()]));
 }
 
 #[test]
 fn the_first_failure_ends_the_step_on_all_nodes() {
+    if lacks("python3") {
+        return;
+    }
     for rank in [0, 1] {
         // It fails when the other one can save its work.
         let script = format!(
@@ -169,6 +183,9 @@ fn the_first_failure_ends_the_step_on_all_nodes() {
 /// Also after the job has emptied its folder for temporary files.
 #[test]
 fn a_process_that_ignores_the_end_of_its_step_is_killed() {
+    if lacks("python3") {
+        return;
+    }
     for rank in [0, 1] {
         let script = format!(
             "SRUN_KILL_WAIT=1 srun sh -c 'if [ $RANK = {rank} ]; then until [ -e $RAY_TMPDIR.ready ]; \
@@ -203,7 +220,11 @@ fn forward(to: u16) -> (u16, Arc<Mutex<Vec<TcpStream>>>) {
 
 #[test]
 fn a_step_fails_if_its_connection_is_lost_and_the_next_one_works() {
-    let job = Job::new(free_port());
+    if lacks("python3") {
+        return;
+    }
+    let reserved = ReservedPort::new().unwrap();
+    let job = Job::new(reserved.number);
     let (port, connections) = forward(job.port);
     let script = "srun -w beta sh -c 'echo $$; exec sleep 1000'; echo $?; srun -w beta echo next";
     let (first, mut other) = (job.start(0, script), job.start_at(1, "", port));
@@ -227,6 +248,9 @@ fn a_step_fails_if_its_connection_is_lost_and_the_next_one_works() {
 /// Before the fix, the second one could get a GPU on one node, and wait for another one for ever.
 #[test]
 fn steps_at_the_same_time_get_different_gpus_on_all_nodes() {
+    if lacks("python3") {
+        return;
+    }
     let script = "for step in 1 2 3 4; do srun -N1 -n1 --gpus=1 sh -c '\
                       mkdir $0/$GPUVINE_NODE.$CUDA_VISIBLE_DEVICES; \
                       while [ $(ls -d $0/*.[01] | wc -l) -lt 4 ]; do sleep 0.05; done' $PWD & \
@@ -256,6 +280,9 @@ fn commands_that_start_processes_on_all_nodes_are_recognized() {
 /// Before the fix, it was not found, although `gpuvine run -- python` worked.
 #[test]
 fn python_means_python3_if_there_is_no_other() {
+    if lacks("python3") {
+        return;
+    }
     use std::os::unix::fs::symlink;
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("programs");
@@ -280,6 +307,9 @@ fn python_means_python3_if_there_is_no_other() {
 
 #[test]
 fn srun_runs_the_command_with_any_options() {
+    if lacks("python3") {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let run = |options: &[&str]| {
         let command = [&start(false)[..], &["srun"], options].concat();
@@ -333,6 +363,9 @@ fn steps_at_the_same_time_get_different_gpus_or_wait() {
 
 #[test]
 fn srun_starts_several_processes_that_know_each_other_and_end_together() {
+    if lacks("python3") {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let hosts = folder.path().join("hosts");
     fs::write(&hosts, "10.0.0.1 slots=2\n10.0.0.2 slots=4\n").unwrap();
@@ -394,6 +427,9 @@ fn a_signal_for_srun_reaches_its_processes_once() {
 /// Other nodes choose their names.
 #[test]
 fn names_of_nodes_are_compared_as_text() {
+    if lacks("python3") {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let hosts = folder.path().join("hosts");
     let names = ["ab", "a.", "x/y/;w${IFS}written;#", r"c\0054d", "*", "-n"];

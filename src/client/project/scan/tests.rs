@@ -1,5 +1,7 @@
 //! Which files of a project are sent.
 
+use testnet::testing::lacks;
+
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::net::UnixListener;
 
@@ -79,6 +81,9 @@ fn what_git_ignores_is_left_out_and_can_be_brought_back() {
 
 #[test]
 fn what_git_tracks_is_sent_even_if_a_rule_matches_it() {
+    if lacks("git") {
+        return;
+    }
     let root = tempfile::tempdir().unwrap();
     let root = root.path();
     let git = |line: &[&str]| {

@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::arrays;
 use crate::figures::Figure;
 use crate::live::files::{create, time};
-use crate::live::mesh::{Mesh, Program};
+use crate::live::mesh::{Mesh, Node, Program, no_gpus};
 use crate::live::queue;
 use crate::live::report::distribution;
 use crate::live::talk::Talk;
@@ -21,6 +21,9 @@ use crate::stopwatch::Stopwatch;
 
 /// The project of the short jobs: files, and the bytes of each.
 const PROJECT: (usize, usize) = (725, 8_000);
+
+/// For `spread`: the kernel counts the bytes of a TCP connection, but not those of QUIC.
+const ONLY_TCP: &[&str] = &["--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0"];
 
 const ELEMENTS: usize = 3_000;
 
@@ -106,9 +109,16 @@ pub(super) async fn measure(
             _ => &[("a", "sim:1xA100-80G")],
         };
         let mut mesh = Mesh::empty()?;
-        mesh.add(program, "laptop", &["--gpus", "none", "--always-on", "false"]).await?;
-        for (name, gpus) in servers {
-            mesh.add(program, name, &["--gpus", gpus]).await?;
+        for (name, gpus) in [("laptop", no_gpus())].iter().chain(servers) {
+            let always_on = (*name != "laptop").to_string();
+            let options = ["--gpus", gpus, "--always-on", &always_on];
+            let node = match work {
+                Work::Spread => {
+                    Node::anywhere(program, mesh.root(), name, &[&options, ONLY_TCP].concat())
+                }
+                _ => Node::new(program, mesh.root(), name, &options),
+            };
+            mesh.join(node).await?;
         }
         mesh.settle().await?;
         let bench = Bench { mesh, rounds: *rounds, ssh };

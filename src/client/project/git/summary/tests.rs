@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
+use testnet::testing::lacks;
 
 use super::Sent;
 use super::history::COMMITS;
@@ -116,6 +117,9 @@ fn contents(job: &Path) -> String {
 
 #[test]
 fn git_answers_the_same_after_each_kind_of_change() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new("git init -q -b main");
     for script in [
         "echo new > new",
@@ -140,6 +144,9 @@ fn git_answers_the_same_after_each_kind_of_change() {
 
 #[test]
 fn worktrees_clones_and_other_formats_have_summaries() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(&format!("{FIRST}; echo 2 > b; git commit -qam second"));
     let others = "git worktree add -q ../linked; echo x >> .git/info/exclude; touch ../linked/x
         git clone -q --depth 1 \"file://$PWD\" ../shallow
@@ -161,6 +168,9 @@ fn worktrees_clones_and_other_formats_have_summaries() {
 
 #[test]
 fn a_submodule_has_a_summary_of_its_own() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(&format!(
         "(mkdir ../library; cd ../library; {FIRST}); {FIRST}
         git -c protocol.file.allow=always submodule -q add ../library lib; git commit -qm library"
@@ -177,6 +187,9 @@ fn a_submodule_has_a_summary_of_its_own() {
 
 #[test]
 fn a_summary_has_no_history_of_contents_and_nothing_of_files_that_are_not_sent() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(&format!(
         "{FIRST}; mkdir keys; echo SECRET-0 > b; git commit -qam old; echo public > b
         for name in same changed gone keys/gone; do echo SECRET-$name > $name; done
@@ -197,6 +210,9 @@ fn a_summary_has_no_history_of_contents_and_nothing_of_files_that_are_not_sent()
 
 #[test]
 fn a_long_history_is_cut_off_behind_the_last_tag() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(FIRST);
     let commits = |count: usize| {
         format!(
@@ -212,6 +228,9 @@ fn a_long_history_is_cut_off_behind_the_last_tag() {
 
 #[test]
 fn a_large_changed_file_is_named_without_its_content() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(&format!(
         "{FIRST}; head -c {CONTENTS_MAX} /dev/zero > 'a [é]*.bin'; git add .; git commit -qm large"
     ));
@@ -221,6 +240,9 @@ fn a_large_changed_file_is_named_without_its_content() {
 
 #[test]
 fn a_summary_is_made_once_also_by_two_runs_and_again_if_it_is_damaged() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(FIRST);
     let root = place.root();
     let sent = manifest(&root);
@@ -245,6 +267,9 @@ fn a_summary_is_made_once_also_by_two_runs_and_again_if_it_is_damaged() {
 
 #[test]
 fn making_a_summary_runs_no_program_of_the_repository_and_changes_nothing_in_it() {
+    if lacks("git") {
+        return;
+    }
     let place = Place::new(&format!(
         "{FIRST}; echo 'b filter=x' > .gitattributes; echo TWO > b; touch new; git add -N new
         git config filter.x.clean 'touch evil; cat'; git config core.fsmonitor 'touch evil'"

@@ -124,6 +124,7 @@ pub(super) async fn spread(bench: &Bench<'_>) -> Result<Vec<Figure>> {
     let line = ["--no-upload", "--data", "set", "--nodes", "4", "--", "true"];
     let took = time(bench.run(bench.mesh.root(), &line)).await?;
     let copies = (sent_by(bench).await? - before) / BYTES as f64;
+    anyhow::ensure!(copies > 0.0, "ss does not show the daemon's connections: run this as root");
     Ok(vec![
         Figure::new("2 GB to four nodes", took, "ms"),
         Figure::new("left the laptop", copies * 100.0, "%").promise("at most 120 %"),
