@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from mesh import Mesh
+from mesh import SERVER, Mesh
 
 # Without these values, a request would wait for the next change.
 SETTINGS = """
@@ -58,8 +58,8 @@ def mesh():
         os.chmod(root, 0o755)
         mesh = Mesh(Path(root))
         try:
-            mesh.add("laptop", "none")
-            mesh.add("server")
+            mesh.add("laptop", "--gpus", "none")
+            mesh.add("server", *SERVER)
             yield mesh
         finally:
             mesh.stop()

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use gpuvine::api::{ArrayView, JobStatus, JobView};
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
+use testnet::live::mesh::{Mesh, Node, PATIENCE, View, share_with_tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe::OpenOptions;
 use tokio::time::timeout;
@@ -19,6 +19,7 @@ use crate::survival::next_home;
 fn folder(mesh: &Mesh) -> String {
     let folder = mesh.root().join("ran");
     std::fs::create_dir(&folder).unwrap();
+    share_with_tasks(&folder).unwrap();
     folder.to_str().unwrap().to_owned()
 }
 

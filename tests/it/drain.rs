@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use gpuvine::api::{JobStatus, NodeStatus};
+use gpuvine::api::{JobReason, JobStatus, NodeStatus};
 
 use crate::support::{Fifo, code, gpuvine, mesh_of_users, text};
 
@@ -46,7 +46,8 @@ async fn a_drained_node_finishes_its_jobs_and_gets_no_others() {
             let beta = view.nodes.iter().find(|node| node.name == "beta")?;
             let second = view.jobs.iter().find(|job| job.name == "second")?;
             let is_drained = beta.state == NodeStatus::Draining && beta.jobs_running == 0;
-            (is_drained && second.state == JobStatus::Waiting).then_some(())
+            let is_explained = matches!(second.cause, Some(JobReason::Drained { .. }));
+            (is_drained && is_explained && second.state == JobStatus::Waiting).then_some(())
         })
         .await
         .unwrap();

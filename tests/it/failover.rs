@@ -1,13 +1,11 @@
 //! Failures of the controller.
 
 use testnet::live::task::Counter;
-use testnet::stopwatch::Stopwatch;
 
 use crate::support::mesh;
 
 /// The controller is killed with SIGKILL, ten times in a row. Running tasks must continue, and
-/// another node's new job must start within the promised three seconds in most rounds (a busy test
-/// machine may be slower).
+/// another node's new job must start. `testnet bench` measures how long that takes.
 #[deadline::test(flavor = "multi_thread")]
 async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
     let mut mesh = mesh(&[
@@ -19,7 +17,6 @@ async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
     ])
     .await;
     let mut controller = mesh.settle().await.unwrap();
-    let mut placed = Vec::new();
     for round in 0..10 {
         let others: Vec<String> = mesh
             .nodes
@@ -28,11 +25,9 @@ async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
             .filter(|name| *name != controller)
             .collect();
         let mut counter = Counter::start(mesh.node(&others[0]).unwrap(), None).await.unwrap();
-        let watch = Stopwatch::start();
         mesh.node(&controller).unwrap().kill().await.unwrap();
         let quick = mesh.node(&others[3]).unwrap();
         quick.output(&["run", "-q", "--", "true"]).await.unwrap();
-        placed.push(watch.ms());
         assert!(counter.runs_on(), "round {round}");
         let killed = std::mem::take(&mut controller);
         mesh.node(&killed).unwrap().start(None).await.unwrap();
@@ -40,8 +35,6 @@ async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
         counter.goes_on().await.unwrap();
         counter.stop().await.unwrap();
     }
-    let in_time = placed.iter().filter(|took| **took < 3_000.0).count();
-    assert!(in_time > 5, "placed after these milliseconds: {placed:?}");
     mesh.stop().await.unwrap();
 }
 

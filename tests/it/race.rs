@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use gpuvine::api::{GpuStatus, JobStatus};
+use testnet::live::mesh::share_with_tasks;
 
 use crate::support::{code, gpuvine, mesh, text};
 
@@ -20,6 +21,9 @@ async fn twenty_submitters_race_for_three_gpus_and_none_is_ever_held_twice() {
     .await;
     let root = mesh.root().join("race");
     std::fs::create_dir(&root).unwrap();
+    std::fs::write(root.join("log"), "").unwrap();
+    share_with_tasks(&root.join("log")).unwrap();
+    share_with_tasks(&root).unwrap();
     let root = root.to_str().unwrap().to_owned();
     let script = format!(
         "cd {root}; mkdir $GPUVINE_GPUS || exit 9; echo S $GPUVINE_GPUS $GPUVINE_JOB_ID >> log; \

@@ -1,5 +1,8 @@
 //! What released versions have written or offered.
 
+mod program_3df14bfa;
+mod program_5792daa2;
+
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
@@ -52,12 +55,23 @@ async fn a_state_folder_of_format_1_opens_whole() {
 
 #[deadline::test]
 async fn a_state_folder_of_format_2_opens_whole() {
-    let mesh = opened("5792daa2").await;
-    let node = &mesh.nodes[0];
-    assert!(node.output(&["why", "held"]).await.unwrap().contains("held"));
-    node.output(&["release", "held"]).await.unwrap();
-    assert_eq!(node.output(&["logs", "-f", "held"]).await.unwrap(), "kept\n");
-    assert!(node.output(&["ls", "failed"]).await.unwrap().contains("model.pt"));
+    for commit in ["5792daa2", "3df14bfa"] {
+        let mesh = opened(commit).await;
+        let node = &mesh.nodes[0];
+        assert!(node.output(&["why", "held"]).await.unwrap().contains("held"));
+        node.output(&["release", "held"]).await.unwrap();
+        assert_eq!(node.output(&["logs", "-f", "held"]).await.unwrap(), "kept\n");
+        assert!(node.output(&["ls", "failed"]).await.unwrap().contains("model.pt"));
+        mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn programs_for_released_libraries_work() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let socket = mesh.nodes[0].dir.join("gpuvine.sock");
+    program_5792daa2::run(&socket).await.unwrap();
+    program_3df14bfa::run(&socket).await.unwrap();
     mesh.stop().await.unwrap();
 }
 

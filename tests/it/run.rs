@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use gpuvine::api::JobStatus;
+use testnet::live::mesh::Node;
 use testnet::live::mesh::{PATIENCE, View};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
@@ -190,17 +191,16 @@ async fn mistakes_teach() {
         assert_eq!(code(&output), exit, "{arguments:?}: {told}");
         assert!(told.contains(sentence), "{arguments:?}: {told}");
     }
-    let address = alpha.client().addresses().await.unwrap().addresses.remove(0);
-    let port = address.split("/p2p/").next().unwrap().to_owned();
-    let mut second = crate::support::program().command();
-    second.arg("--dir").arg(mesh.root().join("second")).arg("init");
-    assert_eq!(code(&call(&mut second, b"").await.unwrap()), 0);
-    let mut second = crate::support::program().command();
-    second.arg("--dir").arg(mesh.root().join("second"));
-    let output = call(second.args(["up", "--no-mdns", "--listen", &port]), b"").await.unwrap();
-    assert_eq!(code(&output), 1);
-    let told = text(&output.stderr);
-    assert!(told.contains(&format!("cannot listen on {port}: another program")), "{told}");
+    let second = Node::new(&crate::support::program(), mesh.root(), "second", &[]);
+    second.output(&["init"]).await.unwrap();
+    for address in alpha.client().addresses().await.unwrap().addresses {
+        let port = address.split("/p2p/").next().unwrap();
+        let output = gpuvine(&second, &["up", "--no-mdns", "--listen", port], b"").await;
+        let told = text(&output.stderr);
+        let why = if port.contains("/tcp/") { "another program" } else { "Address already in use" };
+        assert!(told.contains(&format!("cannot listen on {port}: {why}")), "{told}");
+        assert!(code(&output) == 1 && !told.contains("error=\n"), "{told}");
+    }
 
     let mut away = crate::support::program().command();
     away.arg("--dir").arg(mesh.root().join("nowhere")).arg("status");

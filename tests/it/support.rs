@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use data_encoding::BASE64;
 use gpuvine::api::{GpuStatus, Submit};
-use testnet::live::mesh::{Mesh, Node, Program, View, share_with_tasks};
-pub(crate) use testnet::testing::skipped;
+use testnet::live::mesh::{Mesh, Node, Program, View, no_gpus, share_with_tasks};
+pub(crate) use testnet::testing::{lacks, skipped};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe::{OpenOptions, Receiver};
 
@@ -37,8 +37,8 @@ pub(crate) async fn mesh(nodes: &[(&str, &str)]) -> Mesh {
 /// is an always-on node without GPUs.
 fn kind(gpus: &str) -> Vec<&str> {
     match gpus {
-        "none" => LAPTOP.to_vec(),
-        "cpu" => vec!["--gpus", "none"],
+        "none" => vec!["--gpus", no_gpus(), "--always-on", "false"],
+        "cpu" => vec!["--gpus", no_gpus()],
         _ => vec!["--gpus", gpus],
     }
 }

@@ -76,9 +76,9 @@ async fn each_user_downloads_a_model_once_on_each_node() {
         assert_eq!(printed(user, "/", &["--node", "gpu"], &script).await, expected);
     }
     assert_eq!(printed(ada, "/", &["--node", "gpu", "-eHOME=/x"], "echo $HOME").await, "/x\n");
-    // On her own machine, she has the home of its account.
+    // On her own machine, a daemon without root gives her the home of its account.
     let own = printed(ada, "/", &["--node", "laptop"], "echo $HOME").await;
-    assert!(!own.contains("/tasks/"), "{own}");
+    assert_eq!(own.contains("/tasks/"), rustix::process::geteuid().is_root(), "{own}");
     mesh.stop().await.unwrap();
 }
 
@@ -128,6 +128,7 @@ async fn a_task_finds_its_directory_its_program_and_its_state_folder_in_tmp() {
     let mut mesh = Mesh::empty().unwrap();
     mesh.join(Node::new(&program(), state, "alpha", &["--gpus", "none"])).await.unwrap();
     let alpha = &mesh.nodes[0];
+    open_to_all(directory);
     let linked = mesh.root().join("linked");
     symlink(directory, &linked).unwrap();
     for (number, chdir) in [directory, &linked].into_iter().enumerate() {

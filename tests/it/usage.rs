@@ -7,7 +7,7 @@ use fake_nvml::{Gpu, Scenario};
 use gpuvine::api::history::{Usage, UsageRow};
 use serde_json::Value;
 use testnet::live::leftovers::end_leftovers;
-use testnet::live::mesh::{Mesh, Node, PATIENCE};
+use testnet::live::mesh::{Mesh, Node, PATIENCE, share_with_tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader, Lines};
 
 use crate::support::{Fifo, all_free, code, gpuvine, mesh, mesh_of_users, program, text};
@@ -28,6 +28,7 @@ impl Task {
     async fn start(home: &Node, root: &Path, name: &'static str, gpus: u32) -> Self {
         let folder = root.join(name);
         std::fs::create_dir(&folder).unwrap();
+        share_with_tasks(&folder).unwrap();
         let progress = Fifo::new(folder.join("progress"));
         let script = format!(
             "cd {}; date +%s.%N | tee times; echo > progress; \

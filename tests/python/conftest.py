@@ -9,6 +9,7 @@ from pathlib import Path
 import gpuvine
 import pytest
 from lab import Lab
+from mesh import LAPTOP
 
 
 def pytest_configure():
@@ -34,7 +35,7 @@ def new_lab():
         os.chmod(root, 0o755)
         lab = Lab(Path(root).resolve())
         try:
-            lab.add_laptop()
+            lab.add("laptop", *LAPTOP)
             lab.add_server("alpha")
             yield lab
         finally:

@@ -6,7 +6,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from mesh import MACHINE, Mesh, until
+from mesh import LAPTOP, Mesh, until
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -39,15 +39,8 @@ class Lab(Mesh):
             "PYTHONPATH": f"{PACKAGE}:{installed}",
         }
 
-    def add_laptop(self):
-        self.gpuvine("init", "--user", "ada").output()
-        self.start_laptop()
-
     def start_laptop(self):
-        self.boot("laptop", [], ["--gpus", "none", "--always-on", "false"])
-
-    def invite(self):
-        return self.gpuvine("invite", "--user", "ada").output().strip()
+        self.up("laptop", *LAPTOP)
 
     def add_server(self, name, gpus="sim:4xA100-80G", always_on="true"):
         (self.root / name).mkdir()
@@ -56,18 +49,7 @@ class Lab(Mesh):
             apart += ["--map-current-user", "--keep-caps"]
         hidden = [self.files, self.root / "laptop", self.root / name, PACKAGE]
         apart += ["sh", "-ec", HIDE, "sh", *hidden, "--"]
-        self.boot(name, apart, ["--gpus", gpus, "--always-on", always_on, "--join", self.invite()])
-
-        def has_joined():
-            return any(it["name"] == name and it["state"] == "serving" for it in self.ask("nodes"))
-
-        until(f"{name} has joined", has_joined)
-
-    def boot(self, name, before, options):
-        up = [self.program, "--dir", self.root / name, "--json", "up", "--name", name]
-        up += ["--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns", *options]
-        self.daemons[name] = self.start([*before, sys.executable, "-c", MACHINE, *up])
-        self.daemons[name].until_printed("}\n")
+        self.add(name, "--gpus", gpus, "--always-on", always_on, before=apart)
 
     def python(self, *arguments, program=sys.executable, env=None):
         """Starts another Python process on the laptop, in the current project."""

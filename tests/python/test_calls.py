@@ -10,7 +10,7 @@ import cloudpickle
 import gpuvine
 import pytest
 from jupyter_client.manager import start_new_kernel
-from lab import PACKAGE
+from lab import HERE, PACKAGE
 
 pytestmark = pytest.mark.usefixtures("lab")
 
@@ -50,6 +50,10 @@ def test_a_script_sends_its_functions_and_imports_its_neighbours(lab):
     printed = lab.python("scripts/main.py").output()
     assert printed.startswith("True\n")
     assert 'main.py", line 9, in train\n    return Loss(helper.double(rate))' in printed
+
+
+def test_a_program_for_the_released_package_works(lab):
+    assert lab.python(HERE / "programs/released_3df14bfa.py").output() == "no_such_job\n"
 
 
 def test_a_notebook_sends_the_functions_of_its_cells():

@@ -7,7 +7,7 @@ import gpuvine
 import psutil
 import pytest
 from lab import gate, until_running
-from mesh import until
+from mesh import LAPTOP, until
 
 
 def test_futures_survive_a_restart_of_the_daemon_but_not_its_loss(own_lab):
@@ -86,7 +86,7 @@ def test_a_call_on_two_nodes_and_from_another_machine(own_lab, monkeypatch):
 
     [element] = gpuvine.Executor().submit_array(print, ["hello"])
     element.result()
-    own_lab.boot("desk", [], ["--gpus", "none", "--join", own_lab.invite()])
+    own_lab.add("desk", *LAPTOP)
     monkeypatch.setenv("GPUVINE_SOCKET", str(own_lab.root / "desk/gpuvine.sock"))
     until("the desk knows the jobs", lambda: len(gpuvine.jobs()) == 3)
     assert gpuvine.future(good.job_id).result() == ("0", "4")

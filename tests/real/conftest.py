@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from compare import files, steady
-from mesh import Mesh
+from mesh import NO_GPUS, SERVER, Mesh
 from sides import Local, Remote
 
 HERE = Path(__file__).parent
@@ -51,8 +51,9 @@ def mesh():
         os.chmod(root, 0o755)
         mesh = Mesh(Path(root).resolve())
         try:
-            mesh.add("laptop", gpus="none")
-            mesh.add("alpha")
+            # Always on: a job leaves a lost server only if another node holds its record.
+            mesh.add("laptop", "--gpus", NO_GPUS)
+            mesh.add("alpha", *SERVER)
             yield mesh
         finally:
             mesh.stop()

@@ -6,7 +6,7 @@ import socket
 import sys
 from pathlib import Path
 
-from mesh import NETWORK, PAUSED, until
+from mesh import NETWORK, PAUSED, SERVER, until
 
 # One thread gives the same sums on both sides. The programs contact no other machine but the Hub.
 SETTINGS = {
@@ -68,7 +68,7 @@ class Remote(Local):
 
     def run_with_crash(self, *command, options, checkpoint):
         mesh = self.mesh
-        mesh.add("beta")
+        mesh.add("beta", *SERVER)
         arguments = self.arguments(command, ["--restart-on", "node-loss:10s", *options])
         job = mesh.gpuvine("submit", *arguments, folder=self.folder).output().strip()
         mesh.gpuvine("logs", "--follow", job).until_printed(PAUSED).kill()

@@ -48,6 +48,7 @@ def test_torchrun_resumes_on_its_second_run(on_both_sides):
     assert second.startswith("starting at epoch 2\n")
 
 
+@pytest.mark.quick
 def test_a_cancelled_torchrun_resumes(on_both_sides):
     def scenario(side):
         side.cancel(side.start(*TORCHRUN, "--pause", options=TWO_GPUS).until_printed(PAUSED))
@@ -57,6 +58,7 @@ def test_a_cancelled_torchrun_resumes(on_both_sides):
     assert printed.startswith("starting at epoch 2\n")
 
 
+@pytest.mark.quick
 def test_torchrun_resumes_on_another_node_when_its_own_is_killed(on_both_sides):
     def scenario(side):
         checkpoint = ["runs/snapshot.pt"]

@@ -15,6 +15,8 @@ import tempfile
 import time
 from pathlib import Path
 
+from up import up_arguments
+
 NAMESPACES = [
     "unshare",
     "--net",
@@ -205,8 +207,8 @@ def start_gpuvine(program):
     for node, own_labels in labels.items():
         call(*AS_USER, "mkdir", "-p", "-m", "700", HOME / node)
         write(HOME / node / "config.toml", 'kill_grace = "2s"\n')
-        up = ["--dir", HOME / node, "--json", "up", "--name", node, "--gpus", "sim:4xA100-80G"]
-        up += ["--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns", "--always-on", "true"]
+        up = ["--dir", HOME / node, *up_arguments(node, "--gpus", "sim:4xA100-80G")]
+        up += ["--always-on", "true"]
         up += [f"--label={label}" for label in own_labels]
         if node != "n0":
             up += ["--join", call(*gpuvine, "invite", "--user", "ada").strip()]

@@ -14,6 +14,7 @@ import cluster
 
 HERE = Path(__file__).resolve().parent
 FOLDERS = [HERE, HERE.parent / "real" / "slurm"]
+DIFFERENCES = HERE / "differences.txt"
 # Places in which a number is a job's id, although the case has not registered it.
 ID = re.compile(r"(?:[jJ]ob (?:allocation )?|JOB_?ID=|StepId=)(\d{4,})")
 
@@ -22,6 +23,13 @@ class Case(NamedTuple):
     name: str
     tags: list[str]
     script: str
+
+
+class Known(NamedTuple):
+    """Why gpuvine differs from Slurm in a case, and its own result."""
+
+    reason: str
+    result: str
 
 
 def sections(path):
@@ -107,9 +115,9 @@ def record(cases, results):
         (folder / "golden" / f"{subject}.txt").write_text(text)
 
 
-def difference(case, golden, result):
+def difference(golden, result, tags=()):
     def lines(text):
-        if "[any-stderr]" in case.tags:
+        if "[any-stderr]" in tags:
             text = re.sub(r"(?ms)^--- stderr\n.*?(?=^--- )", "--- stderr\n(any text)\n", text)
         return text.split("\n")
 
@@ -118,25 +126,38 @@ def difference(case, golden, result):
 
 
 def report(cases, goldens, results, known, limit):
-    """Prints the differences and returns whether all of them are expected."""
+    """Prints the differences and returns whether all of them are the recorded ones."""
     equal, passed = 0, True
     for case in cases:
-        diff = difference(case, goldens.get(case.name, ""), results[case.name])
+        diff = difference(goldens.get(case.name, ""), results[case.name], case.tags)
         equal += not diff
-        varies = known.get(case.name, "").startswith("varies")
-        passed &= varies or bool(diff) == (case.name in known)
         if diff and case.name in known:
-            print(f"{case.name}: known difference: {known[case.name]}")
-        elif diff:
+            print(f"{case.name}: known difference: {known[case.name].reason}")
+            diff = difference(known[case.name].result, results[case.name])
+        elif case.name in known:
+            diff = ["it equals Slurm's result: remove it from differences.txt"]
+        if diff:
             print(f"{case.name}: differs (- recorded, + now)", *diff[:limit], sep="\n    ")
-        elif case.name in known and not varies:
-            print(f"{case.name}: equal; remove it from differences.txt")
+            passed = False
     print(f"{equal} of {len(cases)} equal")
     return passed
 
 
+def load_known():
+    entries = [(*header.split(": ", 1), text) for header, text in sections(DIFFERENCES)]
+    return {name: Known(reason, text) for name, reason, text in entries}
+
+
+def record_known(known, results):
+    texts = [
+        f"### {name}: {reason}\n{results.get(name, result)}"
+        for name, (reason, result) in known.items()
+    ]
+    DIFFERENCES.write_text("".join(texts))
+
+
 def main():
-    usage = "run [-j N] [-v] [record | check-slurm | bench] [SUBJECT | SUBJECT/CASE]..."
+    usage = "run [-j N] [-v] [record | record-ours | check-slurm | bench] [SUBJECT[/CASE]]..."
     parser = argparse.ArgumentParser(usage=usage, description=__doc__)
     parser.add_argument("-j", type=int, default=4, metavar="N", help="clusters (default: 4)")
     parser.add_argument("-v", action="store_true", help="show whole differences")
@@ -145,24 +166,28 @@ def main():
     names = options.names
     if names[:1] == ["bench"]:
         return bench.main(names[1:])
-    mode = names.pop(0) if names[:1] in (["record"], ["check-slurm"]) else "gpuvine"
-    lines = (HERE / "differences.txt").read_text().splitlines()
-    known = dict(line.split(": ", 1) for line in lines if line.strip())
+    mode = names.pop(0) if names[:1] in (["record"], ["record-ours"], ["check-slurm"]) else "check"
+    side = "gpuvine" if mode in ("check", "record-ours") else "slurm"
+    known = load_known()
+    if mode == "record-ours":
+        names = names or list(known)
     cases, goldens = load_cases(), load_goldens()
     for name in [*names, *known]:
         if not any(name in (case.name, case.name.split("/")[0]) for case in cases):
             parser.error(f"no case or subject is named {name}")
     if os.geteuid() != 0:
         parser.error("the namespaces of the clusters need root; use sudo")
-    if mode == "gpuvine" and not os.path.isfile(os.environ.get("GPUVINE_BIN", "")):
+    if side == "gpuvine" and not os.path.isfile(os.environ.get("GPUVINE_BIN", "")):
         parser.error("set GPUVINE_BIN to the path of the program")
     chosen = [it for it in cases if not names or {it.name, it.name.split("/")[0]} & set(names)]
-    results = run_all(chosen, "gpuvine" if mode == "gpuvine" else "slurm", options.j)
+    results = run_all(chosen, side, options.j)
     if mode == "record":
         record(cases, goldens | results)
         print(f"{len(results)} recorded")
+    elif mode == "record-ours":
+        record_known(known, results)
     elif not report(
-        chosen, goldens, results, known if mode == "gpuvine" else {}, None if options.v else 8
+        chosen, goldens, results, known if side == "gpuvine" else {}, None if options.v else 8
     ):
         sys.exit(1)
 

@@ -4,13 +4,12 @@ import hashlib
 import json
 import os
 import shutil
-import sys
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
-from mesh import MACHINE, Mesh, until
+from mesh import Mesh, until
 
 # Seconds that any step may take.
 PATIENCE = 180
@@ -72,24 +71,11 @@ class Lab(Mesh):
     def view(self, node, *arguments):
         return json.loads(self.run(node, "--json", *arguments))
 
-    def join(self, node, user=None):
-        """Starts a node with the released program. The first one founds the mesh."""
-        named = ["--user", user] if user else []
-        if self.daemons:
-            founder = next(iter(self.daemons))
-            self.up(node, "--join", self.run(founder, "invite", *named).strip())
-        else:
-            self.run(node, "init", *named)
-            self.up(node)
-
-    def up(self, node, *options):
+    def up(self, node, *options, before=()):
         is_server = node.startswith("server")
-        up = self.command(node, "--json", "up", "--name", node, "--no-mdns", *options)
-        up += ["--gpus", GPUS if is_server else "none", "--listen", "/ip4/127.0.0.1/tcp/0"]
-        if is_server and node in self.updated:
-            # The default is false if the machine that runs this test has a battery.
-            up += ["--always-on", "true"]
-        self.daemons[node] = self.start([sys.executable, "-c", MACHINE, *up]).until_printed("}\n")
+        # A variable, because 0.1.1 would refuse the option.
+        self.env["GPUVINE_ALWAYS_ON"] = str(is_server).lower()
+        super().up(node, "--gpus", GPUS if is_server else "none", *options, before=before)
         for member in self.daemons:
             until(f"{member} sees all nodes", lambda it=member: self.sees_all(it), PATIENCE)
 

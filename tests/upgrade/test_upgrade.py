@@ -78,9 +78,9 @@ def submit_short_jobs(lab, gate):
 def test_jobs_run_once_while_a_mesh_is_updated_node_by_node(lab, mesh):
     users, order = MESHES[mesh]
     for node, user in users.items():
-        lab.join(node, user)
+        lab.add(node, user=user)
     # The test would prove nothing with one version on both sides.
-    assert "--always-on" not in lab.run(order[0], "up", "--help")
+    assert lab.run(order[0], "--version") != lab.start([lab.program, "--version"]).output()
     running, waiting = submit_long_jobs(lab)
 
     for node in order:

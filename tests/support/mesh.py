@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import psutil
+from up import up_arguments
 
 # Seconds that anything may take. The slowest step installs torch.
 PATIENCE = 900
@@ -22,6 +23,11 @@ NETWORK = {
     or name.endswith("_CA_BUNDLE")
     or name.lower() in ("hf_endpoint", "http_proxy", "https_proxy", "no_proxy")
 }
+
+SERVER = ("--gpus", "sim:4xA100-80G")
+# The default, unless that would find real GPUs.
+NO_GPUS = "none" if any(map(os.path.exists, ["/proc/driver/nvidia", "/dev/dxg"])) else "auto"
+LAPTOP = ("--gpus", NO_GPUS, "--always-on", "false")
 
 # What a program prints when it has saved a checkpoint and waits to be interrupted.
 PAUSED = "paused\n"
@@ -132,6 +138,8 @@ class Mesh:
         self.root = root
         self.program = Path(os.environ["GPUVINE_BIN"]).resolve()
         self.env = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(root / "home"), **NETWORK}
+        # The default depends on the battery of this machine. `--always-on` overrides the variable.
+        self.env["GPUVINE_ALWAYS_ON"] = "true"
         self.daemons = {}
         self.processes = []
         for folder in ("home", "logs"):
@@ -144,23 +152,41 @@ class Mesh:
 
     def gpuvine(self, *arguments, folder="/"):
         # The command line sends its own uv to nodes that have none.
-        command = [self.program, "--dir", self.root / "laptop", *arguments]
-        return self.start(command, folder, {"PATH": os.environ["PATH"]})
+        return self.start(self.command("laptop", *arguments), folder, {"PATH": os.environ["PATH"]})
 
     def ask(self, *arguments):
-        return json.loads(self.gpuvine("--json", *arguments).output())
+        return self.json("laptop", *arguments)
 
-    def add(self, name, gpus="sim:4xA100-80G"):
-        up = [self.program, "--dir", self.root / name, "--json", "up", "--name", name]
-        up += ["--gpus", gpus, "--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns"]
-        # A job leaves a lost server only if another node holds its record.
-        up += ["--always-on", "true"]
-        if self.daemons:
-            up += ["--join", self.gpuvine("invite", "--user", "ada").output().strip()]
+    def command(self, node, *arguments):
+        return [self.program, "--dir", self.root / node, *arguments]
+
+    def on(self, node, *arguments):
+        return self.start(self.command(node, *arguments))
+
+    def json(self, node, *arguments):
+        return json.loads(self.on(node, "--json", *arguments).output())
+
+    def add(self, name, *options, user="ada", before=()):
+        """Starts a new node. The first one creates the mesh, and invites the others."""
+        named = ["--user", user] if user else []
+        founder = next(iter(self.daemons), name)
+        if founder == name:
+            self.on(name, "init", *named).output()
         else:
-            self.gpuvine("init", "--user", "ada").output()
-        self.daemons[name] = self.start([sys.executable, "-c", MACHINE, *up]).until_printed("}\n")
-        until(f"{name} has joined", lambda: len(self.ask("nodes")) == len(self.daemons))
+            options += ("--join", self.on(founder, "invite", *named).output().strip())
+        self.up(name, *options, before=before)
+
+        def has_joined():
+            nodes = self.json(founder, "nodes")
+            return any(node["name"] == name and node["state"] == "serving" for node in nodes)
+
+        until(f"{name} has joined", has_joined, 60)
+
+    def up(self, name, *options, before=()):
+        """Starts a node's daemon. `before` is a command that runs the words after it."""
+        up = self.command(name, *up_arguments(name, *options))
+        self.daemons[name] = self.start([*before, sys.executable, "-c", MACHINE, *up])
+        self.daemons[name].until_printed("}\n")
 
     def stop(self):
         for process in self.processes:
