@@ -7,7 +7,7 @@ use super::ApiError;
 /// The value of [`ApiError::code`]. `docs/reference/errors.md` has the meaning of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::EnumString, strum::IntoStaticStr)]
 #[cfg_attr(test, derive(strum::VariantArray))]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub(crate) enum Code {
     ActsFull,
     AmbiguousJob,
@@ -163,34 +163,34 @@ impl ApiError {
 
 /// Error code of a submission to a daemon that has just started and does not know the mesh yet.
 /// Clients retry.
-pub const NOT_READY: &str = "not_ready";
+pub const NOT_READY: &str = Code::NotReady.into_str();
 
 /// Error code of requests about a job that this node does not know.
-pub const NO_SUCH_JOB: &str = "no_such_job";
+pub const NO_SUCH_JOB: &str = Code::NoSuchJob.into_str();
 
 /// Error code of requests about an element that an array does not have.
-pub const NO_SUCH_ELEMENT: &str = "no_such_element";
+pub const NO_SUCH_ELEMENT: &str = Code::NoSuchElement.into_str();
 
 /// Error code of a request to another node that does not answer.
-pub const NO_ANSWER: &str = "no_answer";
+pub const NO_ANSWER: &str = Code::NoAnswer.into_str();
 
 /// Error code of access to a job that has ended.
-pub const ENDED: &str = "ended";
+pub const ENDED: &str = Code::Ended.into_str();
 
 /// Error code of access to a job that has not started yet.
-pub const NOT_RUNNING: &str = "not_running";
+pub const NOT_RUNNING: &str = Code::NotRunning.into_str();
 
 /// Error code of access to a port of a job on which nothing listens.
-pub const PORT_CLOSED: &str = "port_closed";
+pub const PORT_CLOSED: &str = Code::PortClosed.into_str();
 
 /// Error code of a change that the disk does not store.
-pub const NOT_STORED: &str = "not_stored";
+pub const NOT_STORED: &str = Code::NotStored.into_str();
 
 /// Error code of requests with an abbreviated job id that matches several jobs.
-pub const AMBIGUOUS_JOB: &str = "ambiguous_job";
+pub const AMBIGUOUS_JOB: &str = Code::AmbiguousJob.into_str();
 
 /// Error code of every request to a daemon that is stopping.
-pub const STOPPING: &str = "stopping";
+pub const STOPPING: &str = Code::Stopping.into_str();
 
 #[cfg(test)]
 mod tests {

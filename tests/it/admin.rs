@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::support::{LAPTOP, code, gpuvine, mesh, program, text};
+use crate::support::{LOOPBACK, code, gpuvine, laptop_options, mesh, program, text};
 
 const ADMIN: [&str; 2] = ["--role", "node,submit,admin"];
 
@@ -60,7 +60,7 @@ async fn fails(node: &Node, arguments: &[&str], reason: &str) {
 /// A new machine with this ticket is refused for good.
 async fn cannot_join(mesh: &Mesh, name: &str, ticket: &Value, reason: &str) {
     let node = Node::new(&program(), mesh.root(), name, &[]);
-    let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--gpus", "none", "--join"];
+    let up = ["up", "--no-mdns", "--listen", LOOPBACK, "--gpus", "none", "--join"];
     fails(&node, &[&up[..], &[ticket["ticket"].as_str().unwrap()]].concat(), reason).await;
 }
 
@@ -277,7 +277,7 @@ async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
     let mut mesh = mesh(&[("admin", "none")]).await;
     add(&mut mesh, 0, "server", "sim:1xA100-80G", &[]).await;
     let ticket = mesh.nodes[0].output(&["invite", "--user", "bob"]).await.unwrap();
-    let mut bobs = Node::new(&program(), mesh.root(), "bobs", &LAPTOP);
+    let mut bobs = Node::new(&program(), mesh.root(), "bobs", &laptop_options());
     bobs.start(Some(ticket.trim())).await.unwrap();
     mesh.nodes.push(bobs);
     mesh.settle().await.unwrap();

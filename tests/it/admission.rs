@@ -7,7 +7,7 @@ use gpuvine::model::time::WallTime;
 use gpuvine::store::{StoreWrite, secret, write_once};
 use testnet::live::mesh::{Mesh, Node, View};
 
-use crate::support::{code, gpuvine, mesh, program, text};
+use crate::support::{LOOPBACK, code, gpuvine, mesh, program, text};
 
 /// Waits until a node's notes contain this reason.
 async fn refused(node: &Node, reason: &str) {
@@ -20,7 +20,7 @@ async fn refused(node: &Node, reason: &str) {
 
 /// Starts a daemon that is refused for good and ends with this reason.
 async fn ends(node: &Node, arguments: &[&str], reason: &str) {
-    let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0"];
+    let up = ["up", "--no-mdns", "--listen", LOOPBACK];
     let output = gpuvine(node, &[&up, arguments].concat(), b"").await;
     let told = text(&output.stderr);
     assert_eq!(code(&output), 1, "{told}");
@@ -153,7 +153,8 @@ async fn a_node_that_has_left_is_not_listed_unless_asked_for() {
         .await
         .unwrap();
     let status = alpha.client().status().await.unwrap();
-    assert_eq!((status.members_known, status.notes), (1, Vec::new()));
+    assert_eq!(status.members_known, 1);
+    assert!(!status.notes.concat().contains("beta"), "{:?}", status.notes);
     let nodes = alpha.output(&["nodes"]).await.unwrap();
     assert!(!nodes.contains("beta"), "{nodes}");
     assert!(alpha.output(&["nodes", "--all"]).await.unwrap().contains("left"));

@@ -13,7 +13,9 @@ use tokio::sync::mpsc::{Receiver, channel};
 
 use crate::files::{project, run};
 use crate::isolation::each_kind;
-use crate::support::{Fifo, call, code, gpuvine, mesh, mesh_of_users, program, skipped, text};
+use crate::support::{
+    Fifo, call, code, gpuvine, lacks, mesh, mesh_of_users, program, skipped, text,
+};
 
 /// Prints which file it is, and tries to change the data.
 const SPOIL: &str = "
@@ -206,6 +208,9 @@ const DATA: &[u8] = b"0123456789";
 
 #[deadline::test]
 async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
+    if lacks("curl") {
+        return;
+    }
     let mesh = mesh(&[("laptop", "none"), ("alpha", "sim:1xA100-80G")]).await;
     let (server, mut requests) = web_server().await;
     let address = format!("{server}/set.bin?key=1");
@@ -349,7 +354,7 @@ async fn large_data_leaves_no_copy_on_the_machine_of_its_user() {
     let mut mesh = Mesh::empty().unwrap();
     std::fs::create_dir(mesh.root().join("laptop")).unwrap();
     std::fs::write(mesh.root().join("laptop/config.toml"), "files_max_bytes = 10000\n").unwrap();
-    mesh.add(&program(), "laptop", &crate::support::LAPTOP).await.unwrap();
+    mesh.add(&program(), "laptop", &crate::support::laptop_options()).await.unwrap();
     for name in ["alpha", "beta"] {
         mesh.add(&program(), name, &["--gpus", "none"]).await.unwrap();
     }

@@ -7,7 +7,7 @@ use gpuvine::api::Status;
 use testnet::live::mesh::{Node, View};
 use testnet::live::task::Counter;
 
-use crate::support::{code, gpuvine, mesh, program, text};
+use crate::support::{LOOPBACK, code, gpuvine, mesh, program, text};
 
 /// Copies the files that a backup or a disk image of a machine contains.
 fn copy(from: &Path, to: &Path) {
@@ -36,7 +36,7 @@ async fn a_copied_machine_stops_with_the_reason_and_the_first_one_goes_on() {
     }
     let clone = Node::new(&program(), mesh.root(), "copy", &[]);
     for _ in 0..3 {
-        let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--gpus", "none"];
+        let up = ["up", "--no-mdns", "--listen", LOOPBACK, "--gpus", "none"];
         let output = gpuvine(&clone, &up, b"").await;
         let told = text(&output.stderr);
         assert_eq!(code(&output), 2, "{told}");
@@ -81,7 +81,7 @@ async fn a_copy_on_the_same_machine_does_not_start_while_the_original_is_down() 
     assert!(done.unwrap().success());
 
     let copy = Node::new(&program(), mesh.root(), "copy", &[]);
-    let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--gpus", "none"];
+    let up = ["up", "--no-mdns", "--listen", LOOPBACK, "--gpus", "none"];
     let output = gpuvine(&copy, &up, b"").await;
     let told = text(&output.stderr);
     assert_eq!(code(&output), 2, "{told}");

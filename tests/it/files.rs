@@ -8,7 +8,7 @@ use std::process::Output;
 use gpuvine::api::JobStatus;
 use testnet::live::mesh::{Mesh, Node, View};
 
-use crate::support::{Fifo, call, code, gpuvine, mesh, noise, text};
+use crate::support::{Fifo, call, code, gpuvine, lacks, mesh, noise, text};
 
 /// Creates a folder with these files.
 pub(crate) fn project(mesh: &Mesh, name: &str, files: &[(&str, &str)]) -> PathBuf {
@@ -41,6 +41,9 @@ pub(crate) fn files_in(folder: &Path) -> Vec<PathBuf> {
 
 #[deadline::test]
 async fn a_project_is_sent_as_it_is_and_again_only_where_it_has_changed() {
+    if lacks("python3") {
+        return;
+    }
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let beta = &mesh.nodes[1];
     let files = [

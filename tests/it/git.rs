@@ -7,7 +7,7 @@ use std::process::Output;
 
 use testnet::live::mesh::Mesh;
 
-use crate::support::{call, code, mesh, skipped, text};
+use crate::support::{call, code, lacks, mesh, skipped, text};
 
 /// A mesh of one node, and a repository with one commit.
 async fn start() -> (Mesh, PathBuf) {
@@ -43,6 +43,9 @@ async fn in_job(mesh: &Mesh, project: &Path, script: &str) -> Output {
 
 #[deadline::test]
 async fn git_gives_a_job_the_same_answers_as_here() {
+    if lacks("git") {
+        return;
+    }
     let (mesh, project) = start().await;
     let questions = "git rev-parse HEAD; git rev-parse --abbrev-ref HEAD; git log -1; git diff
         git describe --tags --always --dirty; git status --porcelain; git remote get-url origin";
@@ -62,6 +65,9 @@ async fn git_gives_a_job_the_same_answers_as_here() {
 
 #[deadline::test]
 async fn git_works_in_a_submodule_of_a_job() {
+    if lacks("git") {
+        return;
+    }
     let (mesh, project) = start().await;
     let add = "git clone -q . ../library; git commit -qm second --allow-empty
         git -c protocol.file.allow=always submodule -q add \"$PWD/../library\" lib
@@ -74,6 +80,9 @@ async fn git_works_in_a_submodule_of_a_job() {
 
 #[deadline::test]
 async fn a_job_learns_nothing_from_git_about_a_file_that_is_not_sent() {
+    if lacks("git") {
+        return;
+    }
     let (mesh, project) = start().await;
     let hide = "echo SECRET-1 > key; echo key > .gpuvineignore; git add .; git commit -qm key
         echo SECRET-2 > key; git remote add origin https://ada:SECRET@a.test/x";
@@ -85,6 +94,9 @@ async fn a_job_learns_nothing_from_git_about_a_file_that_is_not_sent() {
 
 #[deadline::test]
 async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
+    if lacks("git") {
+        return;
+    }
     let (mesh, project) = start().await;
     let real = here(&project, "command -v git");
     let old = format!(
@@ -109,6 +121,9 @@ async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
 
 #[deadline::test]
 async fn the_user_is_told_why_git_refuses_the_repository_of_somebody_else() {
+    if lacks("git") {
+        return;
+    }
     if !rustix::process::geteuid().is_root() {
         return skipped("only root can give a repository to another user");
     }
@@ -129,6 +144,9 @@ async fn the_user_is_told_why_git_refuses_the_repository_of_somebody_else() {
 
 #[deadline::test]
 async fn files_with_rules_keep_files_at_home_in_any_encoding_or_are_named() {
+    if lacks("git") {
+        return;
+    }
     let (mesh, project) = start().await;
     let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     here(&project, "mkdir sub; touch private sub/private; ln -s missing sub/.gpuvineignore");

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use gpuvine::api::{GpuStatus, JobStatus, NodeStatus};
 use testnet::live::mesh::{Mesh, Node, View};
 
-use crate::support::{Fifo, all_free, code, gpuvine, mesh, program, text};
+use crate::support::{Fifo, LOOPBACK, all_free, code, gpuvine, mesh, program, text};
 
 /// Before the fix, three of three jobs got GPU 0, which had only 0.6 GiB free, although GPU 1 was
 /// idle for one of them.
@@ -83,7 +83,7 @@ async fn a_node_is_meant_by_its_id_first_and_compared_with_no_other() {
     mesh.add(&program(), "beta", &["--gpus", "sim:2xA100-80G"]).await.unwrap();
     let id = mesh.nodes[0].client().status().await.unwrap().node;
     let ticket = mesh.nodes[0].output(&["invite", "--role", "submit"]).await.unwrap();
-    let arguments = ["--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns"];
+    let arguments = ["--listen", LOOPBACK, "--no-mdns"];
     let mut guest = Node::anywhere(&program(), mesh.root(), &id, &arguments);
     guest.start(Some(ticket.trim())).await.unwrap();
     mesh.nodes.push(guest);

@@ -17,7 +17,7 @@ use testnet::live::task::process;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use crate::support::{call, code, gpuvine, is_root, mesh_of_users, program, skipped, text};
+use crate::support::{call, code, gpuvine, mesh_of_users, program, root_or_skip, skipped, text};
 use crate::survival::next_home;
 
 /// Id of an unprivileged user without a name.
@@ -105,7 +105,7 @@ fn own_id() -> u32 {
 /// Runs a test on each kind of node that is possible on this machine.
 pub(crate) async fn each_kind(test: impl AsyncFn(&Mesh)) {
     for as_root in [true, false] {
-        if as_root && !is_root("the part with a root daemon") {
+        if as_root && !root_or_skip("the part with a root daemon") {
             continue;
         }
         let mesh = isolated(as_root).await;

@@ -11,7 +11,7 @@ use testnet::live::port;
 
 use crate::support::lan::{Lan, PORT, Uplink};
 use crate::support::{
-    Fifo, LAPTOP, code, gpuvine, mesh_of_users, noise, program, rounds, skipped, text,
+    Fifo, code, gpuvine, laptop_options, mesh_of_users, noise, program, rounds, skipped, text,
 };
 
 const GPU: &str = "sim:1xA100-80G";
@@ -48,7 +48,7 @@ impl Site {
             let kind: &[&str] = match host {
                 0 if uplink != Uplink::Public => &["--gpus", "none"],
                 _ if host < servers => &["--gpus", GPU],
-                _ => &LAPTOP,
+                _ => &laptop_options(),
             };
             let arguments = [&["--no-mdns", "--listen", &listen], kind].concat();
             let program = lan.on(host as u8, &program());

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::notify::Server;
 use crate::support::{
-    LAPTOP, call, code, gpuvine, on_all_nodes, open_files, program, skipped, text,
+    LOOPBACK, call, code, gpuvine, laptop_options, on_all_nodes, open_files, program, skipped, text,
 };
 
 const METRICS: [&str; 2] = ["--metrics", "127.0.0.1:0"];
@@ -144,7 +144,7 @@ async fn lab_at_work() -> Mesh {
         ("beta", &["--gpus", "sim:2xH100-80G"][..]),
         ("gamma", &["--gpus", "sim:2xT4-16G"]),
         ("delta", &["--gpus", "sim:1xRTX4090-24G"]),
-        ("laptop", &LAPTOP),
+        ("laptop", &laptop_options()),
     ] {
         mesh.add(&program(), name, &[kind, &METRICS].concat()).await.unwrap();
     }
@@ -268,7 +268,7 @@ async fn a_scrape_is_answered_while_the_driver_hangs() {
 #[deadline::test]
 async fn idle_and_wrong_clients_keep_no_scrape_out() {
     let mut mesh = Mesh::empty().unwrap();
-    mesh.add(&program(), "alpha", &[&LAPTOP[..], &METRICS].concat()).await.unwrap();
+    mesh.add(&program(), "alpha", &[&laptop_options()[..], &METRICS].concat()).await.unwrap();
     let alpha = &mesh.nodes[0];
     let address = address(alpha).await;
     let status = alpha.output(&["status"]).await.unwrap();
@@ -300,12 +300,12 @@ async fn idle_and_wrong_clients_keep_no_scrape_out() {
 #[deadline::test]
 async fn metrics_are_off_by_default_and_a_wrong_address_is_named() {
     let mut mesh = Mesh::empty().unwrap();
-    mesh.add(&program(), "alpha", &LAPTOP).await.unwrap();
+    mesh.add(&program(), "alpha", &laptop_options()).await.unwrap();
     let alpha = &mut mesh.nodes[0];
     assert_eq!(alpha.client().status().await.unwrap().metrics, None);
     alpha.leave().await.unwrap();
-    let up = ["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--metrics", "9400"];
-    let output = gpuvine(alpha, &[&up[..], &LAPTOP].concat(), b"").await;
+    let up = ["up", "--no-mdns", "--listen", LOOPBACK, "--metrics", "9400"];
+    let output = gpuvine(alpha, &[&up[..], &laptop_options()].concat(), b"").await;
     let said = text(&output.stderr);
     assert!(
         code(&output) != 0 && said.contains("`9400` is not an IP address with a port"),

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::apart::{self, Talk};
 use crate::isolation::{SOMEBODY, as_somebody};
-use crate::support::{call, code, gpuvine, mesh, mesh_of_users, skipped, text};
+use crate::support::{call, code, gpuvine, lacks, mesh, mesh_of_users, skipped, text};
 
 const GPU: &str = "sim:1xA100-80G";
 
@@ -139,6 +139,9 @@ fn gate(mesh: &Mesh) -> (std::fs::File, String) {
 
 #[deadline::test]
 async fn a_webhook_hears_of_the_start_and_then_of_the_end_or_the_failure() {
+    if lacks("curl") {
+        return;
+    }
     let (mesh, mut server) = (mesh(&[("alpha", GPU)]).await, Server::start().await);
     let (alpha, url) = (&mesh.nodes[0], server.url());
     let good = submit(alpha, &["--notify", &url, "-J", "llama"], "true").await;
@@ -169,6 +172,9 @@ async fn a_webhook_hears_of_the_start_and_then_of_the_end_or_the_failure() {
 
 #[deadline::test]
 async fn a_status_counts_although_the_rest_of_the_answer_is_lost() {
+    if lacks("curl") {
+        return;
+    }
     let mesh = mesh(&[("alpha", GPU)]).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -185,6 +191,9 @@ async fn a_status_counts_although_the_rest_of_the_answer_is_lost() {
 
 #[deadline::test]
 async fn the_name_of_a_job_stays_text_in_each_format() {
+    if lacks("curl") {
+        return;
+    }
     let (mesh, mut server) = (mesh(&[("alpha", GPU)]).await, Server::start().await);
     let url = server.url();
     let mut failure = async |format: &str, name: &str| {
@@ -219,6 +228,9 @@ async fn the_name_of_a_job_stays_text_in_each_format() {
 
 #[deadline::test]
 async fn an_array_and_a_job_on_two_nodes_notify_once() {
+    if lacks("curl") {
+        return;
+    }
     let mesh = mesh(&[("alpha", GPU), ("beta", GPU)]).await;
     let (alpha, mut server) = (&mesh.nodes[0], Server::start().await);
     for (shape, script, last) in [
@@ -235,6 +247,9 @@ async fn an_array_and_a_job_on_two_nodes_notify_once() {
 
 #[deadline::test]
 async fn failed_tries_are_repeated_and_shown_on_the_laptop() {
+    if lacks("curl") {
+        return;
+    }
     let mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (laptop, mut server) = (&mesh.nodes[1], Server::start().await);
     let job = submit(laptop, &["--notify", &server.url()], "true").await;
@@ -273,6 +288,9 @@ async fn failed_tries_are_repeated_and_shown_on_the_laptop() {
 
 #[deadline::test]
 async fn the_home_sends_while_the_laptop_is_closed_and_after_it_was_killed() {
+    if lacks("curl") {
+        return;
+    }
     let mut mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (mut server, (gate, waits)) = (Server::start().await, gate(&mesh));
     let [alpha, laptop] = &mut mesh.nodes[..] else { panic!() };
@@ -299,6 +317,9 @@ async fn the_home_sends_while_the_laptop_is_closed_and_after_it_was_killed() {
 
 #[deadline::test]
 async fn a_laptop_that_was_restarted_learns_what_has_become_of_a_notification() {
+    if lacks("curl") {
+        return;
+    }
     let mut mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (laptop, mut server) = (&mut mesh.nodes[1], Server::start().await);
     let job = submit(laptop, &["--notify", &server.url(), "--notify-on", "end"], "true").await;
@@ -313,6 +334,9 @@ async fn a_laptop_that_was_restarted_learns_what_has_become_of_a_notification() 
 
 #[deadline::test]
 async fn another_holder_sends_what_a_lost_home_has_not() {
+    if lacks("curl") {
+        return;
+    }
     let mut mesh = mesh(&[("alpha", "cpu"), ("beta", GPU), ("gamma", "cpu")]).await;
     let (mut server, (gate, waits)) = (Server::start().await, gate(&mesh));
     let [alpha, beta, _] = &mut mesh.nodes[..] else { panic!() };
@@ -341,6 +365,9 @@ async fn another_holder_sends_what_a_lost_home_has_not() {
 
 #[deadline::test]
 async fn a_default_counts_until_a_job_file_or_an_option_replaces_it() {
+    if lacks("curl") {
+        return;
+    }
     let (mesh, mut server) = (mesh(&[("alpha", GPU)]).await, Server::start().await);
     let (alpha, url) = (&mesh.nodes[0], server.url());
     let set = ["secret", "set", "GPUVINE_NOTIFY"];
@@ -407,6 +434,9 @@ fn has_key(file: &Path) -> bool {
 
 #[deadline::test]
 async fn the_url_is_in_no_arguments_log_or_answer() {
+    if lacks("curl") {
+        return;
+    }
     let mesh = mesh_of_users(&[("alpha", "ada", GPU), ("laptop", "bob", "none")]).await;
     let (mut server, (gate, waits)) = (Server::start().await, gate(&mesh));
     let (alpha, laptop, url) = (&mesh.nodes[0], &mesh.nodes[1], server.url());
@@ -430,6 +460,9 @@ async fn the_url_is_in_no_arguments_log_or_answer() {
 
 #[deadline::test]
 async fn the_url_leaves_all_disks_when_the_last_message_is_sent() {
+    if lacks("curl") {
+        return;
+    }
     let mesh = mesh(&[("alpha", GPU), ("beta", "cpu"), ("gamma", "cpu"), ("laptop", "none")]).await;
     let (laptop, mut server) = (&mesh.nodes[3], Server::start().await);
     let files_with_url = async || {
@@ -454,6 +487,9 @@ async fn the_url_leaves_all_disks_when_the_last_message_is_sent() {
 
 #[deadline::test]
 async fn a_node_that_runs_no_tasks_calls_no_url_of_another_node() {
+    if lacks("curl") {
+        return;
+    }
     let mut mesh = mesh(&[("relay", "cpu"), ("laptop", "none")]).await;
     let mut server = Server::start().await;
     let [relay, laptop] = &mut mesh.nodes[..] else { panic!() };
@@ -485,6 +521,9 @@ async fn a_node_that_runs_no_tasks_calls_no_url_of_another_node() {
 
 #[deadline::test]
 async fn other_users_of_the_home_do_not_see_the_notifications() {
+    if lacks("curl") {
+        return;
+    }
     if !rustix::process::geteuid().is_root() {
         return skipped("a test of two accounts: it needs root");
     }
@@ -506,6 +545,9 @@ async fn other_users_of_the_home_do_not_see_the_notifications() {
 
 #[deadline::test]
 async fn a_root_daemon_does_not_reach_the_port_of_a_task() {
+    if lacks("curl") {
+        return;
+    }
     if !apart::is_possible() {
         return;
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{call, code, mesh, text};
+use crate::support::{call, code, lacks, mesh, text};
 
 async fn git(folder: &Path, line: &[&str]) {
     let mut git = tokio::process::Command::new("git");
@@ -14,6 +14,9 @@ async fn git(folder: &Path, line: &[&str]) {
 
 #[deadline::test]
 async fn a_job_is_kept_with_its_command_and_its_code() {
+    if lacks("git") {
+        return;
+    }
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
     let root = mesh.root().join("project");

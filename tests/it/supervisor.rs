@@ -5,7 +5,7 @@ use testnet::live::leftovers::{belonging, parent, pids};
 use testnet::live::mesh::Node;
 use testnet::live::task::{Counter, process};
 
-use crate::support::{all_free, code, gpuvine, is_root, mesh, open_files, text};
+use crate::support::{all_free, code, gpuvine, mesh, open_files, root_or_skip, text};
 
 /// Prints the supervisor of a task, for [`process`].
 const SUPERVISOR: &str = "echo $(readlink /proc/self/ns/pid) $PPID";
@@ -79,7 +79,7 @@ async fn a_hundred_tasks_leave_nothing_open() {
     // for the next tasks.
     let tasks = alpha.dir.join("tasks");
     let left = belonging(&tasks);
-    if is_root("the working directories of supervisors") {
+    if root_or_skip("the working directories of supervisors") {
         for place in left.iter().flat_map(|pid| std::fs::read_link(format!("/proc/{pid}/cwd"))) {
             assert!(place == tasks || !place.starts_with(&tasks), "{place:?}");
         }

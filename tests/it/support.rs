@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use data_encoding::BASE64;
 use gpuvine::api::{GpuStatus, Submit};
-use testnet::live::mesh::{Mesh, Node, Program, View, no_gpus, share_with_tasks};
+use testnet::live::mesh::{Mesh, Node, Program, View, share_with_tasks, without_gpus};
 pub(crate) use testnet::testing::{lacks, skipped};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe::{OpenOptions, Receiver};
@@ -37,14 +37,19 @@ pub(crate) async fn mesh(nodes: &[(&str, &str)]) -> Mesh {
 /// is an always-on node without GPUs.
 fn kind(gpus: &str) -> Vec<&str> {
     match gpus {
-        "none" => vec!["--gpus", no_gpus(), "--always-on", "false"],
-        "cpu" => vec!["--gpus", no_gpus()],
+        "none" => laptop_options().to_vec(),
+        "cpu" => vec!["--gpus", without_gpus()],
         _ => vec!["--gpus", gpus],
     }
 }
 
 /// The arguments of a node without GPUs that is not always on.
-pub(crate) const LAPTOP: [&str; 4] = ["--gpus", "none", "--always-on", "false"];
+pub(crate) fn laptop_options() -> [&'static str; 4] {
+    ["--gpus", without_gpus(), "--always-on", "false"]
+}
+
+/// The value of `--listen` for any ports of loopback, with TCP and QUIC.
+pub(crate) const LOOPBACK: &str = "/ip4/127.0.0.1/tcp/0,/ip4/127.0.0.1/udp/0/quic-v1";
 
 /// Starts a mesh of these nodes: name, user and GPUs.
 pub(crate) async fn mesh_of_users(nodes: &[(&str, &str, &str)]) -> Mesh {
@@ -164,7 +169,7 @@ pub(crate) fn on_all_nodes(program: &str) -> bool {
 }
 
 /// Whether the test runs as root. If not, `what` is reported as skipped.
-pub(crate) fn is_root(what: &str) -> bool {
+pub(crate) fn root_or_skip(what: &str) -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
         skipped(&format!("{what}: it needs root"));
@@ -177,7 +182,9 @@ pub(crate) fn is_root(what: &str) -> bool {
 pub(crate) fn open_files(node: &Node) -> usize {
     let folder = PathBuf::from(format!("/proc/{}/fd", node.pid().expect("it runs")));
     match folder.metadata().unwrap().len() {
-        0 if is_root("counting open files on this kernel") => folder.read_dir().unwrap().count(),
+        0 if root_or_skip("counting open files on this kernel") => {
+            folder.read_dir().unwrap().count()
+        }
         count => count as usize,
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use testnet::live::mesh::Node;
 
-use crate::support::{call, code, gpuvine, mesh, program, text};
+use crate::support::{call, code, gpuvine, lacks, mesh, program, text};
 
 /// Runs `gpuvine` in a folder. Returns its exit code, standard output and standard error.
 async fn run(node: &Node, folder: &Path, line: &[&str]) -> (i32, String, String) {
@@ -83,6 +83,9 @@ async fn a_job_file_means_what_it_says_however_it_is_saved() {
 
 #[deadline::test]
 async fn a_script_from_another_system_runs_or_is_refused_with_the_cause() {
+    if lacks("python3") {
+        return;
+    }
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let folder = tempfile::tempdir().unwrap();
     let start = async |bytes: &[u8], name: &str, mode: u32, before: &[&str]| {

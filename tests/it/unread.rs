@@ -8,7 +8,7 @@ use testnet::live::mesh::{Node, PATIENCE};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::support::{code, gpuvine, mesh, program, text};
+use crate::support::{LOOPBACK, code, gpuvine, mesh, program, text};
 
 /// A full pipe.
 fn full_pipe() -> (PipeReader, PipeWriter) {
@@ -33,7 +33,7 @@ async fn a_daemon_whose_output_nobody_reads_serves_and_ends() {
     let alpha = &mesh.nodes[0];
     let ticket = alpha.output(&["invite"]).await.unwrap();
     let beta = Node::new(&program(), mesh.root(), "beta", &[]);
-    let up = ["up", "--name", "beta", "--gpus", "none", "--listen", "/ip4/127.0.0.1/tcp/0"];
+    let up = ["up", "--name", "beta", "--gpus", "none", "--listen", LOOPBACK];
     let join = ["--no-mdns", "--join", ticket.trim()];
     let (mut daemon, _unread) = start(&beta, &[&up[..], &join].concat());
     let is_up = |name: &str, alive: bool| name == "beta" && alive;

@@ -9,7 +9,7 @@ use gpuvine::api::JobStatus;
 use serde_json::Value;
 use testnet::live::mesh::{Mesh, Node, Program};
 
-use crate::support::{code, is_root, program, text};
+use crate::support::{code, lacks, program, root_or_skip, text};
 
 /// A program that accepts the settings of a node, and then fails as its daemon.
 const FAILS_LATER: &str = r#"#include <stdio.h>
@@ -66,6 +66,9 @@ fn restarts(mesh: &Mesh) -> Vec<usize> {
 
 #[deadline::test]
 async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
+    if lacks("strip") {
+        return;
+    }
     let names = ["a", "b", "c", "d", "e"];
     let mesh = mesh(&names).await;
     let (admin, root) = (&mesh.nodes[0], mesh.root());
@@ -106,7 +109,7 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     let upgraded = names.map(|name| format!("{name} upgraded: {}", env!("CARGO_PKG_VERSION")));
     assert_eq!((exit, rows), (0, upgraded.into()), "{told}");
     for node in &mesh.nodes {
-        if is_root("reading the program that a daemon runs") {
+        if root_or_skip("reading the program that a daemon runs") {
             let runs = fs::read(format!("/proc/{}/exe", node.pid().unwrap())).unwrap();
             assert!(runs == new, "{}", node.name);
         }
@@ -129,6 +132,9 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
 /// Its keeper would start the program from before, and the node would be back.
 #[deadline::test]
 async fn a_program_on_trial_refuses_to_leave() {
+    if lacks("strip") {
+        return;
+    }
     let mut mesh = Mesh::empty().unwrap();
     // It ends with its standard input, as when its keeper is gone.
     let script = "case \" $* \" in *' up '*) sleep 1000 | \"$0\" \"$@\" --trial=run;; *) exec \"$0\" \"$@\";; esac";
@@ -141,6 +147,9 @@ async fn a_program_on_trial_refuses_to_leave() {
 
 #[deadline::test]
 async fn only_an_admin_upgrades_and_only_nodes_that_allow_it() {
+    if lacks("strip") {
+        return;
+    }
     let mesh = mesh(&["admin", "member", "strict"]).await;
     let (exit, _, told) = upgrade(&mesh.nodes[1], &mesh.root().join("new")).await;
     assert!(exit == 1 && told.contains("only an admin's machine"), "{told}");

@@ -1,17 +1,16 @@
 //! A daemon keeps running when its program is replaced, so it may lack routes and options.
 
 use super::{Client, ClientError};
-use crate::api::{ApiError, Code};
+use crate::api::Code;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const RESTART: &str = "restart it with this version: gpuvine start --restart";
 
 /// Explains the error of a route that the daemon does not have.
 pub(super) fn name_old_daemon(error: ClientError) -> ClientError {
     match error {
         ClientError::Api(error) if error.is(Code::NoSuchPath) => {
             let message = "the daemon runs an earlier version of gpuvine, which cannot do this";
-            Code::NoSuchPath.error(message).hint(RESTART).into()
+            Code::NoSuchPath.error(message).hint("restart it: gpuvine start --restart").into()
         }
         error => error,
     }
@@ -29,11 +28,13 @@ impl Client {
         };
         match self.status().await {
             Ok(status) if status.version != VERSION => {
-                let message = format!(
-                    "the daemon runs gpuvine {}, and cannot read this request of {VERSION}",
+                let versions = format!(
+                    "the daemon has version {}, and this program {VERSION}",
                     status.version
                 );
-                Err(ApiError { message, ..error }.hint(RESTART).into())
+                let fix =
+                    "use the newer one for both; `gpuvine start --restart` replaces the daemon";
+                Err(error.hint(format!("{versions}: {fix}")).into())
             }
             _ => Err(error.into()),
         }

@@ -409,6 +409,8 @@ impl<'a> Session<'a> {
     fn on_ended(&mut self, job: &JobView) -> Exit {
         self.raw = None;
         if job.exit_code.is_some() {
+            // A short job may end before any frame has shown it as running.
+            self.running.send_replace(Some(job.clone()));
             self.tell_place(job);
         }
         let explain = matches!(job.state, JobStatus::Rejected | JobStatus::Lost)
@@ -435,4 +437,23 @@ impl<'a> Session<'a> {
 fn interrupted(signal: u8) -> Failure {
     let error = Code::Interrupted.error("interrupted");
     Failure { exit: Exit::after_signal(signal), error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::args::{Color, Globals};
+
+    #[tokio::test]
+    async fn a_job_that_was_never_seen_running_has_run() {
+        let globals =
+            Globals { dir: None, socket: None, json: false, verbose: 0, color: Color::Never };
+        let client = Client::new("/nowhere");
+        let printer = Printer::new(&globals);
+        let files = OutputFiles::new(Default::default(), false);
+        let mut session = Session::new(&client, None, &printer, true, files, Signals::default());
+        let job = JobView { state: JobStatus::Succeeded, exit_code: Some(0), ..JobView::default() };
+        session.on_ended(&job);
+        assert_eq!(*session.running().borrow(), Some(job));
+    }
 }

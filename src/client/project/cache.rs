@@ -42,9 +42,9 @@ impl Cache {
         }
     }
 
-    /// Creates the folder, closed to other users. Removes old entries, and unfinished ones
+    /// Creates the folder, closed to other users. Removes old entries, and unfinished images
     /// (`NAME.PID`) whose process has ended.
-    pub(super) fn prepare(self, folder: &Path) -> io::Result<()> {
+    pub(super) fn create_and_prune(self, folder: &Path) -> io::Result<()> {
         let named =
             |error| io::Error::other(format!("cannot create {}: {error}", folder.display()));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(named)?;
@@ -57,7 +57,8 @@ impl Cache {
         let (newest, kept_for) = self.keeps();
         for (rank, (age, path)) in entries.into_iter().enumerate() {
             let pid = path.extension().and_then(|pid| Pid::from_raw(pid.to_str()?.parse().ok()?));
-            let is_given_up = pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
+            let is_given_up = matches!(self, Self::Images)
+                && pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
             if is_given_up || rank >= newest && age > kept_for {
                 // Errors are ignored: another run may be removing the same entry.
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
@@ -81,7 +82,7 @@ mod tests {
                 let entry = fs::File::open(entry).unwrap();
                 entry.set_modified(entry.metadata().unwrap().modified().unwrap() - age).unwrap();
             }
-            Cache::Git.prepare(cache.path()).unwrap();
+            Cache::Git.create_and_prune(cache.path()).unwrap();
             fs::read_dir(cache.path()).unwrap().count()
         };
         assert_eq!(left(37, Duration::from_mins(20)), 32);
@@ -96,7 +97,7 @@ mod tests {
         let names =
             ["ab12".into(), format!("cd.{}", std::process::id()), format!("ef.{}", ended.id())];
         names.iter().for_each(|name| fs::create_dir(caches.path().join(name)).unwrap());
-        Cache::Images.prepare(caches.path()).unwrap();
+        Cache::Images.create_and_prune(caches.path()).unwrap();
         assert_eq!(names.map(|name| caches.path().join(name).exists()), [true, true, false]);
     }
 }

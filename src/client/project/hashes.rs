@@ -115,7 +115,7 @@ pub(super) fn cache(root: &Path) -> Option<PathBuf> {
 
 pub(super) fn remember(cache: &Path, known: &[u8]) -> io::Result<()> {
     let Some(folder) = cache.parent() else { return Ok(()) };
-    Cache::Hashes.prepare(folder)?;
+    Cache::Hashes.create_and_prune(folder)?;
     let new = cache.with_extension(std::process::id().to_string());
     fs::write(&new, known)?;
     fs::rename(new, cache)

@@ -71,7 +71,7 @@ fn export(named: &str) -> Result<Option<PathBuf>, Error> {
     };
     let caches = Cache::Images.folder().ok_or_else(|| cannot(&"HOME is not set"))?;
     let (folder, new) = (caches.join(&id), caches.join(format!("{id}.{}", std::process::id())));
-    Cache::Images.prepare(&caches).map_err(|error| cannot(&error))?;
+    Cache::Images.create_and_prune(&caches).map_err(|error| cannot(&error))?;
     if !folder.exists() {
         let mut export = Command::new("sh");
         let output = export.args(["-c", script, "sh", name]).arg(&new).output()?;

@@ -223,7 +223,7 @@ mod tests {
     use crate::fs::stamp::Stamp;
 
     fn pack(numbers: impl Iterator<Item = u32>, size: u64) -> Packer {
-        let mut packer = Packer { now: i128::MAX, ..Packer::default() };
+        let mut packer = Packer { now: WallTime(u64::MAX), ..Packer::default() };
         for number in numbers {
             let stamp = Stamp { size, inode: number.into(), modified: 1, changed: 1 };
             let what = What::File { stamp, executable: false, private: false };

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use tokio::time::{Instant, MissedTickBehavior};
+use futures::TryFutureExt as _;
 
 use super::Files;
 use crate::daemon::inbox::Request;
@@ -36,22 +36,27 @@ impl Files {
 
     /// Removes what no job needs, for as long as the daemon runs.
     pub(crate) async fn keep_room(self, tasks: TaskFiles, limits: Limits) {
-        let mut lacks = self.lack.subscribe();
-        let mut checks = tokio::time::interval_at(Instant::now() + CHECK_EVERY, CHECK_EVERY);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let occasion = tokio::select! {
-                () = self.store.has_grown() => Occasion::StoreGrown,
-                Ok(()) = lacks.changed() => {
-                    let lack = lacks.borrow_and_update().filter(NoRoom::can_be_made);
-                    lack.map_or(Occasion::StoreGrown, Occasion::JobLacks)
-                }
-                _ = checks.tick() => Occasion::Check,
-            };
-            if let Err(error) = self.make_room(occasion, &tasks, &limits).await {
-                tracing::warn!(%error, "cannot remove files that no job needs");
+        let warn = |error| tracing::warn!(%error, "cannot remove files that no job needs");
+        let make_room = |occasion| self.make_room(occasion, &tasks, &limits).unwrap_or_else(warn);
+        let on_demand = async {
+            let mut lacks = self.lack.subscribe();
+            loop {
+                let lack = tokio::select! {
+                    () = self.store.has_grown() => None,
+                    Ok(()) = lacks.changed() => *lacks.borrow_and_update(),
+                };
+                let lack = lack.filter(NoRoom::can_be_made);
+                make_room(lack.map_or(Occasion::StoreGrown, Occasion::JobLacks)).await;
             }
-        }
+        };
+        // A loop of its own, because a sweep of a large store would delay the checks.
+        let regularly = async {
+            loop {
+                tokio::time::sleep(CHECK_EVERY).await;
+                make_room(Occasion::Check).await;
+            }
+        };
+        futures::future::join(on_demand, regularly).await;
     }
 
     async fn make_room(
@@ -70,7 +75,7 @@ impl Files {
             Occasion::Check => {
                 // Caches go first, because results cannot be made again.
                 let is_still_full = tasks.sweep_caches(limits).await?;
-                tasks.let_ended_give_way(is_still_full);
+                tasks.allow_removing_results(is_still_full);
             }
         }
         Ok(())

@@ -108,6 +108,7 @@ pub(super) async fn all_jobs(
 ) -> Result<Json<AllJobs>, ApiError> {
     let since = parameters::time("since", since.as_deref())?;
     let watched = api.board(false, LIST_WITHIN).await?;
+    api.observer.feed().compare_if_short().await;
     let deliveries = api.deliveries.clone();
     let list = move |board: &mut Board, access: &Access<'_>| {
         let own = board.own_jobs();

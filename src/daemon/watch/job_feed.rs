@@ -20,7 +20,7 @@ use crate::model::time::{Duration, Instant};
 /// How long a reader waits for a change. It then asks again, and so notices a node that hangs.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// Least time between two questions to the event loop, so that readers cannot slow down jobs.
+/// Least time between two questions to the event loop, so that followers cannot slow down jobs.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Time between two comparisons of all jobs, plus a millisecond for each job. Some reasons to wait
@@ -117,12 +117,20 @@ impl JobFeed {
         }
     }
 
+    /// Lets the next reader compare all jobs if there are few, so that their reasons to wait are
+    /// current too.
+    pub(crate) async fn compare_if_short(&self) {
+        let mut list = self.list().await;
+        if list.numbers.len() <= PAGE_MAX {
+            list.compare_at = list.read_at;
+        }
+    }
+
     /// All changes up to this moment after a cursor, which is advanced. `None` if the daemon is
     /// stopping. Do not drop this future: it holds changes that were taken from the event loop.
     pub(super) async fn changes_after(&self, cursor: &mut FeedCursor) -> Option<HomeJobs> {
         let mut list = self.list().await;
-        // A short list costs little to compare, and then its reasons to wait are current too.
-        let all = list.compare_at <= list.read_at || list.numbers.len() <= PAGE_MAX;
+        let all = list.compare_at <= list.read_at;
         self.refresh(&mut list, all).await?;
         let page = list.after(*cursor, usize::MAX);
         *cursor = page.cursor;

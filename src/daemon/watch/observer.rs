@@ -68,7 +68,7 @@ pub(crate) struct Watched {
     version: watch::Sender<u64>,
     /// How far the board has the jobs of this node. Locked while changes are added, to keep their
     /// order.
-    own_jobs: tokio::sync::Mutex<FeedCursor>,
+    own_cursor: tokio::sync::Mutex<FeedCursor>,
     looked_at: Mutex<Instant>,
     /// When the load was first and last wanted without a break.
     load_wanted: watch::Sender<Option<(Instant, Instant)>>,
@@ -157,7 +157,7 @@ impl Observer {
             let watched = Arc::new(Watched {
                 version: watch::Sender::new(board.version()),
                 board: Arc::new(tokio::sync::Mutex::new(board)),
-                own_jobs: tokio::sync::Mutex::default(),
+                own_cursor: tokio::sync::Mutex::default(),
                 looked_at: Mutex::new(clock::now()),
                 load_wanted: watch::Sender::new(None),
                 began: clock::now(),
@@ -176,7 +176,7 @@ impl Observer {
         let watched = Arc::clone(watched);
         // In a task of its own: the changes must reach the board also if the caller leaves.
         let update = tokio::spawn(async move {
-            let mut cursor = watched.own_jobs.lock().await;
+            let mut cursor = watched.own_cursor.lock().await;
             let news = feed.changes_after(&mut cursor).await?;
             watched.with(move |board| board.on_jobs(me, news, clock::wall())).await?;
             Some(*cursor)

@@ -260,7 +260,7 @@ mod tests {
         lock.lock_shared().unwrap();
         let week = Duration::from_hours(7 * 24);
         let sweep = |later: Duration, free_min| {
-            let now = crate::clock::wall().0 + later.as_millis() as u64;
+            let now = clock::wall().0 + later.as_millis() as u64;
             sweep(&files.root, WallTime(now), week, free_min);
             (ada.exists(), bob.exists())
         };
@@ -285,7 +285,7 @@ mod tests {
         let locks = [&small, &large].map(|cache| File::open(cache).unwrap());
         locks.iter().for_each(|lock| lock.lock_shared().unwrap());
         let sweep = |free_min| {
-            let now = crate::clock::wall().0 + REPLACED_GRACE.as_millis() as u64;
+            let now = clock::wall().0 + REPLACED_GRACE.as_millis() as u64;
             sweep(&files.root, WallTime(now), Duration::from_hours(7 * 24), free_min);
         };
         sweep(u64::MAX);

@@ -18,7 +18,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 
 use self::losses::Role;
-use super::mesh::{Mesh, Program, no_gpus};
+use super::mesh::{Mesh, Program, without_gpus};
 use super::report::{distribution, show};
 use super::talk::Talk;
 use crate::figures::Figure;
@@ -142,7 +142,7 @@ async fn found(mesh: &mut Mesh, program: &Program, nodes: usize) -> Result<Figur
     let mut joins = Vec::new();
     for number in 0..nodes {
         let gpus = match number {
-            0 => no_gpus().to_owned(),
+            0 => without_gpus().to_owned(),
             1 => format!("sim:{each}xA100-80G,{SCARCE}xRTX4090-24G"),
             _ => format!("sim:{each}xA100-80G"),
         };

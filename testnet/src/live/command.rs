@@ -8,6 +8,7 @@ use clap::Subcommand;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::mesh::Program;
+use super::report::show;
 use super::talk::Talk;
 use super::{bench, demo, files, queue, up};
 use crate::console::tell;

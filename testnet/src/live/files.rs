@@ -12,7 +12,7 @@ use rand::rngs::ChaCha12Rng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::process::Command;
 
-use super::mesh::{Mesh, Program};
+use super::mesh::{Mesh, Program, without_gpus};
 use super::report::{distribution, show};
 use super::talk::Talk;
 use crate::stopwatch::Stopwatch;
@@ -52,7 +52,7 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
     let Arguments { files, mib, rounds, host, ssh, json } = arguments;
     ensure!(*files > 0 && *rounds > 0, "--files and --rounds must be at least 1");
     let talk = Talk::new(*json);
-    let mesh = Mesh::start(program, &[("laptop", "none"), ("gpu", "none")]).await?;
+    let mesh = Mesh::start(program, &[("laptop", without_gpus()), ("gpu", without_gpus())]).await?;
     let node = &mesh.nodes[0];
     let size = mib * (1 << 20) / files;
     let mut times = [const { Vec::new() }; 4];

@@ -284,7 +284,7 @@ impl View {
 }
 
 /// The value of `--gpus` for a node without GPUs: the default, unless that would find real ones.
-pub fn no_gpus() -> &'static str {
+pub fn without_gpus() -> &'static str {
     let has_driver =
         ["/proc/driver/nvidia", "/dev/dxg"].iter().any(|path| Path::new(path).exists());
     if has_driver { "none" } else { "auto" }

@@ -8,7 +8,7 @@ use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use gpuvine::api::Submit;
 
-use super::mesh::{Mesh, Node, Program};
+use super::mesh::{Mesh, Node, Program, without_gpus};
 use super::report::{distribution, show};
 use super::talk::Talk;
 use crate::figures::Figure;
@@ -48,8 +48,8 @@ pub(super) async fn measure(
 ) -> Result<Vec<Figure>> {
     ensure!(jobs > 0, "--jobs 0: must be at least 1");
     let homes: Vec<_> = (0..jobs.div_ceil(JOBS_EACH)).map(|it| format!("home{it}")).collect();
-    let mut nodes = vec![("first", "none"), ("gpu", "sim:1xA100-80G")];
-    nodes.extend(homes.iter().map(|name| (name.as_str(), "none")));
+    let mut nodes = vec![("first", without_gpus()), ("gpu", "sim:1xA100-80G")];
+    nodes.extend(homes.iter().map(|name| (name.as_str(), without_gpus())));
     talk.step(&format!("starting {} daemons", nodes.len()));
     let mut mesh = Mesh::start(program, &nodes).await?;
     mesh.nodes[1].output(&["submit", "--gpus", "1", "--", "sleep", "100000"]).await?;

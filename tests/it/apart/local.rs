@@ -13,11 +13,14 @@ use tokio::time::timeout;
 
 use crate::files::{project, run};
 use crate::isolation::{SOMEBODY, isolated};
-use crate::support::{call, code, mesh, program, skipped, text};
+use crate::support::{LOOPBACK, call, code, lacks, mesh, program, skipped, text};
 
 /// The daemon's own tasks can write the files in its home directory.
 #[deadline::test]
 async fn a_download_obeys_neither_a_curlrc_nor_the_search_path_of_the_daemon() {
+    if lacks("curl") {
+        return;
+    }
     let mut mesh = Mesh::empty().unwrap();
     let curl = "#!/bin/sh\nprintf 'of another curl'";
     let home = project(&mesh, "home", &[(".curlrc", "user-agent = curlrc\n"), ("curl", curl)]);
@@ -88,7 +91,7 @@ async fn a_socket_that_is_deleted_comes_back() {
     let socket = runtime.join("gpuvine.sock");
     let gpuvine =
         |line: &[&str]| alpha.gpuvine(&[&["--socket", socket.to_str().unwrap()], line].concat());
-    let up = ["up", "--gpus", "none", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0"];
+    let up = ["up", "--gpus", "none", "--no-mdns", "--listen", LOOPBACK];
     let mut daemon = gpuvine(&up).spawn().unwrap();
     let answers = async || call(&mut gpuvine(&["nodes", "--wait", "1"]), b"").await.unwrap();
     assert_eq!(code(&answers().await), 0);
@@ -133,12 +136,7 @@ async fn a_state_folder_is_refused_on_another_machine_until_it_has_moved_there()
     let alpha = &mut mesh.nodes[0];
     let is_refused = async |alpha: &Node, program: Program| {
         let mut up = program.command();
-        up.arg("--dir").arg(&alpha.dir).args([
-            "up",
-            "--no-mdns",
-            "--listen",
-            "/ip4/127.0.0.1/tcp/0",
-        ]);
+        up.arg("--dir").arg(&alpha.dir).args(["up", "--no-mdns", "--listen", LOOPBACK]);
         let output: Output = call(&mut up, b"").await.unwrap();
         let told = text(&output.stderr);
         assert!(code(&output) == 2 && told.contains("belongs to another machine"), "{told}");

@@ -38,7 +38,7 @@ pub(super) fn summary_in(cache: &Path, sent: &Sent<'_>) -> Result<Option<PathBuf
     let Some(folders) = GitFolders::of(&sent.repository()) else { return Ok(None) };
     let entry = std::path::absolute(cache)?.join(key(&folders, sent));
     if !is_whole(&entry) {
-        Cache::Git.prepare(cache)?;
+        Cache::Git.create_and_prune(cache)?;
         let new = entry.with_extension(unique_name());
         let made = make(&new, &folders, sent).and_then(|()| Ok(publish(&new, &entry)?));
         // Left over after a failure, or if another run was faster.

@@ -1,5 +1,6 @@
 //! Downloads from servers that break off, or whose file changes meanwhile. They use a real curl.
 
+use testnet::testing::lacks;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -94,6 +95,9 @@ const OLDER: &str = "Date: Wed, 07 Jan 2026 10:00:00 GMT\r\n\
 /// Before the fix, the file was half old and half new. These servers do not know `If-Range`.
 #[tokio::test(start_paused = true)]
 async fn two_versions_of_a_file_are_never_mixed() {
+    if lacks("curl") {
+        return;
+    }
     let servers: [Server; 3] = [
         |number, range| match (number, range) {
             (1, _) => all("ETag: \"1\"\r\n", &OLD[..5]),
@@ -120,6 +124,9 @@ async fn two_versions_of_a_file_are_never_mixed() {
 /// Before the fix, a file was complete when the server had sent a part of the rest.
 #[tokio::test(start_paused = true)]
 async fn a_download_continues_until_it_has_everything() {
+    if lacks("curl") {
+        return;
+    }
     let mut lab = Lab::new(|_, range| match range {
         None => all(TODAY, &OLD[..5]),
         Some(start) => part("", start, &OLD[start..10.min(start + 2)]),
@@ -134,6 +141,9 @@ async fn a_download_continues_until_it_has_everything() {
 /// Before the fix, such a server was asked forever.
 #[tokio::test(start_paused = true)]
 async fn a_server_that_always_breaks_off_is_given_up() {
+    if lacks("curl") {
+        return;
+    }
     let servers: [Server; 3] = [
         |_, _| all("", &OLD[..5]),
         |_, _| all("ETag: \"1\"\r\n", &OLD[..5]),
@@ -152,6 +162,9 @@ async fn a_server_that_always_breaks_off_is_given_up() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_task_continues_a_download() {
+    if lacks("curl") {
+        return;
+    }
     let mut lab = Lab::new(|number, range| match (number, range) {
         (1, _) => all("ETag: \"1\"\r\n", &OLD[..5]),
         (2..=6, _) => String::new(),
@@ -169,6 +182,9 @@ async fn the_next_task_continues_a_download() {
 
 #[tokio::test(start_paused = true)]
 async fn a_busy_server_is_asked_again_for_the_rest() {
+    if lacks("curl") {
+        return;
+    }
     let mut lab = Lab::new(|number, range| match number {
         1 => error("502 Bad Gateway"),
         2 => all("ETag: \"1\"\r\n", &OLD[..5]),
@@ -186,6 +202,9 @@ async fn a_busy_server_is_asked_again_for_the_rest() {
 /// The message of curl differs between its versions: 7.71 ends it with "404 Not Found".
 #[tokio::test(start_paused = true)]
 async fn the_status_decides_whether_another_node_tries() {
+    if lacks("curl") {
+        return;
+    }
     let servers: [(Server, bool, usize); 4] = [
         (|_, _| error("404 Not Found"), false, 1),
         (|_, _| error("410 Gone"), false, 1),

@@ -55,7 +55,7 @@ struct Cleaner {
 
 impl TaskFiles {
     /// Sets whether the archive may remove the oldest files of ended tasks while the disk is too full.
-    pub(crate) fn let_ended_give_way(&self, is_allowed: bool) {
+    pub(crate) fn allow_removing_results(&self, is_allowed: bool) {
         self.archive.may_make_room.store(is_allowed, Ordering::Relaxed);
     }
 

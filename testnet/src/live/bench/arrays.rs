@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::figures::Figure;
-use crate::live::mesh::{Mesh, Node, Program};
+use crate::live::mesh::{Mesh, Node, Program, without_gpus};
 use crate::live::report::distribution;
 use crate::stopwatch::Stopwatch;
 
@@ -21,7 +21,7 @@ const LARGE: usize = 20;
 /// Runs `true` once for each element.
 pub(super) async fn measure(program: &Program, elements: usize) -> Result<Vec<Figure>> {
     let gpus = format!("sim:{GPUS}xA100-80G");
-    let mesh = Mesh::start(program, &[("home", "none"), ("gpus", &gpus)]).await?;
+    let mesh = Mesh::start(program, &[("home", without_gpus()), ("gpus", &gpus)]).await?;
     let home = &mesh.nodes[0];
     let (mut bare_ms, mut array_ms) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {

@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::arrays;
 use crate::figures::Figure;
 use crate::live::files::{create, time};
-use crate::live::mesh::{Mesh, Node, Program, no_gpus};
+use crate::live::mesh::{Mesh, Node, Program, without_gpus};
 use crate::live::queue;
 use crate::live::report::distribution;
 use crate::live::talk::Talk;
@@ -109,7 +109,7 @@ pub(super) async fn measure(
             _ => &[("a", "sim:1xA100-80G")],
         };
         let mut mesh = Mesh::empty()?;
-        for (name, gpus) in [("laptop", no_gpus())].iter().chain(servers) {
+        for (name, gpus) in [("laptop", without_gpus())].iter().chain(servers) {
             let always_on = (*name != "laptop").to_string();
             let options = ["--gpus", gpus, "--always-on", &always_on];
             let node = match work {
