@@ -194,6 +194,12 @@ impl Admitter {
             None => Err(AdmitError::RefusedHere("its key is not an ed25519 key".into())),
         };
         if let Err(error) = result {
+            // A peer dials TCP and QUIC at once, and closes the slower one. That is no refusal.
+            let is_closed = |cause: &io::Error| cause.kind() != io::ErrorKind::InvalidData;
+            if !dials && matches!(&error, AdmitError::Io(cause) if is_closed(cause)) {
+                tracing::debug!(%peer, %address, %error);
+                return Err(error);
+            }
             if self.budgets.strangers.may_log() {
                 tracing::warn!(%peer, %address, %error, "a peer was not admitted");
             }

@@ -142,8 +142,8 @@ async fn each_job_of_another_home_has_each_event_once() {
 
 #[deadline::test]
 async fn a_node_that_hangs_is_named_and_its_values_stay() {
-    let mesh = mesh(&[("alpha", "cpu"), ("beta", "sim:2xA100-80G")]).await;
-    let [alpha, beta] = &mesh.nodes[..] else { panic!() };
+    let mesh = mesh(&[("alpha", "cpu"), ("beta", "sim:2xA100-80G"), ("laptop", "none")]).await;
+    let [alpha, beta, laptop] = &mesh.nodes[..] else { panic!() };
     let job = submit(beta, "--name train -- sleep 600").await;
     let has_load = |view: &MeshView, page: &JobPage| {
         view.nodes[1].age_secs.is_some() && view.jobs_running == 1 && page.silent.is_empty()
@@ -159,8 +159,12 @@ async fn a_node_that_hangs_is_named_and_its_values_stay() {
         ("beta", "does not answer")
     );
     assert_eq!(page.jobs[0].job.id, job);
+    // A closed laptop has no history that could be missing.
+    laptop.signal(Signal::STOP).unwrap();
     let history = alpha.client().history(&HistoryQuery::default()).await.unwrap();
-    assert_eq!((history.nodes.len(), history.silent[0].name.as_str()), (0, "beta"));
+    assert!(history.nodes.iter().all(|node| node.name == "alpha"), "{history:?}");
+    assert_eq!(Vec::from_iter(history.silent.iter().map(|node| &node.name)), ["beta"]);
+    laptop.signal(Signal::CONT).unwrap();
     beta.signal(Signal::CONT).unwrap();
     let is_back =
         |view: &MeshView, page: &JobPage| !view.nodes[1].is_silent && page.silent.is_empty();

@@ -35,6 +35,15 @@ async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
         counter.goes_on().await.unwrap();
         counter.stop().await.unwrap();
     }
+    // Each restart has dialled TCP and QUIC at once, which must not look like a refusal.
+    for node in &mesh.nodes {
+        let log = std::fs::read_to_string(node.log()).unwrap();
+        let is_incoming = |line: &&str| !line.contains("/p2p/");
+        assert_eq!(
+            log.lines().filter(is_incoming).find(|line| line.contains("closed during")),
+            None
+        );
+    }
     mesh.stop().await.unwrap();
 }
 

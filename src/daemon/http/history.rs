@@ -109,11 +109,12 @@ impl Api {
             let may_have_had = scope.asks_all && node.may_run_tasks;
             let is_meant = only.map_or(may_have || may_have_had, |only| only == report.node)
                 && names.as_ref().is_none_or(|names| names.contains(&report.name));
+            let is_laptop = report.sleeps() && node.gpus().is_empty();
             is_meant.then(|| Asked {
                 node: NodeRef { id: report.node, name: report.name.clone() },
                 gpus: node.gpus().len(),
                 state: node.state,
-                is_needed: may_have || only.is_some(),
+                is_needed: may_have && !is_laptop || only.is_some(),
             })
         });
         let expected = snapshot.expected.iter().filter(|_| only.is_none() && id.is_none());
