@@ -4,7 +4,6 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
-use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use data_encoding::BASE64;
 use futures::stream;
@@ -62,7 +61,11 @@ pub(super) async fn follow(
         let line = |piece: Value| Ok::<_, Infallible>(format!("{piece}\n"));
         receiver.poll_recv(context).map(|piece| piece.map(line))
     });
-    ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines))
+    // Without the second header, nginx would hold back the lines.
+    (
+        [("content-type", "application/x-ndjson"), ("x-accel-buffering", "no")],
+        Body::from_stream(lines),
+    )
 }
 
 async fn send(

@@ -48,7 +48,7 @@ export function takeKey() {
  * @param {string} path
  * @param {RequestOptions} options
  */
-export async function request(path, { method = "GET", query = {}, body, signal } = {}) {
+export async function request(path, { method = "GET", query = {}, body, signal, isStream } = {}) {
   // The address is relative, because a proxy may show the page below a path.
   const url = new URL(`.${path}`, location.href);
   for (const [name, value] of Object.entries(query)) {
@@ -56,6 +56,8 @@ export async function request(path, { method = "GET", query = {}, body, signal }
   }
   const headers = new Headers({ "Gpuvine-Key": stored(KEY) ?? linkKey });
   if (body !== undefined) headers.set("Content-Type", "application/json");
+  // jupyter-server-proxy holds back any other answer until its end.
+  if (isStream) headers.set("Accept", "text/event-stream");
   const sent = fetch(url, { method, headers, body: JSON.stringify(body), signal });
   const response = await sent.catch((error) => Promise.reject(toApiError(error)));
   if (response.ok) return response;

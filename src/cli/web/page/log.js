@@ -108,7 +108,8 @@ async function followLog(task, log, signal) {
     const visible = await whileVisible(signal);
     try {
       const query = { ...next, tail: TAIL };
-      const response = await request(jobPath(task, "log"), { query, signal: visible });
+      const options = { query, signal: visible, isStream: true };
+      const response = await request(jobPath(task, "log"), options);
       for await (const piece of jsonLines(response)) {
         if (piece.error) throw new ApiError(piece.error);
         if (log.error) {

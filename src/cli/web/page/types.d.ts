@@ -167,6 +167,8 @@ export interface RequestOptions {
   query?: Record<string, string | number | undefined>;
   /** Sent as JSON. */
   body?: unknown;
+  /** The answer is read while it arrives. */
+  isStream?: boolean;
   signal?: AbortSignal;
 }
 
