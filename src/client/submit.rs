@@ -228,8 +228,8 @@ impl Sender<'_> {
     }
 }
 
-/// Submits a job. Retries while the daemon answers [`Code::NotReady`], which it does for a few seconds
-/// after its start.
+/// Submits a job. Retries while the daemon answers [`Code::NotReady`], which it does for a few
+/// seconds after its start.
 pub(crate) async fn when_ready<T>(
     mut notice: Notice<'_>,
     submit: impl AsyncFn() -> Result<T, ClientError>,

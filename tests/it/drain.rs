@@ -7,7 +7,7 @@ use gpuvine::api::{JobStatus, NodeStatus};
 use crate::support::{Fifo, code, gpuvine, mesh_of_users, text};
 
 /// A drained node finishes its task and gets no other, also after a restart, until it is undrained.
-#[tokio::test]
+#[deadline::test]
 async fn a_drained_node_finishes_its_jobs_and_gets_no_others() {
     let nodes =
         [("alpha", "ada", "none"), ("beta", "ada", "sim:1xA100-80G"), ("gamma", "bob", "none")];
@@ -40,6 +40,8 @@ async fn a_drained_node_finishes_its_jobs_and_gets_no_others() {
 
     mesh.node("beta").unwrap().kill().await.unwrap();
     mesh.node("beta").unwrap().start(None).await.unwrap();
+    mesh.settle().await.unwrap();
+    mesh.nodes[1].until("it has read its GPU", |view| view.gpus.first().map(drop)).await.unwrap();
     let alpha = &mesh.nodes[0];
     alpha
         .until("the drained node is back and has no job", |view| {
@@ -50,8 +52,12 @@ async fn a_drained_node_finishes_its_jobs_and_gets_no_others() {
         })
         .await
         .unwrap();
-    let why = alpha.output(&["why", "second"]).await.unwrap();
-    assert_eq!(why, "waits for 1 GPU: beta accepts no new jobs (drained: new driver)\n");
+    // The reason differs until a controller has beta's new report.
+    let why = "waits for 1 GPU: beta accepts no new jobs (drained: new driver)\n";
+    let mut seen = 0;
+    while alpha.output(&["why", "second"]).await.unwrap() != why {
+        seen = alpha.client().changes(seen).await.unwrap();
+    }
     let open = mesh.nodes[1].output(&["undrain"]).await.unwrap();
     assert_eq!(open, "beta is serving\n");
     assert_eq!(code(&gpuvine(alpha, &["wait", "second"], b"").await), 0);

@@ -238,7 +238,9 @@ async fn a_job_after_a_foreground_job_starts_if_the_laptop_is_closed_right_after
         std::fs::write(&go.path, "go\n").unwrap();
         next
     });
-    // It passes through the server, behind the end of the first job.
+    // The laptop tells an end when it is on the disk, and `submit` waits for the disk.
+    laptop.output(&["submit", "--hold", "true"]).await.unwrap();
+    // This job passes through the server, behind the end of the first job.
     laptop.output(&["run", "-G0", "true"]).await.unwrap();
     laptop.signal(Signal::STOP).unwrap();
     assert_eq!(code(&gpuvine(server, &["wait", next.trim()], b"").await), 0);

@@ -66,7 +66,8 @@ async fn the_programs_of_openssh_work_in_a_job() {
         // The user has another name there, and the account of the task may have no shell.
         let host = format!("somebody@{job}.gpuvine");
 
-        let script = "pwd; echo \"$FOO\" $CUDA_VISIBLE_DEVICES $GPUVINE_JOB_ID; cat; exit 7";
+        let script =
+            "pwd; printf '%s ' \"$FOO\"; echo $CUDA_VISIBLE_DEVICES $GPUVINE_JOB_ID; cat; exit 7";
         let output = client.run("ssh", &[&host, script], b"typed").await;
         let folder = format!("{}/tasks/{job}.1/work", alpha.dir.display());
         let expected = format!("{folder}\na b \\c 0 {job}\ntyped");

@@ -81,6 +81,7 @@ def render(result):
         text = f"--- {title}\n{text}{end}".replace(result["folder"], "DIR")
         for index, number in enumerate(ids, 1):
             text = replace_id(text, number, f"JOB{index}")
+        text = re.sub(r"\bjob [0-9a-z]{12} has", "job ID has", text)
         # Cases use the year 2099 for times that must be kept.
         return re.sub(r"(?!2099)\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d", "YYYY-MM-DDThh:mm:ss", text)
 

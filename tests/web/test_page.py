@@ -3,7 +3,6 @@
 import csv
 import re
 import socket
-import sys
 
 from lab import PATIENCE, open_job
 from mesh import until
@@ -118,7 +117,7 @@ def test_markup_in_a_name_a_log_and_a_file_stays_text(shared, page):
 def test_a_port_of_a_job_is_forwarded_and_cannot_read_the_key(shared, page):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    server = [sys.executable, "-um", "http.server", "--bind", "127.0.0.1", str(port)]
+    server = ["/usr/bin/python3", "-um", "http.server", "--bind", "127.0.0.1", str(port)]
     job = shared.submit(
         "desk", "board", "", "sh", "-c", 'touch favicon.ico; exec "$@"', "-", *server
     )

@@ -92,6 +92,9 @@ mod tests {
     /// The repository may be somebody else's.
     #[tokio::test]
     async fn git_runs_no_program_that_the_repository_names() {
+        if testnet::testing::lacks("git") {
+            return;
+        }
         let root = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| {
             let mut git = std::process::Command::new("git");

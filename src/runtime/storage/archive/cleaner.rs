@@ -54,7 +54,7 @@ struct Cleaner {
 }
 
 impl TaskFiles {
-    /// Sets whether the archive may remove the oldest files of ended tasks while the disk is too full.
+    /// Sets whether a full disk may cost the oldest files of ended tasks.
     pub(crate) fn allow_removing_results(&self, is_allowed: bool) {
         self.archive.may_make_room.store(is_allowed, Ordering::Relaxed);
     }
