@@ -1,15 +1,13 @@
 //! Compares how fast a project gets to another machine with `gpuvine run` and with `rsync` over
 //! SSH: for the first time, and after one file has changed. Both in turn, in the same run.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use rand::rngs::ChaCha12Rng;
-use rand::{Rng as _, SeedableRng as _};
 use tokio::process::Command;
 
 use super::mesh::{Mesh, Program, without_gpus};
@@ -60,9 +58,9 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
         talk.step(&format!("round {} of {rounds}: {files} files, {mib} MiB", round + 1));
         let project = mesh.root().join(format!("project-{round}"));
         let copy = mesh.root().join(format!("copy-{round}"));
-        let (from, seed) = (project.clone(), round as u64);
+        let from = project.clone();
         let count = *files;
-        tokio::task::spawn_blocking(move || create(&from, count, size, seed)).await??;
+        tokio::task::spawn_blocking(move || create(&from, count, size)).await??;
         for is_first in [true, false] {
             if !is_first {
                 std::fs::write(file(&project, 0), "changed")?;
@@ -116,15 +114,15 @@ fn file(folder: &Path, number: usize) -> PathBuf {
 }
 
 /// Creates files that cannot be compressed.
-pub(super) fn create(folder: &Path, files: usize, size: usize, seed: u64) -> Result<()> {
-    let mut random = ChaCha12Rng::seed_from_u64(seed);
+pub(super) fn create(folder: &Path, files: usize, size: usize) -> Result<()> {
+    let mut random = std::fs::File::open("/dev/urandom")?;
     let mut bytes = vec![0; size];
     for number in 0..files {
         let path = file(folder, number);
         if number % IN_FOLDER == 0 {
             std::fs::create_dir_all(path.parent().context("a file is in a folder")?)?;
         }
-        random.fill_bytes(&mut bytes);
+        random.read_exact(&mut bytes)?;
         std::fs::File::create(path)?.write_all(&bytes)?;
     }
     Ok(())

@@ -174,9 +174,8 @@ impl Bench<'_> {
     pub(super) async fn create(&self, name: &str, files: usize, size: usize) -> Result<PathBuf> {
         let folder = self.mesh.root().join(name);
         std::fs::create_dir_all(&folder)?;
-        let seed = name.bytes().fold(0_u64, |seed, byte| seed.wrapping_mul(131) ^ u64::from(byte));
         let to = folder.clone();
-        tokio::task::spawn_blocking(move || create(&to, files, size, seed)).await??;
+        tokio::task::spawn_blocking(move || create(&to, files, size)).await??;
         Ok(folder)
     }
 
