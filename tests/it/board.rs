@@ -13,7 +13,7 @@ use testnet::live::mesh::{Mesh, Node};
 
 use crate::support::{mesh, mesh_of_users, program, text};
 
-/// Waits until the picture and the list of jobs are as wanted.
+/// Waits until the picture and the list of jobs are as wanted. The list can be the newer one.
 async fn until(
     node: &Node,
     what: &str,
@@ -51,11 +51,12 @@ async fn all_see_the_queue_and_only_owners_their_commands() {
     until(bob, "it runs", |view, _| view.jobs_running == 1).await;
     let waits = submit(ada, "--name secret --time 30 --node server -- echo password").await;
     submit(bob, "--name eval --time 10 -- true").await;
-    let is_queued = |_: &MeshView, page: &JobPage| {
-        page.jobs.iter().filter(|job| job.expected_start.is_some()).count() == 2
+    let is_queued = |view: &MeshView, page: &JobPage| {
+        view.jobs_waiting == 2
+            && page.jobs.iter().filter(|job| job.expected_start.is_some()).count() == 2
     };
     let (view, page) = until(bob, "two wait", is_queued).await;
-    assert_eq!((view.jobs_running, view.jobs_waiting), (1, 2));
+    assert_eq!(view.jobs_running, 1);
     assert_eq!(view.nodes[0].gpus[0].jobs[0].name, "train");
     let [running, first, second] = &page.jobs[..] else { panic!("{page:#?}") };
     assert_eq!([running.position, first.position, second.position], [None, Some(1), Some(2)]);

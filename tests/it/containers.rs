@@ -195,12 +195,8 @@ async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
         let Some(root) = project(mesh) else { return };
-        if !alpha
-            .output(&["run", "-G0", "--", "sh", "-c", "echo $USER"])
-            .await
-            .unwrap()
-            .starts_with("gpuvine-")
-        {
+        let account = alpha.output(&["run", "-G0", "--", "id", "-u"]).await.unwrap();
+        if account.trim() == rustix::process::geteuid().as_raw().to_string() {
             // The job would write to the real home of whoever runs the tests.
             return;
         }

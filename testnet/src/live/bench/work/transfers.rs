@@ -84,7 +84,8 @@ pub(super) async fn result(bench: &Bench<'_>) -> Result<Vec<Figure>> {
         let make = "head -c 1G /dev/urandom";
         let run = bench.run(&project, &["--out=new", "--", "sh", "-c", &format!("{make} > new")]);
         let by_hand = format!(
-            r#"$SSH 127.0.0.1 "{make} > $PWD.new"; rsync -e "$SSH" "127.0.0.1:$PWD.new" other"#
+            r#"$SSH 127.0.0.1 "{make} > $PWD.new"
+            rsync -e "$SSH" "127.0.0.1:$PWD.new" ../copy-{round}"#
         );
         both(round, [run, bench.shell(&project, &by_hand)], &mut times).await?;
     }
