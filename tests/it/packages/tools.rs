@@ -53,7 +53,8 @@ async fn a_job_without_a_list_has_the_packages_of_the_node() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let code = "import sys; print('\\n'.join(sys.path))";
     let mut python = std::process::Command::new("python3");
-    let outside = python.args(["-sc", code]).env("PATH", "/usr/local/bin:/usr/bin").output();
+    let outside =
+        python.args(["-sc", code]).env_clear().env("PATH", "/usr/local/bin:/usr/bin").output();
     let inside = lab.python(&lab.project("project", &[("notes.txt", "")]), code).await;
     for folder in String::from_utf8(outside.unwrap().stdout).unwrap().split_whitespace() {
         assert!(inside.lines().any(|line| line == folder), "{folder}: {inside}");
