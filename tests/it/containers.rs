@@ -1,6 +1,7 @@
 //! Jobs in containers. The image is a part of the project, so that no test needs a registry.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -195,9 +196,8 @@ async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
         let Some(root) = project(mesh) else { return };
-        let account = alpha.output(&["run", "-G0", "--", "id", "-u"]).await.unwrap();
-        if account.trim() == rustix::process::geteuid().as_raw().to_string() {
-            // The job would write to the real home of whoever runs the tests.
+        if alpha.dir.metadata().unwrap().uid() != 0 {
+            // The job would write to the real home of the daemon's account.
             return;
         }
         let script = "PATH=/bin; pwd -P; echo > $TMPDIR/x && cd; \
