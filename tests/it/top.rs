@@ -225,7 +225,8 @@ async fn a_job_is_opened_read_entered_and_cancelled() {
 
     tmux.types("s");
     tmux.sees(&["`exit` returns to top"]).await;
-    tmux.types("echo \"in $SLURM_JOB_NAME\"\r");
+    // If the new size arrives late, the shell redraws its long prompt over the lines above it.
+    tmux.types("echo \"in $SLURM_JOB_NAME\"; echo; echo\r");
     tmux.sees(&["in llama"]).await;
     tmux.types("exit\r");
     tmux.sees(&["epoch 99%", "esc back"]).await;
