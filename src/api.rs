@@ -7,6 +7,7 @@ pub(crate) mod all_jobs;
 pub mod attach;
 pub mod client;
 mod codes;
+pub(crate) mod disk;
 #[doc(hidden)]
 pub mod events;
 mod gpus;

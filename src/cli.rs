@@ -5,8 +5,10 @@ mod args;
 mod attach;
 mod audit;
 mod cancel;
+mod clean;
 mod completions;
 mod copy;
+mod disk;
 mod doctor;
 mod drain;
 mod events;
@@ -24,9 +26,11 @@ mod jobs;
 mod leave;
 mod limits;
 mod logs;
+mod lost;
 mod ls;
 mod nodes;
 mod output;
+mod pull;
 mod ranks;
 mod remove;
 mod revoke;
@@ -95,6 +99,8 @@ enum Command {
     Audit(audit::Args),
     /// Cancel jobs: send SIGTERM, then SIGKILL after a grace period
     Cancel(cancel::Args),
+    /// Remove files that jobs have left on the nodes
+    Clean(clean::Args),
     /// Print a completion script for a shell
     Completions(completions::Args),
     /// Copy files between a job and this machine
@@ -102,6 +108,8 @@ enum Command {
     /// The daemon starts this to bring the results of a detached job
     #[command(name = DELIVER, hide = true)]
     Deliver(run::deliver::Args),
+    /// List what takes room on the nodes, and which results wait there
+    Disk(disk::Args),
     /// Check this machine, and print the command that fixes each problem
     Doctor(doctor::Args),
     /// Start no new tasks on a node; running tasks continue
@@ -137,6 +145,8 @@ enum Command {
     Limits(limits::Args),
     /// Print the output of a job
     Logs(logs::Args),
+    /// Say that one of two servers is off, so that the other continues its jobs
+    Lost(lost::Args),
     /// List the files of a job
     Ls(ls::Args),
     /// Write the manual pages into a folder, for packages
@@ -144,6 +154,8 @@ enum Command {
     Manual(help::ManualArgs),
     /// List the nodes in the mesh
     Nodes(nodes::Args),
+    /// Get the results of an ended job, on any of your machines
+    Pull(pull::Args),
     /// Let held jobs start
     #[command(after_help = "Example:\n  gpuvine release 3f9k")]
     Release(hold::Args),
@@ -270,6 +282,7 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each command")]
 fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, Failure> {
     let globals = &cli.globals;
     let submit = |args: run::Args, change: fn(&mut JobOptions)| {
@@ -283,10 +296,13 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Audit(args) => wait(audit::run(args, &globals.client()?, printer)),
         Command::Cancel(args) => wait(cancel::run(args, &globals.client()?, printer)),
         Command::Completions(args) => completions::run(&args, printer),
+        Command::Clean(args) => wait(clean::run(args, &globals.client()?, printer)),
+        Command::Disk(args) => wait(disk::run(args, &globals.client()?, printer)),
         Command::Cp(args) => wait(copy::run(args, &globals.client()?, printer)),
         // Begins before there are other threads.
         Command::Deliver(args) => {
-            match run::deliver::begin(&args).and_then(|delivery| Ok((delivery, globals.client()?)))
+            match run::deliver::begin(&args, globals)
+                .and_then(|delivery| Ok((delivery, globals.client()?)))
             {
                 Ok((delivery, client)) => wait(run::deliver::run(args, delivery, &client, printer)),
                 Err(failure) => run::deliver::tell(&failure, printer),
@@ -307,9 +323,11 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Leave(args) => wait(leave::run(args, &globals.client()?, printer)),
         Command::Limits(args) => wait(limits::run(args, &globals.client()?, printer)),
         Command::Logs(args) => wait(logs::run(args, &globals.client()?, printer)),
+        Command::Lost(args) => wait(lost::run(args, &globals.client()?, printer)),
         Command::Ls(args) => wait(ls::run(args, &globals.client()?, printer)),
         Command::Manual(args) => help::write_manual(&args, Cli::command()),
         Command::Nodes(args) => wait(nodes::run(args, &globals.client()?, printer)),
+        Command::Pull(args) => wait(pull::run(args, &globals.client()?, printer)),
         Command::Requeue(args) => wait(update::requeue(args, &globals.client()?, printer)),
         Command::Update(args) => wait(update::update(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),

@@ -3,6 +3,7 @@
 //! Timers use `CLOCK_BOOTTIME`, which includes the time that the machine was suspended. Systems
 //! without it (macOS) use the monotonic clock. Wall-clock time is only for people and expiry dates.
 
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 
@@ -16,11 +17,32 @@ pub fn now() -> Instant {
     let id = rustix::time::ClockId::Monotonic;
     let time = rustix::time::clock_gettime(id);
     let nanos = i128::from(time.tv_sec) * 1_000_000_000 + i128::from(time.tv_nsec);
-    Instant::from_nanos(u64::try_from(nanos).unwrap_or(0))
+    Instant::from_nanos(u64::try_from(nanos).unwrap_or(0)) + skipped().unwrap_or_default()
 }
 
 /// The current time, for people and expiry dates.
 pub fn wall() -> WallTime {
+    let real = file_time();
+    let behind = |skipped| TEST_BEGINS_AGO.saturating_sub(skipped).as_millis() as u64;
+    WallTime(real.0.saturating_sub(skipped().map_or(0, behind)))
+}
+
+/// A test's clock begins in the past, so that no file looks older than it is.
+const TEST_BEGINS_AGO: Duration = Duration::from_hours(400 * 24);
+
+/// The time that `tests/years` has skipped: a second for each byte of the file `skipped-seconds`
+/// beside the program. Only debug builds look for that file.
+fn skipped() -> Option<Duration> {
+    static FILE: OnceLock<Option<File>> = OnceLock::new();
+    if !cfg!(debug_assertions) {
+        return None;
+    }
+    let open = || File::open(std::env::current_exe().ok()?.with_file_name("skipped-seconds")).ok();
+    Some(Duration::from_secs(FILE.get_or_init(open).as_ref()?.metadata().ok()?.len()))
+}
+
+/// The time that a file gets if it is changed at this moment.
+pub(crate) fn file_time() -> WallTime {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
     let millis = i128::from(time.tv_sec) * 1_000 + i128::from(time.tv_nsec) / 1_000_000;
     WallTime(u64::try_from(millis).unwrap_or(0))

@@ -1,6 +1,7 @@
 //! The daemon's configuration: options, environment variables, `config.toml` and defaults, in this
 //! order. Also the paths that the command line uses too.
 
+mod extra;
 pub(crate) mod machine;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,10 @@ use std::str::FromStr;
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
+use toml::de::DeTable;
 
+pub(crate) use self::extra::Extra;
+use self::extra::{duration, some_duration};
 use crate::model::limits::ENDED_MAX;
 use crate::model::time::Duration;
 
@@ -66,7 +70,7 @@ pub struct Options {
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     pub priority: Option<i32>,
     /// Whether this machine stays on, so that it keeps the jobs of laptops going [default: true,
-    /// unless it has a battery, or has no GPUs and is not a service]
+    /// unless it has a battery, or has no GPUs and is not the service of a server]
     #[arg(long, value_name = "true|false", env = "GPUVINE_ALWAYS_ON", hide_possible_values = true)]
     pub always_on: Option<bool>,
     /// Run only jobs of these users here; can be repeated [default: of all members]
@@ -271,17 +275,6 @@ impl Default for Config {
     }
 }
 
-fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(from)?;
-    humantime::parse_duration(&text).map_err(|_| {
-        D::Error::custom(format!("\"{text}\" is not a duration; examples: \"10s\", \"2m\", \"7d\""))
-    })
-}
-
-fn some_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
-    duration(from).map(Some)
-}
-
 /// Default listen addresses. The port is fixed, so that addresses stay valid after a restart.
 const LISTEN: [&str; 4] = [
     "/ip4/0.0.0.0/tcp/47600",
@@ -344,7 +337,7 @@ impl Config {
     /// If the file cannot be read or is invalid, or the folder belongs to another machine.
     pub fn resolve(paths: Paths, options: Options) -> Result<Self> {
         machine::check(&paths.dir)?;
-        let mut config = read(&paths.dir.join("config.toml"))?;
+        let mut config = read(&paths.dir.join("config.toml"))?.0;
         if !KEEP_JOBS.contains(&config.keep_jobs) {
             let (found, (least, most)) = (config.keep_jobs, KEEP_JOBS.into_inner());
             bail!("keep_jobs = {found} in config.toml: it must be {least} to {most}");
@@ -378,12 +371,26 @@ impl Config {
         config.keep_free_bytes = options.keep_free_bytes.unwrap_or(config.keep_free_bytes);
         Ok(config)
     }
+
+    /// Reads the other settings of the file.
+    pub(crate) fn extra(&self) -> Result<Extra> {
+        Ok(read(&self.paths.dir.join("config.toml"))?.1)
+    }
 }
 
-fn read(path: &Path) -> Result<Config> {
+/// Parses the text of `config.toml`.
+pub(crate) fn parse(text: &str) -> Result<(Config, Extra), toml::de::Error> {
+    let mut table = DeTable::parse(text)?;
+    for key in extra::KEYS {
+        table.get_mut().remove(key);
+    }
+    Ok((Config::deserialize(toml::Deserializer::from(table))?, toml::from_str(text)?))
+}
+
+fn read(path: &Path) -> Result<(Config, Extra)> {
     match std::fs::read_to_string(path) {
-        Ok(text) => toml::from_str(&text).map_err(|error| explain(path, &text, &error)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Config::default()),
+        Ok(text) => parse(&text).map_err(|error| explain(path, &text, &error)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Default::default()),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
 }

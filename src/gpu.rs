@@ -28,7 +28,7 @@ pub(crate) use self::simulated::Simulated;
 pub(crate) const DENIED: &str = "no permission to use it";
 
 /// The pipe of NVIDIA's Multi-Process Service, if it runs.
-const MPS: &str = "/tmp/nvidia-mps/control";
+pub(crate) const MPS: &str = "/tmp/nvidia-mps/control";
 
 /// What is wanted of one read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

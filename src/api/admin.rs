@@ -68,6 +68,9 @@ pub(crate) struct Banned {
     pub(crate) spared: Vec<String>,
     /// How many acts were undone.
     pub(crate) undone: usize,
+    /// The nodes that have not got the act yet.
+    #[serde(default)]
+    pub(crate) unreached: Vec<String>,
     /// The nodes whose version does not enforce this.
     pub(crate) old_nodes: Vec<String>,
 }
@@ -91,6 +94,9 @@ pub(crate) struct LimitChange {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Limits {
     pub(crate) users: Vec<LimitView>,
+    /// The nodes that have not got the act yet.
+    #[serde(default)]
+    pub(crate) unreached: Vec<String>,
     /// The nodes whose version ignores the rules of admins while they are the controller.
     pub(crate) old_nodes: Vec<String>,
 }
@@ -151,4 +157,20 @@ pub(crate) enum ActScope {
     Local,
     /// Nowhere: its signer was expelled.
     Void,
+}
+
+/// `POST /v1/lost`: the node with this id is off, so its standby may continue.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Lost {
+    pub(crate) node: String,
+    /// Whether it has run on without its network. Its waiting jobs are then held.
+    #[serde(default)]
+    pub(crate) cut_off: bool,
+}
+
+/// The answer to [`Lost`].
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Continued {
+    /// The unfinished jobs that the two nodes held together.
+    pub(crate) jobs: usize,
 }

@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod changes;
 mod connection;
+mod disk;
 mod explain;
 mod files;
 mod homes;

@@ -75,6 +75,7 @@ pub(crate) enum Code {
     NotExpelled,
     NotForwarded,
     NotInvited,
+    NotLost,
     NotOneTask,
     NotReady,
     NotRunning,

@@ -3,6 +3,7 @@
 
 mod admin;
 mod array;
+mod blocked;
 mod denied;
 mod gang;
 mod gpus;
@@ -10,7 +11,8 @@ mod mesh;
 mod notify;
 mod why;
 
-pub(crate) use self::admin::{old_nodes, undone};
+pub(crate) use self::admin::{old_nodes, undone, unreached};
+use self::blocked::{after, at_limit, held};
 pub use self::denied::denied;
 pub use self::gang::no_part;
 pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
@@ -160,9 +162,7 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         JobReason::Drained { node, why } => format!("{} is {}", node.name, drained(why)),
         JobReason::Ended(outcome) => gang::ended(job, outcome),
         JobReason::Exceeds { used_bytes, share_bytes } => excess(*used_bytes, *share_bytes),
-        JobReason::Held => {
-            format!("held by its user; `gpuvine release {}` lets it start", job.task.job)
-        }
+        JobReason::Held => held(job),
         JobReason::Infeasible { best: Best { user_limit: Some(limit), .. } } => {
             over_limit(&job.need, nodes.unwrap_or(1), *limit)
         }
@@ -179,6 +179,11 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         JobReason::NoDirectory { nodes } => {
             no_directory(&job.directory, &list(nodes.iter().map(|node| node.name.as_str())))
         }
+        JobReason::NoMajority { nodes } if nodes.len() == 1 => format!(
+            "{0} must come back first; if it is one of two servers and is off, an admin can run \
+             `gpuvine lost {0}`",
+            nodes[0].name
+        ),
         JobReason::NoMajority { nodes } => format!(
             "{} must come back first: most nodes that store this job do not answer",
             nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(" or "),
@@ -204,16 +209,6 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         JobReason::UserLimit(limit) => at_limit(*limit, job.need.gpus),
     };
     Some(refusals(job).map(|refusal| refusal + "; ").collect::<String>() + &reason)
-}
-
-fn at_limit(UserLimit { used, limit }: UserLimit, needed: u32) -> String {
-    let start = format!("you use {used} of the {} that you may have at once", count(limit, "GPU"));
-    if used >= limit { start } else { format!("{start}, and this job needs {needed}") }
-}
-
-fn after(job: JobId, name: &str) -> String {
-    let name = if name.is_empty() { String::new() } else { format!(" ({name})") };
-    format!("job {job}{name} has not ended yet")
 }
 
 fn unreachable(node: &str, has_left: bool, restarts_in: Option<u64>, cancelled: bool) -> String {

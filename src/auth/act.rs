@@ -29,6 +29,10 @@ pub(crate) enum Deed {
     },
     /// Cancelled a job of somebody else.
     Cancel { job: String, owner: String },
+    /// Removed files of other users on a node.
+    Clean { node: String, owners: String },
+    /// Said that a node is lost, so that the other server continues its jobs.
+    Lost { node: String },
     /// Drained a node, with a reason that may be empty. `None` ended that.
     Drain { node: String, reason: Option<String> },
     /// Made a ticket.

@@ -7,9 +7,11 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::run::output_files::OutputFiles;
+use super::run::output_files::register;
 use super::run::session::Session;
 use super::wait;
 use crate::api::client::Client;
+use crate::api::client::FOLLOW_AGAIN;
 use crate::api::messages;
 use crate::client::job::output::OutputOptions;
 use crate::client::task_files::tell_left_files;
@@ -43,7 +45,18 @@ pub(crate) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
+    if args.background {
+        register(&args.files, &args.job, Some(std::process::id()), client).await;
+    }
     let (home, job) = client.until_answered(async |it| it.find(&args.job).await).await?;
+    // A follower that starts again would replace what the one before has written by a message.
+    while args.background && job.state.is_ended() && client.is_node_away(&job).await {
+        tokio::time::sleep(FOLLOW_AGAIN).await;
+    }
+    if args.background && job.files_removed.is_some() {
+        client.set_follower(&job.id, None).await;
+        return Ok(Exit::Failed);
+    }
     if !job.detached {
         let told = format!("job {} belongs to a running `gpuvine run`", job.id);
         let told = Failure::usage(told);
@@ -60,7 +73,23 @@ pub(crate) async fn run(
     let quiet = args.quiet || args.background;
     let (id, has_results) = (job.id.clone(), job.results.is_some());
     let session = Session::new(&home, folder, printer, quiet, files, signals);
-    let exit = session.attach(job, tail).await?;
+    let followed = session.attach(job, tail).await;
+    if tail.is_none()
+        && let Ok((_, job)) = client.find(&id).await
+    {
+        let is_all = matches!(followed, Ok((_, true)));
+        if is_all {
+            client.confirm_job(&job, true).await;
+        }
+        // Otherwise the daemon starts another follower.
+        let is_over = job.state.is_ended() && !client.is_node_away(&job).await;
+        let is_own = |code: u8| Some(code.into()) != job.exit_code;
+        let has_signal = matches!(followed, Ok((Exit::Task(code @ 129..), false)) if is_own(code));
+        if args.background && (is_all || is_over && !has_signal) {
+            client.set_follower(&id, None).await;
+        }
+    }
+    let (exit, _) = followed?;
     if !has_results && !quiet {
         tell_left_files(client, &id, printer).await;
     }

@@ -15,7 +15,7 @@ use crate::model::time::WallTime;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine expel laptop-3\n  gpuvine expel laptop-3 --since yesterday"
+    after_help = "Examples:\n  gpuvine expel laptop-3\n  gpuvine expel laptop-3 --since yesterday\n\nJobs that it has submitted and that still wait are rejected. Results stay with their user."
 )]
 pub(crate) struct Args {
     /// The machine: the name or id of its node
@@ -32,7 +32,7 @@ pub(crate) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    let nodes = client.nodes().await?;
+    let nodes = client.members().await?;
     let id = find(&node, &nodes).map_err(Failure::usage)?;
     let undoes = since.is_some();
     let since = since.map(|since| format!("{since:.3}"));
@@ -51,6 +51,7 @@ pub(crate) async fn run(
     };
     let notes = [
         messages::old_nodes(&expelled.old_nodes, "still accepted by"),
+        messages::unreached(&expelled.unreached),
         messages::undone(expelled.undone),
         (expelled.machines.len() > 1)
             .then(|| format!("not members any more: {}", messages::list(&expelled.machines))),
@@ -62,8 +63,8 @@ pub(crate) async fn run(
     })
 }
 
-/// A node that nobody has seen for long is known only by its full id.
-fn find(text: &str, nodes: &[NodeView]) -> Result<NodeId, String> {
+/// Finds a node by its name or id. A full id need not be in the list.
+pub(super) fn find(text: &str, nodes: &[NodeView]) -> Result<NodeId, String> {
     let name = printable(text);
     let ids = |fits: &dyn Fn(&&NodeView) -> bool| -> Vec<String> {
         nodes.iter().filter(fits).map(|node| node.id.clone()).collect()

@@ -33,7 +33,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let (mut elsewhere, mut missing) = client.jobs_elsewhere().await?;
+    let (found, ()) = tokio::join!(client.jobs_elsewhere(), super::disk::remind(client, printer));
+    let (mut elsewhere, mut missing) = found?;
     if args.all {
         let (more, silent) = client.jobs_as_admin().await?;
         elsewhere.extend(more);

@@ -1,6 +1,5 @@
 //! `gpuvine leave`
 
-use super::drain::tell_of_held_jobs;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::Code;
@@ -11,16 +10,11 @@ use crate::model::time::Duration;
 /// How long the daemon may take to stop: it writes its state to disk first.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long the daemon may take to list its jobs.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine leave    # and later: gpuvine start")]
 pub(crate) struct Args {}
 
 pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    // A daemon that hangs must not keep the message of `stop` from its user.
-    let _ = tokio::time::timeout(ANSWERS_WITHIN, tell_of_held_jobs(client, None, printer)).await;
     stop(client, printer).await?;
     printer.value(&serde_json::json!({ "left": true }), |_| "left the mesh".into())
 }

@@ -70,6 +70,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
                 .await?
         }
     };
+    messages::unreached(&limits.unreached).inspect(|note| printer.message(note));
     messages::old_nodes(&limits.old_nodes, "ignored while the controller is one of")
         .inspect(|note| printer.message(note));
     printer.value(&limits.users, |users| {

@@ -64,6 +64,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     };
     let (latest, from) = (Latest::new(args.tail, args.since), Position::default());
     let wanted = Wanted { only, follow: args.follow, latest, attempt: args.attempt, from };
+    let is_whole = only.is_none() && latest.is_none() && args.attempt.is_none();
     let job = match args.node_rank {
         Some(rank) => format!("{}.{rank}", args.job),
         None => args.job,
@@ -97,7 +98,13 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
                 printer.message(&messages::gap(&gap));
             }
             Frame::OutputUnavailable(why) => unread = Some(why),
-            Frame::Ended(job) => return ended(&job, unread, printer).map(|()| exit),
+            Frame::Ended(job) => {
+                ended(&job, unread, printer)?;
+                if is_whole && exit == Exit::Done {
+                    client.confirm_job(&job, true).await;
+                }
+                return Ok(exit);
+            }
             _ => {}
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let mut nodes = match args.wait {
         Some(wanted) => wait(wanted, client, printer).await?,
-        None => client.nodes().await?,
+        None => client.members().await?,
     };
     nodes.retain(|node| args.all || node.state != NodeStatus::Left);
     printer.value(&nodes, |nodes| table(nodes, printer))

@@ -27,6 +27,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let since = args.since.map(|since| format!("{since:.3}"));
     let remove = Ban::Remove { user: args.user.clone(), since, force: args.force };
     let banned = client.ban(&remove).await?;
+    messages::unreached(&banned.unreached).inspect(|note| printer.message(note));
     messages::old_nodes(&banned.old_nodes, "still accepted by")
         .inspect(|note| printer.message(note));
     messages::undone(banned.undone).inspect(|note| printer.message(note));

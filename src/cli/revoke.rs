@@ -30,6 +30,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         Join::Stdin => parse("standard input", stdin(), stdin().is_terminal())?.to_string(),
     };
     let banned = client.ban(&Ban::Revoke { ticket }).await?;
+    messages::unreached(&banned.unreached).inspect(|note| printer.message(note));
     messages::old_nodes(&banned.old_nodes, "still accepted by")
         .inspect(|note| printer.message(note));
     printer.value(&banned, |banned| {

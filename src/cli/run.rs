@@ -131,7 +131,7 @@ pub(super) async fn run(
         if !quiet {
             tell_accepted(&ready.submit, &job, first, printer);
         }
-        follow(&job.id, &files, &ports, globals, client, printer)?;
+        follow(&job.id, &files, &ports, globals, client, printer).await?;
         return printer.value(&job, |job| job.id.clone());
     }
     let attached = Attached { files, ports, quiet, has_labels: view.label };

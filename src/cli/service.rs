@@ -4,6 +4,7 @@ pub(super) mod background;
 pub(super) mod detached;
 pub(super) mod environment;
 mod launchd;
+pub(super) mod program;
 mod unit;
 
 use std::ffi::OsStr;
@@ -22,6 +23,7 @@ use super::output::Printer;
 use super::ticket::Join;
 use crate::config::{Paths, SYSTEM_SOCKET};
 use crate::daemon::setup;
+use crate::runtime::only_root_can_replace;
 
 const NAME: &str = "gpuvine.service";
 
@@ -88,7 +90,16 @@ pub(crate) fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Ex
 
 fn install(args: Install, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
     let paths = paths(args.user, globals)?;
-    let program = std::env::current_exe()?;
+    let program = match args.user || args.print {
+        true => std::env::current_exe()?,
+        false => program::for_daemon(printer)?,
+    };
+    if args.print && !args.user && !only_root_can_replace(&program) {
+        printer.message(&format!(
+            "a user who can replace {} gets root with this unit",
+            program.display()
+        ));
+    }
     let group = (!args.user).then_some(args.group);
     let text = unit(&program, &paths, group.as_deref())?;
     if args.print {

@@ -1,5 +1,7 @@
 //! `gpuvine start`
 
+mod notes;
+mod reader;
 mod settings;
 mod takeover;
 
@@ -7,6 +9,7 @@ use std::fs;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{Uid, User};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -15,6 +18,7 @@ use super::exit::{Exit, Failure};
 use super::invite::user;
 use super::output::Printer;
 use super::service::background::{Manager, Started, group};
+use super::service::program;
 use super::service::{detached, environment};
 use super::ticket::Join;
 use super::{leave, up};
@@ -23,6 +27,8 @@ use crate::api::{Code, NodeView};
 use crate::auth::Ticket;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::clock;
+use crate::config::Config;
+use crate::config::machine::is_wsl;
 use crate::config::{Options, Paths, SYSTEM_SOCKET};
 use crate::daemon::setup;
 use crate::model::time::Duration;
@@ -114,7 +120,7 @@ pub(crate) async fn run(
     match running {
         Some((_, pid)) if !args.restart && !is_changed && manager.has_started(&paths, pid) => {}
         other => {
-            let program = takeover::program(printer)?;
+            let program = program::for_daemon(printer)?;
             let mut joined = Ok(());
             if let Some((client, _)) = other {
                 leave::stop(&client, printer).await?;
@@ -130,7 +136,7 @@ pub(crate) async fn run(
         (Err(failure), Some(before)) if running_at(&paths).await.is_none() => {
             atomic_file::replace_edited(&file, before.as_bytes())?;
             if has_run {
-                let started = manager.start(&takeover::program(printer)?, &paths)?;
+                let started = manager.start(&program::for_daemon(printer)?, &paths)?;
                 wait(Some(started), manager, paths, printer).await?;
             }
             return Err(failure.hint("the settings are as before this command"));
@@ -138,6 +144,7 @@ pub(crate) async fn run(
         (running, _) => running?,
     };
     warning.iter().for_each(|warning| printer.message(warning));
+    tell_of_node(&running, config, printer).await;
     takeover::admit(user.as_deref(), group(&paths)?, printer);
     printer.value(&running, |running| words(running, args.new))
 }
@@ -299,7 +306,9 @@ async fn wait(
             .await;
     }
     let hint = format!("see `{}` and `gpuvine doctor`", manager.log(&paths));
-    Err(Code::NotStarted.error(lacks).hint(hint).into())
+    let mut error = Code::NotStarted.error(lacks).hint(hint);
+    error.hints.extend(cfg!(target_os = "macos").then(|| notes::MAC_NETWORK.to_owned()));
+    Err(error.into())
 }
 
 /// Ends a daemon that waits for the folder of the one that answers, which was in an upgrade and so
@@ -347,5 +356,20 @@ fn words(running: &Running, is_new: bool) -> String {
         _ => format!(
             "{name} runs in the background, in a mesh of {nodes} machines; see `gpuvine gpus`"
         ),
+    }
+}
+
+async fn tell_of_node(running: &Running, config: Config, printer: &Printer) {
+    let (uid, nodes) =
+        (Uid::effective(), Client::new(&running.socket).nodes().await.unwrap_or_default());
+    let name = || User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |it| it.name);
+    let account = (!uid.is_root()).then(name);
+    let guests = nodes
+        .iter()
+        .find(|node| node.me)
+        .and_then(|node| notes::guests(node, &config, account.as_deref()));
+    guests.inspect(|note| printer.message(note));
+    if std::env::var_os("WSL_DISTRO_NAME").is_some() || is_wsl() {
+        printer.message(notes::WSL);
     }
 }

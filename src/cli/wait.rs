@@ -1,12 +1,16 @@
 //! `gpuvine wait`
 
+use std::path::Path;
+
 use futures::future::join_all;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::usage;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
+use crate::api::disk::OutputFollower;
 use crate::api::{Code, DeliveryState, JobStatus, JobView, messages};
+use crate::client::progress::Notice;
 use crate::client::task_files::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
@@ -17,6 +21,9 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 /// Time between two questions for the results of a job that has ended.
 const RESULTS_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long the file with the output of a job may take after its end.
+const OUTPUT_WITHIN: Duration = Duration::from_mins(30);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -34,6 +41,10 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let jobs = join_all(args.jobs.iter().map(|job| ended(client, job))).await;
     let jobs = jobs.into_iter().collect::<Result<Vec<JobView>, _>>()?;
+    let mut has_output = true;
+    for job in &jobs {
+        has_output &= output_written(client, job, printer).await;
+    }
     printer.value(&jobs, |jobs| {
         let line = |job: &JobView| {
             let line = messages::with_reason(&format!("{} {}", job.id, job.state), job);
@@ -49,6 +60,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {
+        jobs if !has_output && jobs.iter().all(is_good) => Exit::Failed,
         [job] if job.state == JobStatus::Succeeded && lacks_results(job) => Exit::Failed,
         [job] => Exit::of(job),
         jobs if jobs.iter().all(is_good) => Exit::Done,
@@ -97,4 +109,27 @@ pub(super) async fn ended(client: &Client, job: &str) -> Result<JobView, ClientE
         clock::sleep_until(Some(again)).await;
     }
     Ok(job)
+}
+
+/// Waits until the file of `--output` is complete, if a job has one. Returns false if it is not.
+async fn output_written(client: &Client, job: &JobView, printer: &Printer) -> bool {
+    let asked = clock::now();
+    let written = async {
+        while let Some(OutputFollower { directory, .. }) = client.follower(&job.id).await {
+            if Path::new(&directory).try_exists().is_ok_and(|exists| !exists) {
+                let how = format!("for the output: gpuvine logs {}", job.id);
+                printer.message(&format!("{} is gone; {how}", printable(&directory)));
+                return false;
+            }
+            let waited = clock::now().since(asked);
+            let gives_up = waited > RESTARTS_WITHIN || job.state != JobStatus::Succeeded;
+            if waited > OUTPUT_WITHIN || gives_up && client.is_node_away(job).await {
+                printer.message(&format!("the output of job {} is not in its file yet", job.id));
+                return false;
+            }
+            tokio::time::sleep((waited / 4).min(TRY_AGAIN)).await;
+        }
+        true
+    };
+    Notice::new(printer, false).during(|| "writing the output to its file".into(), written).await
 }

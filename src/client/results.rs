@@ -28,6 +28,7 @@ use crate::fs::stamp::file_time;
 use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
+use crate::model::results::FILES_REMOVED;
 use crate::model::results::{Wanted, pause_after};
 use crate::model::text::{escape_glob, printable};
 
@@ -267,12 +268,12 @@ impl Arriving {
         let what = || format!("getting the results from {node}");
         let got = notice.during(what, Box::pin(self.fetch(job, client))).await;
         let (has_some, mut left_out) = got.map_err(|failure| {
+            if failure.error.message.starts_with(FILES_REMOVED) {
+                let told = format!("the results are gone: {}", failure.error.message);
+                return Error { error: Code::NoFiles.error(told), ..failure };
+            }
             let told = format!("the results are still on {node}: {}", failure.error.message);
-            let first = named.first().map(String::as_str).unwrap_or_default();
-            // Into a new directory: `cp` would replace the files that results leave alone.
-            let new = suffix(job);
-            let from = format!("{}:{}", job.id, printable(first));
-            let hint = format!("to get them: mkdir {new} && gpuvine cp '{from}' {new}");
+            let hint = format!("to get them: gpuvine pull {}", job.id);
             Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
         let (mut receipt, named) = (self.destination.take_receipt(), printable(&named.join(", ")));
@@ -300,12 +301,7 @@ impl Arriving {
             };
             format!("kept your {yours}, {why}; that of the job is {path}")
         });
-        // A program such as wandb links to its own files elsewhere. No result is missing then.
-        let is_harmless = |(path, why): &(ByteBuf, String)| {
-            is_link(why)
-                && !self.results.wanted.patterns.iter().any(|it| it.as_bytes() == &path[..])
-        };
-        let is_all = left_out.iter().all(is_harmless);
+        let is_all = is_complete(&left_out, &self.results.wanted);
         let notes = not_copied(&left_out).chain(beside).collect();
         Ok(Received { summary, receipt, notes, is_all })
     }
@@ -370,6 +366,13 @@ fn pattern(named: &str, root: &Path, folder: &Path, data: &[&Path]) -> Result<St
         return Err(Error::usage(told).hint(hint));
     }
     Ok(path)
+}
+
+/// Whether no result is among the files that were left out. A program such as wandb links to its
+/// own files elsewhere.
+pub(crate) fn is_complete(left_out: &LeftOut, wanted: &Wanted) -> bool {
+    let is_named = |path: &[u8]| wanted.patterns.iter().any(|it| it.as_bytes() == path);
+    left_out.iter().all(|(path, why)| is_link(why) && !is_named(path))
 }
 
 #[cfg(test)]

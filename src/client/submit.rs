@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
 
+use super::in_place::own_umask;
 use super::job::Job;
 use super::progress::{Notice, Progress, TRY_AGAIN};
 use super::project::data::{self, Data};
@@ -21,6 +22,7 @@ use crate::clock;
 use crate::content::hash;
 use crate::model::files::PROJECT_DIR;
 use crate::model::text::printable;
+use crate::runtime::RESULTS;
 use crate::runtime::environment::JOB_NAME;
 
 /// The default of `--upload-max` for the project.
@@ -188,7 +190,16 @@ impl Sender<'_> {
         if submit.image.is_none() && submit.files.is_some() {
             submit.installer = upload.send_installer(&submit).await;
         }
+        if let Some(results) = results.as_ref().filter(|_| !submit.detached) {
+            set_variable(
+                &mut submit,
+                RESULTS,
+                &serde_json::to_vec(&results.wanted).unwrap_or_default(),
+            );
+        }
         if submit.detached {
+            submit.details.umask =
+                results.as_ref().map(|_| own_umask()).filter(|mask| *mask != 0o022);
             let has_project = submit.files.is_some();
             submit.results = results.take().map(|results| Results { has_project, ..results });
         }

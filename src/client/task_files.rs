@@ -42,12 +42,24 @@ pub(crate) struct TaskFiles<'a> {
     /// A client of the job's home.
     home: &'a Client,
     job: &'a str,
+    /// The node and the element, if `job` is an ended task that is reached without a home.
+    kept: Option<(&'a str, Option<u32>)>,
     disk: Lane,
 }
 
 impl<'a> TaskFiles<'a> {
     pub(crate) fn new(home: &'a Client, job: &'a str) -> Self {
-        Self { home, job, disk: Lane::new(1) }
+        Self { home, job, kept: None, disk: Lane::new(1) }
+    }
+
+    /// The files that a node has kept of an ended task, or of one of its elements.
+    pub(crate) fn kept(
+        client: &'a Client,
+        node: &'a str,
+        task: &'a str,
+        element: Option<u32>,
+    ) -> Self {
+        Self { kept: Some((node, element)), ..Self::new(client, task) }
     }
 
     /// What is in a folder, and whether that is not all.
@@ -134,7 +146,11 @@ impl<'a> TaskFiles<'a> {
         let mut tries = 1;
         loop {
             let asked = clock::now();
-            let error: Error = match self.home.folder(self.job).await {
+            let stream = match self.kept {
+                Some((node, element)) => self.home.kept_folder(node, self.job, element).await,
+                None => self.home.folder(self.job).await,
+            };
+            let error: Error = match stream {
                 Ok(stream) => match talk(&mut split(content::stream(stream))).await {
                     Ok(done) => return Ok(done),
                     Err(FetchError::Changed(_, file) | FetchError::Unreadable(file))

@@ -112,7 +112,9 @@ impl Folders {
         let removed = unused.map(|(content, size, _)| self.remove(*content).map(|()| *size));
         let removed = removed.sum::<io::Result<u64>>()?;
         self.size.fetch_sub(removed, Ordering::Relaxed);
-        tracing::info!(removed, left = bytes - removed, "removed files that no job needs");
+        if removed > 0 {
+            tracing::info!(removed, left = bytes - removed, "removed files that no job needs");
+        }
         Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! The GPUs of this node: which of them have a lease.
 
+#[cfg(feature = "daemon")]
+pub(crate) mod disk_watch;
 pub mod gpu_watch;
 pub mod input;
 pub mod ledger;

@@ -23,6 +23,8 @@ pub mod stream;
 mod tests;
 
 pub use self::array::ArrayProgress;
+#[cfg(feature = "daemon")]
+pub(crate) use self::array::family_of;
 pub use self::gang::GangProgress;
 pub use self::machine::{Effect, Input, Jobs, UNENDED_MAX};
 

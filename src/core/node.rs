@@ -14,6 +14,7 @@ mod offers;
 mod records;
 mod route;
 mod scheduling;
+mod servers;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,9 @@ use crate::model::report::{Gpu, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::{Key, Signed};
 use crate::model::time::{Instant, WallTime, earliest};
 use crate::model::user_rule::UserRules;
+
+/// A directory with more nodes forgets dead servers like other nodes.
+const SERVERS_KEPT_MAX: usize = 1_024;
 
 /// The state machines of one node.
 #[derive(Debug)]
@@ -215,8 +219,19 @@ impl Node {
 
     /// Handles one input. `at` is the wall-clock time, for display and for `--begin`.
     pub fn handle(&mut self, input: Input, now: Instant, at: WallTime, out: &mut Outbox<Effect>) {
+        self.take_turn(now, at, out, |this, turn| this.on_input(input, turn));
+    }
+
+    fn take_turn(
+        &mut self,
+        now: Instant,
+        at: WallTime,
+        out: &mut Outbox<Effect>,
+        first: impl FnOnce(&mut Self, &mut Turn<'_>),
+    ) {
+        self.notice_stall(now);
         let mut turn = Turn::new(now, at, out);
-        self.on_input(input, &mut turn);
+        first(self, &mut turn);
         self.relieve_controller(&mut turn);
         while let Some(message) = turn.to_self.pop_front() {
             self.control(self.me, message, &mut turn);
@@ -290,14 +305,19 @@ impl Node {
         }
         if due(self.repair.deadline()) {
             self.tell_repair(repair::Input::Deadline, turn);
-            let has_limits = |report: &Report| {
-                report.has_user_limits() && self.peer_rights.may(report.node, Action::LimitUsers)
+            // Jobs wait for a server until it is expelled, however long its repair takes.
+            let has_room = self.directory.iter().nth(SERVERS_KEPT_MAX).is_none();
+            let is_needed = |report: &Report| {
+                let may = |action| self.peer_rights.may(report.node, action);
+                report.has_user_limits() && may(Action::LimitUsers)
+                    || has_room && report.stays_on() && may(Action::RunTasks)
             };
-            for node in self.directory.forget(turn.now, has_limits) {
+            for node in self.directory.forget(turn.now, is_needed) {
                 self.peer_rights.forget(node);
                 self.tell_neighbours(neighbours::Input::Forgotten(node), turn);
             }
             self.look_for_lost(turn);
+            self.move_to_successors(turn);
         }
         if due(self.election.deadline()) {
             self.tell_election(election::Input::Deadline, turn);
@@ -367,6 +387,10 @@ impl Node {
         self.tell_ledger(ledger::Input::State(state), turn);
         self.tell_reporting(reporting::Input::State { state, disk_full, drained }, turn);
         self.show_controller(before, turn);
+        if state != NodeState::Serving && self.replicas.can_hand_over() {
+            // The standby must not have to wait for gossip.
+            self.show_links(turn);
+        }
     }
 
     fn on_leave(&mut self, turn: &mut Turn<'_>) {
@@ -374,12 +398,15 @@ impl Node {
         let Report { disk_full, drained, .. } = self.report().clone();
         self.tell_ledger(ledger::Input::State(state), turn);
         self.tell_reporting(reporting::Input::State { state, disk_full, drained }, turn);
-        let goodbye = self.reporting.signed().clone();
-        let links: Vec<NodeId> = self.neighbours.links().keys().copied().collect();
-        for peer in links {
-            self.send_changed(peer, goodbye.clone(), turn);
-        }
+        self.show_links(turn);
         self.tell_membership(membership::Input::Leave, turn);
+    }
+
+    /// Sends this node's report over all its links.
+    fn show_links(&mut self, turn: &mut Turn<'_>) {
+        for peer in self.neighbours.links().keys().copied().collect::<Vec<_>>() {
+            self.send_changed(peer, self.reporting.signed().clone(), turn);
+        }
     }
 }
 

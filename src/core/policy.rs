@@ -6,6 +6,8 @@
 //! A controller needs the right to run tasks. `core/node/offers.rs` checks that a grant is from the
 //! controller that this node follows.
 
+#[cfg(feature = "daemon")]
+pub(crate) mod files;
 mod peers;
 
 pub use self::peers::PeerRights;

@@ -7,6 +7,7 @@ mod adoption;
 mod files;
 mod jobs;
 mod network;
+mod servers;
 mod submission;
 mod trace;
 mod warnings;
@@ -91,6 +92,8 @@ pub(super) struct EventLoop {
     /// The members as stored on disk, and when to compare them again.
     pub(super) members: Members,
     pub(super) keep_at: Option<Instant>,
+    /// Whether it hands its jobs over, and leaves at the next request.
+    pub(super) is_leaving: bool,
 }
 
 /// What the event loop handles next.
@@ -140,7 +143,11 @@ impl EventLoop {
             let deadline = earliest([self.node.deadline(), self.keep_at]);
             match next(&mut events, &mut requests, deadline).await? {
                 Next::Event(event) => self.on_event(event)?,
-                Next::Request(Request::Leave) => break,
+                Next::Request(Request::Leave) => {
+                    if !self.begin_hand_over() {
+                        break;
+                    }
+                }
                 Next::Request(request) => self.on_request(request),
                 Next::Deadline => self.on_deadline(),
             }
@@ -344,9 +351,8 @@ impl EventLoop {
             }
             Request::Need { need, node, reply } => drop(reply.send(self.need(need, node))),
             Request::Snapshot(reply) => {
-                drop(
-                    reply.send(self.member_filter.with_expelled(self.node.snapshot_of_nodes(now))),
-                );
+                let snapshot = self.node.snapshot_of_nodes(now);
+                drop(reply.send(self.member_filter.with_expelled(snapshot)));
             }
             Request::Status(reply) => {
                 if let Some(status) = self.status(now) {
@@ -360,6 +366,7 @@ impl EventLoop {
             // If the user has disconnected, dropping the answer cancels the job.
             Request::Submit { draft, reply } => drop(reply.send(self.submit(*draft))),
             Request::Trace { task, home, reply } => _ = reply.send(self.trace(task, home)),
+            Request::Servers(request) => self.on_servers(request),
             Request::Users(reply) => drop(reply.send(self.member_filter.users())),
         }
     }

@@ -7,9 +7,11 @@
 mod access;
 mod accompany;
 mod change;
+pub(super) mod disk_watch;
 mod folder;
 pub(super) mod gpu_watch;
 mod in_place;
+mod kept;
 pub(super) mod launch;
 pub(super) mod local_tasks;
 mod owner;
@@ -195,7 +197,10 @@ impl Executor {
             // Another program may have taken one since the last look.
             self.launcher.gpus.look(false).await;
         }
-        let offered = Box::new(self.for_ledger(&offer, &owner, home));
+        let mut offered = Box::new(self.for_ledger(&offer, &owner, home));
+        if offered.forbidden.is_none() {
+            offered.forbidden = self.launcher.disk_guard.refusal(&owner.cache_user).await;
+        }
         let follow = offer.follow.then(Offsets::default);
         let answer = self.launcher.inbox.ask(|reply| Request::Offer { offer: offered, reply });
         let mut early = Early::default();
@@ -391,7 +396,11 @@ impl Executor {
         // No home remembers more. Any member can send such lists.
         tasks.truncate(ENDED_MAX);
         tasks.shrink_to_fit();
-        Ok(ToHome::Files { removed: self.launcher.files.removed(caller.node, tasks).await? })
+        // Not only a task's home asks: also the laptop that follows its job, and later homes.
+        let (node, sees_jobs) = (caller.node, caller.may(Action::SeeJobs));
+        let removed =
+            self.launcher.files.removed(tasks, move |it| sees_jobs || it.home.node == node);
+        Ok(ToHome::Files { removed: removed.await? })
     }
 
     async fn view(&self, caller: &Caller, view: View, mut ends: Ends) -> Served {

@@ -2,9 +2,11 @@
 //!
 //! [`HomeStream`] decides what is sent and what an answer means. Here is only the transport.
 
+mod as_user;
 pub(super) mod attachment;
 pub(super) mod carrying;
 pub(super) mod deliveries;
+pub(super) mod followers;
 pub(super) mod notifier;
 pub(super) mod sharing;
 #[cfg(test)]

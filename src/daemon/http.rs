@@ -9,6 +9,7 @@ mod board;
 mod changes;
 mod clients;
 mod command_line;
+mod disk;
 mod draft;
 mod drain;
 mod elements;
@@ -22,6 +23,7 @@ mod jobs;
 mod logs;
 mod maintenance;
 mod member_routes;
+mod members;
 mod mesh;
 mod of_job;
 mod openapi;
@@ -184,7 +186,7 @@ impl Api {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Parameters {
-    /// Whether to add the running jobs of other nodes.
+    /// Whether to add the running jobs of other nodes, or the members that were seen long ago.
     all: bool,
     /// Whether to answer only when the job has ended, or after some time.
     wait: bool,
@@ -315,6 +317,14 @@ fn router(api: Api) -> Router {
         .route("/v1/audit", get(admin::audit))
         .route("/v1/bans", post(admin::ban))
         .route("/v1/changes", get(mesh::changes))
+        .route("/v1/disk", get(disk::list))
+        .route("/v1/disk/clean", post(disk::clean))
+        .route("/v1/disk/delivered", post(disk::delivered))
+        .route("/v1/disk/{node}/{task}/folder", post(disk::open_folder))
+        .route(
+            "/v1/jobs/{job}/follower",
+            get(disk::follower).put(disk::follower).delete(disk::follower),
+        )
         .route("/v1/drain", post(drain::drain))
         .route("/v1/events", get(board::events))
         .route("/v1/expel", post(mesh::expel))
@@ -327,6 +337,7 @@ fn router(api: Api) -> Router {
         .route("/v1/jobs/{job}/revision", put(revision::put))
         .route("/v1/leave", post(mesh::leave))
         .route("/v1/limits", get(admin::limits).post(admin::change_limit))
+        .route("/v1/lost", post(members::lost))
         .route("/v1/mesh", get(board::mesh))
         .route("/v1/mesh/all-jobs", get(board::all_jobs))
         .route("/v1/mesh/history", get(history::history))

@@ -24,6 +24,7 @@ use crate::model::gang::Gang;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::notify::Notify;
 use crate::model::replica::TaskHome;
+use crate::model::report::Report;
 use crate::model::request::Need;
 use crate::model::results::Carried;
 use crate::model::signed::Signed;
@@ -36,22 +37,38 @@ pub(crate) const INBOX_MAX: usize = 1024;
 /// A request to the event loop.
 #[derive(Debug)]
 pub(crate) enum Request {
+    Servers(AboutServers),
     /// A process that already uses GPUs of this node becomes a job.
-    Adopt { adoption: Box<Adoption>, reply: oneshot::Sender<Result<Found, ApiError>> },
+    Adopt {
+        adoption: Box<Adoption>,
+        reply: oneshot::Sender<Result<Found, ApiError>>,
+    },
     /// The results of a task that its next attempt gets. `None` if it does not run any more.
-    Carrying { task: TaskId, reply: oneshot::Sender<Option<Carrying>> },
+    Carrying {
+        task: TaskId,
+        reply: oneshot::Sender<Option<Carrying>>,
+    },
     /// Get those results now, if the job may leave a lost node.
-    Carry { job: JobId, reply: oneshot::Sender<()> },
+    Carry {
+        job: JobId,
+        reply: oneshot::Sender<()>,
+    },
     /// Something that users see has changed outside of the event loop.
     Changed,
     /// The jobs of this home that have changed since the last such request, or with `all` each.
-    ChangedJobs { all: bool, reply: oneshot::Sender<Changes> },
+    ChangedJobs {
+        all: bool,
+        reply: oneshot::Sender<Changes>,
+    },
     /// The acts of admins have changed.
     Decided,
     /// The operator drains this node, with a reason that may be empty; `None` ends that.
     Drain(Option<String>),
     /// The founder expels a machine from the mesh.
-    Expel { expulsion: Signed<Expulsion>, reply: oneshot::Sender<Result<(), String>> },
+    Expel {
+        expulsion: Signed<Expulsion>,
+        reply: oneshot::Sender<Result<(), String>>,
+    },
     /// One element of an array of this home, in its latest attempt or in this one.
     Element {
         array: JobId,
@@ -60,7 +77,11 @@ pub(crate) enum Request {
         reply: oneshot::Sender<Result<Found, ApiError>>,
     },
     /// The elements of an array that have output, see `Node::elements_with_output`.
-    Elements { array: JobId, search: OutputSearch, reply: oneshot::Sender<Elements> },
+    Elements {
+        array: JobId,
+        search: OutputSearch,
+        reply: oneshot::Sender<Elements>,
+    },
     /// The manifests of all jobs that have not ended, as far as this node has their records.
     FilesInUse(oneshot::Sender<BTreeSet<FileHash>>),
     /// A node wants the files of a job: it runs this task, or stores the job's record. Answers with
@@ -79,9 +100,15 @@ pub(crate) enum Request {
     /// Whether a member has refused this node because it was expelled.
     IsExpelled(oneshot::Sender<bool>),
     /// One job of this home, by its id or the start of it.
-    Job { prefix: String, reply: oneshot::Sender<Result<Found, ApiError>> },
+    Job {
+        prefix: String,
+        reply: oneshot::Sender<Result<Found, ApiError>>,
+    },
     /// The jobs of this home, and with `all` those of others that are running.
-    Jobs { all: bool, reply: oneshot::Sender<Vec<JobSnapshot>> },
+    Jobs {
+        all: bool,
+        reply: oneshot::Sender<Vec<JobSnapshot>>,
+    },
     /// Leave the mesh and stop.
     Leave,
     /// The GPUs are about to be read. Answered when the core knows, see `ledger::Input::Looking`.
@@ -94,13 +121,26 @@ pub(crate) enum Request {
     /// Whether a node has submitted a job of this home, or has a task of it.
     IsInvolved(JobId, NodeId, oneshot::Sender<bool>),
     /// The jobs of this home with a name, latest last.
-    Named { name: String, reply: oneshot::Sender<Vec<Named>> },
+    Named {
+        name: String,
+        reply: oneshot::Sender<Vec<Named>>,
+    },
     /// A home presents a grant to this node. The event loop sets which controller it follows.
-    Offer { offer: Box<ledger::Offer>, reply: oneshot::Sender<ledger::Effect> },
+    Offer {
+        offer: Box<ledger::Offer>,
+        reply: oneshot::Sender<ledger::Effect>,
+    },
     /// The node with this id or name.
-    Resolve { name: String, reply: oneshot::Sender<Result<NodeId, ApiError>> },
+    Resolve {
+        name: String,
+        reply: oneshot::Sender<Result<NodeId, ApiError>>,
+    },
     /// A user reconnects after a restart of this daemon. Their input continues at this offset.
-    Resume { job: JobId, from: u64, input: UserInput },
+    Resume {
+        job: JobId,
+        from: u64,
+        input: UserInput,
+    },
     /// Everything that users can see, except the jobs and their numbers.
     Snapshot(oneshot::Sender<Snapshot>),
     /// The state of this node.
@@ -108,12 +148,23 @@ pub(crate) enum Request {
     /// Answered when all earlier changes would survive a loss of power.
     Stored(oneshot::Sender<()>),
     /// Finds the nodes that a user has named in a need, or beside it.
-    Need { need: Need, node: Option<String>, reply: oneshot::Sender<Result<Need, ApiError>> },
+    Need {
+        need: Need,
+        node: Option<String>,
+        reply: oneshot::Sender<Result<Need, ApiError>>,
+    },
     /// A user submits a job.
-    Submit { draft: Box<Draft>, reply: oneshot::Sender<Result<Submitted, ApiError>> },
+    Submit {
+        draft: Box<Draft>,
+        reply: oneshot::Sender<Result<Submitted, ApiError>>,
+    },
     /// A home asks what happened to its task. If there was never a lease, the ledger refuses one
     /// from then on.
-    Trace { task: TaskId, home: TaskHome, reply: oneshot::Sender<Trace> },
+    Trace {
+        task: TaskId,
+        home: TaskHome,
+        reply: oneshot::Sender<Trace>,
+    },
     /// The users that the memberships of other nodes name.
     Users(oneshot::Sender<BTreeMap<NodeId, String>>),
 }
@@ -307,6 +358,17 @@ impl Drop for CancelOnDrop {
             runtime.spawn(async move { inbox.job(jobs::Input::Cancel { job, now: false }).await });
         }
     }
+}
+
+/// Requests about machines that come and go.
+#[derive(Debug)]
+pub(crate) enum AboutServers {
+    /// Whether this is the home of a job that its standby could take.
+    CanHandOver(oneshot::Sender<bool>),
+    /// A person calls a node lost. The answer is how many jobs continue here; `None` if it is up.
+    Lost { node: NodeId, was_cut_off: bool, reply: oneshot::Sender<Option<usize>> },
+    /// The last reports of all members that this node has ever seen.
+    Members(oneshot::Sender<Vec<Signed<Report>>>),
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod network;
 pub(super) mod socket;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -42,6 +43,7 @@ use super::streams::Streams;
 use super::upgrade::Upgrades;
 use super::watch::job_feed::ChangedJobs;
 use super::watch::metrics;
+use super::watch::usage_copies;
 use super::{http, setup};
 use crate::clock;
 use crate::config::Config;
@@ -49,6 +51,7 @@ use crate::core::executor::ledger;
 use crate::core::jobs;
 use crate::core::node::Input;
 use crate::core::policy::{Action, Principal};
+use crate::gpu::MPS;
 use crate::gpu::{Inventory, Reading};
 use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
@@ -124,7 +127,6 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (metrics, warning) = metrics::start(config.metrics, &inbox, &launcher.gpus).await;
     member.loaded.notes.extend(warning);
     let listener = listen(&config)?;
-    let mesh = member.mesh.to_string();
     let node = node(&config, &member, &name, isolation)?;
     let admitted = node.is_admitted();
     let founder = user_limits::founder(&member.loaded.peers, &policy);
@@ -138,7 +140,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         member_filter: MemberFilter::new(Arc::clone(&policy)),
         rng: ChaCha12Rng::from_seed(*setup::random()?),
         job_secrets: job_secrets(&member.seed),
-        mesh: mesh.clone(),
+        mesh: member.mesh.to_string(),
         started: clock::now(),
         diagnostics: diagnostics(&config, &member, admitted),
         links: links_in,
@@ -152,13 +154,14 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         offer: None,
         members: Members::new(&member.loaded.peers),
         keep_at: None,
+        is_leaving: false,
     };
-    let deliveries = std::mem::take(&mut member.loaded.deliveries);
-    let deliveries =
-        Deliveries::new(deliveries, inbox.clone(), &member.store, config.paths.clone())?;
+    let open = std::mem::take(&mut member.loaded.deliveries);
+    let deliveries = Deliveries::new(open, inbox.clone(), &member.store, config.paths.clone())?;
     let known = left_by_previous(&config, &launcher, founder, &mut member.loaded).await;
     let driver = tokio::spawn(driver.run(events, requests, known));
     tokio::spawn(looker.run(inbox.clone()));
+    tokio::spawn(usage_copies::give(streams.clone(), inbox.clone()));
     administration.start(&streams, member.loaded.peers);
     let maintenance = http::Maintenance::new(&config, upgrades);
     let api =
@@ -166,7 +169,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let server = tokio::spawn(http::serve(listener, remote_clients, api));
     let socket = config.paths.socket.display().to_string();
     let signals = Signals::new()?;
-    ready(Ready { node: me.to_string(), name, mesh, socket, admitted });
+    ready(Ready { node: me.to_string(), name, mesh: member.mesh.to_string(), socket, admitted });
     let end = wait_for_end(&inbox, driver, server, signals).await;
     let _ = std::fs::remove_file(&config.paths.socket);
     // Released last: the next daemon creates its socket as soon as it can lock the database.
@@ -209,6 +212,8 @@ fn diagnostics(config: &Config, member: &Identity, admitted: bool) -> Diagnostic
     let inviters = if is_endorsed { BTreeSet::new() } else { inviters(config, peers) };
     let limits = user_limits::allowed(&config.gpus_per_user, member.key.id(), member.own.rights());
     let notes = notes.iter().cloned().chain(limits.err());
+    let has_mps = Path::new(MPS).exists() && !config.extra().is_ok_and(|it| it.mps);
+    let notes = notes.chain(has_mps.then(|| "tasks do not see MPS unless mps = true".to_owned()));
     let notes = notes.chain(disk::network_warning(&config.paths.dir)).collect();
     Diagnostics::new(notes, (!admitted).then_some((member.mesh, inviters)))
 }

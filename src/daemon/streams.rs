@@ -46,7 +46,8 @@ impl Streams {
     pub(super) async fn open_files(&self, node: NodeId) -> Result<TaskStream, NetError> {
         if node == self.me {
             let (near, far) = pipe();
-            tokio::spawn(self.executor.clone().serve_files(node, far));
+            let caller = Caller { node, rights: self.own.rights(), user: self.own.user() };
+            tokio::spawn(self.executor.clone().serve_files(caller, far));
             return Ok(near);
         }
         Ok(Box::new(open(&self.net, &self.links, node, FILES).await?))

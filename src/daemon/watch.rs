@@ -6,3 +6,4 @@ pub(super) mod members_api;
 pub(super) mod metrics;
 pub(super) mod node_counts;
 pub(super) mod observer;
+pub(super) mod usage_copies;

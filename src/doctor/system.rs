@@ -20,16 +20,22 @@ const FREE_MIN: u64 = 20 << 30;
 const LOCKED_MIN: u64 = 1 << 30;
 
 /// Other programs: their name, the oldest version that works, what needs them, and how to get them.
-const PROGRAMS: [(&str, &[u32], &str, &str); 4] = [
+const PROGRAMS: [(&str, &[u32], &str, &str); 5] = [
     (
         "uv",
         &UV_MIN,
         "Python packages, unless the submitter's machine can send it",
-        "sudo pipx install --global --force uv",
+        "sudo PIPX_HOME=/opt/pipx PIPX_BIN_DIR=/usr/local/bin pipx install --force uv",
     ),
     ("git", &[], "the commit of a project, and packages from repositories", "sudo apt install git"),
     ("curl", &[], "--data with a URL", "sudo apt install curl"),
-    ("podman", &[4, 1], "--image", "sudo apt install podman    # Debian 12, Ubuntu 24.04 or later"),
+    ("gcc", &[], "torch.compile and Triton", "sudo apt install gcc"),
+    (
+        "podman",
+        &[4, 1],
+        "--image with GPUs",
+        "sudo apt install podman    # Debian 12, Ubuntu 24.04 or later",
+    ),
 ];
 
 pub(super) fn state_folder(machine: &Machine) -> Vec<Finding> {
@@ -58,8 +64,7 @@ fn disk(dir: &Path, is_on_nfs: bool, space: Option<Space>, gpuvine: &str) -> Vec
                 ))
         }
     };
-    let free_up =
-        format!("{gpuvine} start --keep-for 1d    # or see what is large: du -sh {name}/*");
+    let free_up = format!("{gpuvine} clean    # `gpuvine disk` shows what is large");
     let disk = space.map(|space| match space {
         _ if space.is_full(false) => {
             Finding::problem("disk", format!("{space}: the node takes no jobs")).fix(free_up)
@@ -183,6 +188,7 @@ pub(super) fn programs(machine: &Machine) -> Vec<Finding> {
     };
     let wanted = if cfg!(target_os = "linux") { &PROGRAMS[..] } else { &[] };
     let mut found: Vec<Finding> = wanted.iter().map(|it| program(it, find(it.0))).collect();
+    found.extend(find("python3").filter(|_| !wanted.is_empty()).and_then(headers));
     // The images of rented containers have their tools outside of the usual folders.
     let only_here = ["nvcc", "python3"].into_iter().filter(|name| find(name).is_none());
     let mut only_here = only_here.filter_map(|name| find_program(name.as_ref(), &own));
@@ -219,6 +225,14 @@ fn program(
         format!("{version} is older than {}, which is needed for {purpose}", oldest.join(".")),
     )
     .fix(get)
+}
+
+/// Triton compiles C against the headers of the Python that runs it.
+fn headers(python: PathBuf) -> Option<Finding> {
+    let folder = output(python, &["-c", "import sysconfig; print(sysconfig.get_path('include'))"])?;
+    let why = format!("it is not in {}; torch.compile and Triton need it", folder.trim());
+    let is_missing = !Path::new(folder.trim()).join("Python.h").exists();
+    is_missing.then(|| Finding::warning("Python.h", why).fix("sudo apt install python3-dev"))
 }
 
 #[cfg(test)]

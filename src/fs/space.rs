@@ -12,6 +12,9 @@ const RESERVE_MAX: u64 = 512 * MIB;
 /// File systems with a fixed number of files are full when fewer than this can be created.
 const FILES_MIN: u64 = 256;
 
+/// See [`Space::margin`].
+const MARGIN_MAX: u64 = 32 * 1024 * MIB;
+
 const MIB: u64 = 1024 * 1024;
 
 /// The space on a file system that this user can use.
@@ -37,6 +40,11 @@ impl NoRoom {
     /// What is behind an error of [`Space::check_room`].
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref().copied()
+    }
+
+    /// The free bytes with which they would fit.
+    pub(crate) fn needed(&self) -> u64 {
+        self.bytes.saturating_add(self.space.reserve())
     }
 
     /// Whether they would fit if the disk were empty.
@@ -70,7 +78,17 @@ impl Space {
         self.free - self.reserve().min(self.free / 2)
     }
 
-    fn reserve(self) -> u64 {
+    /// The room in which the other jobs can save their work when one fills the disk.
+    pub(crate) fn margin(self) -> u64 {
+        (self.size / 8).min(MARGIN_MAX)
+    }
+
+    /// Whether a node gives up files to have `wanted` free bytes. It always wants half its margin.
+    pub(crate) fn is_short_of(self, wanted: u64) -> bool {
+        self.is_full(true) || self.free < wanted.max(self.margin() / 2)
+    }
+
+    pub(crate) fn reserve(self) -> u64 {
         (self.size / 50).min(RESERVE_MAX)
     }
 

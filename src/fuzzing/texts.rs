@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 use crate::api::{Drain, Revision};
 use crate::auth::Roles;
-use crate::config::Config;
 use crate::content::Selection;
 use crate::daemon::{has_all_ids, subordinate_ranges};
 use crate::model::array::Array;
@@ -47,7 +46,7 @@ pub(super) fn run(input: &[u8]) -> bool {
         text.parse::<WallTime>().is_ok(),
         memory_size::parse(text).is_ok(),
         split_element(text).is_some(),
-        toml::from_str::<Config>(text).is_ok(),
+        crate::config::parse(text).is_ok(),
         has_all_ids(text),
         !subordinate_ranges(text).is_empty(),
         serde_json::from_str::<Drain>(text).is_ok(),

@@ -89,6 +89,12 @@ pub struct Details {
     /// Whether its user holds it, or did when it was cancelled.
     #[serde(skip_serializing_if = "is_default")]
     pub held: bool,
+    /// The umask with which its results are written, if that is not 022.
+    #[serde(skip_serializing_if = "is_default")]
+    pub umask: Option<u32>,
+    /// Whether it is held because it may have started on a node that was lost.
+    #[serde(skip_serializing_if = "is_default")]
+    pub may_have_run: bool,
     /// The steps that it has run, once its script has ended.
     #[serde(skip_serializing_if = "is_default")]
     pub steps: Vec<StepView>,

@@ -89,6 +89,16 @@ impl From<FileHash> for DataId {
     }
 }
 
+/// An address without the parts that may be keys: a user with a password, and what follows a `?`.
+#[cfg(feature = "daemon")]
+pub(crate) fn without_keys(address: &str) -> String {
+    let address = address.split(['?', '#']).next().unwrap_or_default();
+    let Some((scheme, rest)) = address.split_once("://") else { return address.to_owned() };
+    // A password may have a slash, although that makes the address invalid.
+    let is_login = |(login, _): &(&str, _)| !login.contains('/') || login.contains(':');
+    format!("{scheme}://{}", rest.rsplit_once('@').filter(is_login).map_or(rest, |(_, rest)| rest))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -52,6 +52,13 @@ impl Holders {
         majority(&self.nodes) && (self.before.is_empty() || majority(&self.before))
     }
 
+    /// The other node of each pair of holders that `me` is in.
+    pub(crate) fn partners(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
+        let pairs = [&self.nodes, &self.before].into_iter();
+        let own = pairs.filter(move |nodes| nodes.len() == 2 && nodes.contains(&me));
+        own.flatten().copied().filter(move |node| *node != me)
+    }
+
     /// Whether only the home stores the record.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()

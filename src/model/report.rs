@@ -3,12 +3,14 @@
 //! A report is signed by its node and versioned by (incarnation, version); the newest wins. It is
 //! sent when something changes, not as a heartbeat. Its wall-clock times are only for display.
 
+mod process;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
+pub use self::process::GpuProcess;
 use crate::model::card::card_memory;
 use crate::model::cbor::is_default;
 use crate::model::data::DataId;
@@ -187,6 +189,15 @@ impl Report {
         self.always_on == Some(true)
     }
 
+    /// Whether it can be one of a pair of holders. Version 0.1 would need both for each change.
+    pub(crate) fn can_stand_by(&self) -> bool {
+        self.stays_on() && self.knows_pairs()
+    }
+
+    pub(crate) fn knows_pairs(&self) -> bool {
+        !self.software.starts_with("0.1.")
+    }
+
     /// Whether the machine is known to be closed or switched off at times.
     pub(crate) fn sleeps(&self) -> bool {
         self.always_on == Some(false)
@@ -222,7 +233,16 @@ impl Report {
 
     /// The CPUs and the memory that are not kept for tasks.
     pub fn machine_left(&self) -> MachineNeed {
-        self.tasks().fold(self.machine(), |left, lease| left.without(lease.machine))
+        self.tasks().fold(self.machine(), |left, lease| {
+            left.without(self.takes(lease.machine, lease.share_bytes))
+        })
+    }
+
+    /// What a task takes of this machine. A share of a GPU without memory of its own is part of it.
+    pub(crate) fn takes(&self, machine: MachineNeed, share_bytes: Option<u64>) -> MachineNeed {
+        let share = share_bytes.filter(|_| self.gpus.iter().any(|gpu| gpu.unified_memory));
+        let share = share.unwrap_or(0).min(self.memory_bytes);
+        MachineNeed { memory_bytes: machine.memory_bytes.max(share), ..machine }
     }
 
     /// One lease of each task: each of its GPUs has one.
@@ -331,36 +351,6 @@ pub const SHARES_MAX: usize = 16;
 
 /// Most processes in a report for each GPU.
 pub const PROCESSES_MAX: usize = 8;
-
-/// A process that uses a GPU but belongs to no task.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct GpuProcess {
-    /// Its process id, if known.
-    pub pid: Option<u32>,
-    /// Its user, if known.
-    pub user: Option<String>,
-    /// Its program, if known.
-    pub program: Option<String>,
-    /// GPU memory that it uses, in bytes. Reports keep the value from when it was first seen.
-    pub memory_bytes: Option<u64>,
-}
-
-/// For example `python (pid 4711) run by ada uses 21.0 GiB`.
-impl fmt::Display for GpuProcess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.program.as_deref().unwrap_or("an unknown process"))?;
-        if let Some(pid) = self.pid {
-            write!(f, " (pid {pid})")?;
-        }
-        if let Some(user) = &self.user {
-            write!(f, " run by {user}")?;
-        }
-        match self.memory_bytes {
-            Some(bytes) => write!(f, " uses {:.1} GiB", bytes as f64 / (1u64 << 30) as f64),
-            None => f.write_str(" uses it"),
-        }
-    }
-}
 
 impl Gpu {
     /// Whether it can be leased now.
@@ -502,6 +492,15 @@ pub enum LeaseState {
 mod tests {
     use super::testing::{gpu, lease, report};
     use super::*;
+
+    #[test]
+    fn a_share_of_a_gpu_without_memory_of_its_own_is_memory_of_the_machine() {
+        for (unified_memory, left) in [(true, 24 << 30), (false, 64 << 30)] {
+            let lease = Some(LeaseView { share_bytes: Some(40 << 30), ..lease() });
+            let gpu = Gpu { lease, unified_memory, ..gpu("a", "GB10", 64) };
+            assert_eq!(report(1, vec![gpu]).machine_left().memory_bytes, left);
+        }
+    }
 
     #[test]
     fn what_a_task_with_several_gpus_has_asked_for_counts_once() {

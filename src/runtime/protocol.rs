@@ -89,6 +89,9 @@ pub(crate) struct Start {
     /// Whether the task may connect only to its own abstract Unix sockets.
     #[serde(default)]
     pub(crate) separates_sockets: bool,
+    /// Whether the task sees the pipes of MPS, and the shared memory of the node.
+    #[serde(default)]
+    pub(crate) uses_mps: bool,
     /// The elements that run the command one after the other, if the job is an array.
     #[serde(default)]
     pub(crate) batch: Option<Batch>,

@@ -7,6 +7,8 @@ pub(super) mod copies;
 pub(super) mod data;
 pub(super) mod folder;
 pub(super) mod folders;
+pub(super) mod growth;
+pub(super) mod keeping;
 pub(super) mod output;
 pub(super) mod shared_data;
 pub(super) mod spare_copies;

@@ -223,10 +223,7 @@ impl<'a> Supervisor<'a> {
         signals.terminated.store(false, Ordering::Relaxed);
         let outcome = match &self.start.batch {
             Some(batch) => self.run_batch(batch, signals)?,
-            None => {
-                let outcome = self.watch(signals)?;
-                self.unless_out_of_memory(outcome)
-            }
+            None => self.watch(signals)?,
         };
         self.finish(outcome)
     }
@@ -243,7 +240,7 @@ impl<'a> Supervisor<'a> {
                 self.terminated_at = Some(clock::now());
             }
             if let Some(outcome) = self.running.gone() {
-                return Ok(self.unless_shut_down(outcome, signals));
+                return Ok(self.unless_shut_down(self.unless_out_of_memory(outcome), signals));
             }
             self.on_time(clock::now());
             for output in &mut self.outputs {
@@ -271,19 +268,26 @@ impl<'a> Supervisor<'a> {
         let limit = self.start.machine.memory_bytes;
         let has_failed =
             matches!(outcome, Outcome::Exited { code: 1.. } | Outcome::Signaled { .. });
-        let is_over = || self.group.is_some_and(Group::was_out_of_memory);
-        if limit > 0 && has_failed && !self.is_stopping && is_over() {
-            return Outcome::out_of_memory(limit);
+        let group = self.group.filter(|group| group.was_out_of_memory());
+        match group.filter(|_| has_failed && !self.is_stopping) {
+            Some(group) if limit > 0 && group.has_reached(limit) => Outcome::out_of_memory(limit),
+            Some(_) => {
+                let why = match limit {
+                    0 => "jobs without --mem are killed first",
+                    _ => "the job was within its --mem",
+                };
+                Outcome::failed(format!("its node ran out of memory; {why}")).without_memory()
+            }
+            None => outcome,
         }
-        outcome
     }
 
     /// Before a machine is shut down, all processes get SIGTERM. How the command ends then says
-    /// nothing about it, unless it succeeds.
+    /// nothing about it: trainers save a checkpoint and exit with 0.
     fn unless_shut_down(&self, outcome: Outcome, signals: &Signals) -> Outcome {
         let by_signal = outcome == Outcome::Signaled { signal: Signal::TERM.as_raw() };
-        let has_failed = by_signal || matches!(outcome, Outcome::Exited { code: 1.. });
-        if self.is_stopping || !has_failed {
+        if self.is_stopping || !matches!(outcome, Outcome::Exited { .. } | Outcome::Signaled { .. })
+        {
             return outcome;
         }
         if by_signal && self.terminated_at.is_none() {
@@ -429,6 +433,7 @@ impl<'a> Supervisor<'a> {
                 ToSupervisor::Stop(grace_ms) => {
                     self.is_stopping = true;
                     let grace = Duration::from_millis(grace_ms);
+                    self.elements.is_interrupted |= !self.running.has_ended();
                     self.running.end(grace, self.start.command.watched);
                 }
                 ToSupervisor::Read(output, upto) => {

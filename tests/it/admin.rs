@@ -314,7 +314,7 @@ async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
 }
 
 #[deadline::test]
-async fn a_drained_server_names_the_jobs_that_only_it_holds_and_gets_no_more() {
+async fn a_drained_server_hands_over_its_jobs_and_gets_no_more() {
     let gpu = "sim:1xA100-80G";
     let mesh = mesh(&[("admin", "none"), ("one", gpu), ("two", gpu)]).await;
     let admin = &mesh.nodes[0];
@@ -323,8 +323,9 @@ async fn a_drained_server_names_the_jobs_that_only_it_holds_and_gets_no_more() {
         serde_json::from_str::<Value>(&output).unwrap()
     };
     let first = submit().await;
-    let output = gpuvine(admin, &["drain", first["home"].as_str().unwrap()], b"").await;
-    assert!(text(&output.stderr).contains(first["id"].as_str().unwrap()), "{output:?}");
+    admin.output(&["drain", first["home"].as_str().unwrap()]).await.unwrap();
+    let has_moved = |view: &View| view.jobs.iter().find(|it| it.home != first["home"]).map(drop);
+    admin.until("the other server has the job", has_moved).await.unwrap();
     let is_drained =
         |view: &View| view.nodes.iter().find(|it| it.state == NodeStatus::Draining).cloned();
     admin.until("the node is drained", is_drained).await.unwrap();

@@ -159,11 +159,12 @@ async fn a_node_that_has_left_is_not_listed_unless_asked_for() {
     assert!(!nodes.contains("beta"), "{nodes}");
     assert!(alpha.output(&["nodes", "--all"]).await.unwrap().contains("left"));
     assert!(!alpha.output(&["gpus"]).await.unwrap().contains("beta"));
-    let run = gpuvine(alpha, &["run", "--node", "beta", "--", "true"], b"").await;
-    assert!(text(&run.stderr).contains("beta has left the mesh"), "{}", text(&run.stderr));
-    // A node that comes back and is then killed is reported as missing.
+    // It may only be rebooting.
+    let job = alpha.output(&["submit", "--node", "beta", "--", "true"]).await.unwrap();
     mesh.node("beta").unwrap().start(None).await.unwrap();
     mesh.settle().await.unwrap();
+    mesh.nodes[0].output(&["wait", job.trim()]).await.unwrap();
+    // A node that is killed is reported as missing.
     mesh.node("beta").unwrap().kill().await.unwrap();
     let missed = "not reachable: beta";
     refused(&mesh.nodes[0], missed).await;

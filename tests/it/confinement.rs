@@ -200,6 +200,21 @@ async fn a_task_that_uses_too_much_memory_says_so() {
     mesh.stop().await.unwrap();
 }
 
+/// The kernel kills by this score when the node lacks memory. `tests/years` lets that happen.
+#[deadline::test]
+async fn a_task_that_has_asked_for_no_memory_is_killed_before_one_that_has() {
+    let Some(mesh) = mesh_with(&["memory"]).await else { return };
+    let score = async |options: &[&str]| {
+        let line = [&["run"], options, &["--", "cat", "/proc/self/oom_score_adj"]].concat();
+        mesh.nodes[0].output(&line).await.unwrap().trim().parse::<i32>().unwrap()
+    };
+    let own: i32 =
+        std::fs::read_to_string("/proc/self/oom_score_adj").unwrap().trim().parse().unwrap();
+    assert_eq!(score(&[]).await, 1_000);
+    assert_eq!(score(&["--mem", "640M"]).await, (own.max(0) + 100).min(1_000));
+    mesh.stop().await.unwrap();
+}
+
 #[deadline::test]
 async fn the_number_of_processes_of_a_task_is_limited() {
     let Some(mesh) = mesh_with(&["processes"]).await else { return };

@@ -136,12 +136,23 @@ async fn faults_of_the_system_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
     host.install("uv", "echo uv 0.4.30");
+    host.install("python3", "echo /nowhere");
+    expect(
+        &host,
+        "root",
+        "gpuvine doctor",
+        &["warning Python.h", "$ sudo apt install python3-dev"],
+    )
+    .await;
     let apparmor = format!(
         "mount -t tmpfs none /proc/sys/kernel
         echo 1 > /proc/sys/kernel/apparmor_restrict_unprivileged_userns; {WITHOUT_NAMESPACES}"
     );
     let cases: [(&str, &[&str]); 7] = [
-        ("gpuvine doctor", &["warning uv 0.4.30 is older than 0.5.31", "$ sudo pipx install"]),
+        (
+            "gpuvine doctor",
+            &["warning uv 0.4.30 is older than 0.5.31", "$ sudo PIPX_HOME=/opt/pipx"],
+        ),
         (
             "gpuvine doctor",
             &["warning control groups tasks have no limit on", "$ sudo mount -t cgroup2"],
@@ -149,7 +160,7 @@ async fn faults_of_the_system_are_named() {
         (
             "mkdir full; mount -t tmpfs -o size=1m none full; fallocate -l 1M full/x
             gpuvine --dir full doctor",
-            &["PROBLEM disk", "$ gpuvine --dir /home/root/full start --keep-for 1d"],
+            &["PROBLEM disk", "$ gpuvine --dir /home/root/full clean"],
         ),
         (
             "mkdir wrong; echo 'gpu = 1' > wrong/config.toml; gpuvine --dir wrong doctor",

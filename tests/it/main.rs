@@ -34,6 +34,7 @@ mod gpus;
 mod inside;
 mod isolation;
 mod job_file;
+mod lab;
 mod lan;
 mod laptops;
 mod limits;

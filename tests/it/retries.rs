@@ -101,7 +101,7 @@ async fn leaves_a_lost_node(options: &[&str], job: &str) {
     let lock = mesh.root().join("lock");
     let paths = [&started.path, &lock].map(|path| path.to_str().unwrap());
     let script = "exec 9> $1; flock -n 9 || echo overlap; echo restarts: $SLURM_RESTART_COUNT; \
-                  [ $SLURM_RESTART_COUNT ] && exit; echo > $0; exec sleep 1000";
+                  [ $SLURM_RESTART_COUNT ] && exit; trap 'exit 0' TERM; echo > $0; sleep 1000";
     let restart = ["--restart-on", "node-loss:10s", "--name", "long", "--", "sh", "-c", script];
     let submit = [&["submit"], options, &restart, &paths].concat();
     let alpha = mesh.node("alpha").unwrap();
@@ -127,7 +127,7 @@ async fn leaves_a_lost_node(options: &[&str], job: &str) {
 async fn a_job_starts_again_after_its_machine_was_shut_down() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));
-    let script = "[ $SLURM_RESTART_COUNT ] && exit; echo > $0; exec sleep 1000";
+    let script = "[ $SLURM_RESTART_COUNT ] && exit; trap 'exit 0' TERM; echo > $0; sleep 1000";
     let restart = ["--restart-on", "node-loss", "--name", "long", "--", "sh", "-c", script];
     let submit = [&["submit"], &restart[..], &[started.path.to_str().unwrap()]].concat();
     let alpha = mesh.node("alpha").unwrap();

@@ -20,7 +20,8 @@ struct Machine {
 }
 
 /// `$0` is the machine's folder, `$1` the program.
-const ENTER: &str = "for place in etc run var/lib; do mount --bind \"$0/$place\" \"/$place\"; done
+const ENTER: &str = "for place in etc run usr/local/bin var/lib
+    do mount --bind \"$0/$place\" \"/$place\"; done
     mount --bind \"$1\" /run/program; shift; export PATH=\"/run/bin:$PATH\"; exec \"$@\"";
 
 impl Machine {
@@ -31,7 +32,7 @@ impl Machine {
         }
         let root = tempfile::tempdir().unwrap();
         let place = |name: &str| root.path().join(name);
-        for folder in ["etc/systemd/system", "run/bin", "var/lib"] {
+        for folder in ["etc/systemd/system", "run/bin", "usr/local/bin", "var/lib"] {
             fs::create_dir_all(place(folder)).unwrap();
         }
         for file in ["group", "ld.so.cache", "nsswitch.conf", "passwd"] {
@@ -183,4 +184,17 @@ async fn systemd_understands_the_units() {
         let about: Vec<&str> = told.lines().filter(|line| line.contains("gpuvine")).collect();
         assert!(about.is_empty(), "{about:?}");
     }
+}
+
+#[deadline::test]
+async fn the_service_runs_no_program_that_a_user_can_replace_and_waits_for_accounts() {
+    let Some(machine) = Machine::new() else {
+        skipped("a test of the service: only root can install it");
+        return;
+    };
+    chown(machine.root.path().join("run"), Some(61001), None).unwrap();
+    assert_eq!(code(&machine.root(&["service", "install", "--group", "lab"]).await), 0);
+    let unit = machine.read("etc/systemd/system/gpuvine.service");
+    assert!(unit.contains("/usr/local/bin/gpuvine") && !unit.contains("/run/program"), "{unit}");
+    assert!(unit.contains("nss-user-lookup.target remote-fs.target"), "{unit}");
 }

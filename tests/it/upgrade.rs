@@ -94,6 +94,9 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     assert_eq!(restarts(&mesh), [0; 5]);
     // The check has run the file.
     assert!(admin.output(&["audit"]).await.unwrap().matches("was given the program").count() >= 5);
+    // Each node has its own record, in case that of the admin's node is lost.
+    let audit = mesh.nodes[4].output(&["audit"]).await.unwrap();
+    assert!(audit.contains("an admin on a"), "{audit}");
 
     // The first node goes back, and no other is tried.
     fs::write(root.join("fails.c"), FAILS_LATER).unwrap();

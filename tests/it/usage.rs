@@ -309,3 +309,18 @@ async fn events_are_followed_across_a_restart_and_none_comes_twice() {
     assert!(code(&expired) == 1 && text(&expired.stderr).contains(cursor), "{expired:?}");
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn the_time_of_a_server_counts_while_it_is_off_and_after_it_is_expelled() {
+    let mut mesh = mesh(&[("home", "cpu"), ("executor", "sim:1xA100-80G")]).await;
+    let task = Task::start(&mesh.nodes[0], mesh.root(), "train", 1).await;
+    let_time_pass(&mesh.nodes[0]).await;
+    task.end().await;
+    let_time_pass(&mesh.nodes[0]).await;
+    mesh.nodes[1].leave().await.unwrap();
+    let home = &mesh.nodes[0];
+    assert_is_sum(&usage(home, &[]).await.rows[0], &[&task]);
+    home.output(&["expel", "executor"]).await.unwrap();
+    assert_is_sum(&usage(home, &[]).await.rows[0], &[&task]);
+    mesh.stop().await.unwrap();
+}

@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import subprocess
 import tempfile
 from datetime import timedelta
 from pathlib import Path
@@ -160,3 +161,18 @@ def test_the_daemon_of_a_user_is_found_without_a_variable(lab, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(Path("none").resolve()))
     monkeypatch.setenv("XDG_STATE_HOME", str(Path.cwd()))
     assert len(gpuvine.gpus()) == 4
+
+
+def test_variables_are_not_among_the_arguments_of_a_process(monkeypatch):
+    lines = []
+    start = subprocess.Popen.__init__
+
+    def record(self, words, **options):
+        lines.append(" ".join(map(str, words)))
+        start(self, words, **options)
+
+    monkeypatch.setattr(subprocess.Popen, "__init__", record)
+    executor = gpuvine.Executor(env={"TOKEN": "hunter2"})
+    assert executor.submit(os.getenv, "TOKEN").result() == "hunter2"
+    assert any(" submit " in line for line in lines)
+    assert not any("hunter2" in line for line in lines)

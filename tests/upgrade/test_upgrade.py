@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from lab import Lab
+from mesh import until
 
 # For each mesh: its nodes with the users that their tickets name, and the order of the update.
 # The first node is the founder, and the first controller.
@@ -104,3 +105,17 @@ def test_jobs_run_once_while_a_mesh_is_updated_node_by_node(lab, mesh):
     # The short jobs are checked again: a later update must not lose or repeat them.
     for job in lab.jobs:
         lab.check(job)
+
+
+def test_an_array_ends_under_the_account_with_which_it_has_begun(lab):
+    """Under a root daemon, 0.1.1 runs all tasks as one account, and later versions do not."""
+    lab.add("server1", user=None)
+    script = 'id -u >> "$0/ids" && until [ -e "$0/gate-open" ]; do sleep 0.1; done'
+    options = ["--no-upload", "--array", "0-3%1"]
+    job = lab.run("server1", "submit", *options, "--", "sh", "-c", script, lab.witness).strip()
+    until("the first element runs", (lab.witness / "ids").exists)
+    lab.update("server1")
+    lab.open_gate("open")
+    lab.run("server1", "wait", job)
+    ids = (lab.witness / "ids").read_text().split()
+    assert ids == ids[:1] * 4

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import importlib.util
 import io
+import json
 import marshal
 import os
 import pickle
@@ -60,6 +61,8 @@ def submit_calls(
         write_arguments(folder / "arguments", calls)
         # Pickled code runs only in the version of Python that has compiled it.
         env = {"UV_PYTHON": version, **(options.get("env") or {})}
+        # The node keeps the outcomes until `_outcomes.confirm`, however long that takes.
+        env["GPUVINE_RESULTS"] = "outcomes"
         words = [*flags({**options, "env": env}), f"--data={folder}"]
         command = ["python3", "-c", _worker.BOOTSTRAP, version, os.path.relpath(folder, start)]
         return submit_command(daemon, ["--", *command], words, array)
@@ -70,7 +73,14 @@ def submit_command(
 ) -> View:
     if array is not None:
         words = [*words, f"--array={array}"]
-    job: View = daemon.run(["submit", "--quiet", *words, *command])
+    # All accounts can read the arguments of a process, and variables may be secret.
+    variables = [word.removeprefix("--env=") for word in words if word.startswith("--env=")]
+    words = [word for word in words if not word.startswith("--env=")]
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="gpuvine-") as file:
+        # TOML reads a list of JSON, except for this character.
+        file.write("env = " + json.dumps(variables, ensure_ascii=False).replace("\x7f", "\\u007f"))
+        file.flush()
+        job: View = daemon.run(["submit", "--quiet", f"--file={file.name}", *words, *command])
     return job
 
 

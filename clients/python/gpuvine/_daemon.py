@@ -60,6 +60,9 @@ class Daemon:
     def post(self, path: str, **query: object) -> Any:
         return json.loads(b"".join(self._request("POST", path, query)))
 
+    def send(self, path: str, value: object) -> Any:
+        return json.loads(b"".join(self._request("POST", path, {}, body=json.dumps(value))))
+
     def frames(self, path: str, **query: object) -> Iterator[tuple[int, bytes]]:
         """Reads an attached stream: the kind and the content of each frame."""
         for frame in self._request("GET", path, query, upgrade=True):
@@ -114,11 +117,16 @@ class Daemon:
         return answer
 
     def _request(
-        self, method: str, path: str, query: dict[str, object], upgrade: bool = False
+        self,
+        method: str,
+        path: str,
+        query: dict[str, object],
+        upgrade: bool = False,
+        body: str = "",
     ) -> Iterator[bytes]:
         """Yields the body, or after an upgrade each frame without its length."""
         given = {name: value for name, value in query.items() if value is not None}
-        headers = "Connection: close"
+        headers = f"Connection: close\r\nContent-Length: {len(body)}"
         if upgrade:
             headers = "Connection: upgrade\r\nUpgrade: gpuvine-attach/1"
         request = (
@@ -128,7 +136,7 @@ class Daemon:
             with socket.socket(socket.AF_UNIX) as connection:
                 connection.settimeout(TIMEOUT)
                 connection.connect(self.socket)
-                connection.sendall(request.encode())
+                connection.sendall((request + body).encode())
                 with http.client.HTTPResponse(connection) as response:
                     response.begin()
                     if response.status >= 400:

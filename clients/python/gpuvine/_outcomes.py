@@ -47,6 +47,16 @@ def fetch(daemon: Daemon, jobs: Sequence[View], folder: Path) -> None:
                 raise
 
 
+def confirm(daemon: Daemon, job: View) -> None:
+    """Lets the node remove outcomes that are here. With `out`, the daemon does that."""
+    with contextlib.suppress(Error):
+        _, whole = daemon.locate(job["id"].partition(".")[0])
+        words = (whole.get("command_line") or {}).get("words", ["--out="])
+        if not any(word.startswith("--out=") for word in words):
+            ids = [job.get("batch") or job["id"]]
+            daemon.send("/v1/disk/delivered", {"ids": ids, "node": job.get("node")})
+
+
 def load(daemon: Daemon, job: View, folder: Path) -> list[Any]:
     """Returns the value of each process of a job, by rank, or raises its first exception."""
     prefix = f"{RESULT_PREFIX}{job['id']}-"

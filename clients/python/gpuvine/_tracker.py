@@ -179,6 +179,10 @@ class Tracker:
                     _outcomes.fetch(self.daemon, wanted, Path(folder))
                 for entry, view in group:
                     run(functools.partial(self.resolve, entry.future, view, Path(folder)))
+                # A single element shares its task with others, which stay on the node.
+                is_whole = len(self.entries) > 1 or group[0][1]["id"] == self.job_id
+                if wanted and is_whole and all(entry.future._values for entry, _ in group):
+                    _outcomes.confirm(self.daemon, wanted[0])
         except Exception as error:  # noqa: BLE001
             time.sleep(COPY_PAUSE)
             for entry, _ in group:

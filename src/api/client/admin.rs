@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::versions::name_old_daemon;
 use super::{Client, ClientError, Method, lost};
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
+use crate::api::admin::{Continued, Lost};
 use crate::api::{Code, Drain, JobView, NodeView, messages};
 use crate::model::id::JobId;
 use crate::model::time::{Duration, WallTime};
@@ -25,6 +26,20 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 const ID_MIN: usize = 4;
 
 impl Client {
+    /// All members, also those that were last seen long ago.
+    pub(crate) async fn members(&self) -> Result<Vec<NodeView>, ClientError> {
+        self.get("/v1/nodes?all=true").await
+    }
+
+    pub(crate) async fn declare_lost(
+        &self,
+        node: String,
+        cut_off: bool,
+    ) -> Result<Continued, ClientError> {
+        let body = serde_json::json!(Lost { node, cut_off }).to_string();
+        self.exchange(Method::POST, "/v1/lost", body.into()).await.map_err(name_old_daemon)
+    }
+
     /// Drains a node, or ends that.
     ///
     /// # Errors

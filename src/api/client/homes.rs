@@ -206,7 +206,9 @@ impl Client {
         for Answer { client, result, is_up } in answers {
             match result {
                 Ok(job) => found.push((client, job)),
-                Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
+                // A server is also the home of other users' jobs.
+                Err(ClientError::Api(error))
+                    if error.is(Code::NoSuchJob) || error.is(Code::NotYours) => {}
                 Err(ClientError::Api(error))
                     if error.is(Code::AmbiguousJob) || error.is(Code::NoSuchElement) =>
                 {
@@ -262,10 +264,13 @@ impl Client {
             return Ok(None);
         };
         let is_mine = |node: &NodeView| node.user.as_ref() == Some(&user);
+        // Servers have the jobs of a machine that was replaced, or has been off for days.
+        let is_server = |node: &NodeView| node.always_on == Some(true) && node.linked;
         let is_one_gone = nodes.iter().any(|node| is_mine(node) && !node.state.is_alive());
         let homes = nodes.iter().filter(|node| {
             let has_left = node.state.has_left();
-            !node.me && (is_mine(node) && !has_left || is_one_gone && node.state.is_alive())
+            let may_have = (is_one_gone || is_server(node)) && node.state.is_alive();
+            !node.me && (is_mine(node) && !has_left || may_have)
         });
         let until = Instant::now() + ANSWERS_WITHIN;
         let ask = &ask;

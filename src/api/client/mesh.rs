@@ -78,7 +78,7 @@ impl Client {
         self.send(Request::get(path), Bytes::new()).await.map_err(name_old_daemon)
     }
 
-    async fn query<T: DeserializeOwned>(
+    pub(super) async fn query<T: DeserializeOwned>(
         &self,
         path: &str,
         query: &impl Serialize,

@@ -12,3 +12,9 @@ pub(crate) fn old_nodes(names: &[String], consequence: &str) -> Option<String> {
 pub(crate) fn undone(acts: usize) -> Option<String> {
     (acts > 0).then(|| format!("acts that were undone: {acts}; `gpuvine audit` lists them as void"))
 }
+
+/// Names the nodes on which an act does not apply yet.
+pub(crate) fn unreached(nodes: &[String]) -> Option<String> {
+    let when = "each gets it when it next reaches a node that has it";
+    (!nodes.is_empty()).then(|| format!("not yet known to {}: {when}", list(nodes)))
+}

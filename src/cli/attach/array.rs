@@ -54,20 +54,21 @@ impl Follower {
         let text = Printer { json: false, ..*printer };
         let follow = async |run: Run| {
             if run.len() > 1 && self.copy(home, &run, common.as_ref()).await? {
-                return Ok(());
+                return Ok(true);
             }
+            let mut is_all = true;
             for (index, _) in run {
                 let (files, signals) = (self.files(common.as_ref()), Signals::default());
                 let element = Session::new(home, folder.clone(), &text, true, files, signals);
-                element.attach(self.element(index), None).await?;
+                is_all &= element.attach(self.element(index), None).await?.1;
             }
-            Ok::<(), Failure>(())
+            Ok::<bool, Failure>(is_all)
         };
         let news = self.news(home, folder.as_deref());
         tokio::pin!(news);
         let (mut known, mut next) = (HashSet::new(), VecDeque::new());
         let (mut followed, mut ended) = (FuturesUnordered::new(), None);
-        let mut is_complete = true;
+        let (mut is_complete, mut has_no_gap) = (true, true);
         loop {
             while followed.len() < at_once
                 && let Some(run) = next.pop_front()
@@ -75,13 +76,25 @@ impl Follower {
                 followed.push(follow(run));
             }
             if let Some(array) = ended.as_deref().filter(|_| followed.is_empty()) {
+                if is_complete && has_no_gap {
+                    home.confirm_job(array, true).await;
+                }
+                // Otherwise the daemon starts another follower.
+                if self.is_background
+                    && (is_complete && has_no_gap || !home.is_a_server_away().await)
+                {
+                    home.set_follower(&array.id, None).await;
+                }
                 printer.value(array, |_| String::new())?;
                 return Ok(if is_complete { Exit::of(array) } else { Exit::Failed });
             }
             tokio::select! {
-                Some(end) = followed.next() => if let Err(failure) = end {
-                    is_complete = false;
-                    printer.error(&failure);
+                Some(end) = followed.next() => match end {
+                    Ok(is_all) => has_no_gap &= is_all,
+                    Err(failure) => {
+                        is_complete = false;
+                        printer.error(&failure);
+                    }
                 },
                 Some(frame) = news.next(), if ended.is_none() => match frame? {
                     // A file of all elements does not wait for one that runs for long.

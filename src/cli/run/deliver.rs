@@ -5,18 +5,23 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 
 use nix::unistd::{Gid, Uid, User, setgid, setuid};
 use rustix::fs::Mode;
 
+use super::output_files::follower;
 use crate::api::Code;
+use crate::api::DeliveryState;
 use crate::api::client::Client;
+use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
+use crate::client::job::output::OutputOptions;
 use crate::client::progress::Notice;
 use crate::client::results::{Arriving, Received, elements};
-use crate::model::results::{Delivery, Results};
+use crate::model::results::Delivery;
 
 /// The exit code if files were left out.
 const PARTIAL: u8 = 4;
@@ -34,11 +39,19 @@ pub(crate) struct Args {
     /// Only get what the running job has written so far
     #[arg(long)]
     early: bool,
+    /// The umask of the user, as a decimal number
+    #[arg(long, default_value_t = 0o022)]
+    umask: u16,
+    #[command(flatten)]
+    files: OutputOptions,
 }
 
 /// Reads from the daemon what is wanted, and becomes its user. To be called before there are other
 /// threads.
-pub(in crate::cli) fn begin(args: &Args) -> Result<(Delivery, Option<File>), Failure> {
+pub(in crate::cli) fn begin(
+    args: &Args,
+    globals: &Globals,
+) -> Result<(Delivery, Option<File>), Failure> {
     // The user may not open it. The results can arrive without it, also if that disk is full.
     let open = |path| File::options().read(true).append(true).create(true).open(path).ok();
     let journal = args.journal.as_ref().and_then(open);
@@ -50,8 +63,12 @@ pub(in crate::cli) fn begin(args: &Args) -> Result<(Delivery, Option<File>), Fai
         let told = format!("cannot write as the user {}: {error}", delivery.uid);
         Code::AnotherUser.error(told)
     })?;
-    // Files are readable for others, as on most machines.
-    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    rustix::process::umask(Mode::from_bits_truncate(args.umask.into()));
+    if args.files.is_some() {
+        // The output is wanted instead of results, and this process becomes its follower.
+        let mut follower = follower(&args.files, &args.job, globals, &globals.client()?)?;
+        return Err(follower.current_dir(delivery.results.root).exec().into());
+    }
     Ok((delivery, journal))
 }
 
@@ -83,7 +100,7 @@ pub(in crate::cli) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    match deliver(&args, &delivery.results, journal, client, printer).await {
+    match deliver(&args, &delivery, journal, client, printer).await {
         Ok(End::NotYet) => Ok(Exit::Failed),
         // The daemon does not try again.
         Ok(End::Arrived(told, is_all)) => {
@@ -111,13 +128,17 @@ enum End {
 /// Tells the daemon why there are no results yet. It tries again: the home directory or the
 /// directory server may be back then.
 pub(in crate::cli) fn tell(failure: &Failure, printer: &Printer) -> Result<Exit, Failure> {
-    printer.line(&failure.error.message)?;
+    let told = &failure.error.message;
+    // A background program on a Mac does not have the permissions of the terminal.
+    let is_denied = cfg!(target_os = "macos") && told.contains("not permitted");
+    let how = "; allow gpuvine in System Settings > Privacy & Security > Files and Folders";
+    printer.line(&format!("{told}{}", if is_denied { how } else { "" }))?;
     Ok(Exit::Failed)
 }
 
 async fn deliver(
     args: &Args,
-    results: &Results,
+    Delivery { results, state, .. }: &Delivery,
     journal: Option<File>,
     client: &Client,
     printer: &Printer,
@@ -132,6 +153,12 @@ async fn deliver(
     if let Some(why) = &job.files_removed {
         return Ok(End::Gone(format!("the results are gone: {why}")));
     }
+    if let DeliveryState::Late(why) = state
+        && client.is_node_away(&job).await
+    {
+        // Another wait for that node would hold up the results of the user's other jobs.
+        return Err(Code::NoResults.error(why).into());
+    }
     let arriving = Arriving::new(results.clone())?;
     let mut notice = Notice::new(printer, true);
     let array = job.array.as_ref().and_then(|it| it.spec.parse().ok());
@@ -142,9 +169,18 @@ async fn deliver(
         if args.early {
             return Ok(arriving.fetch(&job, &home).await.map(|_| End::NotYet)?);
         }
-        arriving.receive(&job, &home, &mut notice).await?
+        match arriving.receive(&job, &home, &mut notice).await {
+            Err(gone) if gone.error.is(Code::NoFiles) => return Ok(End::Gone(gone.error.message)),
+            received => received?,
+        }
     };
+    if args.early {
+        return Ok(End::NotYet);
+    }
     arriving.sync()?;
+    if is_all {
+        client.confirm_job(&job, false).await;
+    }
     let all: Vec<String> =
         [format!("{summary} in {}", results.root.display())].into_iter().chain(notes).collect();
     Ok(End::Arrived(all.join("; "), is_all))

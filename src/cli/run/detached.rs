@@ -15,7 +15,7 @@ use crate::model::time::Duration;
 
 /// Starts what writes the output of a job to files, and forwards its ports. If that fails, the job
 /// is accepted nevertheless.
-pub(in crate::cli) fn follow(
+pub(in crate::cli) async fn follow(
     job: &str,
     files: &OutputOptions,
     ports: &[Ports],
@@ -24,7 +24,7 @@ pub(in crate::cli) fn follow(
     printer: &Printer,
 ) -> Result<(), Failure> {
     if files.is_some()
-        && let Err(failure) = output_files::follow(files, job, globals, client)
+        && let Err(failure) = output_files::follow(files, job, globals, client).await
     {
         let hint = format!("to write its output: gpuvine attach --output FILE {job}");
         printer.error(&failure.hint(hint));
@@ -62,7 +62,7 @@ pub(in crate::cli) fn tell_accepted(
     printer.message(&format!("{told}; to see {output}"));
     if let Some(results) = &submit.results {
         let named = printable(&results.named.join(", "));
-        let when = if first.is_some() { "when it has ended" } else { "while it runs" };
+        let when = if first.is_some() { "as its elements end" } else { "while it runs" };
         printer.message(&format!("its results come here {when}: {named}"));
     }
     if let Some(warnings) = &job.warnings {

@@ -12,27 +12,57 @@ use std::sync::Arc;
 use crate::api::JobView;
 use crate::api::attach::Frame;
 use crate::api::client::Client;
+use crate::api::disk::OutputFollower;
 use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
 use crate::cli::logs::write;
+use crate::client::in_place::own_umask;
 use crate::client::job::output::{OutputOptions, expand};
 use crate::model::stream::Output;
 
 /// Starts `gpuvine attach` in the background. It writes the output of a detached job and ends with
 /// it. It runs as the user, so it may write what the user may write.
-pub(super) fn follow(
+pub(super) async fn follow(
     files: &OutputOptions,
     job: &str,
     globals: &Globals,
     client: &Client,
 ) -> Result<(), Failure> {
+    register(files, job, None, client).await;
+    follower(files, job, globals, client)?.spawn()?;
+    Ok(())
+}
+
+/// Tells the daemon which process writes the output, so that it can start another one.
+pub(in crate::cli) async fn register(
+    files: &OutputOptions,
+    job: &str,
+    pid: Option<u32>,
+    client: &Client,
+) {
+    let Ok(Ok(directory)) = std::env::current_dir().map(|it| it.into_os_string().into_string())
+    else {
+        return;
+    };
+    let (output, error, appends) = (files.output.clone(), files.error.clone(), files.appends());
+    let follower = OutputFollower { pid, directory, output, error, appends, umask: own_umask() };
+    client.set_follower(job, Some(&follower)).await;
+}
+
+/// The command of that process.
+pub(super) fn follower(
+    files: &OutputOptions,
+    job: &str,
+    globals: &Globals,
+    client: &Client,
+) -> Result<std::process::Command, Failure> {
     let mut follower = globals.in_background(client, "attach")?;
     for (option, file) in [("output", &files.output), ("error", &files.error)] {
         follower.args(file.as_ref().map(|file| format!("--{option}={file}")));
     }
     follower.args(files.appends().then_some("--open-mode=append"));
-    follower.arg(job).spawn()?;
-    Ok(())
+    follower.arg(job);
+    Ok(follower)
 }
 
 /// An open file and its name.
@@ -78,6 +108,8 @@ pub(in crate::cli) struct OutputFiles {
     /// Set for an element of an array that shares files with the others.
     common: Option<CommonFiles>,
     is_open: bool,
+    /// Whether the node lacks the output. An earlier follower may have written its only copy.
+    is_gone: bool,
     stdout: Option<Arc<OutputFile>>,
     stderr: Option<Arc<OutputFile>>,
 }
@@ -116,6 +148,7 @@ impl OutputFiles {
                 }
             }
         };
+        self.is_gone = self.is_background && matches!(frame, Frame::OutputUnavailable(_));
         // A job that never started has no output.
         if job.node.is_some() {
             self.open(&job)?;
@@ -133,7 +166,7 @@ impl OutputFiles {
         let create = |path: String| {
             let is_new = |common: &CommonFiles| common.borrow_mut().insert(path.clone().into());
             let is_added = self.common.as_ref().is_some_and(|common| !is_new(common));
-            OutputFile::create(path.into(), is_added || self.options.appends())
+            OutputFile::create(path.into(), is_added || self.is_gone || self.options.appends())
         };
         self.stdout = output.clone().map(create).transpose()?;
         self.stderr = match error {

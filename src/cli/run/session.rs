@@ -68,6 +68,7 @@ pub(in crate::cli) struct Session<'a> {
     tail: Option<u64>,
     /// Whether some input or output was lost.
     incomplete: bool,
+    has_printed_all: bool,
     interrupts: Interrupts,
     shown_reason: Option<String>,
     /// The attempt whose place was shown.
@@ -119,6 +120,7 @@ impl<'a> Session<'a> {
             next: Position::default(),
             tail: None,
             incomplete: false,
+            has_printed_all: false,
             interrupts: Interrupts::default(),
             shown_reason: None,
             place_shown: None,
@@ -178,12 +180,12 @@ impl<'a> Session<'a> {
     }
 
     /// Follows a detached job, with `tail` from its last lines on. Ctrl-C does not have to cancel
-    /// it.
+    /// it. Also returns whether all of that output has arrived.
     pub(in crate::cli) async fn attach(
         mut self,
         job: JobView,
         tail: Option<u64>,
-    ) -> Result<Exit, Failure> {
+    ) -> Result<(Exit, bool), Failure> {
         self.job = Some(job);
         self.tail = tail;
         let followed = match self.reconnect(None).await {
@@ -193,7 +195,7 @@ impl<'a> Session<'a> {
         if let (Err(failure), true) = (&followed, self.files.is_background) {
             self.message(&failure.error.message);
         }
-        followed
+        Ok((followed?, self.has_printed_all && !self.incomplete))
     }
 
     async fn follow(&mut self, mut stream: Attached, mut input: Input) -> Result<Exit, Failure> {
@@ -254,6 +256,7 @@ impl<'a> Session<'a> {
                         (Err(error), _) => return Err(error.into()),
                         (Ok(true), Some(job)) => {
                             self.finish_ranks().await?;
+                            self.has_printed_all = true;
                             return Ok(End::Done(self.on_ended(job)));
                         }
                         (Ok(_), _) => continue,

@@ -19,7 +19,9 @@ pub(super) fn unit(program: &Path, paths: &Paths, group: Option<&str>) -> Result
     };
     let (when, machine, target) = match group {
         Some(group) => (
-            "After=network-online.target\nWants=network-online.target\n".into(),
+            "After=network-online.target nss-user-lookup.target remote-fs.target\n\
+             Wants=network-online.target\n"
+                .into(),
             machine(group),
             "multi-user.target",
         ),

@@ -60,7 +60,7 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     let ready = sender.send_files(sender.draft(job).await?).await?;
     let job = sender.detach(&ready).await?;
     job.warnings.iter().flatten().for_each(|warning| printer.message(warning));
-    follow(&job.id, &files, &[], globals, client, printer)?;
+    follow(&job.id, &files, &[], globals, client, printer).await?;
     if !quiet {
         print(&[format!("{answer}{}", job.number)])?;
     }

@@ -1,41 +1,22 @@
-//! What the daemon of a whole machine needs: a program that all users can run, users in its group,
-//! and the state of a node that was one user's own.
+//! What the daemon of a whole machine needs: users in its group, and the state of a node that was
+//! one user's own.
 
 use std::fs;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nix::unistd::{Group, Uid, User};
 
+use super::reader::Reader;
 use crate::cli::exit::Failure;
 use crate::cli::leave;
 use crate::cli::output::Printer;
-use crate::cli::service::{call, others_can_run};
+use crate::cli::service::call;
 use crate::client::progress::Notice;
+use crate::config::Options;
 use crate::config::Paths;
-
-/// Where the program is put if it is in a home.
-const FOR_ALL: &str = "/usr/local/bin/gpuvine";
-
-/// The program that the daemon runs. Root's must not be one that a user can replace.
-pub(super) fn program(printer: &Printer) -> Result<PathBuf, Failure> {
-    let program = std::env::current_exe()?;
-    let is_roots =
-        |place: &Path| place.metadata().is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0);
-    let is_safe = program.ancestors().all(is_roots) && others_can_run(&program).is_ok();
-    if is_safe || program == Path::new(FOR_ALL) || !rustix::process::geteuid().is_root() {
-        return Ok(program);
-    }
-    let new = Path::new(FOR_ALL).with_extension("new");
-    fs::copy(&program, &new)
-        .and_then(|_| fs::set_permissions(&new, fs::Permissions::from_mode(0o755)))
-        .and_then(|()| fs::rename(&new, FOR_ALL))
-        .map_err(|error| Failure::usage(format!("cannot write {FOR_ALL}: {error}")))?;
-    printer.message(&format!("copied the program to {FOR_ALL}, for all users"));
-    Ok(FOR_ALL.into())
-}
 
 /// Lets the user who has started the machine's daemon with sudo use it.
 pub(super) fn admit(user: Option<&str>, group: Option<Group>, printer: &Printer) {
@@ -66,11 +47,15 @@ pub(super) async fn take_over(
         return Err(Failure::usage("--from needs root").hint(hint));
     }
     let from = std::path::absolute(from)?;
+    let own_key = fs::read(paths.dir.join("identity.key")).ok();
+    let is_used = fs::read_dir(&paths.dir).is_ok_and(|mut it| it.next().is_some());
+    let reader = Reader::of(&from);
+    let as_owner = reader.enter();
     let from = from.canonicalize().unwrap_or(from);
     let old = from.with_added_extension("moved");
     let key = |dir: &Path| fs::read(dir.join("identity.key")).ok();
     // An earlier run has moved the node, and was interrupted.
-    let is_moved = key(&from).is_none() && key(&old).is_some() && key(&old) == key(&paths.dir);
+    let is_moved = key(&from).is_none() && key(&old).is_some() && key(&old) == own_key;
     let source = if is_moved { &old } else { &from };
     let owner = source.join("mesh").metadata().and_then(|_| source.metadata()).map_err(|_| {
         Failure::usage(format!("--from {name}: this is not the state folder of a node"))
@@ -87,16 +72,17 @@ pub(super) async fn take_over(
     }
     if !is_moved {
         // A copy from an interrupted run has never started, because its original exists.
-        let is_copy =
-            key(&from) == key(&paths.dir) && !paths.dir.canonicalize().is_ok_and(|it| it == from);
-        let is_taken = fs::read_dir(&paths.dir).is_ok_and(|mut it| it.next().is_some()) && !is_copy;
+        let is_copy = key(&from) == own_key && !paths.dir.canonicalize().is_ok_and(|it| it == from);
+        let is_taken = is_used && !is_copy;
         if let Some(folder) = [(is_taken, &paths.dir), (old.exists(), &old)].iter().find(|it| it.0)
         {
             let told = format!("{} is in the way", folder.1.display());
             return Err(Failure::usage(told).hint("move it away, and run the command again"));
         }
         stop(&from, owner.uid(), is_copy, printer).await?;
-        copy(&from, &paths.dir, printer).await?;
+        drop(as_owner);
+        copy(&from, reader, &paths.dir, printer).await?;
+        let _as_owner = reader.enter();
         fs::rename(&from, &old)?;
     }
     end_start_at_boot(&from, (owner.uid(), owner.gid()), user.as_ref())?;
@@ -107,16 +93,13 @@ pub(super) async fn take_over(
 
 /// Copies a state folder. The copy belongs to root, and has no setuid bits. A link at its top is
 /// replaced by what it leads to, so that the user cannot change root's settings later.
-async fn copy(from: &Path, to: &Path, printer: &Printer) -> Result<(), Failure> {
+async fn copy(from: &Path, reader: Reader, to: &Path, printer: &Printer) -> Result<(), Failure> {
     let new = to.with_added_extension("new");
     let _ = fs::remove_dir_all(&new);
     new.parent().map(fs::create_dir_all).transpose()?;
     fs::DirBuilder::new().mode(0o700).create(&new)?;
-    let mut words: Vec<PathBuf> =
-        ["-RH", "--preserve=links,timestamps", "--reflink=auto", "--"].map(Into::into).into();
-    words.extend(fs::read_dir(from)?.flatten().map(|entry| entry.path()).filter(|it| it.exists()));
-    words.push(new.clone());
-    let copy = tokio::task::spawn_blocking(move || call("cp", words));
+    let (source, target) = (from.to_owned(), new.clone());
+    let copy = tokio::task::spawn_blocking(move || reader.copy(&source, target));
     let what = || format!("copying {}", from.display());
     if let Err(failure) =
         Notice::new(printer, false).during(what, copy).await.map_err(std::io::Error::from)?
@@ -125,6 +108,17 @@ async fn copy(from: &Path, to: &Path, printer: &Printer) -> Result<(), Failure> 
         return Err(
             failure.hint("the node is stopped and unchanged: `gpuvine start` starts it again")
         );
+    }
+    let settings = new.join("config.toml");
+    if crate::config::parse(&fs::read_to_string(&settings).unwrap_or_default())
+        .is_ok_and(|(config, _)| config.allow_upgrade)
+    {
+        super::settings::keep(
+            &Options { allow_upgrade: Some(false), ..Options::default() },
+            &settings,
+        )?;
+        printer
+            .message("allow_upgrade is off, as it would give all admins root: see --allow-upgrade");
     }
     rustix::fs::sync();
     let _ = fs::remove_dir_all(to);

@@ -1,5 +1,6 @@
-//! Brings the results of all elements of an array that has ended.
+//! Brings the results of the elements of an array that have ended.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufReader, Write as _};
@@ -7,11 +8,14 @@ use std::io::{BufReader, Write as _};
 use serde::{Deserialize, Serialize};
 
 use crate::api::client::Client;
-use crate::api::{JobStatus, JobView, Results};
+use crate::api::client::RESTARTS_WITHIN;
+use crate::api::disk::Delivered;
+use crate::api::{Code, JobStatus, JobView, Results};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::results::{Arriving, Received};
 use crate::client::task_files::received;
+use crate::clock;
 use crate::content::Receipt;
 use crate::model::array::Array;
 use crate::model::text::printable;
@@ -19,7 +23,7 @@ use crate::model::text::printable;
 /// Most notes about single files and elements.
 const NOTES_MAX: usize = 3;
 
-/// What has arrived. If a node fails, the journal keeps this for the next try.
+/// What has arrived. The journal keeps this for the next try.
 #[derive(Default, Serialize, Deserialize)]
 struct Progress {
     /// The elements and the batches that are done.
@@ -28,9 +32,12 @@ struct Progress {
     bytes: u64,
     notes: Vec<String>,
     is_partial: bool,
+    /// The batches of which something was left out. Their nodes have to keep them.
+    #[serde(default)]
+    partial: BTreeSet<String>,
 }
 
-/// Gets the results in each folder of an array. None replaces those of another one. If a node
+/// Gets the results in each folder of an array. None replaces those of another one. If one
 /// fails, those of the others arrive first.
 pub(crate) async fn receive(
     (job, array): (&JobView, &Array),
@@ -44,37 +51,60 @@ pub(crate) async fn receive(
     let mut progress: Progress = before.unwrap_or_default();
     let arriving = || Arriving::new(results.clone());
     let (mut failed, mut failure) = (BTreeSet::new(), None);
+    // For each batch: its node, and whether all its results are here.
+    let mut batches = BTreeMap::new();
+    let waiting = job.array.as_ref().and_then(|it| it.waiting_indexes.parse::<Array>().ok());
     for index in (0..).map_while(|position| array.indexes.get(position)) {
         let id = format!("{}.{index}", job.id);
-        if progress.done.contains(&id) {
+        let waits = waiting.as_ref().is_some_and(|it| it.indexes.position(index).is_some());
+        if progress.done.contains(&id) || waits && !job.state.is_ended() {
             continue;
         }
         let element = home.job(&id).await?;
+        let (_, is_here) =
+            batches.entry(element.batch.clone()).or_insert_with(|| (element.node.clone(), true));
+        let (was_here, asked) = (std::mem::take(is_here), clock::now());
         match (&element.batch, &element.files_removed) {
             _ if failed.contains(&element.node) => continue,
+            _ if !element.state.is_ended() && !job.state.is_ended() => continue,
             (None, _) if matches!(element.state, JobStatus::Cancelled | JobStatus::Rejected) => {}
             (None, _) => progress.lacks(&id, "it is not known any more where it ran"),
             (Some(batch), _) if results.has_project && progress.done.contains(batch) => {}
             (_, Some(why)) => progress.lacks(&id, why),
-            _ => match arriving()?.receive(&element, home, notice).await {
-                Ok(more) => progress.add(more),
+            (Some(batch), _) => match arriving()?.receive(&element, home, notice).await {
+                Ok(more) => progress.add(batch, more),
+                Err(gone) if gone.error.is(Code::NoFiles) => {
+                    progress.lacks(&id, "its node has removed them")
+                }
                 Err(error) => {
-                    // Each further try would wait for it.
-                    failed.insert(element.node);
+                    // Each further try would wait for a node that does not answer.
+                    failed.extend(
+                        (clock::now().since(asked) >= RESTARTS_WITHIN).then_some(element.node),
+                    );
                     failure = Some(error);
                     continue;
                 }
             },
         }
+        *is_here = was_here;
         progress.done.extend([id].into_iter().chain(element.batch));
         if progress.notes.len() > NOTES_MAX {
             progress.notes.splice(NOTES_MAX.., ["and more".to_owned()]);
         }
     }
-    if let (Some(_), Some(mut journal)) = (&failure, journal) {
-        arriving()?.sync()?;
+    arriving()?.sync()?;
+    if let Some(mut journal) = journal.filter(|_| failure.is_some() || !job.state.is_ended()) {
         journal.set_len(0)?;
         journal.write_all(&serde_json::to_vec(&progress).map_err(std::io::Error::other)?)?;
+    }
+    let mut arrived = BTreeMap::<_, Vec<String>>::new();
+    for (batch, (node, is_here)) in batches {
+        if let Some(batch) = batch.filter(|it| is_here && !progress.partial.contains(it)) {
+            arrived.entry(node).or_default().push(batch);
+        }
+    }
+    for (node, ids) in arrived {
+        home.confirm(&Delivered { ids, node, output: false }).await;
     }
     let Progress { files, bytes, notes, is_partial, .. } = progress;
     let receipt = Receipt { files, bytes, ..Receipt::default() };
@@ -83,10 +113,11 @@ pub(crate) async fn receive(
 }
 
 impl Progress {
-    fn add(&mut self, Received { receipt, notes, is_all, .. }: Received) {
+    fn add(&mut self, batch: &str, Received { receipt, notes, is_all, .. }: Received) {
         self.files += receipt.files;
         self.bytes = self.bytes.saturating_add(receipt.bytes);
         self.is_partial |= !is_all;
+        self.partial.extend((!is_all).then(|| batch.to_owned()));
         // What is missing comes first.
         let at = if is_all { self.notes.len() } else { 0 };
         self.notes.splice(at..at, notes);

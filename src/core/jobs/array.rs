@@ -321,7 +321,7 @@ pub(super) fn family(array: JobId) -> JobId {
 }
 
 /// The same, from the id of one of the batches.
-pub(super) fn family_of(batch: JobId) -> JobId {
+pub(crate) fn family_of(batch: JobId) -> JobId {
     JobId::from_bits(batch.bits() >> NUMBER_BITS << NUMBER_BITS)
 }
 

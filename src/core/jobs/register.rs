@@ -92,6 +92,9 @@ pub struct Writer {
     phase: Phase,
     /// The latest value that it has read. Holders with old disks may not have it.
     read: Option<(Ballot, Replica)>,
+    /// Holders that it does not wait for if there are fewer than three (`replicas/standby.rs`).
+    /// With `true`, that ends with the next write, because the holder has answered again.
+    excused: BTreeMap<NodeId, bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -116,13 +119,13 @@ impl Writer {
     pub fn create(ballot: Ballot, replica: Replica) -> Self {
         let (secret, holders) = (replica.secret, replica.holders.clone());
         let phase = Phase::Accept { replica, stored: BTreeSet::new() };
-        Self { secret, holders, ballot, phase, read: None }
+        Self { secret, holders, ballot, phase, read: None, excused: BTreeMap::new() }
     }
 
     /// Reads a register that others may have written.
     pub fn read(ballot: Ballot, secret: u64, holders: Holders) -> Self {
         let phase = Phase::Prepare { answers: BTreeMap::new() };
-        Self { secret, holders, ballot, phase, read: None }
+        Self { secret, holders, ballot, phase, read: None, excused: BTreeMap::new() }
     }
 
     /// Reads again, after a conflict.
@@ -138,6 +141,7 @@ impl Writer {
         }
         self.phase = Phase::Accept { replica, stored: BTreeSet::new() };
         self.read = None;
+        self.excused.retain(|_, is_back| !*is_back);
     }
 
     /// The message for this holder, unless it has answered already.
@@ -165,6 +169,11 @@ impl Writer {
         self.read.as_ref().map(|(ballot, _)| *ballot)
     }
 
+    /// The latest value that it has read since its last write.
+    pub(super) fn latest_read(&self) -> Option<&Replica> {
+        self.read.as_ref().map(|(_, replica)| replica)
+    }
+
     /// The nodes that hold the register.
     pub fn holders(&self) -> &Holders {
         &self.holders
@@ -175,12 +184,57 @@ impl Writer {
     pub fn is_busy(&self) -> bool {
         let me = self.ballot.node;
         let is_holder = self.holders.all().any(|holder| holder == me);
-        !self.holders.agree(|it| self.has_answered(it)) || is_holder && !self.has_answered(&me)
+        !self.has_quorum() || is_holder && !self.has_answered(&me)
     }
 
     /// Whether the value is on a majority, so that the next one can be written.
     pub fn is_chosen(&self) -> bool {
-        matches!(self.phase, Phase::Accept { .. }) && self.holders.agree(|it| self.has_answered(it))
+        matches!(self.phase, Phase::Accept { .. }) && self.has_quorum()
+    }
+
+    fn has_quorum(&self) -> bool {
+        let agree = |nodes: &[NodeId]| {
+            let is_excused = |it: &NodeId| nodes.len() <= 2 && self.excused.contains_key(it);
+            nodes.iter().filter(|it| self.has_answered(it) || is_excused(it)).count()
+                > nodes.len() / 2
+        };
+        agree(&self.holders.nodes)
+            && (self.holders.before.is_empty() || agree(&self.holders.before))
+    }
+
+    /// Stops waiting for a holder. Answers what that completes.
+    pub(super) fn excuse(&mut self, holder: NodeId) -> Option<Progress> {
+        let was_busy = self.is_busy();
+        self.excused.insert(holder, false);
+        self.progress(was_busy)
+    }
+
+    /// Waits for all holders again.
+    pub(super) fn excuse_none(&mut self) {
+        self.excused.clear();
+    }
+
+    /// Reads again, with a ballot that is so much higher.
+    pub(super) fn leap(&mut self, by: u64) {
+        self.ballot.number = self.ballot.number.saturating_add(by);
+        self.read_again();
+    }
+
+    /// What the present phase has led to, if it has just got its last answer.
+    fn progress(&mut self, was_busy: bool) -> Option<Progress> {
+        if !was_busy || self.is_busy() {
+            return None;
+        }
+        let Phase::Prepare { answers } = &self.phase else { return Some(Progress::Written) };
+        let values = answers.values().flatten().chain(&self.read);
+        self.read = values.max_by_key(|(ballot, _)| *ballot).cloned();
+        let latest = self.read.as_ref().map(|(_, replica)| replica.clone());
+        if let Some(latest) = latest.as_ref().filter(|it| it.holders != self.holders) {
+            self.holders.clone_from(&latest.holders);
+            self.ballot = self.ballot.above(self.ballot);
+            return Some(Progress::Conflict);
+        }
+        Some(Progress::Read(latest))
     }
 
     fn has_answered(&self, holder: &NodeId) -> bool {
@@ -195,31 +249,20 @@ impl Writer {
         if !self.holders.all().any(|holder| holder == from) {
             return None;
         }
+        self.excused.entry(from).and_modify(|is_back| *is_back = true);
         let was_busy = self.is_busy();
         match (message, &mut self.phase) {
             (Message::Accepted { ballot }, Phase::Accept { stored, .. })
                 if ballot == self.ballot =>
             {
                 stored.insert(from);
-                (was_busy && !self.is_busy()).then_some(Progress::Written)
+                self.progress(was_busy)
             }
             (Message::Promise { ballot, accepted }, Phase::Prepare { answers })
                 if ballot == self.ballot =>
             {
                 answers.insert(from, accepted);
-                if !was_busy || self.is_busy() {
-                    return None;
-                }
-                let Phase::Prepare { answers } = &self.phase else { return None };
-                let values = answers.values().flatten().chain(&self.read);
-                self.read = values.max_by_key(|(ballot, _)| *ballot).cloned();
-                let latest = self.read.as_ref().map(|(_, replica)| replica.clone());
-                if let Some(latest) = latest.as_ref().filter(|it| it.holders != self.holders) {
-                    self.holders.clone_from(&latest.holders);
-                    self.ballot = self.ballot.above(self.ballot);
-                    return Some(Progress::Conflict);
-                }
-                Some(Progress::Read(latest))
+                self.progress(was_busy)
             }
             // An earlier question of this writer arrived after its write was stored.
             (Message::Conflict { .. }, Phase::Accept { stored, .. }) if stored.contains(&from) => {

@@ -1,5 +1,5 @@
 //! Keeps the records of detached jobs on three nodes, so that a job survives its home.
-//! The holders are always-on nodes; with fewer than three of those, there is one holder.
+//! The holders are always-on nodes; two of those are a home and a standby (`standby.rs`).
 //!
 //! It stands between the jobs of this home and the daemon. A record is first written to a majority
 //! of the job's holders ([`register`](super::register)), and only then does anything happen that
@@ -28,6 +28,7 @@ mod held;
 mod mending;
 mod record;
 mod relieving;
+mod standby;
 #[cfg(test)]
 mod tests;
 
@@ -41,6 +42,7 @@ use self::following::Following;
 use self::held::Held;
 use self::record::replica;
 pub use self::record::{fits, owner, record};
+use self::standby::Standby;
 use super::register::{Progress, Register, Writer};
 use super::{Effect as JobEffect, Input as JobInput, JobRecord};
 use crate::model::backoff::Backoff;
@@ -127,6 +129,7 @@ pub struct Replicas {
     stays_on: bool,
     /// The jobs that this node hands over, or has handed over.
     following: Following,
+    standby: Standby,
 }
 
 impl Replicas {
@@ -149,6 +152,7 @@ impl Replicas {
             check_urls_at: None,
             stays_on: false,
             following: Following::new(incarnation),
+            standby: Standby::default(),
         }
     }
 
@@ -223,13 +227,17 @@ impl Replicas {
             Input::NodeDown(node) => {
                 self.up.remove(&node);
                 self.gone.insert(node, now);
+                self.excuse_all(now, out);
                 self.show_ended(out);
                 self.ask_again(node, now);
                 self.look_later(now);
             }
             Input::Holders(job, nodes) => self.change_holders(job, nodes, false, now, out),
             Input::Move(job, nodes) => self.change_holders(job, nodes, true, now, out),
-            Input::NodeExpelled(node) => self.on_expelled(node, out),
+            Input::NodeExpelled(node) => {
+                self.on_expelled(node, out);
+                self.on_lost(node, now, out);
+            }
             Input::NodeReadmitted(node) => self.on_readmitted(node),
             Input::NodeUp(node) => self.on_node_up(node, now, out),
             Input::Recall(job, register) => self.on_recall(job, *register, now, out),
@@ -388,6 +396,7 @@ impl Replicas {
         let repeats = is_missing || entry.writer.is_busy();
         self.timers.set(job, repeats.then(|| now + REPEAT.wait(entry.tries)));
         entry.tries += 1;
+        self.excuse(job, now, out);
     }
 
     fn on_deadline(&mut self, now: Instant, out: &mut Outbox<Effect>) {
@@ -418,7 +427,7 @@ impl Replicas {
     }
 
     fn on_node_up(&mut self, node: NodeId, now: Instant, out: &mut Outbox<Effect>) {
-        self.up.insert(node);
+        self.standby.on_node_up(node, !self.up.insert(node), now);
         self.gone.remove(&node);
         self.doubt(node, now);
         self.ask_again(node, now);

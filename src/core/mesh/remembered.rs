@@ -26,13 +26,11 @@ impl Remembered {
         self.reports(Instant::ZERO)
     }
 
-    /// `reports` were on disk at the start of the daemon. Nodes that left are not expected back.
+    /// `reports` were on disk at the start of the daemon. Servers are always expected.
     pub fn new(reports: Vec<Signed<Report>>, now: Instant) -> Self {
-        let expected = |report: &Signed<Report>| {
-            report.signer() == report.value().node && report.value().state != NodeState::Leaving
-        };
+        let expected = |report: &Signed<Report>| report.signer() == report.value().node;
         let known = |report: Signed<Report>| {
-            let expect_for = match report.value().has_user_limits() {
+            let expect_for = match report.value().has_user_limits() || report.value().stays_on() {
                 true => Duration::MAX,
                 false => EXPECT_FOR,
             };
@@ -48,8 +46,13 @@ impl Remembered {
         let Some(before) = self.0.remove(&after.node).or(before) else { return };
         let had_gpus = !before.0.value().gpus.is_empty();
         if had_gpus && after.may_have_more() && after.state != NodeState::Leaving {
-            self.0.insert(after.node, before);
+            self.0.insert(after.node, (before.0, before.1.min(now + EXPECT_FOR)));
         }
+    }
+
+    /// A node was expelled.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.0.remove(&node);
     }
 
     /// The reports that still count.
@@ -83,7 +86,7 @@ mod tests {
             signed(own(4), 5),
         ];
         let mut remembered = Remembered::new(reports, Instant::ZERO);
-        let mut all = vec![node(1), node(2)];
+        let mut all = vec![node(1), node(2), node(3)];
         all.sort_unstable();
         assert_eq!(expected(&remembered, Instant::ZERO), all);
         assert_eq!(expected(&remembered, Instant::ZERO + EXPECT_FOR), []);
@@ -95,6 +98,7 @@ mod tests {
         hear(Report { gpus_unknown: true, ..report(1, Vec::new()) });
         hear(blind(1));
         hear(blind(2));
+        hear(own(3));
         assert_eq!(expected(&remembered, Instant::ZERO), [node(1)]);
         for last in
             [own(1), report(1, Vec::new()), Report { state: NodeState::Leaving, ..blind(1) }]

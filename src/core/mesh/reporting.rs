@@ -269,6 +269,8 @@ impl Reporting {
         if self.is_on_with_gpus && !next.gpus.is_empty() {
             next.always_on = Some(true);
         }
+        // Control groups do not count what CUDA takes of the memory that it shares with the CPU.
+        next.enforced.memory &= !next.gpus.iter().any(|gpu| gpu.unified_memory);
         next.notifies |= !next.gpus.is_empty();
         if next != self.report {
             next.version = next.version.next();

@@ -45,6 +45,10 @@ impl Node {
         if let Some(also) = also {
             self.tell_replicas(also, turn);
         }
+        if let jobs::Input::NodeExpelled(node) = input {
+            self.move_to_successors(turn);
+            self.remembered.forget(node);
+        }
         let ended = match input {
             jobs::Input::Stored { job, ended: true } => Some(job),
             _ => None,

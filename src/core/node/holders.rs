@@ -1,6 +1,6 @@
 //! Chooses the nodes that store the record of a job.
 //!
-//! Holders are always-on nodes: three, or one if there are fewer. Other nodes hold records only in
+//! Holders are always-on nodes: three, or as many as there are. Other nodes hold records only in
 //! a mesh in which no node is always on.
 
 use super::{Node, Turn};
@@ -80,8 +80,8 @@ impl Node {
         if kept.is_empty() { vec![self.me] } else { self.fill(what, kept, is_on) }
     }
 
-    /// Adds holders until there are three. If there are too few, only the first one holds the job:
-    /// two would be worse than one, because both would have to be there.
+    /// Adds holders until there are three. If there are too few, only the first one holds the job.
+    /// An always-on home adds its standby itself, because only it can go on without that.
     fn fill(
         &self,
         what: ToHold<'_>,
@@ -96,7 +96,14 @@ impl Node {
             others.sort_unstable_by_key(|node| lot(*node, what.job));
             holders.extend(others);
         }
-        holders.truncate(if holders.len() < HOLDERS { 1 } else { HOLDERS });
+        let can_stand_by =
+            |node: &NodeId| self.directory.get(*node).is_some_and(|it| it.report().can_stand_by());
+        // A submitter of version 0.1 gives up a job when one of two holders is expelled.
+        let origin = what.spec.and_then(|spec| self.directory.get(spec.origin?));
+        let is_followed = origin.is_none_or(|it| it.report().knows_pairs());
+        let is_pair =
+            is_followed && holders.first() == Some(&self.me) && holders.iter().all(can_stand_by);
+        holders.truncate(if holders.len() < HOLDERS && !is_pair { 1 } else { HOLDERS });
         holders
     }
 

@@ -46,6 +46,14 @@ impl Node {
     pub(super) fn tell_replicas(&mut self, input: replicas::Input, turn: &mut Turn<'_>) {
         let mut effects = Outbox::new();
         self.replicas.handle(input, turn.now, &mut effects);
+        self.route_replicas(effects, turn);
+    }
+
+    pub(super) fn route_replicas(
+        &mut self,
+        mut effects: Outbox<replicas::Effect>,
+        turn: &mut Turn<'_>,
+    ) {
         for effect in effects.drain() {
             match effect {
                 replicas::Effect::Choose(job, kept) => self.choose_holders(job, &kept, turn),
@@ -59,6 +67,11 @@ impl Node {
                 }
                 replicas::Effect::Store { job, register, to, answer } => {
                     turn.out.push(Effect::StoreRegister(job, register, to, answer));
+                }
+                replicas::Effect::Tell(jobs::Input::Adopt(mut record)) => {
+                    record.spec.need.node =
+                        self.successor(&record, turn.now).or(record.spec.need.node);
+                    self.tell_jobs(jobs::Input::Adopt(record), turn);
                 }
                 replicas::Effect::Tell(input) => self.tell_jobs(input, turn),
             }

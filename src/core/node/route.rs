@@ -118,6 +118,7 @@ impl Node {
             self.tell_neighbours(neighbours::Input::Alive(node), turn);
         }
         self.rank(turn);
+        self.follow_server(node, turn);
         if leaving {
             self.tell_election(election::Input::Left(node), turn);
         }

@@ -8,7 +8,6 @@ use crate::core::policy::Action;
 use crate::core::scheduler::controller::{self, Fleet};
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
-use crate::model::report::NodeState;
 use crate::model::time::Instant;
 
 impl Node {
@@ -28,8 +27,8 @@ impl Node {
                         fleet.guests.extend(entry.is_alive().then_some(report));
                     }
                     report if entry.is_alive() => fleet.alive.push(report),
-                    report if report.state != NodeState::Leaving => fleet.absent.push(report),
-                    _ => {}
+                    // A node that has left may only be rebooting.
+                    report => fleet.absent.push(report),
                 }
             }
             fleet.absent.extend(self.remembered.reports(turn.now));

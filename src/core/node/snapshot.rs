@@ -285,8 +285,12 @@ impl Node {
             records.into_iter().map(|record| self.job_snapshot(record, now)).collect();
         let orphans = self.replicas.orphans();
         for (home, record) in orphans.filter(|(_, it)| self.jobs.find(it.spec.id).is_none()) {
-            let home = self.node_ref(home, now).name;
-            jobs.push(JobSnapshot { home, ..self.job_snapshot(&record, now) });
+            let (home, mut job) = (self.node_ref(home, now), self.job_snapshot(&record, now));
+            job.home.clone_from(&home.name);
+            if record.holders.nodes.len() == 2 && !record.state.is_ended() {
+                job.reason = Some(JobReason::NoMajority { nodes: vec![home] });
+            }
+            jobs.push(job);
         }
         jobs.sort_by_key(|job| (job.submitted, job.task.job));
         jobs

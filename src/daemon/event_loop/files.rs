@@ -162,7 +162,12 @@ impl EventLoop {
     pub(super) fn hold_files(&self, job: JobId) {
         let files = &self.streams.executor.launcher.job_files;
         match self.node.replicas().files(job) {
-            Some(held) => files.hold(job, held),
+            Some(held) => {
+                if self.node.replicas().needs_data(job) {
+                    files.hold_data(job, &held);
+                }
+                files.hold(job, held);
+            }
             None => files.jobs.release(job),
         }
     }

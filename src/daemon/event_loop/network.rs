@@ -3,6 +3,7 @@
 use super::EventLoop;
 use crate::clock;
 use crate::core::node::Input;
+use crate::core::policy::Rights;
 use crate::daemon::ended::{Ended, REMEDY};
 use crate::daemon::executor::Caller;
 use crate::model::id::NodeId;
@@ -27,7 +28,10 @@ impl EventLoop {
             Event::FilesStream { from, stream } => {
                 let executor = self.streams.executor.clone();
                 let room = self.streams.net.frame_room(from);
-                tokio::spawn(within(room, executor.serve_files(from, Box::new(stream))));
+                let rights = self.streams.net.rights(from).unwrap_or(Rights::NONE);
+                let user = self.member_filter.policy.with(|it| it.user_of(from).map(str::to_owned));
+                let caller = Caller { node: from, rights, user };
+                tokio::spawn(within(room, executor.serve_files(caller, Box::new(stream))));
             }
             // These come only within `Unchecked`.
             Event::Gossiped(_) | Event::Received(..) => {}

@@ -130,8 +130,9 @@ impl EventLoop {
         let Some(Report { name, disk_full: Some(why), .. }) = other.map(|it| it.report()) else {
             return Ok(());
         };
-        Err(not_taken_on(format!("{name} has to store the job, but cannot: {why}"))
-            .hint(format!("free some space on {name}, and submit the job again")))
+        Err(not_taken_on(format!("{name} has to store the job, but cannot: {why}")).hint(format!(
+            "free some space on {name} (see `gpuvine disk`), and submit the job again"
+        )))
     }
 
     /// Starts a job from this node when the sender is dropped, if it has no other home by then.
@@ -147,7 +148,7 @@ impl EventLoop {
 
     /// Finds the nodes that a user has named in a need, or beside it.
     pub(super) fn need(&self, mut need: Need, node: Option<String>) -> Result<Need, ApiError> {
-        need.node = node.map(|name| self.member(&name)).transpose()?;
+        need.node = node.map(|name| self.resolve(&name)).transpose()?;
         need.filter = need.filter.map(|filter| self.checked(filter)).transpose()?;
         Ok(need)
     }
@@ -250,7 +251,9 @@ impl EventLoop {
     /// if any node is always on.
     fn expects_holders(&self) -> bool {
         let has_servers = self.node.directory().alive().any(Report::stays_on);
-        self.node.expected(clock::now()).any(|report| !has_servers || !report.sleeps())
+        let mut expected =
+            self.node.expected(clock::now()).filter(|it| it.state != NodeState::Leaving);
+        expected.any(|report| !has_servers || !report.sleeps())
     }
 
     /// Right after the start the client may retry, because the problem may be temporary.
@@ -258,16 +261,6 @@ impl EventLoop {
         match self.is_settling() {
             true => Code::NotReady.error(message),
             false => not_taken_on(message),
-        }
-    }
-
-    /// Finds the node that has to run a job.
-    fn member(&self, name: &str) -> Result<NodeId, ApiError> {
-        let node = self.resolve(name)?;
-        let entry = self.node.directory().get(node);
-        match entry.is_some_and(|entry| entry.report().state == NodeState::Leaving) {
-            true => Err(self.too_early(format!("{name} has left the mesh: choose another node"))),
-            false => Ok(node),
         }
     }
 
@@ -289,6 +282,17 @@ impl EventLoop {
             let expelled = self.member_filter.policy.all_expelled();
             if !found.iter().all(|node| expelled.contains(node)) {
                 found.retain(|node| !expelled.contains(node));
+            }
+            // It takes the place of a dead node only if their memberships name the same user.
+            let user = |node: &NodeId| {
+                self.member_filter.policy.with(|it| it.user_of(*node).map(str::to_owned))
+            };
+            let is_alive =
+                |node: &NodeId| self.node.directory().get(*node).is_some_and(|it| it.is_alive());
+            if found.iter().any(is_alive)
+                && found.windows(2).all(|two| user(&two[0]) == user(&two[1]))
+            {
+                found.retain(is_alive);
             }
         }
         match found.as_slice() {

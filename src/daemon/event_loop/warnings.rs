@@ -33,13 +33,13 @@ impl EventLoop {
             let names = messages::list(able.iter().filter(|it| it.sleeps()).map(|it| &it.name));
             warnings.push(format!("the job needs a machine that is not always on: {names}"));
         }
-        if let [home] = holders
+        if matches!(holders.len(), 1 | 2)
             && spec.leaves_lost_nodes()
             && able.iter().filter(|report| report.stays_on()).count() > 1
         {
-            let home = self.node.node_ref(*home, clock::now()).name;
+            let home = self.node.node_ref(holders[0], clock::now()).name;
             warnings.push(format!(
-                "the job cannot start again while {home} is off: only that node holds it, because \
+                "if {home} crashes, the job starts again only after `gpuvine lost {home}`, because \
                  fewer than three nodes are always on"
             ));
         }

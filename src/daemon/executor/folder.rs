@@ -9,6 +9,7 @@ use rustix::fs::{AtFlags, Dir, FileType, Stat, statat};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use super::Caller;
 use super::local_tasks::LocalTask;
 use super::{Executor, FIRST_MESSAGE_WITHIN, Served};
 use crate::clock;
@@ -16,6 +17,7 @@ use crate::content::{
     self, Checksums, CollectError, Destination, Request, Selection, Serve, Source, Writers,
     while_wanted,
 };
+use crate::core::policy::files::speaks_for;
 use crate::daemon::files::FolderLanes;
 use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
@@ -44,12 +46,13 @@ type Refused = String;
 
 impl Executor {
     /// Serves one stream for files: those of a job, or those in the folder of a task.
-    pub(crate) async fn serve_files(self, from: NodeId, stream: TaskStream) {
+    pub(crate) async fn serve_files(self, caller: Caller, stream: TaskStream) {
+        let from = caller.node;
         let mut ends = split_stream(content::stream(stream));
         let served = async {
             let first = timeout(FIRST_MESSAGE_WITHIN, ends.0.message()).await;
             match first.map_err(|_| ProtocolError("no first message"))?? {
-                ToSource::InTask(folder) => self.serve_folder(from, &folder, &mut ends).await,
+                ToSource::InTask(folder) => self.serve_folder(&caller, &folder, &mut ends).await,
                 first => self.launcher.job_files.serve(from, first, &mut ends).await,
             }
         };
@@ -59,10 +62,11 @@ impl Executor {
         ends.1.close().await;
     }
 
-    async fn serve_folder(&self, from: NodeId, of: &FolderOf, ends: &mut Ends) -> Served {
+    async fn serve_folder(&self, caller: &Caller, of: &FolderOf, ends: &mut Ends) -> Served {
+        let from = caller.node;
         let request = timeout(FIRST_MESSAGE_WITHIN, ends.0.message()).await;
         let request = request.map_err(|_| ProtocolError("no request"))??;
-        let answered = match self.folder(from, of).await? {
+        let answered = match self.folder((from, caller.user.as_deref()), of).await? {
             Ok((task, folder)) => {
                 let lanes = self.launcher.job_files.folders.of(from, &task.owner);
                 match request {
@@ -94,10 +98,10 @@ impl Executor {
         }
     }
 
-    /// The folder of a task, if the home of its job asks.
+    /// The folder of a task, if the home of its job asks, or after its end a machine of its user.
     async fn folder(
         &self,
-        from: NodeId,
+        (from, user): (NodeId, Option<&str>),
         of: &FolderOf,
     ) -> io::Result<Result<(Arc<LocalTask>, Option<TaskFolder>), Refused>> {
         // After a restart the supervisor may not have answered yet.
@@ -105,11 +109,16 @@ impl Executor {
             Some(running) => Some(running),
             None => self.find(of.task).await?,
         };
-        let Some(task) = found.filter(|found| found.is_open_to(from, of.secret)) else {
+        let is_of_user = |found: &LocalTask| {
+            let is_ended = found.progress.borrow().ended.is_some();
+            is_ended && speaks_for(from, user, &found.keeping.lock().user)
+        };
+        let Some(task) = found.filter(|it| it.is_open_to(from, of.secret) || is_of_user(it)) else {
             return Ok(Err("its node no longer has a record of the task".into()));
         };
-        if let Some(why) = task.removed() {
-            return Ok(Err(why.to_owned()));
+        let emptied = task.keeping.lock().files_removed.clone();
+        if let Some(why) = task.removed().map(str::to_owned).or(emptied) {
+            return Ok(Err(why));
         }
         let folder = self.launcher.files.started_in(of.task, of.element).await?;
         Ok(Ok((task, folder)))

@@ -1,7 +1,9 @@
 //! Starts the task of a lease, follows it to its end, and finds it again after a restart.
 
+mod about;
 mod adoption;
 mod keys;
+mod recovery;
 mod spec;
 
 use std::collections::BTreeMap;
@@ -16,16 +18,19 @@ use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use self::about::About;
 pub(crate) use self::keys::TaskKeys;
-use super::local_tasks::{LocalTask, Table, ended};
+use super::disk_watch::DiskGuard;
+use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
-use crate::clock;
+use crate::config::Extra;
 use crate::content::CopyOwner;
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
 use crate::daemon::files::{Files, Wanted, places};
 use crate::daemon::host::accounts::Accounts;
+use crate::daemon::host::accounts::TaskUser;
 use crate::daemon::host::gpus::Gpus;
 use crate::daemon::inbox::Inbox;
 use crate::daemon::watch::history::History;
@@ -40,8 +45,7 @@ use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
 use crate::runtime::{
-    Backend as _, Ending, Event, ProcessBackend, Recovered, Start, StartError, Task, TaskFiles,
-    Unsaved, spare_folder,
+    Backend as _, Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved, spare_folder,
 };
 use crate::wire::codec;
 
@@ -61,6 +65,10 @@ pub(crate) struct Launcher {
     pub(crate) inbox: Inbox,
     pub(crate) table: Table,
     pub(crate) ports: Ports,
+    pub(crate) disk_guard: DiskGuard,
+    pub(crate) extra: Extra,
+    /// How long files stay that no `--out` has named.
+    pub(crate) keep_for: Duration,
     /// Looks for directories.
     pub(crate) directories: Lane,
     pub(crate) me: NodeId,
@@ -112,13 +120,14 @@ impl Launcher {
         // Only the nodes of a job with steps may start processes on each other.
         let has_steps = accepted.offer.command.env.iter().any(|it| it.0 == USES_STEPS.as_bytes());
         let team = nodes.map_while(|node| node.task.filter(|_| has_steps)).collect();
-        let record = LeaseRecord { port, team, ..record };
+        let about =
+            About::new(LeaseRecord { port, team, ..record }, &accepted.offer, &accepted.user);
         let has_files = accepted.offer.command.files.is_some();
         let waited_ms = accepted.offer.waited_ms;
-        let error = match self.start(&record, accepted, &starting).await {
+        let error = match self.start(&about, accepted, &starting).await {
             Ok(started) => {
-                self.history.begin(&record, waited_ms);
-                let local = self.follow(&record, started);
+                self.history.begin(&about.lease, waited_ms);
+                let local = self.follow(about, started);
                 self.inbox.ledger(Input::Started { task }).await;
                 if has_files {
                     let (files, mut progress) = (self.files.clone(), local.progress.clone());
@@ -169,13 +178,13 @@ impl Launcher {
 
     async fn start(
         &self,
-        record: &LeaseRecord,
+        about: &About,
         accepted: LocalOffer,
         starting: &Starting,
     ) -> Result<Task, StartError> {
-        let LocalOffer { mut offer, gpus, mut gpu_facts, user: cache_user } = accepted;
-        let user = self.accounts.of(&offer.owner, &cache_user, &self.files).await;
-        let user = user.map_err(StartError::Refused)?;
+        let record = &about.lease;
+        let LocalOffer { mut offer, gpus, mut gpu_facts, user } = accepted;
+        let (user, cache_user) = self.runs_as(record, user).await.map_err(StartError::Refused)?;
         let wanted = Wanted {
             task: record.task,
             command: &offer.command,
@@ -195,7 +204,7 @@ impl Launcher {
         let spare = match &offer.command.files {
             Some(_) => {
                 let uid = account.as_ref().map(|account| account.uid);
-                let spare = self.files.cache(&format!("copies {uid:?} {cache_user}"), None).await;
+                let spare = self.files.copies(&cache_user, uid).await;
                 Some(spare_folder(&spare.map_err(StartError::Refused)?))
             }
             None => None,
@@ -238,12 +247,27 @@ impl Launcher {
             offer.team.is_some() && self.nccl_chooses(&offer, &user, home.as_ref()).await;
         let agreed = self.ask_home(record, &mut offer, nccl_chooses, starting).await;
         let (confirmed, team) = agreed.map_err(StartError::Refused)?;
-        let (task, about) = (record.task, codec::encode(record));
+        let (task, about) = (record.task, codec::encode(about));
         gpu_facts.files.take_if(|_| !self.hides_gpus || !self.backend.supervisors.isolates());
         let spec = self.spec(record, (&gpus, gpu_facts), offer, &user, team.as_ref()).await;
         let start = Start { cache, home, data, home_confirmed: confirmed, ..spec };
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await
+    }
+
+    /// The account of a task, and whose home and cache it gets.
+    async fn runs_as(
+        &self,
+        lease: &LeaseRecord,
+        user: String,
+    ) -> Result<(TaskUser, String), Refusal> {
+        let account = self.accounts.of(&lease.owner, &user, &self.files).await?;
+        match (self.accounts.shared_instead_of(&account), lease.array) {
+            (Some(shared), Some(array)) if self.has_begun_shared(lease).await => {
+                Ok((shared, format!("array {array}")))
+            }
+            _ => Ok((account, user)),
+        }
     }
 
     /// Waits until the home lets the task start, if it has to agree. Then finds the other tasks, if
@@ -295,16 +319,16 @@ impl Launcher {
     }
 
     /// Follows a running task: feeds its input and reports its end.
-    fn follow(self: &Arc<Self>, record: &LeaseRecord, task: Task) -> Arc<LocalTask> {
+    fn follow(self: &Arc<Self>, mut about: About, task: Task) -> Arc<LocalTask> {
         let Task { control, mut input, mut events, unsaved } = task;
         let local = Arc::new(LocalTask {
             input: watch::Sender::new(TaskInput::new(input.sent)),
             control: Some(control),
             unsaved,
-            ..self.local_task(record, events.progress.subscribe())
+            ..self.local_task(&about, events.progress.subscribe())
         });
         self.table.insert(Arc::clone(&local));
-        self.history.begin(record, None);
+        self.history.begin(&about.lease, None);
         let fed = Arc::clone(&local);
         tokio::spawn(async move {
             let mut changes = fed.input.subscribe();
@@ -328,10 +352,10 @@ impl Launcher {
             }
             let _ = input.end().await;
         });
-        let (launcher, mut record) = (Arc::clone(self), record.clone());
+        let launcher = Arc::clone(self);
         let local_task = Arc::clone(&local);
         tokio::spawn(async move {
-            let (Self { inbox, table, .. }, task) = (&*launcher, record.task);
+            let (Self { inbox, table, .. }, task) = (&*launcher, about.lease.task);
             while let Some(event) = events.next().await {
                 match event {
                     Event::CommandEnded => inbox.ledger(Input::CommandEnded { task }).await,
@@ -351,6 +375,9 @@ impl Launcher {
                         table.ended(task);
                         events.progress.send_modify(|task| task.ended = Some((outcome, at)));
                         local_task.input.send_modify(TaskInput::close);
+                        if local_task.keeping.lock().owed.has_filled_disk {
+                            table.archive_early(&local_task).await;
+                        }
                         table.archive_excess().await;
                         return;
                     }
@@ -359,80 +386,16 @@ impl Launcher {
             tracing::warn!(%task, "lost the connection to a running task; connecting again");
             table.begin(task);
             local_task.input.send_modify(TaskInput::close);
-            record.home = *local_task.home.lock();
+            about.lease.home = *local_task.home.lock();
             drop((events, local_task));
-            launcher.reconnect(record).await;
+            launcher.reconnect(about).await;
         });
         local
     }
 
-    /// Finds the tasks of earlier starts. Returns the leases of those that may be alive: their GPUs
-    /// are busy until [`Self::reconnect`] knows more. Does not send to the core, which is not
-    /// running yet.
-    pub(crate) async fn recover(self: &Arc<Self>) -> Vec<LeaseRecord> {
-        let mut leases = Vec::new();
-        for Recovered { task, about, home, ended } in self.backend.list(self.me).await {
-            let Ok(mut record) = codec::decode::<LeaseRecord>(&about) else {
-                tracing::warn!(%task, "a task's record cannot be read; ending the task");
-                tokio::spawn(Arc::clone(self).end_unknown(task));
-                continue;
-            };
-            record.home = home.unwrap_or(record.home);
-            match ended {
-                Some(ending) => self.recall(&record, ending),
-                None => {
-                    if let Some(port) = record.port {
-                        self.ports.keep(task, port);
-                    }
-                    self.table.begin(task);
-                    leases.push(record.clone());
-                    tokio::spawn(Arc::clone(self).reconnect(record));
-                }
-            }
-        }
-        let table = self.table.clone();
-        tokio::spawn(async move { table.archive_excess().await });
-        leases
-    }
-
-    /// Ends a task without a readable record.
-    async fn end_unknown(self: Arc<Self>, task: TaskId) {
-        if let Some(mut alive) = self.backend.reconnect(task).await {
-            // If the supervisor is gone, the task ends anyway.
-            let _ = alive.control.stop(Duration::ZERO).await;
-            while alive.events.next().await.is_some() {}
-        }
-        self.files.forget(task).await;
-    }
-
-    /// Follows a task of an earlier start again.
-    async fn reconnect(self: Arc<Self>, record: LeaseRecord) {
-        let task = record.task;
-        if let Some(found) = self.backend.reconnect(task).await {
-            self.follow(&record, found);
-            return;
-        }
-        self.files.forget(task).await;
-        self.history.lose(task, clock::wall());
-        self.ports.release(task);
-        self.table.abandon(task);
-        self.inbox.ledger(Input::Gone { task }).await;
-    }
-
-    /// Adds a task that ended before this start to the table.
-    fn recall(&self, record: &LeaseRecord, ending: Ending) {
-        // A lost task counts until its last record: its time, if any, is when the loss was noticed.
-        if let Some(at) = ending.at.filter(|_| !ending.outcome.is_lost()) {
-            self.history.begin(record, None);
-            self.history.end(record.task, at);
-        }
-        self.table.ended(record.task);
-        let progress = ended(ending.totals, ending.outcome, ending.at.unwrap_or_else(clock::wall));
-        self.table.insert(Arc::new(self.local_task(record, progress)));
-    }
-
     /// A task without a supervisor.
-    fn local_task(&self, record: &LeaseRecord, progress: watch::Receiver<Progress>) -> LocalTask {
+    fn local_task(&self, about: &About, progress: watch::Receiver<Progress>) -> LocalTask {
+        let record = &about.lease;
         LocalTask {
             task: record.task,
             home: Mutex::new(record.home),
@@ -449,6 +412,8 @@ impl Launcher {
             archived: None,
             gpus: record.gpus.iter().map(|(uuid, _)| uuid.clone()).collect(),
             ended_because: OnceLock::new(),
+            interrupted: OnceLock::new(),
+            keeping: Mutex::new(about.keeping.clone()),
         }
     }
 

@@ -15,6 +15,7 @@ use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Progress};
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, WallTime};
+use crate::runtime::Keeping;
 use crate::runtime::{
     Files, Notice, Outputs, Record, TaskControl, TaskFiles, TaskOutputs, Unsaved,
 };
@@ -51,6 +52,9 @@ pub(crate) struct LocalTask {
     pub(crate) gpus: Vec<GpuUuid>,
     /// Its outcome, if this node has ended it.
     pub(crate) ended_because: OnceLock<Outcome>,
+    /// Its outcome in the place of a success, if somebody else than its user has asked it to stop.
+    pub(crate) interrupted: OnceLock<Outcome>,
+    pub(crate) keeping: Mutex<Keeping>,
 }
 
 impl LocalTask {
@@ -91,6 +95,13 @@ impl LocalTask {
         }
     }
 
+    /// Whose it is, and what it owes. It owes no output unless it has some.
+    pub(crate) fn keeping(&self) -> Keeping {
+        let mut keeping = self.keeping.lock().clone();
+        keeping.owed.output &= self.progress.borrow().written != Offsets::default();
+        keeping
+    }
+
     /// A task from the archive.
     fn of(record: Record, outputs: Option<Outputs>, files: TaskFiles) -> Self {
         Self {
@@ -109,12 +120,15 @@ impl LocalTask {
             archived: Some((record.files, outputs)),
             gpus: Vec::new(),
             ended_because: OnceLock::new(),
+            interrupted: OnceLock::new(),
+            keeping: Mutex::new(record.keeping),
         }
     }
 
     /// Its outcome, with the reason if this node has ended it. What its elements did remains known.
     pub(crate) fn explain(&self, outcome: Outcome) -> Outcome {
-        match self.ended_because.get() {
+        let interrupted = self.interrupted.get().filter(|_| outcome.exit_code() == 0);
+        match self.ended_because.get().or(interrupted) {
             Some(because) if !matches!(outcome, Outcome::Batch { .. }) => because.clone(),
             _ => outcome,
         }
@@ -211,13 +225,9 @@ impl Table {
             local.files.notify(Notice::Acknowledged(local.task)).await;
             return;
         }
-        let waited = {
-            let waiting = &mut self.tasks.lock().unacknowledged;
-            let at = waiting.iter().position(|waiting| *waiting == local.task);
-            at.and_then(|at| waiting.remove(at)).is_some()
-        };
+
         // It may have been acknowledged on two streams, or be on its way to the archive.
-        match waited {
+        match self.stop_waiting(local.task) {
             true => self.archive(local, true).await,
             false => local.files.notify(Notice::Acknowledged(local.task)).await,
         }
@@ -250,12 +260,40 @@ impl Table {
         tasks.known.values().filter(is_running).cloned().collect()
     }
 
+    /// All tasks that are not in the archive.
+    pub(crate) fn all(&self) -> Vec<Arc<LocalTask>> {
+        self.tasks.lock().known.values().cloned().collect()
+    }
+
+    /// Waits until a task runs.
+    pub(crate) async fn some_running(&self) {
+        // The sender lives as long as the table.
+        let mut news = self.news.subscribe();
+        while self.running().is_empty() && news.changed().await.is_ok() {}
+    }
+
+    /// Archives an ended task that still waits for its home, so that its files can be removed.
+    pub(crate) async fn archive_early(&self, local: &LocalTask) {
+        if self.stop_waiting(local.task) {
+            self.archive(local, false).await;
+        }
+    }
+
+    /// Returns whether the task has waited for its home.
+    fn stop_waiting(&self, task: TaskId) -> bool {
+        let waiting = &mut self.tasks.lock().unacknowledged;
+        let at = waiting.iter().position(|waiting| *waiting == task);
+        at.and_then(|at| waiting.remove(at)).is_some()
+    }
+
     /// Archives an ended task. It stays here until that is done.
     pub(crate) async fn archive(&self, local: &LocalTask, acknowledged: bool) {
         let Progress { written, ended, .. } = local.progress.borrow().clone();
         let Some((outcome, at)) = ended else { return };
+
         let record = Record {
             task: local.task,
+            keeping: local.keeping(),
             home: *local.home.lock(),
             owner: local.owner.clone(),
             since: local.since,
@@ -335,6 +373,8 @@ mod tests {
             archived: None,
             gpus: Vec::new(),
             ended_because: OnceLock::new(),
+            interrupted: OnceLock::new(),
+            keeping: Mutex::default(),
         })
     }
 
@@ -364,7 +404,12 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let files = TaskFiles::open(root.path().to_owned()).unwrap();
         let archive = files.clone();
-        let limits = Limits { keep_for: Duration::MAX, user_bytes: None, free_bytes: 0 };
+        let limits = Limits {
+            keep_for: Duration::MAX,
+            undelivered_for: None,
+            user_bytes: None,
+            free_bytes: 0,
+        };
         let table = Table::default();
         let known = table.clone();
         let release = Box::new(move |task| known.release(task));

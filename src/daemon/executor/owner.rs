@@ -2,6 +2,7 @@
 
 use super::Caller;
 use crate::auth::AuthError;
+use crate::core::policy::files::user_of_files;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
@@ -60,7 +61,7 @@ impl Owner {
         Self {
             name: user.clone().unwrap_or_else(|| account.to_owned()),
             submitter: Some(Submitter { node, in_mesh: user.is_some() }),
-            cache_user: user.unwrap_or_else(|| format!("{account}@{node}")),
+            cache_user: user_of_files(user, account, node),
             may_submit: Principal::Peer(node, rights).may(Action::Submit),
             refusal: None,
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::future::{ready, try_join_all};
 use futures::stream::FuturesUnordered;
+use if_addrs::IfAddr;
 use parking_lot::Mutex;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -174,6 +175,23 @@ fn interface_of(address: IpAddr) -> Option<String> {
     all.into_iter().find(|interface| interface.ip() == address).map(|interface| interface.name)
 }
 
+/// Whether all nodes of a team have an address in an InfiniBand network of this one. NCCL prefers
+/// that by itself. Otherwise it would choose different networks on different nodes.
+pub(crate) fn has_infiniband(team: &Team) -> bool {
+    let own = if_addrs::get_if_addrs().unwrap_or_default();
+    own.iter().filter(|it| it.name.starts_with("ib") && it.is_oper_up()).any(|it| match &it.addr {
+        IfAddr::V4(own) => {
+            team.nodes.iter().all(|node| is_in(&node.addresses, own.ip, own.netmask))
+        }
+        IfAddr::V6(_) => false,
+    })
+}
+
+fn is_in(addresses: &[String], network: Ipv4Addr, mask: Ipv4Addr) -> bool {
+    let mut listed = addresses.iter().filter_map(|address| socket_address(address));
+    listed.any(|it| matches!(it.ip(), IpAddr::V4(ip) if ip & mask == network & mask))
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
@@ -186,6 +204,13 @@ mod tests {
     }
 
     /// Before the fix, others could take the port before the task did.
+    #[test]
+    fn a_node_without_an_address_in_the_infiniband_network_is_noticed() {
+        let listed = ["/ip4/192.168.1.7/tcp/1", "/ip4/10.9.0.7/tcp/1"].map(str::to_owned);
+        let has = |addresses| is_in(addresses, [10, 9, 0, 1].into(), [255, 255, 0, 0].into());
+        assert!(has(&listed) && !has(&listed[..1]));
+    }
+
     #[test]
     fn a_port_is_kept_free_until_its_task_starts() {
         let ports = Ports::default();

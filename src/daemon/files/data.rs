@@ -17,6 +17,7 @@ use crate::model::id::NodeId;
 use crate::model::task::{TaskId, TaskSpec};
 use crate::model::transfer::ToSource;
 use crate::runtime::environment::Variable;
+use crate::runtime::only_root_can_replace;
 use crate::runtime::{Account, DataFolder, INSTALLER, SharedData, TaskFiles, find_installer};
 
 /// What a task reads, and whose it is.
@@ -84,8 +85,10 @@ impl Files {
             wanted.command.env.iter().chain(wanted.variables).cloned().collect();
         let account = wanted.account.cloned();
         let list = wanted.command.packages.clone().map(|list| list.into_vec());
-        let look =
-            move || Ok(find_installer(list.as_deref(), &variables, account.as_ref()).is_some());
+        let look = move || {
+            Ok(find_installer(list.as_deref(), &variables, account.as_ref(), only_root_can_replace)
+                .is_some())
+        };
         // The search leads through folders that the user has named.
         let lane = self.folders.of(wanted.home, wanted.user).files;
         let has_one = lane.run(look).await.unwrap_or_default();

@@ -20,6 +20,7 @@ use crate::daemon::host::curl::{self, Answer};
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
 use crate::model::data::name_at;
+use crate::model::data::without_keys;
 use crate::model::files::FileHash;
 use crate::model::grant::Refusal;
 use crate::model::text::printable;
@@ -121,8 +122,7 @@ async fn complete(
                 // curl has ended. Closing the file would not free it for the next task while a
                 // child process that was just forked has it open.
                 let _ = download.file.unlock();
-                // What follows may be a key.
-                let address = address.split('?').next().unwrap_or_default();
+                let address = without_keys(address);
                 let why = format!("cannot download {address}: {}", printable(&why));
                 return Err(refuse(why, !answer.is_missing()));
             }
@@ -199,7 +199,7 @@ async fn start_curl(
     room: u64,
 ) -> Result<Child, Refusal> {
     let mut curl = curl::command(account);
-    curl.args(OPTIONS).arg("--max-filesize").arg(room.to_string());
+    curl.args(OPTIONS).args(redirects(address)).arg("--max-filesize").arg(room.to_string());
     if let Some((start, version)) = rest {
         curl.arg("--continue-at").arg(start.to_string());
         curl.arg("--header").arg(format!("If-Range: {version}"));
@@ -257,4 +257,9 @@ fn stored_version(file: &File) -> Option<String> {
     let length = fgetxattr(file, VERSION, &mut version).ok()?;
     let version = str::from_utf8(version.get(..length)?).ok()?;
     (!version.is_empty()).then(|| version.to_owned())
+}
+
+/// A server that was reached by HTTPS must not point the download at a plain service of the node.
+fn redirects(address: &str) -> [&'static str; 2] {
+    ["--proto-redir", if address.starts_with("https:") { "=https" } else { "=http,https" }]
 }

@@ -35,13 +35,18 @@ impl Files {
         }
     }
 
+    /// Gets the data of a job, unless it is here.
+    pub(crate) fn hold_data(&self, job: JobId, files: &HeldFiles) {
+        for data in &files.data {
+            self.begin(job, *data, ToSource::DataForJob(job, *data), &files.nodes);
+        }
+    }
+
     /// Gets the data of the job, too, and tells the core when all is here. If that takes long, the
     /// core asks again.
     pub(crate) async fn hold_as_home(self, job: JobId, files: HeldFiles) {
         let needed = [&[files.manifest], &files.data[..]].concat();
-        for data in &files.data {
-            self.begin(job, *data, ToSource::DataForJob(job, *data), &files.nodes);
-        }
+        self.hold_data(job, &files);
         self.hold(job, files);
         if timeout(ASKED_AGAIN_WITHIN, self.jobs.has_all(job, &needed)).await == Ok(true) {
             self.inbox.input(Input::FilesHere(job)).await;
@@ -133,12 +138,20 @@ impl Files {
         // The user may switch the home off as soon as it hears that they are here.
         let mut fetch = Fetch::new(store, manifest).durable();
         for tries in 0..TRIES {
+            let mut may_come = false;
             for node in nodes.iter().filter(|node| **node != self.me) {
                 fetch.wants_changes = *node == home;
                 match self.fetch_from(*node, first.clone(), &mut fetch).await {
                     Ok(()) => return true,
-                    Err(error) => tracing::debug!(%job, ?node, %error, "cannot get files"),
+                    Err(error) => {
+                        may_come |= !matches!(error, FetchError::Refused(_));
+                        tracing::debug!(%job, ?node, %error, "cannot get files");
+                    }
                 }
+            }
+            // A job would wait for results that have gone with the disk of its home.
+            if is_home && !may_come && matches!(first, ToSource::CarriedForJob(_)) {
+                break;
             }
             clock::sleep_until(Some(clock::now() + TRY_AGAIN.wait(tries))).await;
             if !self.jobs.has(job, manifest) {

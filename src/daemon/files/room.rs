@@ -1,20 +1,28 @@
-//! Decides what a node gives up first when it lacks disk space. Each kind of file has its own rules
-//! for which ones may go.
+//! Decides what a node gives up when it lacks disk space: first what can be made again, then what
+//! was delivered. Each kind of file has its own rules for which ones may go.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use futures::TryFutureExt as _;
+use tokio::sync::mpsc;
 
 use super::Files;
+use crate::clock;
 use crate::daemon::inbox::Request;
 use crate::fs::space::NoRoom;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
+use crate::runtime::Notice;
 use crate::runtime::{Limits, TaskFiles};
 
 /// How often the free space and the ages of caches are checked.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// A check of a disk that stays short of room reads many folders. Checks take one part in so many
+/// of the time.
+const CHECK_SHARE: u32 = 500;
+const CHECK_AT_LEAST_EVERY: Duration = Duration::from_mins(30);
 
 /// A reason to remove files.
 #[derive(Clone, Copy, Debug)]
@@ -23,8 +31,8 @@ enum Occasion {
     StoreGrown,
     /// The files of a job do not fit on the disk.
     JobLacks(NoRoom),
-    /// The regular check.
-    Check,
+    /// The regular check, or running jobs will soon need so many free bytes.
+    Check(u64),
 }
 
 impl Files {
@@ -34,8 +42,14 @@ impl Files {
         NoRoom::of(error).inspect(|lack| _ = self.lack.send_replace(Some(*lack)));
     }
 
-    /// Removes what no job needs, for as long as the daemon runs.
-    pub(crate) async fn keep_room(self, tasks: TaskFiles, limits: Limits) {
+    /// Removes what no job needs, for as long as the daemon runs. `wanted` brings the free bytes
+    /// that running jobs need.
+    pub(crate) async fn keep_room(
+        self,
+        tasks: TaskFiles,
+        limits: Limits,
+        mut wanted: mpsc::Receiver<u64>,
+    ) {
         let warn = |error| tracing::warn!(%error, "cannot remove files that no job needs");
         let make_room = |occasion| self.make_room(occasion, &tasks, &limits).unwrap_or_else(warn);
         let on_demand = async {
@@ -51,9 +65,17 @@ impl Files {
         };
         // A loop of its own, because a sweep of a large store would delay the checks.
         let regularly = async {
+            let mut pause = CHECK_EVERY;
             loop {
-                tokio::time::sleep(CHECK_EVERY).await;
-                make_room(Occasion::Check).await;
+                let wanted = tokio::select! {
+                    Some(bytes) = wanted.recv() => bytes,
+                    () = tokio::time::sleep(pause) => 0,
+                };
+                let began = clock::now();
+                make_room(Occasion::Check(wanted)).await;
+                pause = CHECK_EVERY
+                    .max(clock::now().since(began) * CHECK_SHARE)
+                    .min(CHECK_AT_LEAST_EVERY);
             }
         };
         futures::future::join(on_demand, regularly).await;
@@ -71,12 +93,18 @@ impl Files {
                 // The store goes first, because the large files of data are links to stored ones.
                 self.store.empty(self.in_use().await?).await?;
                 tasks.sweep_data(lack.bytes).await?;
+                self.free(lack.needed(), tasks, limits).await?;
             }
-            Occasion::Check => {
-                // Caches go first, because results cannot be made again.
-                let is_still_full = tasks.sweep_caches(limits).await?;
-                tasks.allow_removing_results(is_still_full);
-            }
+            Occasion::Check(wanted) => self.free(wanted, tasks, limits).await?,
+        }
+        Ok(())
+    }
+
+    async fn free(&self, wanted: u64, tasks: &TaskFiles, limits: &Limits) -> io::Result<()> {
+        if tasks.sweep_caches(limits, wanted).await? {
+            let emptied = self.store.empty(self.in_use().await?).await;
+            tasks.notify(Notice::MakeRoom(wanted.max(limits.free_bytes))).await;
+            emptied?;
         }
         Ok(())
     }

@@ -12,21 +12,24 @@ use std::process::Stdio;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::process::Command;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::api::{ApiError, Code, DELIVER, JobStatus};
+use super::as_user::AsUser;
+use super::followers::Followers;
+use crate::api::{ApiError, Code, JobStatus};
 use crate::clock;
 use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::{Inbox, Request};
+use crate::fs::lane::Lane;
 use crate::fs::places::Places;
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
 use crate::model::results::{Delivery, DeliveryState, Results, pause_after};
 use crate::model::time::Duration;
+use crate::store::atomic_file;
 use crate::store::{Store, StoreWrite};
 
 /// Most jobs whose results are remembered. The oldest of those that have arrived are forgotten.
@@ -42,12 +45,16 @@ const DELIVERED_WITHIN: Duration = Duration::from_hours(24);
 /// How long results wait for their copy for the next attempt.
 const CARRIED_WITHIN: Duration = Duration::from_secs(30);
 
-/// When to try again, and how often: for about a week, as long as nodes keep files by default.
+/// When to try again, and how often: each minute for a week, then each hour for a year.
 const TRY_AGAIN: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-const TRIES: u32 = 7 * 24 * 60;
+const QUICK_TRIES: u32 = 7 * 24 * 60;
+const TRIES: u32 = QUICK_TRIES + 365 * 24;
 
 /// The folder with a file for each job that lists the results that have arrived so far.
 const JOURNALS: &str = "received";
+
+/// The extension of the file beside a journal that has the umask of the job's user.
+const UMASK: &str = "umask";
 
 /// Most bytes that are read of what the program says.
 const TOLD_MAX: u64 = 4096;
@@ -66,9 +73,8 @@ struct Shared {
     inbox: Inbox,
     /// Gone when the daemon stops: the next one has to open the database.
     store: Weak<Store>,
-    paths: Paths,
-    /// This program.
-    program: PathBuf,
+    as_user: AsUser,
+    followers: Followers,
     places: Places,
     /// The same for jobs that are running, so that they do not delay the others.
     early: Places,
@@ -89,7 +95,10 @@ impl Deliveries {
         let (store, places) = (Arc::downgrade(store), Places::new(AT_ONCE));
         let early = Places::new(AT_ONCE);
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(paths.dir.join(JOURNALS))?;
-        let this = Self(Arc::new(Shared { known, inbox, store, paths, program, places, early }));
+        let as_user = AsUser { paths, program };
+        let followers = Followers::new(as_user.clone());
+        let this =
+            Self(Arc::new(Shared { known, inbox, store, as_user, followers, places, early }));
         for job in open {
             tokio::spawn(this.clone().follow(job));
         }
@@ -103,14 +112,14 @@ impl Deliveries {
         job: JobId,
         uid: Option<u32>,
         results: Results,
+        umask: Option<u32>,
     ) -> Result<(), ApiError> {
-        let own = rustix::process::geteuid();
-        let uid = uid.filter(|uid| own.is_root() || *uid == own.as_raw()).ok_or_else(|| {
-            let message = "the results cannot be written to your files: the daemon runs as \
-                           another user";
-            let hint = "leave out -d, or get them with `gpuvine cp` when the job has ended";
-            Code::AnotherUser.error(message).hint(hint)
-        })?;
+        let uid = AsUser::check(uid)?;
+        if let Some(umask) = umask {
+            let file = self.journal(job).with_extension(UMASK);
+            let store = move || atomic_file::replace(&file, umask.to_string().as_bytes());
+            Lane::new(1).run(store).await.map_err(|it| Code::NotStored.error(it.to_string()))?;
+        }
         let state = DeliveryState::Coming;
         let delivery = Delivery { uid, results, state, at: clock::wall() };
         let (tell, stored) = oneshot::channel();
@@ -135,9 +144,13 @@ impl Deliveries {
         stored.await.map_err(too_slow)
     }
 
+    pub(crate) fn followers(&self) -> &Followers {
+        &self.0.followers
+    }
+
     /// The state folder of this daemon.
     pub(crate) fn state_folder(&self) -> &Path {
-        &self.0.paths.dir
+        &self.0.as_user.paths.dir
     }
 
     /// Where the results of a job are, if they were to come here.
@@ -177,13 +190,13 @@ impl Deliveries {
             delivery.results = Results::default();
             let delivery = delivery.clone();
             // Not earlier: the next daemon would need it.
-            let journal = self.journal(job);
-            self.write(job, Some(delivery), Some(move || _ = std::fs::remove_file(journal)));
+            let files = [self.journal(job), self.journal(job).with_extension(UMASK)];
+            self.write(job, Some(delivery), Some(move || _ = files.map(std::fs::remove_file)));
         }
     }
 
     fn journal(&self, job: JobId) -> PathBuf {
-        self.0.paths.dir.join(JOURNALS).join(job.to_string())
+        self.0.as_user.paths.dir.join(JOURNALS).join(job.to_string())
     }
 
     /// Waits for the end of a job, and brings its results.
@@ -191,7 +204,11 @@ impl Deliveries {
         for tries in 0..TRIES {
             self.ended(job).await;
             let Some(uid) = self.find(job).map(|delivery| delivery.uid) else { return };
-            let place = self.0.places.part(&uid.to_string(), AT_ONCE_EACH).take().await;
+            // For each node, so that results on one that is off hold up no others.
+            let found =
+                self.0.inbox.ask(|reply| Request::Job { prefix: job.to_string(), reply }).await;
+            let node = found.and_then(|found| Some(found.ok()?.job.place?.node.id));
+            let place = self.0.places.part(&format!("{uid} {node:?}"), AT_ONCE_EACH).take().await;
             let Some(delivery) = self.find(job) else { return };
             // The program is killed if it takes too long.
             let state = match timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, false)).await {
@@ -207,9 +224,10 @@ impl Deliveries {
             if is_final {
                 return;
             }
-            clock::sleep_until(Some(clock::now() + TRY_AGAIN.wait(tries))).await;
+            let pause = TRY_AGAIN.wait(tries) * if tries < QUICK_TRIES { 1 } else { 60 };
+            clock::sleep_until(Some(clock::now() + pause)).await;
         }
-        let why = "its node did not answer for a week".to_owned();
+        let why = format!("they have not come for a year; try `gpuvine pull {job}`");
         self.set(job, DeliveryState::Failed(why));
     }
 
@@ -217,6 +235,9 @@ impl Deliveries {
     /// home.
     async fn ended(&self, job: JobId) {
         let mut pause = pause_after(0, Duration::ZERO);
+        // The elements of an array that had ended when all their results were fetched.
+        let mut fetched = 0;
+        let elements = |job: &JobSnapshot| job.array.as_ref().map(|it| it.succeeded + it.failed);
         for tries in 1.. {
             let prefix = job.to_string();
             let found = self.0.inbox.ask(|reply| Request::Job { prefix, reply }).await;
@@ -224,8 +245,9 @@ impl Deliveries {
             let Some(delivery) = self.find(job) else { return };
             let mut changes = found.changes.clone();
             let turn = async {
-                let runs =
-                    |job: &JobSnapshot| job.state == JobStatus::Running && job.array.is_none();
+                let runs = |job: &JobSnapshot| {
+                    elements(job).map_or(job.state == JobStatus::Running, |ended| ended > fetched)
+                };
                 changes.wait_for(runs).await.ok()?;
                 clock::sleep_until(Some(clock::now() + pause)).await;
                 Some(self.0.early.part(&delivery.uid.to_string(), AT_ONCE_EACH).take().await)
@@ -237,11 +259,15 @@ impl Deliveries {
                 Some(place) = turn => place,
             };
             let asked = clock::now();
+            let ended = elements(&found.changes.borrow()).unwrap_or(0);
             // A checkpoint that its user sees should be one from which the next attempt starts.
             let carried = self.0.inbox.ask(|reply| Request::Carry { job, reply });
             let _ = timeout(CARRIED_WITHIN, carried).await;
             // Whatever is missing comes after the end.
-            let _ = timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, true)).await;
+            let state = timeout(DELIVERED_WITHIN, self.deliver(job, &delivery, true)).await;
+            if matches!(state, Ok(Ok(DeliveryState::Coming))) {
+                fetched = ended;
+            }
             pause = pause_after(tries, clock::now().since(asked));
         }
     }
@@ -253,17 +279,13 @@ impl Deliveries {
         delivery: &Delivery,
         is_early: bool,
     ) -> io::Result<DeliveryState> {
-        let Paths { dir, socket, .. } = &self.0.paths;
-        let mut program = Command::new(&self.0.program);
-        program.arg("--dir").arg(dir).arg("--socket").arg(socket).arg(DELIVER);
+        let mut program = self.0.as_user.command(job);
         program.arg("--journal").arg(self.journal(job)).args(is_early.then_some("--early"));
-        program.arg(job.to_string()).env_clear().current_dir("/").kill_on_drop(true);
-        program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut program = program.spawn()?;
-        let order = serde_json::to_vec(delivery)?;
-        if let Some(mut input) = program.stdin.take() {
-            input.write_all(&order).await?;
-        }
+        program.stdout(Stdio::piped()).kill_on_drop(true);
+        let file = self.journal(job).with_extension(UMASK);
+        let umask = Lane::new(1).run(|| std::fs::read_to_string(file)).await;
+        program.args(umask.map(|umask| format!("--umask={umask}")));
+        let mut program = AsUser::start(program, delivery).await?;
         let mut told = Vec::new();
         if let Some(output) = program.stdout.take() {
             output.take(TOLD_MAX).read_to_end(&mut told).await?;
@@ -300,7 +322,7 @@ mod tests {
         let known = vec![(job, arrived.clone())];
         let store = Arc::new(store);
         let deliveries = Deliveries::new(known, Inbox::new().0, &store, paths).unwrap();
-        deliveries.add(job, Some(uid), results).await.unwrap();
+        deliveries.add(job, Some(uid), results, None).await.unwrap();
         assert_eq!(deliveries.find(job), Some(arrived));
     }
 }

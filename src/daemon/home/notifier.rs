@@ -5,6 +5,7 @@
 //! again if the receiver's answer is lost or late.
 
 mod message;
+mod pauses;
 mod post;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::message::Message;
+use self::pauses::Pauses;
 use self::post::{Failure, post};
 use crate::clock;
 use crate::core::jobs::{self, JobRecord};
@@ -54,13 +56,21 @@ pub(crate) struct Notifier {
     launcher: Arc<Launcher>,
     members: Arc<AdmissionPolicy>,
     places: Places,
+    pauses: Pauses,
     tries: Arc<Mutex<Tries>>,
 }
 
 impl Notifier {
     pub(crate) fn new(launcher: Arc<Launcher>, members: Arc<AdmissionPolicy>) -> Self {
         let places = Places::new(REQUESTS_MAX);
-        Self { sending: BTreeMap::new(), launcher, members, places, tries: Arc::default() }
+        Self {
+            sending: BTreeMap::new(),
+            launcher,
+            members,
+            places,
+            pauses: Pauses::default(),
+            tries: Arc::default(),
+        }
     }
 
     /// Begins to send what is due for a job that has changed.
@@ -82,6 +92,7 @@ impl Notifier {
             launcher: Arc::clone(&self.launcher),
             places: self.places.part(&record.spec.owner, USER_REQUESTS_MAX),
             tries: Arc::clone(&self.tries),
+            pauses: self.pauses.clone(),
         };
         self.sending.insert(job, (event, AbortOnDropHandle::new(tokio::spawn(sender.run(due)))));
     }
@@ -122,6 +133,7 @@ struct Sender {
     inbox: Inbox,
     launcher: Arc<Launcher>,
     places: Places,
+    pauses: Pauses,
     tries: Arc<Mutex<Tries>>,
 }
 
@@ -153,13 +165,21 @@ impl Sender {
 
     async fn try_once(&self) -> Result<(), Failure> {
         let message = self.message.as_ref().map_err(Failure::clone)?;
-        let _place = self.places.take().await;
+        let _place = loop {
+            let place = self.places.take().await;
+            let Some(until) = self.pauses.wait(&message.host, clock::now()) else { break place };
+            drop(place);
+            clock::sleep_until(Some(until)).await;
+        };
         let Launcher { accounts, files, name, .. } = &*self.launcher;
         let user = accounts.of(SENDER, SENDER, files).await.map_err(|refusal| match refusal {
             Refusal::CannotStart { why, .. } => Failure::temporary(&why),
             _ => Failure::temporary(&format!("{name} has no user id to send it")),
         })?;
-        post(message, user.account.as_ref(), name).await
+        let posted = post(message, user.account.as_ref(), name).await;
+        let asked = posted.as_ref().err().filter(|it| it.is_limited).and_then(|it| it.retry_after);
+        self.pauses.note(&message.host, asked, clock::now());
+        posted
     }
 
     /// The log does not say why a try has failed: that may name the host.

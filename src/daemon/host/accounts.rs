@@ -2,6 +2,7 @@
 //! of the mesh, or an unprivileged account of the machine.
 
 mod ids;
+mod logins;
 
 use std::collections::HashMap;
 use std::io;
@@ -20,13 +21,16 @@ pub(crate) use self::ids::IDS;
 use self::ids::Ids;
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::ids::{has_all_ids, subordinate_ranges};
+use self::logins::Logins;
 use super::unix_users;
 use crate::clock;
 use crate::config::Config;
+use crate::config::Extra;
 use crate::fs::lane::Lane;
 use crate::fs::places::Places;
 use crate::model::grant::Refusal;
 use crate::model::id::MeshId;
+use crate::model::id::NodeId;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::environment::Variable;
 use crate::runtime::{Account, InUse, OwnId, TaskFiles};
@@ -66,6 +70,9 @@ pub(crate) struct Accounts {
     lookups: Lane,
     /// Whether a task runs as the account with the name of the job's owner, if it exists.
     of_owners: bool,
+    logins: Logins,
+    /// The setting `task_group`.
+    first_group: Option<u32>,
     /// The user that the membership of this node names, if it names one.
     node_user: Option<String>,
 }
@@ -83,9 +90,20 @@ pub(crate) struct TaskUser {
 impl Accounts {
     /// Reads the accounts from the configuration. Fails if it names an account that does not exist
     /// or that this daemon cannot use.
-    pub(crate) fn new(config: &Config, node_user: Option<String>) -> Result<Self> {
+    pub(crate) fn new(
+        config: &Config,
+        extra: &Extra,
+        me: NodeId,
+        node_user: Option<String>,
+    ) -> Result<Self> {
         let own = || TaskUser { account: None, variables: unix_users::account(), _in_use: None };
         let named = config.task_user.as_deref();
+        let has_one_id =
+            !rustix::process::geteuid().is_root() || named.is_some() && !config.owner_accounts;
+        ensure!(
+            has_one_id || !extra.mps,
+            "mps = true: MPS serves one user id, so also set task_user"
+        );
         let default = match named {
             _ if !rustix::process::geteuid().is_root() => {
                 let who = named.map(|user| format!("task_user = \"{user}\""));
@@ -110,8 +128,21 @@ impl Accounts {
                 TaskUser::new(user)
             }
         };
+        let group = |name: &String| {
+            Group::from_name(name)
+                .ok()
+                .flatten()
+                .with_context(|| format!("task_group = \"{name}\": there is no such group"))
+        };
         Ok(Self {
             default,
+            logins: Logins::new(extra, me)?,
+            first_group: extra
+                .task_group
+                .as_ref()
+                .map(group)
+                .transpose()?
+                .map(|it| it.gid.as_raw()),
             ids: None,
             separates_sockets: false,
             known: Mutex::default(),
@@ -139,6 +170,7 @@ impl Accounts {
         files: &TaskFiles,
     ) -> Result<TaskUser, Refusal> {
         if let Some(of_owner) = self.of_owner(owner).await? {
+            self.logins.check_name(owner, user)?;
             return Ok(of_owner);
         }
         let Some(shared) = &self.default.account else { return Ok(self.default.clone()) };
@@ -165,7 +197,7 @@ impl Accounts {
             Some(ids) => {
                 let name = user.to_owned();
                 let id = timeout(ID_FOUND_WITHIN, self.lookups.run(move || ids.of(&name))).await;
-                TaskUser::with_own_id(user, id??, shared)
+                TaskUser::with_own_id(user, id??, self.first_group, shared)
             }
             None => self.default.clone(),
         };
@@ -195,17 +227,18 @@ impl Accounts {
         if !self.of_owners {
             return Ok(None);
         }
-        let name = owner.to_owned();
+        let (name, logins) = (owner.to_owned(), self.logins.clone());
         // May block on a network directory such as LDAP.
         let found = tokio::task::spawn_blocking(move || {
             let user = User::from_name(&name)?;
             let person = user.filter(|user| user.uid.as_raw() >= FIRST_PERSON);
-            Ok(person.map(TaskUser::new))
+            Ok(person.map(|user| logins.check_open(&user).map(|()| TaskUser::new(user))))
         });
-        found.await.map_err(io::Error::from).flatten().map_err(|error| {
+        let found = found.await.map_err(io::Error::from).flatten().map_err(|error| {
             let why = format!("cannot look up the user {owner}: {error}");
             Refusal::CannotStart { why, elsewhere: true }
-        })
+        });
+        found?.transpose()
     }
 
     /// The user and group id of the tasks of an owner, if that account may be a person's: one that
@@ -225,6 +258,11 @@ impl Accounts {
         let has_name = value("USER").is_some_and(|(_, user)| user == owner.as_bytes());
         let runs_node = runs_as.account.is_none() && self.node_user.as_deref() == Some(owner);
         (has_name || runs_node) && value("HOME").is_some()
+    }
+
+    /// The shared account in the place of an id of a user, for a job that has begun with it.
+    pub(crate) fn shared_instead_of(&self, user: &TaskUser) -> Option<TaskUser> {
+        user.account.as_ref()?.own.as_ref().map(|_| self.default.clone())
     }
 
     /// The account that tasks share, or whose groups they get; `None` for the daemon's own user.
@@ -255,7 +293,7 @@ impl TaskUser {
 
     /// A user of the mesh with this id. The groups of the shared account stay, so that folders of
     /// the machine that were opened for tasks stay open.
-    fn with_own_id(user: &str, id: u32, shared: &Account) -> Self {
+    fn with_own_id(user: &str, id: u32, group: Option<u32>, shared: &Account) -> Self {
         let plain = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
         let letters = user.chars().take_while(|c| *c != '@').take(NAME_MAX).map(plain);
         let name = format!("gpuvine-{}", letters.collect::<String>());
@@ -266,7 +304,11 @@ impl TaskUser {
         ];
         let groups = shared.groups.iter().copied().chain([id]).collect();
         let own = Some(OwnId { name, shared_uid: shared.uid });
-        Self { account: Some(Account { uid: id, gid: id, groups, own }), variables, _in_use: None }
+        Self {
+            account: Some(Account { uid: id, gid: group.unwrap_or(id), groups, own }),
+            variables,
+            _in_use: None,
+        }
     }
 }
 

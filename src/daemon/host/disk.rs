@@ -1,5 +1,8 @@
 //! Watches the disk of the state folder. While it is full, the node accepts no new tasks.
 
+use rustix::fs::{FallocateFlags, fallocate};
+
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use crate::config::machine::is_on_nfs;
@@ -10,6 +13,10 @@ use crate::model::time::Duration;
 
 /// Time between two checks. In that time a task can write a few gigabytes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// The file that keeps room for the records of the daemon, and its largest size.
+const SPARE: &str = "tasks/spare";
+const SPARE_MAX: u64 = 8 << 20;
 
 /// Logs and returns a warning if the state folder is on NFS.
 pub(crate) fn network_warning(folder: &Path) -> Option<String> {
@@ -28,7 +35,7 @@ pub(crate) async fn watch(folder: PathBuf, inbox: Inbox) {
     loop {
         every.tick().await;
         let folder = folder.clone();
-        let Ok(Ok(space)) = tokio::task::spawn_blocking(move || Space::of(&folder)).await else {
+        let Ok(Ok(space)) = tokio::task::spawn_blocking(move || look(&folder)).await else {
             continue;
         };
         if space.is_full(full) == full {
@@ -41,4 +48,21 @@ pub(crate) async fn watch(folder: PathBuf, inbox: Inbox) {
         }
         inbox.input(Input::DiskFull(full.then(|| format!("disk full: {space}")))).await;
     }
+}
+
+/// Returns the space of the disk. Takes spare room while there is enough, and gives that back when
+/// the disk is full, so that the daemon can store its records. Blocks.
+fn look(folder: &Path) -> std::io::Result<Space> {
+    let (space, spare) = (Space::of(folder)?, folder.join(SPARE));
+    // Less than makes a full disk count as free again.
+    let bytes = (space.reserve() / 2).min(SPARE_MAX);
+    if space.free < bytes {
+        let _ = std::fs::remove_file(spare);
+    } else if !space.is_full(true)
+        && let Ok(file) = File::create_new(spare)
+    {
+        // Some file systems cannot reserve room.
+        let _ = fallocate(file, FallocateFlags::empty(), 0, bytes);
+    }
+    Ok(space)
 }

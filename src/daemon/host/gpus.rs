@@ -244,6 +244,7 @@ impl Gpus {
             capability: gpus.iter().filter_map(|(uuid, _)| capabilities.get(uuid)).min().copied(),
             amd_beside_nvidia: has_both.then(|| amd.clone()),
             has_gap: *has_gap,
+            uses_mps: false,
         }
     }
 }

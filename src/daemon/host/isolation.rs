@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::accounts::Accounts;
 use crate::config::Config;
+use crate::config::Extra;
 use crate::config::machine::is_wsl;
 use crate::model::enforced::Enforced;
 use crate::model::id::MeshId;
@@ -17,6 +18,9 @@ use crate::runtime::{Account, ControlGroups, SupervisorPool};
 
 /// Part of the system-wide configuration of `ssh`.
 const SSH_CONFIG: &str = "/etc/ssh/ssh_config.d";
+
+/// The folder with the sockets of the service managers of users.
+const SESSIONS: &str = "/run/user";
 
 /// How the note of a node without namespaces begins.
 pub(crate) const NOT_ISOLATED: &str = "not isolated";
@@ -31,7 +35,7 @@ pub(crate) fn close_memory() -> std::io::Result<()> {
 /// Isolates all tasks that start from now on. If a part of that is not possible, returns a note
 /// that says which.
 pub(crate) async fn isolate(
-    config: &Config,
+    (config, extra): (&Config, &Extra),
     mesh: MeshId,
     supervisors: &SupervisorPool,
     accounts: &mut Accounts,
@@ -42,7 +46,7 @@ pub(crate) async fn isolate(
     let has_own_ids = accounts.default().is_some() && config.task_user.is_none();
     let lifetime = has_own_ids.then(|| supervisors.lifetime());
     // Without namespaces, an id could not have a name.
-    if let Some(note) = enter_namespaces(config, supervisors, accounts.default()).await {
+    if let Some(note) = enter_namespaces(config, extra, supervisors, accounts.default()).await {
         return Some(note);
     }
     let lifetime = lifetime?;
@@ -67,6 +71,7 @@ pub(crate) async fn isolate(
 /// Gives tasks namespaces. If that is not possible, returns a note that says what this means.
 async fn enter_namespaces(
     config: &Config,
+    extra: &Extra,
     supervisors: &SupervisorPool,
     account: Option<&Account>,
 ) -> Option<String> {
@@ -79,6 +84,10 @@ async fn enter_namespaces(
         // Without root, root's files appear to belong to `nobody` inside a task, and `ssh` refuses
         // to use such a configuration.
         hidden.extend(Some(PathBuf::from(SSH_CONFIG)).filter(|folder| folder.is_dir()));
+    }
+    if config.owner_accounts && extra.hide_sessions != Some(false) {
+        // What a task starts through its user's systemd would have all GPUs and no limits.
+        hidden.push(SESSIONS.into());
     }
     let why = explain(&supervisors.isolate(hidden).await.err()?);
     if account.is_some() {
@@ -144,7 +153,7 @@ fn ways_out() -> impl Iterator<Item = PathBuf> {
         std::fs::metadata(folder).is_ok_and(|found| found.is_dir() && found.mode() & 0o077 == 0)
     };
     // The parent of each user's folder, because that one is created again at each login.
-    let sessions = PathBuf::from("/run/user");
+    let sessions = PathBuf::from(SESSIONS);
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(is_private);
     let runtime = runtime.filter(|folder| !folder.starts_with(&sessions));
     let tmux = PathBuf::from(format!("/tmp/tmux-{uid}"));

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{Api, Parameters, Peer, User, no_such_path};
+use crate::api::NodeStatus;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
 use crate::api::{ApiError, Code};
 use crate::auth::{Deed, Grantee, Roles, Subject, TICKET_USES_MAX, Ticket};
@@ -87,6 +88,19 @@ impl Api {
             .collect()
     }
 
+    /// The names of the members that lack the latest act: those that are away or slow.
+    async fn unreached(&self) -> Result<Vec<String>, ApiError> {
+        let nodes = self
+            .all_members(false)
+            .await?
+            .nodes
+            .into_iter()
+            .filter(|(_, it)| it.state != NodeStatus::Expelled);
+        let behind =
+            nodes.filter(|(id, it)| !it.state.is_alive() || self.administration.is_behind(*id));
+        Ok(behind.map(|(_, node)| node.report().name.clone()).collect())
+    }
+
     /// The names of the members whose version does not know the acts of admins.
     fn old_nodes(&self, snapshot: &Snapshot) -> Vec<String> {
         let mut old = self.administration.policy.members(|known| !known.has_acts);
@@ -100,11 +114,11 @@ fn is_listed(snapshot: &Snapshot, node: NodeId) -> bool {
     snapshot.nodes.contains_key(&node) || snapshot.expected.iter().any(|it| it.id == node)
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body).map_err(invalid)
 }
 
-fn invalid(why: impl std::fmt::Display) -> ApiError {
+pub(super) fn invalid(why: impl std::fmt::Display) -> ApiError {
     Code::BadRequest.error(format!("invalid request: {}", printable(&why.to_string())))
 }
 
@@ -154,7 +168,7 @@ pub(super) async fn ban(
     body: Bytes,
 ) -> Result<Json<Banned>, ApiError> {
     let admin = api.admin(&peer).await?;
-    let snapshot = api.ask(Request::Snapshot).await?;
+    let snapshot = api.all_members(true).await?;
     let mut answer = Banned::default();
     let mut name = String::new();
     let (subject, since) = match parse(&body)? {
@@ -194,6 +208,7 @@ pub(super) async fn ban(
     let names = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| snapshot.name(node)).collect();
     answer.old_nodes = if done.reaches_earlier { Vec::new() } else { api.old_nodes(&snapshot) };
     answer.undone = done.undone;
+    answer.unreached = api.unreached().await?;
     Ok(Json(Banned { machines: names(done.machines), spared: names(done.spared), ..answer }))
 }
 
@@ -207,7 +222,11 @@ pub(super) async fn limits(State(api): State<Api>) -> Result<Json<Limits>, ApiEr
     let founders = api.ask(Request::FoundersLimits).await?;
     let decisions = api.administration.policy.with(|membership| membership.decisions());
     let old_nodes = api.old_nodes(&api.ask(Request::Snapshot).await?);
-    Ok(Json(Limits { users: user_limits::views(&decisions.rules, &founders), old_nodes }))
+    Ok(Json(Limits {
+        users: user_limits::views(&decisions.rules, &founders),
+        old_nodes,
+        unreached: Vec::new(),
+    }))
 }
 
 pub(super) async fn change_limit(
@@ -219,7 +238,8 @@ pub(super) async fn change_limit(
     let change: LimitChange = parse(&body)?;
     check_user(&change.user)?;
     admin.limit(change).await?;
-    limits(State(api)).await
+    let unreached = api.unreached().await?;
+    Ok(Json(Limits { unreached, ..limits(State(api)).await?.0 }))
 }
 
 pub(super) async fn audit(

@@ -66,13 +66,23 @@ impl Api {
 
     /// Checks that another node may see the jobs of this one. The place limits its requests.
     pub(super) fn admit_member(&self, peer: &Peer, route: &str) -> Result<Place, ApiError> {
+        self.admit_requests(peer, route, OF_MEMBER_MAX)
+    }
+
+    /// The same with another limit on its open requests.
+    pub(super) fn admit_requests(
+        &self,
+        peer: &Peer,
+        route: &str,
+        most: usize,
+    ) -> Result<Place, ApiError> {
         let node = peer.node.ok_or_else(no_such_path)?;
         let rights = self.streams.net.rights(node).unwrap_or(Rights::NONE);
         Principal::Peer(node, rights)
             .check(Action::SeeJobs)
             .map_err(|denied| Code::MayNotSee.error(messages::denied(denied)))?;
-        self.viewers.part(&format!("{node}{route}"), OF_MEMBER_MAX).try_take().ok_or_else(|| {
-            let message = format!("this node has {OF_MEMBER_MAX} open requests already");
+        self.viewers.part(&format!("{node}{route}"), most).try_take().ok_or_else(|| {
+            let message = format!("this node has {most} open requests already");
             Code::TooManyRequests.error(message)
         })
     }

@@ -60,8 +60,13 @@ async fn drain_here(api: &Api, why: Option<String>) -> Result<Response, ApiError
         // The driver may be another one by now, and jobs are waiting.
         gpus.check().await;
     }
+    let is_drained = why.is_some();
     api.inbox.tell(inbox::Request::Drain(why)).await;
     api.stored().await?;
+    // Its operator may switch the machine off as soon as this has answered.
+    if is_drained && !api.inbox.until_handed_over().await {
+        tracing::warn!("the other server has not taken all jobs of this node yet");
+    }
     // This reading closes the driver of an idle node, so that a reset can follow at once.
     gpus.look_again().await;
     let snapshot = api.ask(inbox::Request::Snapshot).await?;

@@ -11,6 +11,7 @@ use crate::content;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::views;
 use crate::model::folder::FolderOf;
+use crate::model::id::NodeId;
 use crate::model::text::printable;
 use crate::model::transfer::ToSource;
 use crate::wire::stream::{TaskStream, join, send_first};
@@ -24,8 +25,23 @@ pub(super) async fn open(
     upgrade: Upgrade,
 ) -> Result<Response, ApiError> {
     let job = find(&api, &peer, job).await?.job;
+    pass_on(&api, upgrade, connect(&api, &job).await?)
+}
+
+/// Opens a stream to the folder of a task.
+pub(super) async fn stream_to(
+    api: &Api,
+    node: NodeId,
+    folder: FolderOf,
+) -> Result<TaskStream, String> {
+    let mut stream = api.streams.open_files(node).await.map_err(|error| error.to_string())?;
+    let sent = send_first(&mut stream, &ToSource::InTask(folder)).await;
+    sent.map(|()| stream).map_err(|error| error.to_string())
+}
+
+/// Passes on what a client and a node say to each other.
+pub(super) fn pass_on(api: &Api, upgrade: Upgrade, node: TaskStream) -> Result<Response, ApiError> {
     let place = api.reader()?;
-    let node = connect(&api, &job).await?;
     Ok(upgrade.accept(async move |client| {
         if let Some(client) = client {
             join(content::stream(client), content::stream(node)).await;
@@ -55,13 +71,7 @@ async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
     }
     let element = job.element.map(|element| element.index);
     let folder = FolderOf { task: job.task, secret: job.secret, element };
-    let connect = async {
-        let stream = api.streams.open_files(node.id).await;
-        let mut stream = stream.map_err(|error| error.to_string())?;
-        let sent = send_first(&mut stream, &ToSource::InTask(folder)).await;
-        sent.map(|()| stream).map_err(|error| error.to_string())
-    };
-    connect.await.map_err(|why: String| {
+    stream_to(api, node.id, folder).await.map_err(|why| {
         let message = format!("cannot reach {}, which has the files of job {id}: {why}", node.name);
         Code::NoAnswer.error(message)
     })

@@ -4,12 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::{ConnectInfo, State};
+use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::join_all;
 use futures::stream;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::admin::invalid;
 use super::{Api, Peer};
+use crate::api::Code;
 use crate::api::history::{
     History, HistoryQuery, NodeHistory, Usage, UsageBy, UsageQuery, UsageRow,
 };
@@ -17,12 +21,17 @@ use crate::api::mesh::SilentNode;
 use crate::api::{ApiError, JobView, NodeRef};
 use crate::clock;
 use crate::core::node::snapshot::NodeStatus;
+use crate::core::policy::{Action, Principal};
 use crate::daemon::board::{Access, Board};
 use crate::daemon::inbox::Request;
 use crate::daemon::parameters::{Checked, bad, time};
 use crate::daemon::views;
+use crate::daemon::watch::history::Place;
 use crate::daemon::watch::history::{NodeQuery, NodeUsage};
 use crate::daemon::watch::members_api::{self, MemberError};
+use crate::daemon::watch::usage_copies::{KEEPERS, keepers};
+use crate::model::cbor;
+use crate::model::id::NodeId;
 use crate::model::id::{JobId, split_element};
 use crate::model::time::{Duration, WallTime};
 
@@ -101,11 +110,16 @@ impl Api {
             None => None,
         };
         let names = job.as_ref().and_then(nodes_of);
-        let snapshot = self.ask(Request::Snapshot).await?;
+        let snapshot = match scope.asks_all {
+            true => self.all_members(true).await?,
+            false => self.ask(Request::Snapshot).await?,
+        };
         let nodes = snapshot.in_join_order().into_iter().filter_map(|node| {
             let report = node.report();
             // A node whose driver has failed has no GPUs now, but may have a past.
-            let may_have = !node.gpus().is_empty() || report.may_have_more();
+            let has_had =
+                node.state == NodeStatus::Expelled && scope.asks_all && !report.gpus.is_empty();
+            let may_have = !node.gpus().is_empty() || has_had || report.may_have_more();
             let may_have_had = scope.asks_all && node.may_run_tasks;
             let is_meant = only.map_or(may_have || may_have_had, |only| only == report.node)
                 && names.as_ref().is_none_or(|names| names.contains(&report.name));
@@ -128,6 +142,22 @@ impl Api {
         let until = if scope.until.is_some() { until } else { WallTime(until.0 + HOUR) };
         let question = NodeQuery { since, until, job: id, ..NodeQuery::default() };
         Ok((question, nodes.chain(expected).collect()))
+    }
+
+    /// The usage of a node that does not answer, from the most complete copy.
+    async fn copy_of(&self, id: String, question: &NodeQuery) -> Option<(NodeId, NodeUsage)> {
+        let (node, snapshot) = (id.parse().ok()?, self.ask(Request::Snapshot).await.ok()?);
+        let question = NodeQuery { of: Some(id), ..question.clone() };
+        let (from, request) = ((&self.streams, &self.inbox), (members_api::USAGE_COPY, &question));
+        let others: Vec<_> =
+            keepers(&snapshot).filter(|it| *it != node).take(2 * KEEPERS).collect();
+        let copies =
+            join_all(others.into_iter().map(|it| members_api::get(from, it, request, VIEW_WITHIN)))
+                .await;
+        let own = self.history().copied_usage(node, question).await;
+        let secs = |usage: &NodeUsage| usage.rows.iter().map(|row| row.gpu_secs).sum::<f64>();
+        let copies = copies.into_iter().flatten().chain(own).flatten();
+        Some((node, copies.max_by(|one, other| secs(one).total_cmp(&secs(other)))?))
     }
 
     /// A job of this home or of the board. It does not start a board, which would ask all nodes.
@@ -265,7 +295,7 @@ pub(super) async fn usage(
     let question = NodeQuery { by, utc_offset_secs, owner: query.owner.clone(), ..question };
     let mut rows: BTreeMap<String, UsageRow> = BTreeMap::new();
     let mut incomplete = Vec::new();
-    let add = |node: &NodeRef, answer: NodeUsage| {
+    let mut add = |node: &NodeRef, answer: NodeUsage| {
         let mut why = answer.problem();
         for mut row in answer.rows {
             if !is_possible(&row) {
@@ -286,7 +316,14 @@ pub(super) async fn usage(
     };
     let within = if question.job.is_some() { VIEW_WITHIN } else { REPORT_WITHIN };
     let own = api.history().usage(question.clone());
-    let mut silent = api.ask_nodes(nodes, (members_api::USAGE, &question, within), own, add).await;
+    let mut silent =
+        api.ask_nodes(nodes, (members_api::USAGE, &question, within), own, &mut add).await;
+    for node in &mut silent {
+        if let Some((id, copy)) = api.copy_of(node.id.clone(), &question).await {
+            add(&NodeRef { id, name: node.name.clone() }, copy);
+            node.why = "is away, and is counted from a copy that may lack its last minutes".into();
+        }
+    }
     silent.extend(incomplete);
     let mut rows: Vec<UsageRow> = rows.into_values().collect();
     if by != UsageBy::Day {
@@ -315,4 +352,32 @@ pub(super) async fn usage_for_member(
 ) -> Result<Json<NodeUsage>, ApiError> {
     let _place = api.admit_member(&peer, members_api::USAGE)?;
     api.history().usage(question).await.map(Json)
+}
+
+pub(super) async fn copied_usage(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Checked(question): Checked<NodeQuery>,
+) -> Result<Json<Option<NodeUsage>>, ApiError> {
+    let _place = api.admit_member(&peer, members_api::USAGE_COPY)?;
+    let node = question.of.as_deref().unwrap_or_default().parse().map_err(invalid)?;
+    api.history().copied_usage(node, question).await.map(Json)
+}
+
+/// Adds a piece to the copy of the usage of the node that sends it.
+pub(super) async fn take_usage(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    body: Bytes,
+) -> Result<Json<Place>, ApiError> {
+    let runs_tasks = |node: &NodeId| {
+        api.streams
+            .net
+            .rights(*node)
+            .is_some_and(|it| Principal::Peer(*node, it).may(Action::RunTasks))
+    };
+    let node = peer.node.filter(runs_tasks).ok_or_else(super::no_such_path)?;
+    let (at, bytes): (Place, serde_bytes::ByteBuf) = cbor::decode(&body).map_err(invalid)?;
+    let end = api.history().add_piece(node, at, bytes.into_vec()).await;
+    end.map(Json).map_err(|error| Code::NotStored.error(error.to_string()))
 }

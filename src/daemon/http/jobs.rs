@@ -27,6 +27,7 @@ use crate::model::id::{JobId, NodeId, split_element};
 use crate::model::stream::{Latest, ToExecutor, ToHome};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::runtime::RESULTS;
 
 /// How long a request waits for the end of a job. Clients then ask again, so that they notice a
 /// node that is gone.
@@ -88,6 +89,10 @@ async fn with_files(api: &Api, jobs: &[JobSnapshot]) -> Vec<JobView> {
         if let ToHome::Files { removed: more } = answer {
             removed.extend(more);
         }
+    }
+    for node in api.administration.policy.all_expelled() {
+        let gone = tasks.remove(&node).into_iter().flatten();
+        removed.extend(gone.map(|task| (task, "its node was expelled from the mesh".to_owned())));
     }
     let view = |job: &JobSnapshot| JobView {
         files_removed: removed.get(&job.task).cloned(),
@@ -325,15 +330,17 @@ pub(super) async fn submit(
     };
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
     if submit.detached {
-        let results = submit.results.clone();
+        let (results, umask) = (submit.results.clone(), submit.details.umask);
         results.as_ref().map_or(Ok(()), check_results)?;
         let mut draft = Box::new(draft(submit, after, owner, None)?);
         draft.command.carried = carried(&draft, results.as_ref());
+        let named = results.as_ref().and_then(|it| serde_json::to_vec(&it.wanted).ok());
+        draft.command.env.extend(named.map(|it| (RESULTS.as_bytes().to_vec().into(), it.into())));
         api.check_files(&draft.command, &peer, true).await?;
         let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
         if let Some(results) = results {
             let job = submitted.changes.borrow().task.job;
-            api.deliveries.add(job, peer.uid(), results).await?;
+            api.deliveries.add(job, peer.uid(), results, umask).await?;
         }
         return accepted(&api, submitted).await.map(IntoResponse::into_response);
     }

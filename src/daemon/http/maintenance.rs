@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, Query, Request, State};
-use axum::http::StatusCode;
 use axum::http::header::HOST;
 use axum::response::Response;
 use axum::routing::{get, post};
@@ -128,7 +127,13 @@ async fn check(
     // The check runs the program, so the audit must have it before.
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
     let deed = Deed::Upgrade { node: snapshot.name(snapshot.me), hash: hash.to_string() };
-    api.record(&peer, deed, |_, _| false).await;
+    match peer.node {
+        Some(node) => {
+            let by = format!("an admin on {}", snapshot.name(node));
+            api.administration.record_here(by, &deed).await;
+        }
+        None => api.record(&peer, deed, |_, _| false).await,
+    }
     api.stored().await.map_err(not_stored)?;
     upgrades.check(hash).await.map(Json)
 }
@@ -163,11 +168,12 @@ pub(super) async fn check_elsewhere(
 ) -> Result<Response, ApiError> {
     let hash = parameters.hash()?.to_string();
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
-    let response = remote::forward(State(api.clone()), ConnectInfo(peer.clone()), request).await?;
-    if let (true, Ok(node)) = (response.status() != StatusCode::FORBIDDEN, node.parse()) {
+    api.check_admin(&peer)?;
+    // The answer may never come.
+    if let Ok(node) = node.parse() {
         api.record(&peer, Deed::Upgrade { node: snapshot.name(node), hash }, |_, _| false).await;
     }
-    Ok(response)
+    remote::forward(State(api), ConnectInfo(peer), request).await
 }
 
 pub(super) async fn setup(State(api): State<Api>) -> Json<Setup> {

@@ -3,7 +3,9 @@
 use axum::Router;
 use axum::routing::{get, post};
 
-use super::{Api, admin, board, drain, history, jobs, maintenance, tasks, with_layers};
+use super::{
+    Api, admin, board, disk, drain, history, jobs, maintenance, members, tasks, with_layers,
+};
 use crate::daemon::watch::members_api;
 
 /// What other nodes can ask for: existing jobs, to drain or upgrade this node or end its tasks, the
@@ -12,8 +14,12 @@ pub(super) fn router(api: Api) -> Router {
     let router = Router::new()
         .route("/v1/drain", post(drain::drain))
         .route("/v1/jobs", get(jobs::list_accessible))
+        .route("/v1/lost", post(members::lost))
         .route("/v1/tasks/{job}/end", post(tasks::end));
     let of_members = Router::new()
+        .route(members_api::ABSENT, get(members::absent))
+        .route(members_api::USAGE_COPY, get(history::copied_usage).post(history::take_usage))
+        .route(members_api::DISK, post(disk::for_member))
         .route(members_api::HISTORY, get(history::history_for_member))
         .route(members_api::JOBS, get(board::jobs_for_member))
         .route(members_api::USAGE, get(history::usage_for_member))

@@ -12,6 +12,7 @@ use crate::core::policy::Action;
 use crate::daemon::inbox::Request;
 use crate::daemon::views;
 use crate::model::cbor;
+use crate::model::id::NodeId;
 use crate::model::signed::Signed;
 use crate::model::time::Duration;
 
@@ -22,10 +23,19 @@ pub(super) async fn status(State(api): State<Api>) -> Result<Json<Status>, ApiEr
     api.ask(Request::Status).await.map(Json)
 }
 
-pub(super) async fn nodes(State(api): State<Api>) -> Result<Json<Vec<NodeView>>, ApiError> {
+pub(super) async fn nodes(
+    State(api): State<Api>,
+    Query(Parameters { all, .. }): Query<Parameters>,
+) -> Result<Json<Vec<NodeView>>, ApiError> {
     let mut users = api.ask(Request::Users).await?;
     users.extend(api.streams.own.user().map(|user| (api.streams.me, user)));
-    Ok(Json(views::nodes(&api.ask(Request::Snapshot).await?, &users, &api.admins())))
+    let snapshot =
+        if all { api.all_members(false).await } else { api.ask(Request::Snapshot).await }?;
+    let user = |node: &NodeId| {
+        api.administration.policy.with(|it| Some((*node, it.user_of(*node)?.to_owned())))
+    };
+    users.extend(snapshot.nodes.keys().filter(|_| all).filter_map(user));
+    Ok(Json(views::nodes(&snapshot, &users, &api.admins())))
 }
 
 pub(super) async fn addresses(State(api): State<Api>) -> Result<Json<Addresses>, ApiError> {

@@ -132,7 +132,7 @@ fn is_for_admins(request: &Request) -> bool {
     let first = path.split('/').nth(if path.starts_with("/v1/admin/") { 4 } else { 2 });
     request.method() == Method::GET
         || first == Some("upgrade")
-        || ["/attach", "/cancel", "/drain", "/end"].iter().any(|end| path.ends_with(end))
+        || ["/attach", "/cancel", "/drain", "/end", "/lost"].iter().any(|end| path.ends_with(end))
 }
 
 /// Passes a request for `/v1/nodes/{node}/jobs...` on to that node, as `/v1/jobs...`. One for

@@ -12,6 +12,7 @@ use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;
 use crate::daemon::{inbox, views};
 use crate::model::task::AttemptId;
+use crate::model::task::Outcome;
 use crate::model::time::Duration;
 
 pub(super) async fn end(
@@ -37,6 +38,8 @@ pub(super) async fn end(
     for lease in leases.iter().filter(|lease| lease.shown_job() == job.task.job) {
         let task = AttemptId { job: lease.job, attempt: lease.attempt }.task(0);
         if let Ok(Some(task)) = launcher.table.find(task, &launcher.files).await {
+            let why = format!("ended by the owner of {} or an admin", launcher.name);
+            let _ = task.interrupted.set(Outcome::failed(why));
             task.stop(grace).await;
         }
     }

@@ -17,7 +17,7 @@ const WRITE_EVERY: Duration = Duration::from_hours(24);
 /// The same if users have had GPU time there. A power cut loses at most the last hour of it.
 const WRITE_GPU_TIME_EVERY: Duration = Duration::from_hours(1);
 
-/// Members that were last seen longer ago are not expected back after a start.
+/// Members that were last seen longer ago are not expected back after a start, except servers.
 const EXPECT_AFTER: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Debug, Default)]
@@ -37,6 +37,11 @@ impl Members {
             Some((*node, Written { report: peer.report.clone()?, at: None }))
         };
         Self(peers.iter().filter_map(written).collect())
+    }
+
+    /// The last reports of all members, however long ago they were seen.
+    pub(crate) fn reports(&self) -> Vec<Signed<Report>> {
+        self.0.values().map(|written| written.report.clone()).collect()
     }
 
     /// The members that have to be written now.
@@ -102,7 +107,7 @@ pub(crate) fn expected(peers: &[(NodeId, Peer)], at: WallTime) -> Vec<Signed<Rep
     let oldest = at.0.saturating_sub(u64::try_from(EXPECT_AFTER.as_millis()).unwrap_or(u64::MAX));
     let reports = peers.iter().filter_map(|(_, peer)| Some((peer.seen, peer.report.as_ref()?)));
     let counts = |(seen, report): &(WallTime, &Signed<Report>)| {
-        seen.0 >= oldest || report.value().has_user_limits()
+        seen.0 >= oldest || report.value().stays_on() || report.value().has_user_limits()
     };
     reports.filter(counts).map(|(_, report)| report.clone()).collect()
 }

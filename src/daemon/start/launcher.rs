@@ -4,6 +4,7 @@ use super::identity::Identity;
 use crate::config::{Config, machine};
 use crate::core::executor::ledger;
 use crate::core::node::Input;
+use crate::daemon::executor::disk_watch::DiskGuard;
 use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
 use crate::daemon::executor::local_tasks::Table;
 use crate::daemon::files::{Files, report_data};
@@ -17,6 +18,7 @@ use crate::fs::lane::Lane;
 use crate::runtime::{Limits, ProcessBackend, TaskFiles};
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
+use tokio::sync::mpsc;
 
 /// The launcher and, if tasks are not fully isolated, what is missing and why.
 pub(super) async fn launcher(
@@ -36,14 +38,20 @@ pub(super) async fn launcher(
     let files = TaskFiles::open(tasks.clone())
         .with_context(|| format!("cannot create {}", tasks.display()))?;
     let backend = ProcessBackend::new(files.clone(), program);
-    let mut accounts = Accounts::new(config, member.own.user())?;
-    let isolation = isolate(config, member.mesh, &backend.supervisors, &mut accounts).await;
+    let extra = config.extra()?;
+    let mut accounts = Accounts::new(config, &extra, member.key.id(), member.own.user())?;
+    let isolation =
+        isolate((config, &extra), member.mesh, &backend.supervisors, &mut accounts).await;
+    let (table, (wanted_in, wanted)) = (Table::default(), mpsc::channel(1));
     let launcher = Launcher {
         backend,
+        disk_guard: DiskGuard::new(name, files.clone(), table.clone(), wanted_in),
+        extra,
+        keep_for: config.keep_for,
         files,
         job_files,
         inbox: inbox.clone(),
-        table: Table::default(),
+        table,
         ports: crate::daemon::executor::team::Ports::default(),
         directories: Lane::new(DIRECTORY_THREADS),
         me: member.key.id(),
@@ -60,11 +68,13 @@ pub(super) async fn launcher(
     };
     let limits = Limits {
         keep_for: config.keep_for,
+        undelivered_for: launcher.extra.keep_undelivered_for,
         user_bytes: config.keep_user_bytes,
         free_bytes: config.keep_free_bytes,
     };
     tokio::spawn(archive(limits.clone(), &launcher));
-    tokio::spawn(launcher.job_files.clone().keep_room(launcher.files.clone(), limits));
+    tokio::spawn(launcher.job_files.clone().keep_room(launcher.files.clone(), limits, wanted));
+    tokio::spawn(launcher.disk_guard.clone().run());
     tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
     tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
     Ok((Arc::new(launcher), isolation))

@@ -1,7 +1,7 @@
 //! This node's record of its GPUs: their load, and which tasks had them.
 //!
-//! It is kept where the GPUs are, so it outlives the homes of the jobs. Nothing of it is sent
-//! unless somebody asks. A failure to write it never affects a task.
+//! It is kept where the GPUs are, so it outlives the homes of the jobs. A few other nodes
+//! keep a copy of the usage. A failure to write it never affects a task.
 
 mod curves;
 mod recorder;
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::recorder::{Card, Recorder, Slice};
+pub(crate) use self::series::Place;
 use self::series::{ALL, Folder, USAGE};
 pub(crate) use self::usage::NodeUsage;
 use crate::api::history::{NodeHistory, UsageBy};
@@ -30,6 +31,7 @@ use crate::core::executor::ledger::LeaseRecord;
 use crate::daemon::host::gpus::Gpus;
 use crate::fs::lane::Lane;
 use crate::model::id::JobId;
+use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
 
@@ -56,6 +58,8 @@ pub(crate) struct NodeQuery {
     /// Most points of each curve, and most tenures.
     pub(crate) points: usize,
     pub(crate) tenures: usize,
+    /// The id of another node, if the copy of its usage is meant.
+    pub(crate) of: Option<String>,
     pub(crate) by: UsageBy,
     pub(crate) utc_offset_secs: i32,
 }
@@ -77,6 +81,8 @@ struct Shared {
     gpus: Gpus,
     /// Told when a task has begun or ended.
     news: Notify,
+    /// Told when usage was written.
+    written: Notify,
     cannot_write: AtomicBool,
     /// Separate threads, so that a long question does not delay the records.
     writer: Lane,
@@ -91,6 +97,7 @@ impl History {
             recorder: Mutex::default(),
             gpus,
             news: Notify::new(),
+            written: Notify::new(),
             cannot_write: AtomicBool::default(),
             writer: Lane::new(1),
             reader: Lane::new(2),
@@ -166,6 +173,7 @@ impl History {
             }
             if written.as_ref().is_ok_and(|has_usage| *has_usage) {
                 flush_at.get_or_insert(now + FLUSH_EVERY);
+                self.0.written.notify_one();
             }
             let had_failed = self.0.cannot_write.swap(written.is_err(), Ordering::Relaxed);
             if let (Err(error), false) = (&written, had_failed) {
@@ -183,6 +191,48 @@ impl History {
     pub(crate) async fn usage(&self, question: NodeQuery) -> Result<NodeUsage, ApiError> {
         let usage = self.read(move |past| usage::read(past, &question)).await?;
         Ok(NodeUsage { cannot_write: self.0.cannot_write.load(Ordering::Relaxed), ..usage })
+    }
+
+    /// The sums of another node, if this one has a copy.
+    pub(crate) async fn copied_usage(
+        &self,
+        node: NodeId,
+        question: NodeQuery,
+    ) -> Result<Option<NodeUsage>, ApiError> {
+        self.read(move |own| {
+            let folder = &own.folder.copy_of(node);
+            let copy = HistoryReader {
+                folder,
+                now: own.now,
+                unwritten: vec![],
+                running: vec![],
+                cards: vec![],
+            };
+            (folder.end()? != Place::default()).then(|| usage::read(&copy, &question)).transpose()
+        })
+        .await
+    }
+
+    /// Waits until there is more usage to copy.
+    pub(crate) async fn written(&self) {
+        self.0.written.notified().await;
+    }
+
+    /// See [`Folder::piece_after`].
+    pub(crate) async fn piece_after(&self, end: Place) -> io::Result<Option<(Place, Vec<u8>)>> {
+        let shared = Arc::clone(&self.0);
+        self.0.reader.run(move || shared.folder.piece_after(end)).await
+    }
+
+    /// See [`Folder::add_piece`].
+    pub(crate) async fn add_piece(
+        &self,
+        of: NodeId,
+        at: Place,
+        bytes: Vec<u8>,
+    ) -> io::Result<Place> {
+        let folder = self.0.folder.copy_of(of);
+        self.0.writer.run(move || folder.add_piece(at, &bytes, clock::wall())).await
     }
 
     async fn read<T: Send + 'static>(

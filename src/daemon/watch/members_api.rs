@@ -25,6 +25,13 @@ pub(crate) const JOBS: &str = "/v1/member/jobs";
 pub(crate) const HISTORY: &str = "/v1/member/history";
 pub(crate) const USAGE: &str = "/v1/member/usage";
 
+/// The route for what jobs have left on the disk of a node.
+pub(crate) const DISK: &str = "/v1/member/disk";
+
+/// The routes for the members that are long gone, and for copies of the usage of other nodes.
+pub(crate) const ABSENT: &str = "/v1/member/absent";
+pub(crate) const USAGE_COPY: &str = "/v1/member/usage-copy";
+
 /// Bytes of an answer. A page of jobs has about 0.4 MB.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
@@ -71,10 +78,20 @@ pub(crate) async fn get<T: DeserializeOwned + Send + 'static>(
 ) -> Result<T, MemberError> {
     let query = serde_urlencoded::to_string(query).unwrap_or_default();
     let request = Request::get(format!("{path}?{query}"));
+    ask((streams, inbox), node, (request, Bytes::new()), within).await
+}
+
+/// Makes any request of a member that it answers with JSON.
+pub(crate) async fn ask<T: DeserializeOwned + Send + 'static>(
+    (streams, inbox): (&Streams, &Inbox),
+    node: NodeId,
+    (request, body): (Builder, Bytes),
+    within: Duration,
+) -> Result<T, MemberError> {
     let answer = async {
         // In a large mesh there may be no link yet; the stream waits for one.
         inbox.input(Input::RequestLink(node)).await;
-        send(streams, node, request, Bytes::new(), ANSWER_MAX).await.ok()
+        send(streams, node, request, body, ANSWER_MAX).await.ok()
     };
     let (status, body) =
         timeout(within, answer).await.ok().flatten().ok_or(MemberError::Unreachable)?;

@@ -21,6 +21,8 @@ pub(crate) struct GpuFacts {
     pub(crate) amd_beside_nvidia: Option<BTreeSet<GpuUuid>>,
     /// Whether a GPU of the node is broken, so that CUDA may count the others differently.
     pub(crate) has_gap: bool,
+    /// Whether the task is a client of MPS, whose server counts the GPUs in its own way.
+    pub(crate) uses_mps: bool,
 }
 
 /// A GPU with its index in PCI bus order.
@@ -33,7 +35,7 @@ pub(super) fn variables(gpus: &[Gpu], facts: &GpuFacts, share_bytes: Option<u64>
     let hides_others = facts.files.as_ref().is_some_and(|files| !files.is_empty());
     let visible = match &others[..] {
         [] => NONE.to_owned(),
-        gpus if gpus.iter().any(|(uuid, _)| uuid.is_slice()) => uuids(gpus),
+        gpus if facts.uses_mps || gpus.iter().any(|(uuid, _)| uuid.is_slice()) => uuids(gpus),
         // Some programs do not understand UUIDs. CUDA counts only the GPUs that it can open.
         gpus if hides_others => join(0..gpus.len()),
         gpus if facts.has_gap => uuids(gpus),

@@ -36,18 +36,15 @@ pub(crate) struct TeamContext {
     pub(crate) port: u16,
 }
 
-/// Whether the machine has InfiniBand, which NCCL prefers, or one of these files of NCCL names an
-/// interface. A variable would override both. Blocks.
-pub(crate) fn nccl_knows_better(interfaces: &Path, settings: &[PathBuf]) -> bool {
-    let mut interfaces = std::fs::read_dir(interfaces).into_iter().flatten().flatten();
+/// Whether one of these files of NCCL names an interface, which a variable would override. Blocks.
+pub(crate) fn nccl_knows_better(settings: &[PathBuf]) -> bool {
     let names_one = |file: &PathBuf| {
         // A task may have put anything into its home.
         let is_plain = file.metadata().is_ok_and(|found| found.is_file() && found.len() < 1 << 20);
         let text = is_plain.then(|| std::fs::read_to_string(file).ok()).flatten();
         text.is_some_and(|text| text.lines().any(|line| line.starts_with("NCCL_SOCKET_IFNAME=")))
     };
-    interfaces.any(|it| it.file_name().as_bytes().starts_with(b"ib"))
-        || settings.iter().any(names_one)
+    settings.iter().any(names_one)
 }
 
 impl TeamContext {
@@ -152,17 +149,16 @@ mod tests {
     use crate::model::id::JobId;
 
     #[test]
-    fn infiniband_and_the_settings_of_nccl_come_before_our_interface() {
+    fn the_settings_of_nccl_come_before_our_interface() {
         let root = tempfile::tempdir().unwrap();
         let settings = [root.path().join("nccl.conf")];
         let after = |name: &str, text: &str| {
             std::fs::write(root.path().join(name), text).unwrap();
-            nccl_knows_better(root.path(), &settings)
+            nccl_knows_better(&settings)
         };
         assert!(!after("eth0", ""));
         assert!(after("nccl.conf", "NCCL_DEBUG=WARN\nNCCL_SOCKET_IFNAME=eth1\n"));
         assert!(!after("nccl.conf", "#NCCL_SOCKET_IFNAME=eth1\n"));
-        assert!(after("ibp3s0", ""));
     }
 
     #[test]

@@ -6,12 +6,14 @@
 //! change: the root, or that of its user's service manager. With version 1, each controller has a
 //! hierarchy of its own, and only root can use them.
 
+use std::cell::Cell;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, CWD, Mode, OFlags, access, mkdirat, openat};
+use rustix::fs::{AtFlags, unlinkat};
 use rustix::io::Errno;
 
 use crate::model::enforced::Enforced;
@@ -86,7 +88,7 @@ impl ControlGroups {
             Ok((openat(CWD, &parent.folder, flags, Mode::empty())?, parent.clone()))
         };
         let parents = self.0.iter().map(open).collect::<io::Result<_>>()?;
-        Ok(Group { name: supervisor.to_string(), parents })
+        Ok(Group { name: supervisor.to_string(), parents, killed: Cell::new(0) })
     }
 
     /// Removes the group of a supervisor that has ended. Fails while it has processes.
@@ -202,17 +204,23 @@ pub(crate) struct Group {
     name: String,
     /// The folders in which it is. They may be hidden by now.
     parents: Vec<(OwnedFd, Parent)>,
+    /// The processes that were killed for memory in earlier tasks.
+    killed: Cell<u64>,
 }
 
 impl Group {
     /// Moves this process into the group, and with it all that it starts from now on. Limits how
     /// many processes that can be.
     pub(crate) fn enter(&self) -> io::Result<()> {
+        for (folder, _) in &self.parents {
+            // An earlier process with this id may have left its limits there.
+            let _ = unlinkat(folder, &self.name, AtFlags::REMOVEDIR);
+        }
         for (folder, _) in self.parents_with(Controller::Pids) {
             self.join(folder)?;
             self.write(folder, "pids.max", processes_max())?;
         }
-        Ok(())
+        self.parents_with(Controller::Memory).try_for_each(|(folder, _)| self.join(folder))
     }
 
     /// Keeps what a task needs for it, and limits its memory to that. Only for the last task of a
@@ -243,15 +251,26 @@ impl Group {
         Ok(())
     }
 
-    /// Whether a process was killed because the memory limit was reached.
+    /// Whether a process was killed for lack of memory since the last call.
     pub(crate) fn was_out_of_memory(&self) -> bool {
-        self.parents_with(Controller::Memory).any(|(folder, Parent { is_v1, .. })| {
-            let file = if *is_v1 { "memory.oom_control" } else { "memory.events" };
-            let counts = self.open(folder, file, OFlags::RDONLY).and_then(io::read_to_string);
-            let counts = counts.unwrap_or_default();
-            let killed = counts.lines().find_map(|line| line.strip_prefix("oom_kill "));
-            killed.is_some_and(|count| count.trim() != "0")
-        })
+        let files = ["memory.events", "memory.oom_control"];
+        let killed =
+            files.iter().find_map(|file| self.memory_count(file, "oom_kill ")).unwrap_or(0);
+        self.killed.replace(killed) < killed
+    }
+
+    /// Whether the group has reached its own limit. Otherwise it is the node that lacked memory.
+    pub(crate) fn has_reached(&self, limit: u64) -> bool {
+        // Version 1 does not count that event. A large request fails a little below the limit.
+        let peak = || self.memory_count("memory.max_usage_in_bytes", "").unwrap_or(0);
+        let events = self.memory_count("memory.events", "oom ");
+        events.map_or_else(|| peak() >= limit - limit / 16, |count| count > 0)
+    }
+
+    fn memory_count(&self, file: &str, name: &str) -> Option<u64> {
+        let (folder, _) = self.parents_with(Controller::Memory).next()?;
+        let counts = self.open(folder, file, OFlags::RDONLY).and_then(io::read_to_string).ok()?;
+        counts.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     }
 
     fn parents_with(&self, controller: Controller) -> impl Iterator<Item = &(OwnedFd, Parent)> {

@@ -120,6 +120,14 @@ pub(crate) fn not_started(error: &io::Error) -> Option<(u8, &'static str)> {
     }
 }
 
+/// Whether a file and all folders above it belong to root, and nobody else can write to them.
+pub(crate) fn only_root_can_replace(file: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    let is_roots =
+        |place: &Path| place.metadata().is_ok_and(|it| it.uid() == 0 && it.mode() & 0o022 == 0);
+    file.canonicalize().is_ok_and(|real| file.ancestors().chain(real.ancestors()).all(is_roots))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

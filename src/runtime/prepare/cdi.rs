@@ -58,6 +58,11 @@ pub(crate) fn devices(
     podman: &Path,
     gpus: &[String],
 ) -> Result<Vec<String>, Problem> {
+    let version = version(podman);
+    if let Some([major, minor]) = version.filter(|version| *version < [4, 1]) {
+        let why = format!("podman {major}.{minor} cannot give GPUs to a container");
+        return Err(Problem { why, fix: "sudo apt install apptainer    # or podman 4.1".into() });
+    }
     let files = folders.iter().rev().flat_map(fs::read_dir).flatten().flatten();
     let files = files.map(|entry| entry.path());
     let all: Vec<Description> = files
@@ -75,7 +80,7 @@ pub(crate) fn devices(
         let Some((first, _)) = naming.peek() else { return Err(missing(all.first(), gpu)) };
         let too_new = "has a version of CDI that podman reads only from version 5";
         let too_new = first.problem(too_new, "--feature-flag no-additional-gids-for-device-nodes ");
-        let (used, name) = naming.find(|(it, _)| can_read(podman, it)).ok_or(too_new)?;
+        let (used, name) = naming.find(|(it, _)| can_read(version, it)).ok_or(too_new)?;
         if let Some(gone) = used.values("hostPath").find(|path| !Path::new(path).exists()) {
             return Err(used.problem(&format!("is from another driver: {gone} is gone"), ""));
         }
@@ -98,12 +103,15 @@ fn missing(first: Option<&Description>, gpu: &str) -> Problem {
 }
 
 /// podman 4 rejects a whole file with the field `additionalGids` of CDI 0.7.
-fn can_read(podman: &Path, description: &Description) -> bool {
-    let major = || {
-        let said = Command::new(podman).arg("--version").stdin(Stdio::null()).output().ok()?.stdout;
-        String::from_utf8(said).ok()?.split_whitespace().nth(2)?.split('.').next()?.parse().ok()
-    };
-    description.values("additionalGids").next().is_none() || major().is_none_or(|it: u32| it >= 5)
+fn can_read(podman: Option<[u32; 2]>, description: &Description) -> bool {
+    description.values("additionalGids").next().is_none()
+        || podman.is_none_or(|[major, _]| major >= 5)
+}
+
+fn version(podman: &Path) -> Option<[u32; 2]> {
+    let said = Command::new(podman).arg("--version").stdin(Stdio::null()).output().ok()?.stdout;
+    let mut parts = str::from_utf8(&said).ok()?.split_whitespace().nth(2)?.split('.');
+    Some([parts.next()?.parse().ok()?, parts.next()?.parse().ok()?])
 }
 
 #[cfg(test)]
@@ -130,6 +138,18 @@ mod tests {
         assert_eq!(look(&[("etc/nvidia.yaml", YAML)]).unwrap(), ["GPU-a"]);
         let wsl = r#"{"kind":"nvidia.com/gpu","devices":[{"name":"all"}]}"#;
         assert_eq!(look(&[("etc/nvidia.json", wsl)]).unwrap(), ["all"]);
+    }
+
+    #[test]
+    fn podman_before_4_1_cannot_give_gpus() {
+        let root = tempfile::tempdir().unwrap();
+        // Written by another process: a file that a fork of this one has open cannot be run.
+        let write = "printf '#!/bin/sh\necho podman version 3.4.4' > podman; chmod +x podman";
+        Command::new("sh").args(["-c", write]).current_dir(&root).status().unwrap();
+        let folders = ["etc", "run"].map(|name| root.path().join(name));
+        let problem =
+            devices(&folders, &root.path().join("podman"), &["GPU-a".into()]).unwrap_err();
+        assert_eq!(problem.why, "podman 3.4 cannot give GPUs to a container");
     }
 
     #[test]

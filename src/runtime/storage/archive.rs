@@ -14,15 +14,16 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use redb::ReadableDatabase as _;
 use redb::backends::FileBackend;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot, watch};
 
-pub(crate) use self::retention::Limits;
+use self::retention::Retention;
+pub(crate) use self::retention::{Kept, Limits};
+use super::keeping::{Keeping, Left, Owed};
 use crate::clock;
 use crate::model::replica::TaskHome;
 use crate::model::stream::Offsets;
@@ -39,6 +40,13 @@ pub(crate) enum Notice {
     Ended(Box<Record>),
     /// The home of an archived task has recorded its outcome.
     Acknowledged(TaskId),
+    /// The user of these tasks has got their files or their output.
+    Delivered(Vec<TaskId>, Left),
+    /// Removes the files of these tasks, with `true` also their output, and answers with the
+    /// bytes that this has freed.
+    Remove(Vec<(TaskId, bool)>, String, oneshot::Sender<u64>),
+    /// Frees so many bytes in all, as far as that costs no only copy.
+    MakeRoom(u64),
 }
 
 /// Size of the database's page cache in bytes.
@@ -71,6 +79,8 @@ pub(crate) struct Record {
     #[serde(rename = "heard")]
     pub(crate) acknowledged: bool,
     pub(crate) files: Files,
+    #[serde(default)]
+    pub(crate) keeping: Keeping,
 }
 
 /// Where the files of an ended task are.
@@ -95,10 +105,6 @@ impl Record {
     pub(crate) fn has_folder(&self) -> bool {
         matches!(self.files, Files::Folder { .. })
     }
-
-    fn key(&self) -> retention::Key {
-        (self.at, self.task)
-    }
 }
 
 /// A change to the archive.
@@ -108,7 +114,11 @@ enum Change {
     Add(Box<Record>, Option<Outputs>),
     /// Its home has recorded the outcome.
     Acknowledged(TaskId),
-    /// Its files were removed.
+    /// Its user has got something.
+    Owes(TaskId, Owed),
+    /// Its files were removed for this reason. So many bytes of output stay.
+    Emptied(TaskId, String, u64),
+    /// Its files and its output were removed.
     Removed(TaskId, String),
     /// The record is deleted.
     Forget(TaskId),
@@ -123,8 +133,10 @@ pub(crate) struct Archive {
     pub(crate) notices: mpsc::Sender<Notice>,
     /// Receiver of the notices, until the cleaner takes it.
     inbox: Mutex<Option<mpsc::Receiver<Notice>>>,
-    /// Whether a full disk may cost files of ended tasks: the caches have been swept already.
-    may_make_room: AtomicBool,
+
+    retention: Mutex<Retention>,
+    /// Whether `retention` knows the tasks of earlier starts.
+    is_loaded: watch::Sender<bool>,
 }
 
 impl Archive {
@@ -134,7 +146,8 @@ impl Archive {
             path,
             database: Mutex::default(),
             notices,
-            may_make_room: AtomicBool::new(false),
+            retention: Mutex::default(),
+            is_loaded: watch::Sender::default(),
             inbox: Mutex::new(Some(inbox)),
         }
     }
@@ -150,6 +163,14 @@ impl Archive {
         task: TaskId,
     ) -> Result<Option<(Record, Option<Outputs>)>, redb::Error> {
         without_panic(|| tables::get(&self.database()?.begin_read()?, task))
+    }
+
+    /// The first record from one job on, and before another.
+    pub(crate) fn first(
+        &self,
+        jobs: [crate::model::id::JobId; 2],
+    ) -> Result<Option<Record>, redb::Error> {
+        without_panic(|| tables::first(&self.database()?.begin_read()?, jobs))
     }
 
     fn for_each(&self, mut each: impl FnMut(&Record)) -> Result<(), redb::Error> {
@@ -277,6 +298,7 @@ mod tests {
             totals: Offsets { stdout: 8, stderr: 0 },
             acknowledged: true,
             files: Files::Packed,
+            keeping: Keeping::default(),
         }
     }
 
@@ -407,7 +429,7 @@ mod tests {
         let task = TaskId { job: JobId::from_bits(1), attempt: Attempt(1), rank: 0 };
         for _ in 0..100 {
             let files = files.clone();
-            tokio::spawn(async move { files.removed(NodeId([1; 32]), vec![task]).await });
+            tokio::spawn(async move { files.removed(vec![task], |_| true).await });
         }
         // Each of them has started or waits for its turn.
         tokio::task::yield_now().await;

@@ -10,6 +10,7 @@
 //! The folders with data (`data.rs`) are also here, and are removed by the same rules. They do not
 //! grow, so they are never replaced.
 
+mod labels;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
+use self::labels::Label;
 pub(crate) use self::transfer::InUse;
 use super::archive::Limits;
 use super::folder::make_dir;
@@ -55,14 +57,14 @@ const SMALL: u64 = 4 * 1024 * 1024;
 impl TaskFiles {
     /// Removes the caches, homes and data that are too old, or that a full disk has to give up.
     /// Returns whether the disk is still too full.
-    pub(crate) async fn sweep_caches(&self, limits: &Limits) -> io::Result<bool> {
+    pub(crate) async fn sweep_caches(&self, limits: &Limits, wanted: u64) -> io::Result<bool> {
         let files = self.clone();
         let Limits { keep_for, free_bytes, .. } = *limits;
         let work = move || {
-            if sweep(&files.root, clock::wall(), keep_for, free_bytes) {
+            if sweep(&files.root, clock::wall(), keep_for, (free_bytes, wanted)) {
                 files.data_removed.notify_one();
             }
-            Ok(is_too_full(&files.root, free_bytes))
+            Ok(is_too_full(&files.root, wanted.max(free_bytes)))
         };
         self.disk.run(work).await
     }
@@ -73,19 +75,35 @@ impl TaskFiles {
         user: &str,
         account: Option<Account>,
     ) -> Result<PathBuf, Refusal> {
-        let root = self.root.join(CACHES);
-        let name = name_for(account.as_ref(), user);
-        let opened = self.disk.run(move || open(&root, &name, account.as_ref()));
-        in_time(opened).await.map_err(node_failure)
+        self.folder_of(user, Label { user: user.into(), is_home: false }, account).await
     }
 
-    /// The home of a user, for tasks that run as this account. Creates it if it does not exist.
+    /// The same for the home of a user.
     pub(crate) async fn home(
         &self,
         user: &str,
         account: Option<Account>,
     ) -> Result<PathBuf, Refusal> {
-        self.cache(&home_of(user), account).await
+        self.folder_of(&home_of(user), Label { user: user.into(), is_home: true }, account).await
+    }
+
+    /// The same for the copies of files that the next task of a user with this id can use.
+    pub(crate) async fn copies(&self, user: &str, uid: Option<u32>) -> Result<PathBuf, Refusal> {
+        let label = Label { user: user.into(), is_home: false };
+        self.folder_of(&format!("copies {uid:?} {user}"), label, None).await
+    }
+
+    async fn folder_of(
+        &self,
+        whose: &str,
+        label: Label,
+        account: Option<Account>,
+    ) -> Result<PathBuf, Refusal> {
+        let root = self.root.join(CACHES);
+        let name = name_for(account.as_ref(), whose);
+        let open =
+            move || open(&root, &name, account.as_ref()).inspect(|folder| label.save(folder));
+        in_time(self.disk.run(open)).await.map_err(node_failure)
     }
 }
 
@@ -172,9 +190,14 @@ pub(crate) fn unused_for(file: &File, now: WallTime) -> io::Result<Duration> {
 
 /// Removes caches that no task has used for some time, and earlier those that were not used for
 /// longest while the disk is too full. If that is not enough, replaces the largest one. Returns
-/// whether data was removed.
-pub(crate) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u64) -> bool {
-    let is_full = || is_too_full(root, free_min);
+/// whether data was removed. For the free bytes that are only `wanted`, none is replaced.
+pub(crate) fn sweep(
+    root: &Path,
+    now: WallTime,
+    keep_for: Duration,
+    (free_min, wanted): (u64, u64),
+) -> bool {
+    let is_full = || is_too_full(root, wanted.max(free_min));
     let root = root.join(CACHES);
     let latest = latest(&root);
     let (mut unused, mut kept, mut is_replacing) = (Vec::new(), Vec::new(), false);
@@ -204,7 +227,7 @@ pub(crate) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u6
         }
         let is_data =
             path.file_name().is_some_and(|name| name.as_bytes().starts_with(DATA.as_bytes()));
-        if !is_due && !is_data && bytes(&path) < SMALL {
+        if !is_due && !is_data && removable_bytes(&path).is_none() {
             continue;
         }
         has_removed_data |= is_data;
@@ -213,15 +236,25 @@ pub(crate) fn sweep(root: &Path, now: WallTime, keep_for: Duration, free_min: u6
             Err(error) => tracing::warn!(path = %path.display(), %error, "cannot remove a cache"),
         }
     }
+    let is_very_full = |space: Space| space.is_full(true) || space.free < free_min;
     // Before the next one, there may be space again when the tasks of this one have ended.
-    if !kept.is_empty() && !is_replacing && is_full() {
+    if !kept.is_empty() && !is_replacing && Space::of(&root).is_ok_and(is_very_full) {
         replace_largest(&root, kept);
     }
     has_removed_data
 }
 
 fn is_too_full(root: &Path, free_min: u64) -> bool {
-    Space::of(root).is_ok_and(|space| space.is_full(true) || space.free < free_min)
+    Space::of(root).is_ok_and(|space| space.is_short_of(free_min))
+}
+
+/// The size of a home or cache, if a full disk may cost it. A home may have the only copy of a
+/// file, so it goes only if it is what fills the disk.
+fn removable_bytes(folder: &Path) -> Option<u64> {
+    // Version 0.1 wrote no labels.
+    let is_home = Label::of(folder).is_none_or(|label| label.is_home);
+    let least = if is_home { Space::of(folder).ok()?.size / 4 } else { SMALL };
+    Some(bytes(folder)).filter(|bytes| *bytes >= least)
 }
 
 fn own((name, number): (&str, u64)) -> (String, u64) {
@@ -230,9 +263,9 @@ fn own((name, number): (&str, u64)) -> (String, u64) {
 
 /// Lets the next tasks of a user begin with an empty cache.
 fn replace_largest(root: &Path, caches: Vec<(String, u64, PathBuf)>) {
-    let sizes = caches.into_iter().map(|(name, number, path)| (bytes(&path), name, number));
-    let largest = sizes.max().filter(|(bytes, ..)| *bytes >= SMALL);
-    let Some((bytes, name, number)) = largest else { return };
+    let sizes =
+        caches.into_iter().map(|(name, number, path)| (removable_bytes(&path), name, number));
+    let Some((Some(bytes), name, number)) = sizes.max() else { return };
     let next = root.join(numbered(&name, number + 1));
     match make_dir(&next) {
         Ok(()) => tracing::warn!(
@@ -261,7 +294,7 @@ mod tests {
         let week = Duration::from_hours(7 * 24);
         let sweep = |later: Duration, free_min| {
             let now = clock::wall().0 + later.as_millis() as u64;
-            sweep(&files.root, WallTime(now), week, free_min);
+            sweep(&files.root, WallTime(now), week, (free_min, 0));
             (ada.exists(), bob.exists())
         };
         assert_eq!(sweep(Duration::from_hours(2), 0), (true, true));
@@ -286,7 +319,7 @@ mod tests {
         locks.iter().for_each(|lock| lock.lock_shared().unwrap());
         let sweep = |free_min| {
             let now = clock::wall().0 + REPLACED_GRACE.as_millis() as u64;
-            sweep(&files.root, WallTime(now), Duration::from_hours(7 * 24), free_min);
+            sweep(&files.root, WallTime(now), Duration::from_hours(7 * 24), (free_min, 0));
         };
         sweep(u64::MAX);
         assert_eq!(files.cache("bob", None).await.unwrap(), large);

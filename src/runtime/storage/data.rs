@@ -220,7 +220,7 @@ mod tests {
         lock.lock_shared().unwrap();
         let sweep = |later: Duration, free_min| {
             let now = WallTime(clock::wall().0 + later.as_millis() as u64);
-            sweep(&files.root, now, Duration::from_hours(7 * 24), free_min)
+            sweep(&files.root, now, Duration::from_hours(7 * 24), (free_min, 0))
         };
         // Nothing that is in use is replaced by an empty folder, as a cache would be.
         assert!(!sweep(Duration::ZERO, u64::MAX));

@@ -1,5 +1,6 @@
 //! Creates, measures and removes the folders of tasks.
 
+use std::collections::HashSet;
 use std::ffi::CStr;
 use std::fs;
 use std::io::{self, Read as _};
@@ -81,19 +82,28 @@ pub(crate) fn pack(folder: &Path, totals: Offsets) -> Option<Outputs> {
 
 /// Disk usage of a task's folder in bytes, as far as it can be read.
 pub(crate) fn bytes(folder: &Path) -> u64 {
-    let mut bytes = 0;
+    let (mut bytes, mut linked) = (0, HashSet::new());
+    walk(folder, |found| {
+        // uv links each file of its cache into every environment.
+        if found.is_dir() || found.nlink() == 1 || linked.insert(found.ino()) {
+            bytes += found.blocks() * 512;
+        }
+    });
+    bytes
+}
+
+/// Shows everything below a folder that can be read. Does not follow symbolic links.
+pub(crate) fn walk(folder: &Path, mut each: impl FnMut(&fs::Metadata)) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            // Does not follow symbolic links.
             let Ok(found) = entry.metadata() else { continue };
-            bytes += found.blocks() * 512;
+            each(&found);
             if found.is_dir() {
                 folders.push(entry.path());
             }
         }
     }
-    bytes
 }
 
 /// Whether a task's folder contains only files that this program creates.

@@ -16,7 +16,7 @@ use super::output::Chunk;
 use super::task_outputs::TaskOutputs;
 use crate::clock;
 use crate::fs::lane::Lane;
-use crate::model::id::NodeId;
+
 use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
@@ -60,6 +60,8 @@ pub(crate) struct TaskFiles {
     blank: Arc<BlankFolder>,
     pub(crate) disk: Lane,
     lists: Lane,
+    /// Measures and removes folders for users. Any member can ask for that.
+    pub(crate) surveys: Lane,
     removal: Lane,
     /// Locked while the copies of an ended task are removed, or kept for the next one.
     collecting: Arc<Mutex<()>>,
@@ -79,6 +81,7 @@ impl TaskFiles {
             root: root.into(),
             disk: Lane::new(DISK_THREADS),
             lists: Lane::new(LIST_THREADS),
+            surveys: Lane::new(2),
             removal: Lane::new(REMOVAL_THREADS),
             collecting: Arc::default(),
             data_removed: Arc::default(),
@@ -233,18 +236,18 @@ impl TaskFiles {
         in_time(self.disk.run(look)).await
     }
 
-    /// The tasks of this home whose files were removed, and when and why.
+    /// Those of some tasks whose files were removed, and when and why.
     pub(crate) async fn removed(
         &self,
-        home: NodeId,
         tasks: Vec<TaskId>,
+        may_know: impl Fn(&Record) -> bool + Send + 'static,
     ) -> io::Result<Vec<(TaskId, String)>> {
         let archive = Arc::clone(&self.archive);
         let look = move || {
             let mut removed = Vec::new();
             for task in tasks {
                 if let Some(record) = archive.record(task).map_err(io::Error::other)?
-                    && record.home.node == home
+                    && may_know(&record)
                     && let Files::Removed { why } = record.files
                 {
                     removed.push((task, why));

@@ -1,14 +1,18 @@
 //! Names the files that a task has written, for a user who has not asked for them with `--out`.
 
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 
 use rustix::fs::{AtFlags, Dir, FileType, statat};
 use serde_bytes::ByteBuf;
 
 use super::copies::{Copies, DEPTH_MAX, GIT};
+use super::folders::walk;
+use super::task_files::TaskFiles;
 use super::task_folder::TaskFolder;
 use crate::fs::below::open_below;
 use crate::model::files::{is_in_or_at, join};
+use crate::model::task::TaskId;
 use crate::model::text::{escape_glob, printable_bytes};
 use crate::runtime::environment::team::HOST_FILE;
 
@@ -97,4 +101,14 @@ pub(crate) fn tell_written(job: &str, paths: &[ByteBuf]) -> Option<String> {
         names.join(", "),
         names.iter().map(from).collect::<Vec<_>>().join(" "),
     ))
+}
+
+impl TaskFiles {
+    /// Whether a task has left a file. True if that cannot be told. Blocks.
+    pub(crate) fn has_written(&self, task: TaskId) -> bool {
+        let mut has_file = false;
+        let work = self.work(task);
+        walk(&work, |found| has_file |= !found.is_dir() || found.mode() & 0o500 != 0o500);
+        has_file || work.exists() && work.read_dir().is_err()
+    }
 }

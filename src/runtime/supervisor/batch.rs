@@ -21,6 +21,8 @@ use crate::runtime::storage::folders::WORK;
 #[derive(Default)]
 pub(super) struct Elements {
     ended: Vec<ElementEnd>,
+    /// Whether the running element was told to stop, so that its exit code 0 is no success.
+    pub(super) is_interrupted: bool,
     /// No further element is started after this. Set until the daemon was told.
     pub(super) until: Option<Instant>,
     /// What the daemon was told then.
@@ -50,7 +52,10 @@ impl Supervisor<'_> {
             if !self.elements.ended.is_empty() && !self.start_element(index, until) {
                 break;
             }
-            let outcome = self.watch(signals)?;
+            let mut outcome = self.watch(signals)?;
+            if self.elements.is_interrupted && outcome.exit_code() == 0 {
+                outcome = Outcome::Signaled { signal: rustix::process::Signal::TERM.as_raw() };
+            }
             if outcome.node_problem().is_some() {
                 // The element goes to another node, and the rest with it.
                 match self.elements.ended.is_empty() {
@@ -76,7 +81,7 @@ impl Supervisor<'_> {
         let now = clock::now();
         // On a full disk, output waits in memory for its readers.
         let is_full = self.outputs.iter().any(|output| output.unsaved.is_full());
-        if self.is_stopping || is_full || now >= until {
+        if self.is_stopping || self.terminated_at.is_some() || is_full || now >= until {
             return false;
         }
         if let Some(folder) = self.elements.empty.take() {

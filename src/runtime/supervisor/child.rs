@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
+use std::sync::OnceLock;
 
 use rustix::event::{PollFd, PollFlags};
 use rustix::fs::{Access, access};
@@ -91,16 +92,13 @@ impl Child {
         if let Some(process) = start.adopted {
             return Self::adopt(process, &mut outputs[1]);
         }
-        let mut launch = || match &start.account {
+        let launch = || match &start.account {
             Some(account) => {
                 account.call(|| launch(start, index, outputs)).map_err(node_failure)?
             }
             None => launch(start, index, outputs),
         };
-        let (mut child, beginning) = match start.machine.memory_bytes {
-            0 => launch(),
-            _ => killed_first(launch),
-        }?;
+        let (mut child, beginning) = with_score(score(start.machine.memory_bytes), launch)?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| node_failure("a process without an id"))?;
         let stdin = child.stdin.take();
@@ -120,7 +118,7 @@ impl Child {
         command.args(start.command.image.as_ref().map(|_| IN_CONTAINER));
         in_task(&mut command, start, self.index);
         command.stdin(socket).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        login::start(&mut command, start, login);
+        with_score(score(start.machine.memory_bytes), || login::start(&mut command, start, login));
     }
 
     /// Bytes of input that were received, and that the task has taken.
@@ -208,21 +206,32 @@ impl Child {
     }
 }
 
-/// Starts processes that the system kills before this one if their group has too little memory.
-fn killed_first<T>(start: impl FnOnce() -> T) -> T {
+/// How early the system kills a task that has asked for this much memory, in thousandths of all
+/// memory (proc_pid_oom_score_adj(5)). Tasks that have asked for none die first. The others get
+/// just enough to die before their supervisor when they reach their own limit.
+fn score(memory_bytes: u64) -> u64 {
+    const SUPERVISOR_BYTES: u64 = 64 << 20;
+    (1_000 * SUPERVISOR_BYTES).checked_div(memory_bytes).map_or(1_000, |score| score.clamp(1, 500))
+}
+
+/// Starts processes with this [`score`] above that of the supervisor.
+fn with_score<T>(score: u64, start: impl FnOnce() -> T) -> T {
     const SCORE: &str = "/proc/self/oom_score_adj";
-    let before = fs::read_to_string(SCORE).unwrap_or_default();
-    let set = |score: &str| {
-        // Files in `/proc` of a process that is not dumpable belong to root.
+    static OWN: OnceLock<(Option<fs::File>, String)> = OnceLock::new();
+    // Files in `/proc` of a process that is not dumpable belong to root. So this one is opened
+    // once, before there is a task that could trace the supervisor.
+    let (file, before) = OWN.get_or_init(|| {
         #[cfg(target_os = "linux")]
         let _ = set_dumpable_behavior(DumpableBehavior::Dumpable);
-        let _ = fs::write(SCORE, score);
+        let file = fs::File::options().write(true).open(SCORE).ok();
         #[cfg(target_os = "linux")]
         let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
-    };
-    set("1000");
+        (file, fs::read_to_string(SCORE).unwrap_or_default())
+    });
+    let set = |score: &str| file.as_ref().map(|mut file| file.write(score.as_bytes()).is_ok());
+    set(&(before.trim().parse().unwrap_or(0) + score).min(1_000).to_string());
     let started = start();
-    set(&before);
+    set(before);
     started
 }
 

@@ -72,6 +72,15 @@ impl World {
         Ok(())
     }
 
+    /// Whether a job's home is removed, and only its standby is left. That takes `gpuvine lost`.
+    fn waits_for_a_person(&self, job: JobId) -> bool {
+        self.present().filter_map(|(_, machine)| machine.node.as_ref()).any(|node| {
+            let stored = node.replicas().home_of(job).map(|(stored, _)| stored);
+            let mut orphans = node.replicas().orphans();
+            orphans.any(|(_, it)| Some(it.spec.id) == stored && it.holders.nodes.len() == 2)
+        })
+    }
+
     /// Checks that all jobs have ended, except stranded ones, and that all GPUs are free.
     fn jobs_at_rest(&self) -> Result<(), String> {
         for (index, machine) in self.present() {
@@ -100,7 +109,7 @@ impl World {
                     let mut orphans = node.replicas().orphans().map(|(_, record)| *record);
                     known.cloned().or_else(|| orphans.find(|record| record.spec.id == stored))
                 });
-                records.any(|record| self.is_stranded(&record))
+                records.any(|record| self.is_stranded(&record)) || self.waits_for_a_person(job)
             };
             // With an old disk, a home does not know whether another one needs the outcome.
             let can_answer = |home| {

@@ -7,6 +7,8 @@ use clap::ValueEnum;
 pub(crate) enum Mesh {
     /// One server and five laptops of five people. A laptop has founded it.
     OneServer,
+    /// Two servers and three laptops. Servers are drained, stop, and are called lost.
+    TwoServers,
     /// Six servers and twenty laptops, with tickets that name their users.
     Lab,
     /// Ten servers on which people log in.
@@ -20,6 +22,7 @@ impl Mesh {
     pub(crate) fn gpus(self) -> Vec<usize> {
         match self {
             Self::OneServer => vec![0, 2, 0, 0, 0, 0],
+            Self::TwoServers => vec![2, 2, 0, 0, 0],
             Self::Lab => [vec![2; 6], vec![0; 20]].concat(),
             Self::Slurm => vec![2; 10],
             Self::Friends => vec![0, 1, 1, 1, 1],

@@ -68,6 +68,10 @@ pub(crate) enum Fault {
     Sleep,
     /// Jobs have notifications, and their receiver is slow, fails or refuses them at times.
     Notify,
+    /// A machine is drained for a while. It may stop as soon as it has handed its jobs over.
+    Drain,
+    /// One of two servers loses power for long, and a person calls it lost.
+    Lost,
 }
 
 impl Fault {
@@ -229,6 +233,9 @@ impl Options {
         if let Some(mesh) = mesh {
             gpus = mesh.gpus();
             faults.0.insert(Fault::Sleep);
+            if mesh == Mesh::TwoServers && wishes.faults.is_none() {
+                faults.0.extend([Fault::Drain, Fault::Lost]);
+            }
         }
         // All jobs may still be waiting when the last fault ends.
         let all = u64::try_from(wishes.jobs.unwrap_or(jobs)).unwrap_or(u64::MAX);
@@ -278,6 +285,7 @@ fn draw_mesh(rng: &mut ChaCha12Rng) -> Option<Mesh> {
         1 => Some(Mesh::Slurm),
         2..=4 => Some(Mesh::Friends),
         5..=9 => Some(Mesh::OneServer),
+        10..=12 => Some(Mesh::TwoServers),
         _ => None,
     }
 }

@@ -15,6 +15,7 @@ mod night;
 pub(super) mod notifier;
 mod power;
 mod processes;
+mod standby;
 mod users;
 pub(crate) mod watched;
 

@@ -133,6 +133,30 @@ async fn a_node_gets_the_installer_that_a_job_needs() {
     lab.mesh.stop().await.unwrap();
 }
 
+/// Tasks can write to the home of a user's daemon, and the daemon can read the node's keys.
+#[deadline::test]
+async fn a_daemon_runs_no_uv_that_a_task_could_have_written() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    let script = "#!/bin/sh\n[ -n \"$GPUVINE_NODE\" ] || touch \"$0.outside\"\necho uv 0.1.0\n";
+    let folder = lab.project("planted", &[("uv", script)]);
+    let executable = fs::Permissions::from_mode(0o777);
+    fs::set_permissions(folder.join("uv"), executable).unwrap();
+    testnet::live::mesh::share_with_tasks(&folder).unwrap();
+    let path = format!("PATH={}:/usr/bin:/bin", folder.display());
+    let prefix = vec![path.clone().into(), program().path.into()];
+    let mut mesh = Mesh::empty().unwrap();
+    let planted = Program { path: "/usr/bin/env".into(), prefix };
+    mesh.add(&planted, "beta", &["--gpus", "none"]).await.unwrap();
+    mesh.nodes[0].update(&program());
+    let root = lab.project("project", &[("requirements.txt", "-i URL/a\ntiny\n")]);
+    let line = ["-e", &path, "--", "python", "-c", "import tiny; print(tiny.version)"];
+    let (code, printed, told) = run(&mesh.nodes[0], &root, &line).await;
+    assert_eq!((code, &*printed), (0, "2.0\n"), "{told}");
+    assert!(!folder.join("uv.outside").exists());
+    mesh.stop().await.unwrap();
+    lab.mesh.stop().await.unwrap();
+}
+
 #[deadline::test]
 async fn packages_come_through_the_proxy_of_the_daemon() {
     let Some(lab) = Lab::new(&[]).await else { return };

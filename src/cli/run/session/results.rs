@@ -28,6 +28,9 @@ pub(super) async fn receive(
             false
         }
     };
+    if is_all {
+        client.confirm_job(job, false).await;
+    }
     // Missing results must not look like success.
     if !is_all && exit == Exit::Task(0) { Exit::Failed } else { exit }
 }

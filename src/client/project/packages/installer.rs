@@ -25,7 +25,8 @@ impl Upload<'_> {
         };
         let variables: Vec<_> = ["PATH", "HOME"].into_iter().filter_map(variable).collect();
         // It may be a link into the folder of another installer.
-        let found = find_installer(list.as_deref(), &variables, None)?.canonicalize().ok()?;
+        let found =
+            find_installer(list.as_deref(), &variables, None, |_| true)?.canonicalize().ok()?;
         let name = found.file_name()?.to_str()?;
         let folder = found.parent().filter(|_| is_for_this_machine(&found))?;
         let sent = Self { quiet: true, ..self }.send_folder(folder, || only_file(folder, name));

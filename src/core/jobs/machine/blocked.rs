@@ -77,6 +77,9 @@ impl Jobs {
         if !waits || std::mem::replace(&mut entry.record.held, held) == held {
             return;
         }
+        if let Some(line) = &mut entry.record.spec.command_line {
+            line.details.may_have_run = false;
+        }
         // Until it is stored, another node may turn out to be the home.
         entry.hold_later = Some(held);
         entry.record.state = JobState::Waiting { reason: WaitReason::NoController };

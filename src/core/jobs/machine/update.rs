@@ -1,5 +1,6 @@
 //! Changes the time limit, the priority and the name of a job that has not ended.
 
+use super::Input;
 use super::{Effect, Jobs};
 use crate::core::jobs::{JobSpec, JobState};
 use crate::model::change::JobChange;
@@ -28,6 +29,14 @@ impl Jobs {
     #[doc(hidden)]
     pub fn other_home(&self, job: JobId) -> Option<NodeId> {
         Some(self.find(job)?.copy_of?.node)
+    }
+
+    /// Binds a waiting job to another node. The returned input stores that, and asks again.
+    pub(crate) fn rebind(&mut self, job: JobId, node: NodeId) -> Option<Input> {
+        let spec = &mut self.jobs.get_mut(&job).filter(|it| !it.unconfirmed)?.record.spec;
+        spec.need.node = Some(node);
+        let change = JobChange { priority: Some(spec.priority), ..JobChange::default() };
+        Some(Input::Update(job, Box::new(change)))
     }
 
     /// Changes a job. One that waits keeps its place in the queue. Tasks that run are not told.

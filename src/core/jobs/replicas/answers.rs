@@ -1,5 +1,6 @@
 //! Answers questions of other homes, and follows the answers of holders.
 
+use super::HOLDERS;
 use super::record::read;
 use super::{ENDED_TRIES, Effect, JobEffect, JobInput, Progress, REPEAT, REPLACE_AFTER};
 use super::{Register, Replicas, Role, record};
@@ -51,6 +52,8 @@ impl Replicas {
             }
             if is_write {
                 self.check_home(job, now, out);
+                self.take_back(job, now, out);
+                self.on_copied(job, now, out);
                 self.watch_url(job, now);
                 // Jobs of this node may wait for it.
                 if let Some(succeeded) = self.end_of(job).flatten() {
@@ -69,18 +72,45 @@ impl Replicas {
         let Some(entry) = self.entries.get_mut(&job) else { return };
         let yields = matches!(message, Message::Conflict { promised, .. } if promised.node > me);
         match entry.writer.receive(from, message) {
-            Some(Progress::Conflict) => {
+            Some(progress) => self.on_progress(job, progress, yields, now, out),
+            None => self.write_next(job, now, out),
+        }
+        self.forget_if_ended(job);
+    }
+
+    /// With `yields`, a conflict is one with a writer whose id is higher.
+    pub(super) fn on_progress(
+        &mut self,
+        job: JobId,
+        progress: Progress,
+        yields: bool,
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let Some(entry) = self.entries.get_mut(&job) else { return };
+        match progress {
+            Progress::Conflict => {
                 entry.writer.read_again();
                 match yields.then(|| entry.lose_round()).flatten() {
                     Some(pauses) => self.timers.set(job, Some(now + REPEAT.wait(pauses))),
                     None => self.send(job, now, out),
                 }
             }
-            Some(Progress::Read(latest)) => self.on_read(job, latest, now, out),
-            Some(Progress::Written) => self.on_written(job, now, out),
-            None => self.write_next(job, now, out),
+            Progress::Read(latest) => {
+                if entry.role == Role::Home
+                    && !entry.has_leapt
+                    && latest.as_ref().is_some_and(|it| it.home != self.first.node)
+                {
+                    // Only the home may do without the other one of two holders.
+                    entry.writer.excuse_none();
+                }
+                match entry.writer.is_busy() {
+                    true => self.send(job, now, out),
+                    false => self.on_read(job, latest, now, out),
+                }
+            }
+            Progress::Written => self.on_written(job, now, out),
         }
-        self.forget_if_ended(job);
     }
 
     /// Stores a register on disk, and answers then.
@@ -127,7 +157,9 @@ impl Replicas {
     /// The record in a register, if this node has submitted the job and leaves it to its home.
     pub(super) fn record_to_follow(&self, job: JobId, replica: &Replica) -> Option<Box<JobRecord>> {
         let me = self.first.node;
-        if self.stays_on || replica.origin != me || replica.home == me || replica.ended {
+        // One of two servers leaves it, too: it has handed the job over, or was lost.
+        let takes_back = self.stays_on && replica.holders.nodes.len() >= HOLDERS;
+        if takes_back || replica.origin != me || replica.home == me || replica.ended {
             return None;
         }
         let (record, home_stays_on) = read(replica)?;
@@ -143,8 +175,13 @@ impl Replicas {
         out: &mut Outbox<Effect>,
     ) {
         let me = self.first.node;
+        let relieves = self.entries.get(&job).and_then(|entry| entry.relieves);
         if let Some(ballot) = self.entries.get(&job).and_then(|it| it.writer.ballot_of_read())
             && let Some(latest) = &latest
+            && !self.may_relieve(latest)
+// A home with an old disk has said that it does not know the job.
+&& !(self.stands_by(latest) && relieves == Some(latest.home))
+            && !self.replaces_lost(latest)
             && let Some(record) = self.record_to_follow(job, latest)
         {
             let ballot = Ballot { node: latest.home, ..ballot };
@@ -152,6 +189,7 @@ impl Replicas {
             self.become_follower(record, ballot, now, out);
             return;
         }
+        let is_lost = latest.as_ref().is_some_and(|it| self.replaces_lost(it));
         let Some(entry) = self.entries.get_mut(&job) else { return };
         let latest = latest.filter(|it| {
             // Nobody else was the home since this node wrote last.
@@ -161,7 +199,7 @@ impl Replicas {
             // A holder may have stored that this node is the home, and nobody else writes again.
             let must_write_end = latest.ended && entry.role == Role::Elect;
             let may_be_home = must_write_end
-                || latest.home == me
+                || is_lost || latest.home == me
                 || latest.origin == me
                 || self.gone.contains_key(&latest.home)
                 || entry.relieves == Some(latest.home)
@@ -194,6 +232,9 @@ impl Replicas {
             entry.role = Role::Elect;
             (entry.record, entry.next) = (record, None);
             entry.current.clear();
+            if is_lost {
+                self.inherit(job, latest.home);
+            }
         } else if entry.role == Role::Candidate {
             entry.role = Role::Elect;
         }
@@ -208,6 +249,10 @@ impl Replicas {
         let mut adopt = None;
         if entry.role == Role::Elect {
             entry.role = Role::Home;
+            entry.has_leapt = false;
+            if self.stays_on {
+                self.following.remove(job);
+            }
             // Its jobs asked for this before they knew the record that follows.
             entry.next = None;
             adopt = Some(Effect::Tell(JobInput::Adopt(entry.record.clone())));

@@ -27,6 +27,8 @@ pub(super) struct Entry {
     /// A home that this node replaces although it is up: it has handed the job over, or does not
     /// know it because of an old disk.
     pub(super) relieves: Option<NodeId>,
+    /// Whether it has raised its ballot above all of a lost partner.
+    pub(super) has_leapt: bool,
     pub(super) tries: u32,
     /// How often a writer with a higher id has outbid this one since its last write.
     pub(super) lost_rounds: u32,
@@ -60,6 +62,7 @@ impl Entry {
             former: Vec::new(),
             former_with_url: Vec::new(),
             relieves: None,
+            has_leapt: false,
             tries: 0,
             lost_rounds: 0,
             wished: 0,

@@ -1,5 +1,7 @@
 //! The files of jobs whose records this node stores. The daemon stores them, too.
 
+#[cfg(feature = "daemon")]
+use super::HOLDERS;
 use super::Replicas;
 #[cfg(feature = "daemon")]
 use crate::core::jobs::JobRecord;
@@ -42,6 +44,13 @@ impl Replicas {
             data: task.shared_manifests().collect(),
             nodes: record.holders.all().chain(record.spec.origin).collect(),
         })
+    }
+
+    /// Whether this node is the home of a job or its standby, and so has to have its data.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn needs_data(&self, job: JobId) -> bool {
+        let has_few = |it: &Replica| it.holders.nodes.len() < HOLDERS && self.holds(it);
+        self.held.latest(job).is_some_and(has_few)
     }
 
     fn holds(&self, replica: &Replica) -> bool {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_bytes::ByteBuf;
 
+use super::HOLDERS;
 use super::record::read;
 use super::{Effect, JobEffect, JobInput, JobRecord, REPEAT, Replicas};
 use crate::model::cbor::decode;
@@ -156,6 +157,19 @@ impl Replicas {
         out.push(Effect::Tell(JobInput::Copy(record)));
     }
 
+    /// A server that follows its own job has stored a write of it. With three holders it becomes
+    /// the home again.
+    pub(super) fn take_back(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
+        let is_followed = self.following.jobs.get(&job).is_some_and(|it| it.known.is_some());
+        let replica = self.held.latest(job).filter(|_| self.stays_on && is_followed);
+        if let Some((record, _)) =
+            replica.filter(|it| it.holders.nodes.len() >= HOLDERS).and_then(read)
+        {
+            self.following.remove(job);
+            self.read_register(record, now, out);
+        }
+    }
+
     /// Notes a wish if the job has another home, or may get one before the change is written.
     pub(super) fn on_wish(
         &mut self,
@@ -177,7 +191,8 @@ impl Replicas {
     /// A node has come or gone: asks about the jobs that it holds.
     pub(super) fn ask_again(&mut self, node: NodeId, now: Instant) {
         let Following { jobs, timers, .. } = &mut self.following;
-        let is_there = |it: &Followed| it.holders.all().any(|holder| holder == node);
+        let is_spare = self.standby.spare(&self.up).contains(&node);
+        let is_there = |it: &Followed| is_spare || it.holders.all().any(|holder| holder == node);
         let jobs = jobs.iter_mut().filter(|(_, followed)| is_there(followed));
         for (number, (job, followed)) in (0..).zip(jobs) {
             followed.tries = 0;
@@ -194,7 +209,10 @@ impl Replicas {
     fn ask(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
         let Some(followed) = self.following.jobs.get_mut(&job) else { return };
         let home = followed.known.map(|ballot| ballot.node);
-        let holders = followed.holders.all().filter(|node| self.up.contains(node));
+        // A standby can follow its own job, and then asks its own register, too.
+        let is_up =
+            |node: &NodeId| self.up.contains(node) || self.stays_on && *node == self.first.node;
+        let holders = followed.holders.all().filter(is_up);
         let mut asked: Vec<NodeId> = holders.collect();
         match (home, self.entries.get(&job)) {
             (Some(home), _) if self.up.contains(&home) && followed.tries < HOME_TRIES => {
@@ -203,6 +221,9 @@ impl Replicas {
             // Only its answer is final while it is up, and it may have ceased to be a holder.
             (Some(home), _) if self.up.contains(&home) && !asked.contains(&home) => {
                 asked.push(home);
+            }
+            (Some(_), _) if asked.is_empty() && followed.holders.nodes.len() < HOLDERS => {
+                asked = self.standby.spare(&self.up);
             }
             (Some(_), _) => {}
             // Not before the latest write: it may cancel the job.
@@ -385,7 +406,10 @@ impl Replicas {
     pub(super) fn on_expelled(&mut self, node: NodeId, out: &mut Outbox<Effect>) {
         let Following { jobs, expelled, .. } = &mut self.following;
         expelled.insert(node);
-        let is_lost = |it: &Followed| !it.holders.agree(|holder| !expelled.contains(holder));
+        let is_lost = |it: &Followed| match it.holders.all().count() < HOLDERS {
+            true => it.holders.all().all(|holder| expelled.contains(&holder)),
+            false => !it.holders.agree(|holder| !expelled.contains(holder)),
+        };
         let lost = jobs.iter().filter(|(_, it)| it.known.is_some() && is_lost(it));
         for job in lost.map(|(job, _)| *job).collect::<Vec<_>>() {
             self.lose(job, "its home was expelled from the mesh", out);

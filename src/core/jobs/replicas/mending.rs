@@ -8,7 +8,7 @@ use super::{
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::replica::Replica;
-use crate::model::time::Instant;
+use crate::model::time::{Duration, Instant};
 
 impl Replicas {
     pub(super) fn look_later(&mut self, now: Instant) {
@@ -30,7 +30,10 @@ impl Replicas {
         let mut due = Vec::new();
         for (job, replica) in self.held.in_need_of_home() {
             let Some(since) = self.gone.get(&replica.home) else { continue };
-            if self.entries.contains_key(&job) || !replica.holders.nodes.contains(&me) {
+            if self.entries.contains_key(&job)
+                || !replica.holders.nodes.contains(&me)
+                || self.stands_by(replica)
+            {
                 continue;
             }
             is_left = true;
@@ -42,6 +45,7 @@ impl Replicas {
         for (record, gone_for) in due {
             self.take_over(record, gone_for, now, out);
         }
+        self.stand_in_for_all(now, out);
         self.show_ended(out);
         self.ask_homes(now, out);
         if is_left || !self.doubted.is_empty() {
@@ -105,9 +109,7 @@ impl Replicas {
             return true;
         }
         let holders = &entry.record.holders.nodes;
-        let is_gone = |node: &NodeId| {
-            self.gone.get(node).is_some_and(|since| now.since(*since) >= REPLACE_AFTER)
-        };
+        let is_gone = |node: &NodeId| self.is_gone_for(*node, REPLACE_AFTER, now);
         let origin = entry.record.spec.origin.filter(|node| !self.gone.contains_key(node));
         let mut wanted = vec![me];
         // The origin, or this node, may not be always on. The choice then needs the third holder.
@@ -124,6 +126,13 @@ impl Replicas {
         is_left
     }
 
+    /// Whether a node has been gone for so long, or is lost. Kept beside its replacement, a lost
+    /// server would make three holders of two servers, and neither could go on alone.
+    fn is_gone_for(&self, node: NodeId, time: Duration, now: Instant) -> bool {
+        self.standby.lost.contains(&node)
+            || self.gone.get(&node).is_some_and(|since| now.since(*since) >= time)
+    }
+
     pub(super) fn change_holders(
         &mut self,
         job: JobId,
@@ -132,21 +141,25 @@ impl Replicas {
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
+        let old = self.entries.get(&job).into_iter().flat_map(|it| &it.record.holders.nodes);
+        let has_left = old.copied().any(|node| self.is_gone_for(node, DO_WITHOUT_AFTER, now));
         // Since they were chosen, it may have met another writer. It then has to read first.
         let is_ready = |entry: &&mut Entry| entry.role == Role::Home && !entry.is_busy();
         let Some(entry) = self.entries.get_mut(&job).filter(is_ready) else { return };
         let holders = &mut entry.record.holders;
         let is_same = nodes.len() == holders.nodes.len()
             && nodes.iter().all(|node| holders.nodes.contains(node));
-        let has_left = |node: &NodeId| {
-            self.gone.get(node).is_some_and(|since| now.since(*since) >= DO_WITHOUT_AFTER)
-        };
-        let is_too_early = nodes.len() < holders.nodes.len() && !holders.nodes.iter().any(has_left);
-        // The others must be there to agree.
-        if is_same
-            || is_too_early && !is_urgent
-            || !holders.agree(|node| !self.gone.contains_key(node))
-        {
+
+        let is_too_early = nodes.len() < holders.nodes.len() && !has_left;
+        let is_pair = holders.partners(self.first.node).next().is_some();
+        // The others must be there to agree. A standby has no vote.
+        let can_change = holders.agree(|node| !self.gone.contains_key(node));
+        // Alone, this node would not ask after a restart whether the standby has replaced it.
+        let is_missed = nodes.len() == 1
+            && holders
+                .partners(self.first.node)
+                .any(|node| self.gone.contains_key(&node) && !self.standby.lost.contains(&node));
+        if is_same || is_missed || !is_pair && (is_too_early && !is_urgent || !can_change) {
             return;
         }
         // All jobs of a lost holder at once would fill the links, and nodes would seem dead.

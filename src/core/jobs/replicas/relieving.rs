@@ -1,6 +1,7 @@
 //! An always-on holder becomes the home of a job when its submitter asks for that, and tells the
 //! submitter from then on what happens to the job.
 
+use super::HOLDERS;
 use super::{DO_WITHOUT_AFTER, Effect, JobEffect, JobInput, JobRecord, Replicas, Role, record};
 use crate::core::jobs::JobState;
 use crate::model::following::{Message, WISHES_MAX, Wish};
@@ -15,7 +16,8 @@ impl Replicas {
     pub(crate) fn follower(&self, record: &JobRecord) -> Option<(NodeId, u64)> {
         let origin = record.spec.origin.filter(|_| self.stays_on && record.copy_of.is_none())?;
         let holders = self.holders(record.spec.id).unwrap_or(&record.holders);
-        let follows = self.up.contains(&origin) && !holders.nodes.contains(&origin);
+        let is_voter = holders.nodes.len() >= HOLDERS && holders.nodes.contains(&origin);
+        let follows = self.up.contains(&origin) && !is_voter;
         (follows && origin != self.first.node).then_some((origin, record.spec.secret))
     }
 
@@ -118,7 +120,7 @@ impl Replicas {
     }
 
     /// Replaces a home that asks for it, as soon as the files of the job are here.
-    fn relieve(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
+    pub(super) fn relieve(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
         match self.held.latest(job).is_some_and(|replica| replica.files.is_some()) {
             true => out.push(Effect::Job(JobEffect::FetchFiles(job))),
             false => self.on_files_here(job, now, out),
@@ -152,12 +154,14 @@ impl Replicas {
 
     pub(super) fn on_files_here(&mut self, job: JobId, now: Instant, out: &mut Outbox<Effect>) {
         let is_open = |replica: &&Replica| {
-            let has_no_home = replica.is_handed_over() || self.gone.contains_key(&replica.home);
+            let is_gone = self.gone.contains_key(&replica.home) && !self.stands_by(replica);
+            let has_no_home = replica.is_handed_over() || is_gone || self.may_relieve(replica);
             has_no_home && !replica.ended && replica.holders.nodes.contains(&self.first.node)
         };
         let replica = self.held.latest(job).filter(|_| !self.entries.contains_key(&job));
         let Some(replica) = replica.filter(is_open) else { return };
-        let relieves = replica.is_handed_over().then_some(replica.home);
+        let relieves =
+            (replica.is_handed_over() || self.may_relieve(replica)).then_some(replica.home);
         let Some(record) = record(replica).filter(|it| it.spec.id == job) else { return };
         self.read_register(record, now, out);
         if let Some(entry) = self.entries.get_mut(&job) {

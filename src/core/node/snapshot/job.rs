@@ -426,7 +426,9 @@ impl Node {
         };
         let is_alive =
             |node: &NodeId| self.directory.get(*node).is_some_and(|entry| entry.is_alive());
-        if holders.agree(is_alive) {
+        let is_alone =
+            holders.nodes.len() == 2 && self.replicas.is_home(self.jobs.stored_with(job));
+        if is_alone || holders.agree(is_alive) {
             return Vec::new();
         }
         holders.all().filter(|node| !is_alive(node)).collect()

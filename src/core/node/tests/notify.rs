@@ -14,6 +14,6 @@ fn an_earlier_version_holds_no_job_with_notifications() {
     let before = mesh.nodes[&old].report().clone();
     let report = Report { notifies: false, version: before.version.next(), ..before };
     mesh.input(home, Input::Gossiped(Gossip::Report(Key::from_seed(&[2; 32]).sign(report))));
-    assert_eq!(mesh.nodes[&home].holders_of_new(&notifying), [home]);
+    assert_eq!(mesh.nodes[&home].holders_of_new(&notifying), [home, mesh.ids[2]]);
     assert_eq!(mesh.nodes[&home].holders_of_new(&spec(1, 1)).len(), 3);
 }

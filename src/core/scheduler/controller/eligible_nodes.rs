@@ -74,7 +74,7 @@ impl<'a> EligibleNodes<'a> {
         machines: &Machines,
     ) -> Wait {
         let taken = |node, gpu: &GpuUuid| self.taken(node, gpu, held.taken(node, gpu));
-        let fleet = machines.with_room(request.need.machine, &self.fleet);
+        let fleet = machines.with_room(&request.need, &self.fleet);
         if request.others.is_empty() {
             if place(&request.need, &fleet, taken).is_some() {
                 return Wait::Behind;
@@ -97,7 +97,7 @@ impl<'a> EligibleNodes<'a> {
         machines: &Machines,
         taken: impl Fn(NodeId, &GpuUuid) -> u64,
     ) -> Option<Vec<Placed>> {
-        let fleet = machines.with_room(request.need.machine, &self.fleet);
+        let fleet = machines.with_room(&request.need, &self.fleet);
         place_on_each(&request.need, 1 + request.others.len(), &fleet, |node, gpu| {
             self.taken(node, gpu, taken(node, gpu))
         })

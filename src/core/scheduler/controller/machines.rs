@@ -7,6 +7,7 @@ use super::Granted;
 use crate::model::id::NodeId;
 use crate::model::machine_need::MachineNeed;
 use crate::model::report::Report;
+use crate::model::request::Need;
 
 /// What open grants, and requests that come first, take of each node. Reports show the rest.
 #[derive(Clone, Debug, Default)]
@@ -34,15 +35,16 @@ impl Machines {
     /// The nodes with so many CPUs and so much memory left. Costs nothing if none are needed.
     pub(super) fn with_room<'a, 'b>(
         &self,
-        need: MachineNeed,
+        need: &Need,
         fleet: &'a [&'b Report],
     ) -> Cow<'a, [&'b Report]> {
-        if !need.is_some() {
+        let share = need.memory_bytes.filter(|_| need.shared);
+        if !need.machine.is_some() && share.is_none() {
             return fleet.into();
         }
         let has_room = |report: &&&Report| {
             let kept = self.0.get(&report.node).copied().unwrap_or_default();
-            need.fits(report.machine_left().without(kept))
+            report.takes(need.machine, share).fits(report.machine_left().without(kept))
         };
         fleet.iter().filter(has_room).copied().collect::<Vec<_>>().into()
     }

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::about::About;
 use super::{Launcher, bytes};
 use crate::clock;
 use crate::core::executor::ledger::LeaseRecord;
 use crate::core::jobs;
 use crate::model::grant::Refusal;
 use crate::model::task::Outcome;
+use crate::runtime::Keeping;
 use crate::runtime::{Backend as _, ForeignProcess, Start, StartError};
 use crate::wire::codec;
 
@@ -38,7 +40,10 @@ impl Launcher {
             Err(_) => Err(StartError::Refused(refused("the disk of this node is too slow"))),
         };
         let error = match started {
-            Ok(started) => return drop(self.follow(&record, started)),
+            Ok(started) => {
+                let about = About { lease: record, keeping: Keeping::default() };
+                return drop(self.follow(about, started));
+            }
             Err(error) => error,
         };
         let refusal = self.give_up(task, error, refused("the disk of this node hangs")).await;

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
@@ -9,7 +10,9 @@ use tokio::time::timeout;
 
 use super::{DIRECTORY_FOUND_WITHIN, Launcher, bytes};
 use crate::core::executor::ledger::LeaseRecord;
+use crate::daemon::executor::team::has_infiniband;
 use crate::daemon::host::accounts::TaskUser;
+use crate::gpu::MPS;
 use crate::model::id::GpuUuid;
 use crate::model::stream::Offer;
 use crate::runtime::Start;
@@ -34,7 +37,9 @@ impl Launcher {
         let home = home.or_else(|| value(b"HOME"));
         let own = home.map(|home| Path::new(OsStr::from_bytes(home)).join(".nccl.conf"));
         let settings: Vec<_> = own.into_iter().chain(["/etc/nccl.conf".into()]).collect();
-        let look = move || Ok(nccl_knows_better("/sys/class/net".as_ref(), &settings));
+        let team = offer.team.clone();
+        let look =
+            move || Ok(team.is_some_and(|it| has_infiniband(&it)) || nccl_knows_better(&settings));
         matches!(timeout(DIRECTORY_FOUND_WITHIN, self.directories.run(look)).await, Ok(Ok(true)))
     }
 
@@ -42,13 +47,14 @@ impl Launcher {
     pub(super) async fn spec(
         &self,
         record: &LeaseRecord,
-        (gpus, gpu_facts): (&[(GpuUuid, u32)], GpuFacts),
+        (gpus, mut gpu_facts): (&[(GpuUuid, u32)], GpuFacts),
         offer: Offer,
         runs_as: &TaskUser,
         team: Option<&TeamContext>,
     ) -> Start {
         let task = record.task;
         let work = self.files.work(task);
+        gpu_facts.uses_mps = self.extra.mps && !gpus.is_empty() && has_mps();
         let context = TaskContext {
             task,
             batch: offer.batch.as_ref(),
@@ -78,6 +84,7 @@ impl Launcher {
             env,
             account: runs_as.account.clone(),
             separates_sockets: self.accounts.separates_sockets,
+            uses_mps: gpu_facts.uses_mps,
             command: offer.command,
             output_max: self.output_max,
             grace_ms: self.grace_ms(),
@@ -91,4 +98,11 @@ impl Launcher {
             ..Start::default()
         }
     }
+}
+
+/// Whether the operator has started MPS. Any account could create its folder in `/tmp`.
+fn has_mps() -> bool {
+    let owners = [0, rustix::process::geteuid().as_raw()];
+    let is_operators = |it: &Path| it.symlink_metadata().is_ok_and(|it| owners.contains(&it.uid()));
+    Path::new(MPS).ancestors().take(2).all(is_operators)
 }

@@ -217,3 +217,37 @@ async fn the_status_decides_whether_another_node_tries() {
         assert_eq!((found, lab.requests().len()), (elsewhere, requests), "{why}");
     }
 }
+
+#[tokio::test]
+async fn the_reason_of_a_failure_has_no_password() {
+    if lacks("curl") {
+        return;
+    }
+    let mut lab = Lab::new(|_, _| error("404 Not Found")).await;
+    let plain = lab.address.clone();
+    lab.address = plain.replace("://", "://ada:secret@") + "?key=secret";
+    let why = lab.get().await.unwrap_err();
+    assert!(why.contains(&plain) && !why.contains("secret"), "{why}");
+}
+
+/// The server speaks plain HTTP, and curl gets the options of an address with each scheme.
+#[tokio::test]
+async fn a_download_by_https_follows_no_redirect_to_plain_http() {
+    if lacks("curl") {
+        return;
+    }
+    for (address, requests) in [("http://a", 2), ("https://a", 1)] {
+        let mut lab = Lab::new(|number, _| match number {
+            1 => error("302 Found\r\nLocation: /private"),
+            _ => all("", OLD),
+        })
+        .await;
+        let mut curl = tokio::process::Command::new("curl");
+        curl.args(["-q", "--noproxy", "*"])
+            .args(OPTIONS)
+            .args(redirects(address))
+            .arg(&lab.address);
+        curl.output().await.unwrap();
+        assert_eq!(lab.requests().len(), requests, "{address}");
+    }
+}

@@ -18,6 +18,7 @@ const JSON: &str = "application/json";
 /// A POST request. It has no `Debug`, because its address is a secret.
 pub(super) struct Message {
     pub(super) address: String,
+    pub(super) host: String,
     /// Each as `Name: value`, in ASCII.
     pub(super) headers: Vec<String>,
     pub(super) body: String,
@@ -33,7 +34,7 @@ impl Message {
         let (kind, body) = match receiver.format {
             NotifyFormat::Json => {
                 let body = json!({ "id": id, "event": event, "text": text, "job": summary(job) });
-                (JSON, body.to_string())
+                (JSON, for_chat(receiver.host, &text, body).to_string())
             }
             NotifyFormat::Ntfy => {
                 headers.push(format!("Title: {}", header_text(&title)));
@@ -50,7 +51,12 @@ impl Message {
             }
         };
         headers.push(format!("Content-Type: {kind}"));
-        Self { address: receiver.address.to_owned(), headers, body }
+        Self {
+            address: receiver.address.to_owned(),
+            host: receiver.host.to_ascii_lowercase(),
+            headers,
+            body,
+        }
     }
 }
 
@@ -104,5 +110,38 @@ fn header_text(text: &str) -> String {
     match text.is_ascii() && !text.contains("=?") {
         true => text.to_owned(),
         false => format!("=?UTF-8?B?{}?=", BASE64.encode(text.as_bytes())),
+    }
+}
+
+/// Adds the fields without which Discord and Teams show nothing. The text stays text in both.
+fn for_chat(host: &str, text: &str, mut body: serde_json::Value) -> serde_json::Value {
+    let host = format!(".{}", host.split(':').next().unwrap_or_default().to_ascii_lowercase());
+    let is_in = |domains: &[&str]| domains.iter().any(|domain| host.ends_with(domain));
+    if is_in(&[".discord.com", ".discordapp.com"]) {
+        body["content"] = format!("`{}`", text.replace('`', "'")).into();
+        body["allowed_mentions"] = json!({ "parse": [] });
+    } else if is_in(&[".logic.azure.com", ".api.powerplatform.com"]) {
+        // A `TextBlock` would read Markdown.
+        let run = json!({ "type": "TextRun", "text": text });
+        let block = json!({ "type": "RichTextBlock", "inlines": [run] });
+        let card = json!({ "type": "AdaptiveCard", "version": "1.2", "body": [block] });
+        let kind = "application/vnd.microsoft.card.adaptive";
+        body["type"] = "message".into();
+        body["attachments"] = json!([{ "contentType": kind, "content": card }]);
+    }
+    body
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn discord_and_teams_get_the_text_as_text() {
+        let body = |host| for_chat(host, "`@everyone", json!({}));
+        let discord = json!({ "content": "`'@everyone`", "allowed_mentions": { "parse": [] } });
+        assert_eq!((body("Discord.com"), body("notdiscord.com")), (discord, json!({})));
+        let card = &body("prod-1.westus.logic.azure.com:443")["attachments"][0]["content"];
+        assert_eq!(card["body"][0]["inlines"][0]["text"], "`@everyone");
     }
 }

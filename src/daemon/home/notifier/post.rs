@@ -28,11 +28,13 @@ pub(super) struct Failure {
     pub(super) why: String,
     /// The least wait before the next try; `None` if that would fail, too.
     pub(super) retry_after: Option<Duration>,
+    /// Whether the receiver gets too many requests.
+    pub(super) is_limited: bool,
 }
 
 impl Failure {
     pub(super) fn permanent(why: &str) -> Self {
-        Self { why: shorten(printable(why), ERROR_MAX), retry_after: None }
+        Self { why: shorten(printable(why), ERROR_MAX), retry_after: None, is_limited: false }
     }
 
     pub(super) fn temporary(why: &str) -> Self {
@@ -65,7 +67,11 @@ pub(super) async fn post(
         200..=299 => Ok(()),
         _ if answer.is_temporary() => {
             let retry_after = Some(answer.retry_after.unwrap_or_default());
-            Err(Failure { retry_after, ..Failure::permanent(&answered) })
+            Err(Failure {
+                retry_after,
+                is_limited: answer.status == 429,
+                ..Failure::permanent(&answered)
+            })
         }
         300..=399 => Err(Failure::permanent(&format!("{answered}: use the final URL"))),
         _ => Err(Failure::permanent(&format!("{answered}: check the URL"))),

@@ -30,7 +30,9 @@ pub(crate) fn simulated(which: &str) -> Result<Option<Simulated>> {
 
 /// Tries CUDA as the user of tasks.
 pub(crate) fn probe(config: &Config) -> Result<Probe> {
-    let account = Accounts::new(config, None)?.default().cloned();
+    // The default account is the same for every node id.
+    let account =
+        Accounts::new(config, &config.extra()?, NodeId([0; 32]), None)?.default().cloned();
     let user = account.map(|it| UserIds { uid: it.uid, gid: it.gid, groups: it.groups });
     let library_path = config.task_env.get("LD_LIBRARY_PATH").cloned();
     let order = Order { nvml: config.nvml_library.clone(), user, library_path, allocates: false };

@@ -4,8 +4,10 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Post, Put};
 
 use super::Route;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
+use crate::api::admin::{Continued, Lost};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
+use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
@@ -16,7 +18,7 @@ use crate::api::{
 use crate::model::change::JobChange;
 
 pub(super) fn all() -> impl Iterator<Item = Route> {
-    [mesh(), jobs(), streams(), admins(), upgrades()].into_iter().flatten()
+    [mesh(), jobs(), streams(), disks(), admins(), upgrades()].into_iter().flatten()
 }
 
 fn get(path: &'static str, summary: &str) -> Route {
@@ -41,7 +43,7 @@ fn mesh() -> Vec<Route> {
         usage.gives::<Usage>(),
         get("/v1/events", "What happens in the mesh").query::<EventsQuery>().gives::<Events>(),
         get("/v1/status", "This node and its mesh").gives::<Status>(),
-        get("/v1/nodes", "All nodes").lists::<NodeView>(),
+        get("/v1/nodes", "All nodes").with::<bool>(&["all"]).lists::<NodeView>(),
         get("/v1/gpus", "All GPUs").with::<bool>(&["live"]).lists::<GpuView>(),
         get("/v1/addresses", "Where other nodes reach this one").gives::<Addresses>(),
         get("/v1/changes", "Wait for a change").with::<u64>(&["since"]).gives::<Changes>(),
@@ -105,9 +107,25 @@ fn streams() -> Vec<Route> {
     routes.into_iter().map(Route::upgrades).collect()
 }
 
+fn disks() -> Vec<Route> {
+    let follower = "/v1/jobs/{job}/follower";
+    vec![
+        get("/v1/disk", "What takes room on the nodes").query::<DiskQuery>().gives::<Disks>(),
+        post("/v1/disk/clean", "Remove files on a node").takes::<Clean>().gives::<Cleaned>(),
+        post("/v1/disk/delivered", "Say what has arrived").takes::<Delivered>().gives_json(),
+        post("/v1/disk/{node}/{task}/folder", "Connect to the folder of an ended task")
+            .with::<u32>(&["element"])
+            .upgrades(),
+        get(follower, "Who writes the output of a job to files, or null").gives_json(),
+        Route::new(Put, follower, "Say who writes it").takes::<OutputFollower>().gives_json(),
+        Route::new(Delete, follower, "Say that it is written").gives_json(),
+    ]
+}
+
 fn admins() -> Vec<Route> {
     vec![
         post("/v1/drain", "Drain a node, or end that").takes::<Drain>().gives::<NodeView>(),
+        post("/v1/lost", "Say that a server is off").takes::<Lost>().gives::<Continued>(),
         post("/v1/leave", "Leave the mesh and stop the daemon").gives_json(),
         post("/v1/tickets", "Make a ticket").takes::<Invite>().gives::<Invited>(),
         post("/v1/bans", "Expel, remove or revoke").takes::<Ban>().gives::<Banned>(),

@@ -67,6 +67,8 @@ pub(crate) fn describe(deed: &Deed) -> (&'static str, String, String) {
             let details = format!("{user}roles {roles}, uses {uses}, until {expires}");
             ("invite", ticket.to_string(), details)
         }
+        Deed::Clean { node, owners } => ("clean", node.clone(), format!("files of {owners}")),
+        Deed::Lost { node } => ("lost", node.clone(), String::new()),
         Deed::Limit { user, rule } => ("limit", user.clone(), rule_text(*rule)),
         Deed::Upgrade { node, hash } => {
             ("upgrade", node.clone(), format!("was given the program {hash}"))

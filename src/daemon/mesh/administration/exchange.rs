@@ -94,6 +94,16 @@ impl Administration {
         until_announced(nodes.into_values(), self.digest.subscribe()).await;
     }
 
+    /// Whether a node with a link has announced other acts than this node has.
+    pub(in crate::daemon) fn is_behind(&self, node: NodeId) -> bool {
+        let differs = self
+            .announced
+            .lock()
+            .get(&node)
+            .is_some_and(|it| *it.borrow() != *self.digest.borrow());
+        differs && self.policy.with(|it| it.has_acts(node))
+    }
+
     /// Answers a pull with an encoded page.
     pub(in crate::daemon) async fn page(self: &Arc<Self>, pull: Pull) -> Result<Vec<u8>, ApiError> {
         self.compute(move |this| cbor::encode(&this.acts.lock().page(&pull))).await

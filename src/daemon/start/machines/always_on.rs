@@ -5,6 +5,9 @@ use std::path::Path;
 
 use crate::config::BACKGROUND;
 
+/// The unit that shows the graphical login, if one is enabled.
+const DISPLAY_MANAGER: &str = "/etc/systemd/system/display-manager.service";
+
 /// Where Linux lists batteries.
 const POWER_SUPPLIES: &str = "/sys/class/power_supply";
 
@@ -15,7 +18,7 @@ pub(super) fn guess() -> Option<bool> {
     // Most Macs are laptops, and they list their batteries elsewhere.
     match cfg!(target_os = "macos") || has_battery(Path::new(POWER_SUPPLIES)) {
         true => Some(false),
-        false => is_service.then_some(true),
+        false => (is_service && !is_personal()).then_some(true),
     }
 }
 
@@ -26,6 +29,11 @@ fn has_battery(supplies: &Path) -> bool {
         let read = |name| fs::read_to_string(supply.path().join(name)).unwrap_or_default();
         read("type").trim() == "Battery" && read("scope").trim() != "Device"
     })
+}
+
+/// Whether this is somebody's desktop: its daemon is a user's own, or it has a graphical login.
+fn is_personal() -> bool {
+    !rustix::process::geteuid().is_root() || Path::new(DISPLAY_MANAGER).exists()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! records are removed by removing files. All calls may block.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::Seek as _;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -12,6 +13,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::model::id::NodeId;
 use crate::model::time::WallTime;
 
 const HOUR: u64 = 3_600_000;
@@ -21,6 +23,9 @@ pub(super) const DAY: u64 = 24 * HOUR;
 const LINE_MAX: u64 = 256 * 1024;
 
 const CHECKSUM_DIGITS: usize = 8;
+
+/// A place in the usage: the start of a file, and an offset in it.
+pub(crate) type Place = (WallTime, u64);
 
 /// One kind of records.
 #[derive(Debug)]
@@ -39,6 +44,8 @@ pub(super) const COARSE: Series =
     Series { name: "coarse", period: DAY, files_max: 31, bytes_max: 128 << 20 };
 pub(super) const USAGE: Series =
     Series { name: "usage", period: DAY, files_max: 400, bytes_max: 512 << 20 };
+/// The copy of the usage of another node.
+const COPY: Series = Series { bytes_max: 64 << 20, ..USAGE };
 pub(super) const ALL: [Series; 3] = [FINE, COARSE, USAGE];
 
 /// The folder with the files. One is named after its series and its start: `usage-1798243200`.
@@ -84,6 +91,55 @@ impl Folder {
             file => file?,
         };
         file.write_all(&lines)
+    }
+
+    /// The folder with the copy of another node's usage.
+    pub(super) fn copy_of(&self, node: NodeId) -> Self {
+        Self(self.0.join(format!("of-{node}")))
+    }
+
+    /// Where the usage ends: the start of its last file, and the length of that.
+    pub(super) fn end(&self) -> io::Result<Place> {
+        let Some(start) = self.starts(&USAGE)?.pop() else { return Ok(Place::default()) };
+        Ok((start, self.file(&USAGE, start).metadata()?.len()))
+    }
+
+    /// The next bytes of the usage for a copy that ends at a place, and where they belong.
+    pub(super) fn piece_after(&self, end: Place) -> io::Result<Option<(Place, Vec<u8>)>> {
+        for start in self.starts(&USAGE)?.into_iter().filter(|start| *start >= end.0) {
+            let (mut file, mut bytes) = (File::open(self.file(&USAGE, start))?, Vec::new());
+            let offset = file.seek(io::SeekFrom::Start(if start == end.0 { end.1 } else { 0 }))?;
+            if file.take(LINE_MAX).read_to_end(&mut bytes)? > 0 {
+                return Ok(Some(((start, offset), bytes)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds a piece to a copy, if it is the next one. Returns where the copy ends.
+    pub(super) fn add_piece(
+        &self,
+        (start, offset): Place,
+        bytes: &[u8],
+        now: WallTime,
+    ) -> io::Result<Place> {
+        let end = self.end()?;
+        let is_next = (start, offset) == end || start > end.0 && offset == 0;
+        let is_valid =
+            start.0.is_multiple_of(DAY) && start.0 <= now.0 + DAY && offset < COPY.bytes_max;
+        if !is_next || !is_valid || bytes.is_empty() {
+            return Ok(end);
+        }
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
+        if offset == 0 {
+            self.prune(&COPY, start);
+        }
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.file(&COPY, start))?
+            .write_all(bytes)?;
+        self.end()
     }
 
     /// Makes the present file survive a loss of power.

@@ -35,11 +35,13 @@ pub(super) enum Installer {
 /// Without a list that is uv. One that is too old does not count.
 ///
 /// This runs outside of any task, so it starts only a uv in the machine's own folders to learn its
-/// version. One in a folder that only the variables name does not count either.
+/// version. One in a folder that only the variables name does not count either. Nor does one that
+/// fails `may_run`: tasks can write to the home of a user's daemon.
 pub(crate) fn find_installer(
     list: Option<&[u8]>,
     env: &[Variable],
     account: Option<&Account>,
+    may_run: fn(&Path) -> bool,
 ) -> Option<PathBuf> {
     let installer = list.map_or(Installer::Uv, |list| Format::of(os(list).as_ref()).installer());
     let own = |name| std::env::var_os(name).filter(|_| account.is_none());
@@ -47,7 +49,8 @@ pub(crate) fn find_installer(
     trusted.extend(std::env::split_paths(PATH));
     let is_trusted =
         |file: &PathBuf| trusted.iter().any(|folder| file.parent() == Some(folder.as_path()));
-    let mut found = installer.found(env, account).filter(is_trusted);
+    let found = installer.found(env, account).filter(is_trusted);
+    let mut found = found.filter(|file| installer != Installer::Uv || may_run(file));
     found.find(|file| installer.too_old(file, account).is_none())
 }
 

@@ -21,12 +21,12 @@ const UNKNOWN_NAME: &str = "was not found in the package registry";
 /// What uv says if it has understood the list. Its explanation is then better than that of pip.
 const NO_SOLUTION: &str = "No solution found";
 
-/// Variables of pip, and the options that uv needs for each word of their values.
-const OF_PIP: [(&str, &str); 4] = [
-    ("PIP_INDEX_URL", "--index-url"),
-    ("PIP_EXTRA_INDEX_URL", "--extra-index-url"),
-    ("PIP_FIND_LINKS", "--find-links"),
-    ("PIP_TRUSTED_HOST", "--allow-insecure-host"),
+/// Variables of pip, those of uv, and what separates their values there. The values may have
+/// passwords, which all accounts could read in options.
+const OF_PIP: [(&str, &str, &str); 3] = [
+    ("PIP_INDEX_URL", "UV_INDEX_URL", " "),
+    ("PIP_EXTRA_INDEX_URL", "UV_EXTRA_INDEX_URL", " "),
+    ("PIP_FIND_LINKS", "UV_FIND_LINKS", ","),
 ];
 
 pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
@@ -34,7 +34,8 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let lines = lines(installation.list);
     let name = installation.list.file_name().unwrap_or_default();
     let mut uv = installation.pip_install();
-    uv.arg("-r").arg(name).args(options(&lines, &|name| std::env::var(name).ok()));
+    let variable = |name: &str| std::env::var(name).ok();
+    uv.arg("-r").arg(name).args(options(&lines, &variable)).envs(indexes(&lines, &variable));
     // uv builds a folder again only if the command line names it. Otherwise the job would get the
     // code of an earlier job.
     let is_folder = |path: &&String| {
@@ -118,18 +119,27 @@ pub(super) fn index_for_pip() -> Option<(OsString, OsString)> {
     std::env::var_os("PIP_INDEX_URL").is_none().then(|| ("PIP_INDEX_URL".into(), index))
 }
 
+/// The variables that give uv the indexes of pip's variables.
+fn indexes(
+    lines: &[Vec<String>],
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Vec<(&'static str, String)> {
+    let has_index = lines.iter().flatten().any(|word| word == "-i" || word == "--index-url")
+        || variable("UV_DEFAULT_INDEX").or_else(|| variable("UV_INDEX_URL")).is_some();
+    let translate = |(of_pip, of_uv, separator)| {
+        let values = variable(of_pip).filter(|_| !(has_index && of_uv == "UV_INDEX_URL"))?;
+        let values: Vec<&str> = values.split_whitespace().collect();
+        (!values.is_empty()).then(|| (of_uv, values.join(separator)))
+    };
+    OF_PIP.into_iter().filter_map(translate).collect()
+}
+
 /// The options with which uv obeys these lines, and pip's variables, as pip does.
 fn options(lines: &[Vec<String>], variable: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
     let has = |option: &str| lines.iter().any(|words| words.iter().any(|word| word == option));
-    let has_index = has("-i")
-        || has("--index-url")
-        || variable("UV_DEFAULT_INDEX").or_else(|| variable("UV_INDEX_URL")).is_some();
-    let mut options = Vec::new();
-    for (name, option) in OF_PIP {
-        let values = variable(name).filter(|_| !(has_index && option == "--index-url"));
-        let values = values.iter().flat_map(|values| values.split_whitespace());
-        options.extend(values.map(|value| format!("{option}={value}")));
-    }
+    let trusted = variable("PIP_TRUSTED_HOST").unwrap_or_default();
+    let mut options: Vec<String> =
+        trusted.split_whitespace().map(|host| format!("--allow-insecure-host={host}")).collect();
     let hosts = lines.iter().flat_map(|words| words.windows(2));
     let hosts = hosts.filter(|pair| pair[0] == "--trusted-host");
     options.extend(hosts.map(|pair| format!("--allow-insecure-host={}", pair[1])));
@@ -221,7 +231,8 @@ mod tests {
     #[test]
     fn the_index_of_a_list_overrides_that_of_a_variable() {
         let variable = |name: &str| (name == "PIP_INDEX_URL").then(|| "a".to_owned());
-        assert_eq!(options(&[words("six")], &variable), ["--index-url=a"]);
-        assert!(options(&[words("-i b")], &variable).is_empty());
+        assert_eq!(indexes(&[words("six")], &variable), [("UV_INDEX_URL", "a".to_owned())]);
+        assert!(options(&[words("six")], &variable).is_empty());
+        assert!(indexes(&[words("-i b")], &variable).is_empty());
     }
 }

@@ -3,23 +3,26 @@
 //! Works in steps of at most one second, outside the async runtime's threads, so that starting and
 //! inspecting tasks is not delayed.
 
-use std::sync::atomic::Ordering;
+use parking_lot::MutexGuard;
 
-use super::retention::{Limits, Retention};
+use super::retention::Retention;
+use super::retention::{Kept, Limits, Removal};
 use super::{Change, Files, Notice, Record};
 use crate::clock;
 use crate::fs::space::Space;
 use crate::model::backoff::Backoff;
 use crate::model::replica::TaskHome;
+use crate::model::results::FILES_REMOVED;
 use crate::model::task::TaskId;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, Instant};
 use crate::runtime::storage::folders::{
-    SHORT_PATHS, bytes, pack, remove, remove_dead_links, tasks,
+    SHORT_PATHS, WORK, bytes, pack, remove, remove_dead_links, tasks,
 };
+use crate::runtime::storage::keeping::{Keeping, Left};
 use crate::runtime::storage::output::are_intact;
 use crate::runtime::storage::task_files::TaskFiles;
 
-/// Changes per commit, and removals per step.
+/// Notices per commit.
 const CHANGES_MAX: usize = 256;
 
 /// Time limit for removing files in one step.
@@ -41,10 +44,12 @@ pub(crate) type GiveUp = Box<dyn Fn(TaskId, TaskHome) + Send>;
 /// The only writer of the archive.
 struct Cleaner {
     files: TaskFiles,
-    retention: Retention,
+    limits: Limits,
+    /// The free bytes that somebody has asked for, until nothing more can be done for that.
+    wanted: Option<u64>,
     release: Release,
     give_up: GiveUp,
-    loaded: bool,
+
     /// Changes that are not on the disk yet.
     changes: Vec<Change>,
     /// Whether there is more to remove than one step allows.
@@ -54,9 +59,29 @@ struct Cleaner {
 }
 
 impl TaskFiles {
-    /// Sets whether a full disk may cost the oldest files of ended tasks.
-    pub(crate) fn allow_removing_results(&self, is_allowed: bool) {
-        self.archive.may_make_room.store(is_allowed, Ordering::Relaxed);
+    /// The archived tasks of which something is left, if they pass a test.
+    pub(crate) fn kept(&self, is_meant: impl Fn(TaskId, &Kept) -> bool) -> Vec<(TaskId, Kept)> {
+        let retention = self.archive.retention.lock();
+        let meant = retention.kept.iter().filter(|(task, kept)| is_meant(**task, kept));
+        meant.map(|(task, kept)| (*task, kept.clone())).collect()
+    }
+
+    /// The user of archived tasks has got something. [`Self::kept`] shows that at once.
+    pub(crate) async fn deliver(&self, tasks: Vec<TaskId>, what: Left) {
+        for task in &tasks {
+            self.archive.retention.lock().deliver(*task, what, clock::wall());
+        }
+        self.notify(Notice::Delivered(tasks, what)).await;
+    }
+
+    /// Waits until [`Self::kept`] knows the tasks of earlier starts.
+    pub(crate) async fn archive_loaded(&self) {
+        let _ = self.archive.is_loaded.subscribe().wait_for(|is_loaded| *is_loaded).await;
+    }
+
+    /// Whose an archived task is. Empty if its record cannot be read. Blocks.
+    pub(crate) fn keeping(&self, task: TaskId) -> Keeping {
+        self.archive.record(task).ok().flatten().map(|record| record.keeping).unwrap_or_default()
     }
 
     /// Archives ended tasks and removes the oldest files until the daemon stops.
@@ -64,12 +89,13 @@ impl TaskFiles {
         let Some(inbox) = self.archive.inbox.lock().take() else { return };
         let cleaner = Cleaner {
             files: self.clone(),
-            retention: Retention::new(limits),
+            limits,
+            wanted: None,
             release,
             give_up,
-            loaded: false,
+
             changes: Vec::new(),
-            busy: false,
+            busy: true,
             failing: false,
         };
         cleaner.run(inbox).await;
@@ -85,11 +111,18 @@ impl Cleaner {
             let rest = if self.busy { Duration::ZERO } else { LOOK_EVERY };
             if self.changes.len() >= CHANGES_MAX {
                 // The disk accepts no writes: ended tasks stay in their folders.
+                self.wanted.get_or_insert(0);
                 tokio::time::sleep(LOOK_EVERY).await;
             } else if let Ok(first) = tokio::time::timeout(rest, notices.recv()).await {
                 let Some(first) = first else { return };
+                let is_urgent = match &first {
+                    Notice::Ended(record) => record.keeping.owed.has_filled_disk,
+                    notice => matches!(notice, Notice::MakeRoom(_) | Notice::Remove(..)),
+                };
                 batch.push(first);
-                tokio::time::sleep(COLLECT.wait(steps)).await;
+                if !is_urgent {
+                    tokio::time::sleep(COLLECT.wait(steps)).await;
+                }
                 steps = steps.saturating_add(1);
                 while batch.len() < CHANGES_MAX
                     && let Ok(next) = notices.try_recv()
@@ -113,19 +146,49 @@ impl Cleaner {
 
     /// Archives ended tasks and removes files that are too old or take too much space.
     fn step(&mut self, notices: Vec<Notice>) {
-        if !self.loaded {
+        if !*self.files.archive.is_loaded.borrow() {
             self.load();
         }
+        let mut answers = Vec::new();
         for notice in notices {
             match notice {
                 Notice::Ended(record) => self.take_in(*record),
                 Notice::Acknowledged(task) => {
-                    self.retention.acknowledged(task);
+                    self.retention().acknowledged(task);
                     self.changes.push(Change::Acknowledged(task));
                 }
+                Notice::Delivered(tasks, what) => {
+                    for task in tasks {
+                        let owed = self.retention().deliver(task, what, clock::wall());
+                        self.changes.extend(owed.map(|owed| Change::Owes(task, owed)));
+                    }
+                }
+                Notice::Remove(tasks, why, done) => {
+                    let before = self.bytes_kept();
+                    for (task, with_output) in tasks {
+                        self.carry_out(&Removal { task, with_output, why: why.clone() });
+                    }
+                    answers.push((done, before.saturating_sub(self.bytes_kept())));
+                }
+                Notice::MakeRoom(bytes) => self.wanted = self.wanted.max(Some(bytes)),
             }
         }
         self.remove();
+        self.commit();
+        for (done, freed) in answers {
+            let _ = done.send(freed);
+        }
+    }
+
+    fn bytes_kept(&self) -> u64 {
+        self.retention().kept.values().map(|kept| kept.bytes).sum()
+    }
+
+    fn retention(&self) -> MutexGuard<'_, Retention> {
+        self.files.archive.retention.lock()
+    }
+
+    fn commit(&mut self) {
         if self.changes.is_empty() {
             return;
         }
@@ -148,12 +211,12 @@ impl Cleaner {
     /// Reads the records of earlier starts.
     fn load(&mut self) {
         remove_dead_links(SHORT_PATHS.as_ref(), &self.files.root);
-        let retention = &mut self.retention;
-        if let Err(error) = self.files.archive.for_each(|record| retention.insert(record)) {
+        let retention = &self.files.archive.retention;
+        if let Err(error) = self.files.archive.for_each(|record| retention.lock().insert(record)) {
             self.on_failure(&error);
             return;
         }
-        self.loaded = true;
+        self.files.archive.is_loaded.send_replace(true);
         // Left behind if the daemon was killed between two steps.
         for task in tasks(&self.files.root) {
             let found = self.files.archive.record(task);
@@ -181,38 +244,72 @@ impl Cleaner {
             Some(_) => Files::Packed,
             None => Files::Folder { bytes: bytes(&folder) },
         };
-        let record = Record { files, ..record };
-        self.retention.insert(&record);
+        let mut record = Record { files, ..record };
+        record.keeping.has_only_output = !self.files.has_written(task);
+        if record.keeping.owed.has_filled_disk {
+            self.wanted.get_or_insert(0);
+        }
+        self.retention().insert(&record);
         self.changes.push(Change::Add(Box::new(record), outputs));
     }
 
     /// Removes files while there is a reason to. On a full disk, even if that cannot be recorded.
     fn remove(&mut self) {
-        let until = clock::now() + STEP;
+        let (until, now) = (clock::now() + STEP, clock::wall());
         self.busy = false;
-        for _ in 0..CHANGES_MAX {
-            let Ok(mut space) = Space::of(&self.files.root) else { return };
-            if !self.files.archive.may_make_room.load(Ordering::Relaxed) {
-                // Only the limits of age, of each user and of the number of tasks apply.
-                space = Space { free: u64::MAX, files: None, ..space };
-            }
-            let now = clock::wall();
-            let Some((task, why)) = self.retention.next(now, space) else { break };
-            self.discard(task);
-            let why = format!("files removed {now}: {why}");
-            tracing::info!(%task, why, "removed the files of an ended task");
-            self.changes.push(Change::Removed(task, why));
-            self.busy = true;
-            if clock::now() >= until {
-                break;
-            }
+        let Ok(space) = Space::of(&self.files.root) else { return };
+        let due = self.retention().due(&self.limits, now, space.size);
+        self.remove_while(&due, until, |_| true);
+        if let Some(wanted) = self.wanted {
+            let spare = self.retention().for_room(now);
+            self.remove_while(&spare, until, |space| space.is_short_of(wanted));
+            let (unnamed, free_bytes) =
+                (self.retention().giving_way(now, true), self.limits.free_bytes);
+            self.remove_while(&unnamed, until, |space| space.free < free_bytes);
+            self.wanted.take_if(|_| !self.busy);
         }
-        while let Some((task, acknowledged)) = self.retention.forget() {
+        let forgotten: Vec<_> = std::iter::from_fn(|| self.retention().forget()).collect();
+        for (task, acknowledged) in forgotten {
             if let (false, Ok(Some(record))) = (acknowledged, self.files.archive.record(task)) {
                 (self.give_up)(task, record.home);
             }
             self.changes.push(Change::Forget(task));
         }
+    }
+
+    fn remove_while(&mut self, all: &[Removal], until: Instant, is_needed: impl Fn(Space) -> bool) {
+        for removal in all {
+            if !Space::of(&self.files.root).is_ok_and(&is_needed) {
+                return;
+            }
+            self.busy = true;
+            if clock::now() >= until {
+                return;
+            }
+            self.carry_out(removal);
+        }
+    }
+
+    fn carry_out(&mut self, Removal { task, with_output, why }: &Removal) {
+        let (task, folder) = (*task, self.files.folder(*task));
+        let has_it = |kept: &Kept| kept.has_files || *with_output;
+        if !self.retention().kept.get(&task).is_some_and(has_it) {
+            return;
+        }
+        let why = format!("{FILES_REMOVED}{}: {why}", clock::wall());
+        tracing::info!(%task, why, with_output, "removed the files of an ended task");
+        if *with_output {
+            self.discard(task);
+            self.retention().removed(task);
+            self.changes.push(Change::Removed(task, why));
+            return;
+        }
+        if let Err(error) = remove(&folder.join(WORK)) {
+            tracing::warn!(%task, %error, "cannot remove a task's files");
+        }
+        let left = bytes(&folder);
+        self.retention().emptied(task, left);
+        self.changes.push(Change::Emptied(task, why, left));
     }
 
     fn discard(&self, task: TaskId) {

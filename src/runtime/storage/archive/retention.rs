@@ -1,88 +1,145 @@
-//! Decides which ended tasks lose their files: counts the bytes of each user, and chooses the
-//! oldest tasks of those who exceed their share.
+//! Decides which ended tasks lose their files. This module does no I/O.
 //!
-//! Files are kept for some days while there is room. A user who exceeds their share loses only
-//! their own files. This module does no I/O.
+//! Results and output that their user has not got stay, unless the operator has set an end.
+//! Everything else is kept for some days while there is room.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use humantime::format_duration;
 
 use super::{Files, Record};
-use crate::fs::space::Space;
-use crate::model::id::{Attempt, JobId};
+use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
+use crate::runtime::storage::keeping::{Left, Owed, ResultsState};
 
-/// Most ended tasks whose output or files are kept. They take about 10 MB of memory.
+/// Most ended tasks whose output or files are kept. They take about 15 MB of memory.
 const KEPT_MAX: usize = 100_000;
 
 /// Most ended tasks that are remembered after their files were removed.
 const REMOVED_MAX: usize = 100_000;
 
-/// Younger files are not removed to free space: their user may be about to fetch them. If the disk
-/// stays full, the node accepts no new tasks.
-const GRACE: Duration = Duration::from_secs(3_600);
+/// Files that no `--out` has named are kept at least so long: their user may be about to copy them.
+const UNNAMED_GRACE: Duration = Duration::from_hours(1);
+
+/// Delivered files are kept at least so long: the user's machine may not have flushed them.
+const DELIVERED_GRACE: Duration = Duration::from_mins(1);
 
 /// Earlier times come from a clock that was not set yet, so they do not tell the age.
 const CLOCK_SET: WallTime = WallTime(1_600_000_000_000);
 
-/// The first possible key with a time that tells the age.
-const FIRST_DATED: Key =
-    (CLOCK_SET, TaskId { job: JobId::from_bits(0), attempt: Attempt(0), rank: 0 });
-
 /// How long files are kept, and how many.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
-    /// Files are removed at this age.
+    /// Files are removed so long after their task has ended, or after they were delivered.
     pub(crate) keep_for: Duration,
+    /// The same for what was not delivered. `None` means never.
+    pub(crate) undelivered_for: Option<Duration>,
     /// Most bytes of files per user; a quarter of the disk if `None`.
     pub(crate) user_bytes: Option<u64>,
-    /// The oldest files are removed while fewer bytes are free, or too few for new tasks.
+    /// While fewer bytes are free, files that no `--out` has named are removed, too.
     pub(crate) free_bytes: u64,
 }
 
-/// Sorts tasks by the time at which they ended.
-pub(super) type Key = (WallTime, TaskId);
-
 /// An index of the archived tasks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Retention {
-    limits: Limits,
-    users: BTreeMap<String, User>,
-    removed: BTreeSet<Key>,
+    pub(super) kept: BTreeMap<TaskId, Kept>,
+    /// The values of [`Kept::whose`], so that each is in memory once.
+    users: BTreeSet<Arc<(String, String)>>,
+    removed: BTreeSet<(WallTime, TaskId)>,
     /// Tasks whose home has not recorded the outcome yet.
     unacknowledged: BTreeSet<TaskId>,
 }
 
-/// The archived tasks of one user.
-#[derive(Debug, Default)]
-struct User {
-    /// The size of each task's folder in bytes; `None` if its output is in the database.
-    tasks: BTreeMap<Key, Option<u64>>,
-    bytes: u64,
+/// What is left of an ended task.
+#[derive(Clone, Debug)]
+pub(crate) struct Kept {
+    /// The owner's name, and [`Keeping::user`](crate::runtime::Keeping::user).
+    pub(crate) whose: Arc<(String, String)>,
+    pub(crate) job: JobId,
+    pub(crate) ended: WallTime,
+    /// Bytes of its folder, or 0 if it has none.
+    pub(crate) bytes: u64,
+    /// Whether the folder has more than output.
+    pub(crate) has_files: bool,
+    pub(crate) owed: Owed,
+}
+
+/// A task that loses its files.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Removal {
+    pub(super) task: TaskId,
+    pub(super) with_output: bool,
+    pub(super) why: String,
+}
+
+impl Kept {
+    pub(crate) fn owes_results(&self) -> bool {
+        self.has_files && self.owed.results == ResultsState::Undelivered
+    }
+
+    /// Whether it has files that no `--out` has named and nobody has pulled.
+    pub(crate) fn has_unnamed_files(&self) -> bool {
+        self.has_files && self.owed.results == ResultsState::Unnamed
+    }
+
+    /// Whether a disk that lacks room keeps it, because its user has no copy.
+    pub(crate) fn holds_room(&self) -> bool {
+        let is_unread = !self.has_files && self.owed.output;
+        self.owes_results() || !self.owed.has_filled_disk && (self.has_unnamed_files() || is_unread)
+    }
+
+    /// Whether it has something that its user does not wait for. A task that has written none of
+    /// its results stays, too: otherwise its user would be told that they are gone.
+    fn has_spare(&self) -> bool {
+        self.owed.results != ResultsState::Undelivered && (self.has_files || !self.owed.output)
+    }
+
+    /// When its days of [`Limits::keep_for`] have begun.
+    pub(crate) fn since(&self) -> WallTime {
+        self.owed.delivered.unwrap_or(self.ended)
+    }
+
+    /// Whether it may lose something before its time, and that frees space.
+    fn may_give_way(&self, now: WallTime) -> bool {
+        let grace = if self.has_unnamed_files() { UNNAMED_GRACE } else { DELIVERED_GRACE };
+        self.bytes > 0 && self.has_spare() && age(self.since(), now) >= grace
+    }
+
+    /// Removes all that is not owed.
+    fn removal(&self, task: TaskId, why: String) -> Removal {
+        Removal { task, with_output: !self.owed.output, why }
+    }
+}
+
+fn age(since: WallTime, now: WallTime) -> Duration {
+    Duration::from_millis(now.0.saturating_sub(since.0))
 }
 
 impl Retention {
-    pub(super) fn new(limits: Limits) -> Self {
-        let (removed, unacknowledged) = (BTreeSet::new(), BTreeSet::new());
-        Self { limits, users: BTreeMap::new(), removed, unacknowledged }
-    }
-
     pub(super) fn insert(&mut self, record: &Record) {
-        let key = record.key();
+        let Record { task, at, keeping, .. } = record;
         if !record.acknowledged {
-            self.unacknowledged.insert(record.task);
+            self.unacknowledged.insert(*task);
         }
-        let folder = match record.files {
-            Files::Folder { bytes } => Some(bytes),
-            Files::Packed => None,
+        let bytes = match record.files {
+            Files::Folder { bytes } => bytes,
+            Files::Packed => 0,
             Files::Removed { .. } => {
-                self.removed.insert(key);
+                self.removed.insert((*at, *task));
                 return;
             }
         };
-        let user = self.users.entry(record.owner.clone()).or_default();
-        let before = user.tasks.insert(key, folder).flatten();
-        user.bytes = user.bytes + folder.unwrap_or(0) - before.unwrap_or(0);
+        let whose = Arc::new((record.owner.clone(), keeping.user.clone()));
+        let whose = self.users.get(&whose).cloned().unwrap_or(whose);
+        self.users.insert(Arc::clone(&whose));
+        let has_files =
+            record.has_folder() && !keeping.has_only_output && keeping.files_removed.is_none();
+        let job = keeping.job.unwrap_or(task.job);
+        self.kept
+            .insert(*task, Kept { whose, job, ended: *at, bytes, has_files, owed: keeping.owed });
     }
 
     /// The task's home has recorded the outcome.
@@ -90,57 +147,117 @@ impl Retention {
         self.unacknowledged.remove(&task);
     }
 
-    /// The next task whose files must be removed, and why.
-    pub(super) fn next(&mut self, now: WallTime, space: Space) -> Option<(TaskId, String)> {
-        let (owner, key, why) = self.choose(now, space)?;
-        if let Some(user) = self.users.get_mut(&owner) {
-            user.bytes -= user.tasks.remove(&key).flatten().unwrap_or(0);
-            if user.tasks.is_empty() {
-                self.users.remove(&owner);
-            }
-        }
-        self.removed.insert(key);
-        Some((key.1, why))
+    /// Returns what the task still owes.
+    pub(super) fn deliver(&mut self, task: TaskId, what: Left, now: WallTime) -> Option<Owed> {
+        let owed = &mut self.kept.get_mut(&task)?.owed;
+        owed.deliver(what, now);
+        Some(*owed)
     }
 
-    fn choose(&self, now: WallTime, space: Space) -> Option<(String, Key, String)> {
-        let age = |key: &Key| Duration::from_millis(now.0.saturating_sub(key.0.0));
-        let keep_for = self.limits.keep_for;
-        // The age of those before is not known.
-        let dated = |user: &User| Some(*user.tasks.range(FIRST_DATED..).next()?.0);
-        let expired = self
-            .users
-            .iter()
-            .filter_map(|(owner, user)| Some((dated(user)?, owner)))
-            .filter(|(key, _)| age(key) >= keep_for)
-            .min();
-        if let Some((key, owner)) = expired {
-            let why = format!("files are kept for {}", humantime::format_duration(keep_for));
-            return Some((owner.clone(), key, why));
+    /// The files of a task are gone, and so many bytes of output are left.
+    pub(super) fn emptied(&mut self, task: TaskId, bytes: u64) {
+        if let Some(kept) = self.kept.get_mut(&task) {
+            (kept.has_files, kept.bytes) = (false, bytes);
         }
-        let share = self.limits.user_bytes.unwrap_or(space.size / 4);
-        let first = |(owner, user): (&String, &User)| {
-            let (key, _) = user.tasks.iter().find(|(_, folder)| folder.is_some())?;
-            (age(key) >= GRACE).then(|| (*key, owner.clone()))
+    }
+
+    /// Nothing is left of a task.
+    pub(super) fn removed(&mut self, task: TaskId) {
+        let Some(kept) = self.kept.remove(&task) else { return };
+        self.removed.insert((kept.ended, task));
+        if Arc::strong_count(&kept.whose) == 2 {
+            self.users.remove(&kept.whose);
+        }
+    }
+
+    /// What has to go although the disk, of `size` bytes, has room. Call it again after that.
+    pub(super) fn due(&self, limits: &Limits, now: WallTime, size: u64) -> Vec<Removal> {
+        let mut due = self.expired(limits, now);
+        if due.is_empty() {
+            due = self.over_share(limits.user_bytes.unwrap_or(size / 4), now);
+        }
+        if due.is_empty() { self.too_many() } else { due }
+    }
+
+    fn expired(&self, limits: &Limits, now: WallTime) -> Vec<Removal> {
+        let expired = |(task, kept): (&TaskId, &Kept)| {
+            let is_owed = kept.owes_results() || kept.owed.output;
+            let end = limits.undelivered_for.filter(|end| is_owed && age(kept.ended, now) >= *end);
+            if let Some(end) = end {
+                let why = format!("undelivered files are kept for {}", format_duration(end));
+                return Some(Removal { task: *task, with_output: true, why });
+            }
+            let why = || format!("files are kept for {}", format_duration(limits.keep_for));
+            let is_old = kept.has_spare() && age(kept.since(), now) >= limits.keep_for;
+            is_old.then(|| kept.removal(*task, why()))
         };
-        let greedy = self.users.iter().filter(|(_, user)| user.bytes > share).find_map(first);
-        if let Some((key, owner)) = greedy {
-            let why = format!("the files of {owner} exceeded {} MiB", share >> 20);
-            return Some((owner, key, why));
+        self.kept.iter().filter(|(_, kept)| kept.ended >= CLOCK_SET).filter_map(expired).collect()
+    }
+
+    /// The sum of some measure over the tasks of each owner.
+    fn by_owner(&self, measure: impl Fn(&Kept) -> u64) -> BTreeMap<&str, u64> {
+        let mut sums = BTreeMap::new();
+        for kept in self.kept.values().filter(|kept| measure(kept) > 0) {
+            *sums.entry(kept.whose.0.as_str()).or_default() += measure(kept);
         }
-        if space.is_full(true) || space.free < self.limits.free_bytes {
-            let oldest = self.users.iter().filter_map(first).min();
-            if let Some((key, owner)) = oldest {
-                return Some((owner, key, "the node's disk was nearly full".into()));
+        sums
+    }
+
+    /// Some tasks in the order in which they go: what their user has, then the oldest.
+    fn in_order(&self, is_meant: impl Fn(&Kept) -> bool) -> Vec<(&TaskId, &Kept)> {
+        let mut found: Vec<_> = self.kept.iter().filter(|(_, kept)| is_meant(kept)).collect();
+        found.sort_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.since()));
+        found
+    }
+
+    fn over_share(&self, share: u64, now: WallTime) -> Vec<Removal> {
+        let mut due = Vec::new();
+        let spare = self.by_owner(|kept| if kept.has_spare() { kept.bytes } else { 0 });
+        for (owner, mut bytes) in spare.into_iter().filter(|(_, bytes)| *bytes > share) {
+            for (task, kept) in self.in_order(|it| it.whose.0 == owner && it.may_give_way(now)) {
+                if bytes > share {
+                    bytes -= kept.bytes;
+                    let why = format!("the files of {owner} exceeded {} MiB", share >> 20);
+                    due.push(kept.removal(*task, why));
+                }
             }
         }
-        let kept: usize = self.users.values().map(|user| user.tasks.len()).sum();
-        if kept > KEPT_MAX {
-            let (owner, most) = self.users.iter().max_by_key(|(_, user)| user.tasks.len())?;
-            let why = format!("the node keeps the files of at most {KEPT_MAX} tasks");
-            return Some((owner.clone(), *most.tasks.first_key_value()?.0, why));
+        due
+    }
+
+    /// The user with the most tasks loses the oldest ones, but no results.
+    fn too_many(&self) -> Vec<Removal> {
+        let excess = self.kept.len().saturating_sub(KEPT_MAX);
+        if excess == 0 {
+            return Vec::new();
         }
-        None
+        let most = self.by_owner(|_| 1).into_iter().max_by_key(|(_, count)| *count);
+        let (owner, _) = most.unwrap_or_default();
+        let mut found = self.in_order(|kept| kept.whose.0 == owner && !kept.owes_results());
+        found.sort_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.owed.output));
+        let why = format!("the node keeps the files of at most {KEPT_MAX} tasks");
+        let all =
+            |(task, _): (&TaskId, _)| Removal { task: *task, with_output: true, why: why.clone() };
+        found.into_iter().take(excess).map(all).collect()
+    }
+
+    /// What a disk gives up that lacks room, in this order: what was delivered, and what has
+    /// filled the disk and is no result.
+    pub(super) fn for_room(&self, now: WallTime) -> Vec<Removal> {
+        let mut found = self.giving_way(now, false);
+        let is_filler = |it: &Kept| it.owed.has_filled_disk && it.bytes > 0 && !it.owes_results();
+        for (task, _) in self.in_order(is_filler) {
+            let why = "the job had filled the node's disk".into();
+            found.push(Removal { task: *task, with_output: true, why });
+        }
+        found
+    }
+
+    /// What may go before its time: delivered files, or those that no `--out` has named.
+    pub(super) fn giving_way(&self, now: WallTime, unnamed: bool) -> Vec<Removal> {
+        let found = self.in_order(|it| it.may_give_way(now) && it.has_unnamed_files() == unnamed);
+        let why = "the node's disk was nearly full";
+        found.into_iter().map(|(task, kept)| kept.removal(*task, why.into())).collect()
     }
 
     /// Drops a record if there are too many. Returns the task, and whether its home has recorded
@@ -160,17 +277,17 @@ impl Retention {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::id::NodeId;
+    use crate::model::id::{Attempt, NodeId};
     use crate::model::stream::Offsets;
     use crate::model::task::Outcome;
+    use crate::runtime::Keeping;
 
     const HOUR: u64 = 3_600_000;
     const START: WallTime = WallTime(1_800_000_000_000);
-    const ROOMY: Space = Space { free: 900 << 30, size: 1_000 << 30, files: None };
 
     fn limits() -> Limits {
         let keep_for = Duration::from_secs(7 * 24 * 3_600);
-        Limits { keep_for, user_bytes: None, free_bytes: 0 }
+        Limits { keep_for, undelivered_for: None, user_bytes: None, free_bytes: 0 }
     }
 
     /// A task that ended this many hours after `START`.
@@ -185,6 +302,7 @@ mod tests {
             totals: Offsets::default(),
             acknowledged: true,
             files,
+            keeping: Keeping::default(),
         }
     }
 
@@ -196,58 +314,110 @@ mod tests {
         Files::Folder { bytes: gib << 30 }
     }
 
-    fn removed(retention: &mut Retention, now: WallTime, space: Space) -> Vec<(u64, String)> {
-        let next = || retention.next(now, space).map(|(task, why)| (task.job.bits(), why));
-        std::iter::from_fn(next).collect()
+    fn removed(retention: &mut Retention, now: WallTime) -> Vec<(u64, String)> {
+        let due = retention.due(&limits(), now, 1_000 << 30);
+        for removal in &due {
+            match removal.with_output {
+                true => retention.removed(removal.task),
+                false => retention.emptied(removal.task, 1),
+            }
+        }
+        due.into_iter().map(|it| (it.task.job.bits(), it.why)).collect()
+    }
+
+    fn owing(job: u64, results: ResultsState, output: bool) -> Record {
+        let mut record = record(job, "ada", 0, folder(300));
+        record.keeping.owed = Owed { results, output, ..Owed::default() };
+        record
+    }
+
+    #[test]
+    fn results_and_output_stay_until_a_week_after_their_user_has_got_them() {
+        let (mut retention, record) =
+            (Retention::default(), owing(1, ResultsState::Undelivered, true));
+        retention.insert(&Record { files: folder(1), ..record });
+        assert_eq!(removed(&mut retention, after(9_000)), []);
+        for (what, at, left) in [(Left::Files, 9_000, 1), (Left::Output, 20_000, 0)] {
+            assert_eq!(removed(&mut retention, after(at)), []);
+            retention.deliver(record.task, what, after(at));
+            assert_eq!(removed(&mut retention, after(at + 167)), []);
+            assert_eq!(removed(&mut retention, after(at + 168)).len(), 1);
+            assert_eq!(retention.kept.len(), left);
+        }
+    }
+
+    #[test]
+    fn only_the_operator_ends_the_wait_of_results() {
+        let mut retention = Retention::default();
+        retention.insert(&owing(1, ResultsState::Undelivered, false));
+        let limits = Limits { undelivered_for: Some(Duration::from_hours(720)), ..limits() };
+        assert_eq!(retention.due(&limits, after(719), 1), []);
+        assert_eq!(
+            retention.due(&limits, after(720), 1)[0].why,
+            "undelivered files are kept for 30days"
+        );
     }
 
     /// Before the fix, they were removed after 258 short tasks of other users.
     #[test]
     fn files_are_kept_for_a_week_however_many_short_tasks_follow() {
-        let mut retention = Retention::new(limits());
+        let mut retention = Retention::default();
         retention.insert(&record(0, "ada", 0, folder(1)));
         for job in 1..=10_000 {
             retention.insert(&record(job, "bob", 1, Files::Packed));
         }
-        assert_eq!(removed(&mut retention, after(167), ROOMY), []);
-        let gone = removed(&mut retention, after(168), ROOMY);
+        assert_eq!(removed(&mut retention, after(167)), []);
+        let gone = removed(&mut retention, after(168));
         assert_eq!(gone, [(0, "files are kept for 7days".to_owned())]);
     }
 
     #[test]
-    fn a_full_disk_costs_the_oldest_files_but_none_of_the_last_hour() {
-        let mut retention = Retention::new(limits());
-        for (job, hours) in [(1, 3), (2, 1), (3, 4), (4, 2)] {
-            retention.insert(&record(job, "ada", hours, folder(1)));
+    fn a_full_disk_costs_what_was_delivered_then_what_has_filled_it_and_no_other_only_copy() {
+        use ResultsState::{Delivered, Undelivered, Unnamed};
+        let mut retention = Retention::default();
+        let all = [
+            (Undelivered, false),
+            (Unnamed, false),
+            (Undelivered, true),
+            (Unnamed, true),
+            (Delivered, false),
+        ];
+        for (job, (results, has_filled_disk)) in (1..).zip(all) {
+            let mut record = owing(job, results, true);
+            record.keeping.owed.has_filled_disk = has_filled_disk;
+            retention.insert(&record);
         }
-        // Removing packed output would free no space.
-        retention.insert(&record(5, "ada", 0, Files::Packed));
-        let full = Space { free: 0, ..ROOMY };
-        let gone: Vec<u64> =
-            removed(&mut retention, after(4), full).into_iter().map(|(job, _)| job).collect();
-        assert_eq!(gone, [2, 4, 1]);
+        let gone = |hours| -> Vec<(u64, bool)> {
+            retention
+                .for_room(after(hours))
+                .iter()
+                .map(|it| (it.task.job.bits(), it.with_output))
+                .collect()
+        };
+        assert_eq!(gone(0), [(4, true)]);
+        assert_eq!(gone(2), [(5, false), (4, true)]);
     }
 
     #[test]
     fn a_user_with_more_than_their_share_loses_only_their_own() {
-        let mut retention = Retention::new(limits());
+        let mut retention = Retention::default();
         retention.insert(&record(1, "ada", 0, folder(200)));
         retention.insert(&record(2, "bob", 1, folder(200)));
         retention.insert(&record(3, "bob", 2, folder(200)));
-        let gone = removed(&mut retention, after(9), ROOMY);
+        let gone = removed(&mut retention, after(9));
         assert_eq!(gone, [(2, "the files of bob exceeded 256000 MiB".to_owned())]);
     }
 
     #[test]
     fn records_are_bounded_and_a_home_that_knows_nothing_yet_is_remembered_longest() {
-        let mut retention = Retention::new(limits());
+        let mut retention = Retention::default();
         retention.insert(&record(0, "ada", 0, Files::Packed));
         let slow = Record { acknowledged: false, ..record(1, "bob", 0, Files::Packed) };
         retention.insert(&slow);
         for job in 2..=KEPT_MAX as u64 + 2 {
             retention.insert(&record(job, "bob", 1, Files::Packed));
         }
-        let gone = removed(&mut retention, after(2), ROOMY);
+        let gone = removed(&mut retention, after(2));
         assert_eq!(gone.iter().map(|(job, _)| *job).collect::<Vec<_>>(), [1, 2, 3]);
         let old = Files::Removed { why: "old".into() };
         for job in 0..REMOVED_MAX as u64 - 2 {
@@ -262,12 +432,12 @@ mod tests {
     /// Some machines start in 1970 until they have synchronized their clock.
     #[test]
     fn a_clock_that_was_not_set_makes_nothing_old() {
-        let mut retention = Retention::new(limits());
+        let mut retention = Retention::default();
         retention.insert(&Record { at: WallTime(5), ..record(1, "ada", 0, folder(1)) });
-        assert_eq!(removed(&mut retention, after(0), ROOMY), []);
+        assert_eq!(removed(&mut retention, after(0)), []);
         // They kept the later files of their user for ever.
         retention.insert(&record(2, "ada", 0, folder(1)));
-        let gone = removed(&mut retention, after(168), ROOMY);
+        let gone = removed(&mut retention, after(168));
         assert_eq!(gone.iter().map(|(job, _)| *job).collect::<Vec<_>>(), [2]);
     }
 }

@@ -8,6 +8,7 @@ use redb::{ReadTransaction, ReadableTable, Table, TableDefinition, TableError, W
 
 use super::{Change, Files, Outputs, Record};
 use crate::model::cbor;
+use crate::model::id::JobId;
 use crate::model::task::TaskId;
 
 /// Rows by task, and their copies.
@@ -46,7 +47,9 @@ impl Row {
     fn decode(at: Key, bytes: &[u8]) -> Option<Self> {
         let checked = bytes.split_last_chunk().filter(|(rest, found)| sum(rest) == **found);
         let mut rest = checked.map_or(bytes, |(rest, _)| rest);
-        let record: Record = cbor::next(&mut rest).ok()?;
+        let mut record: Record = cbor::next(&mut rest).ok()?;
+        // The version without checksums had no ids for users.
+        record.keeping.has_shared_account |= checked.is_none();
         let sums = match rest.as_chunks() {
             ([], []) => None,
             ([stdout, stderr], []) if checked.is_some() => Some([*stdout, *stderr]),
@@ -110,6 +113,17 @@ pub(super) fn get(
     Ok(Some((record, Some(checked))))
 }
 
+/// The record of the first task of these jobs.
+pub(super) fn first(
+    read: &ReadTransaction,
+    jobs: [JobId; 2],
+) -> Result<Option<Record>, redb::Error> {
+    let rows = rows(read)?;
+    let Some(table) = rows.first() else { return Ok(None) };
+    let found = table.range((jobs[0].bits(), 0)..(jobs[1].bits(), 0))?.next().transpose()?;
+    Ok(found.and_then(|(at, bytes)| Row::decode(at.value(), bytes.value())).map(|row| row.record))
+}
+
 /// Calls `each` once with every record.
 pub(super) fn for_each(
     read: &ReadTransaction,
@@ -146,6 +160,13 @@ pub(super) fn write(write: &WriteTransaction, changes: &[Change]) -> Result<(), 
             Change::Acknowledged(task) => {
                 update(&mut rows, *task, |record| record.acknowledged = true)?;
             }
+            Change::Owes(task, owed) => {
+                update(&mut rows, *task, |record| record.keeping.owed = *owed)?;
+            }
+            Change::Emptied(task, why, bytes) => update(&mut rows, *task, |record| {
+                record.files = Files::Folder { bytes: *bytes };
+                record.keeping.files_removed = Some(why.clone());
+            })?,
             Change::Removed(task, why) => {
                 outputs.remove(key(*task))?;
                 let files = Files::Removed { why: why.clone() };

@@ -42,8 +42,7 @@ pub(super) fn named_paths(start: &Start) -> Vec<PathBuf> {
 /// Covers both folders, except for what leads to the paths in `needed`. Returns whether `/tmp` is
 /// the task's temporary folder. It is not if the task needs all of that of the node.
 pub(super) fn cover_shared(start: &Start, mut needed: Vec<PathBuf>) -> io::Result<bool> {
-    let has_gpus = start.variable("GPUVINE_GPUS").is_some_and(|gpus| !gpus.is_empty());
-    if has_gpus && Path::new(MPS).exists() {
+    if start.uses_mps {
         needed.extend([MPS, SHARED_MEMORY].map(PathBuf::from));
     }
     cover(SHARED_MEMORY.as_ref(), &needed, |place| {

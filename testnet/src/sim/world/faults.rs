@@ -96,6 +96,8 @@ impl World {
                     }
                 }
             }
+            Fault::Drain => self.strike_drain(machine),
+            Fault::Lost => self.strike_lost(machine),
             Fault::Clone => self.strike_copy(machine),
             Fault::Vanish => self.strike_vanish(machine),
             Fault::Freeze | Fault::Suspend => {
@@ -220,6 +222,7 @@ impl World {
             self.thaw(machine);
             self.start(machine);
             self.restore_gpus(machine);
+            self.undrain(machine);
         }
     }
 }

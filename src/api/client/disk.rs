@@ -1,0 +1,81 @@
+//! Requests about what jobs have left on their nodes.
+
+use bytes::Bytes;
+use hyper::Method;
+use serde_json::Value;
+
+use super::{Attached, Client, ClientError, escape, lost};
+use crate::api::JobView;
+use crate::api::NodeStatus;
+use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
+
+impl Client {
+    pub(crate) async fn disks(&self, query: &DiskQuery) -> Result<Disks, ClientError> {
+        self.query("/v1/disk", query).await
+    }
+
+    pub(crate) async fn clean(&self, clean: &Clean) -> Result<Cleaned, ClientError> {
+        let body = serde_json::to_vec(clean).map_err(lost)?;
+        self.exchange(Method::POST, "/v1/disk/clean", body.into()).await
+    }
+
+    /// Tells nodes what their user has got. A node that misses this keeps its copy.
+    pub(crate) async fn confirm(&self, delivered: &Delivered) {
+        let body = serde_json::to_vec(delivered).unwrap_or_default();
+        let _: Result<Value, _> =
+            self.exchange(Method::POST, "/v1/disk/delivered", body.into()).await;
+    }
+
+    /// The same for the results or the `output` of a whole job, if it has ended.
+    pub(crate) async fn confirm_job(&self, job: &JobView, output: bool) {
+        let has_one_node = job.earlier.is_empty() && job.gang.is_none() && job.array.is_none();
+        let node = job.node.clone().filter(|_| has_one_node);
+        if job.state.is_ended() && job.batch.is_none() && (node.is_some() || !has_one_node) {
+            self.confirm(&Delivered { ids: vec![job.id.clone()], node, output }).await;
+        }
+    }
+
+    /// Like [`Self::folder`] for an ended task, without the home of its job.
+    pub(crate) async fn kept_folder(
+        &self,
+        node: &str,
+        task: &str,
+        element: Option<u32>,
+    ) -> Result<Attached, ClientError> {
+        let element = element.map(|index| format!("?element={index}")).unwrap_or_default();
+        let path = format!("/v1/disk/{}/{}/folder{element}", escape(node), escape(task));
+        self.upgrade(Method::POST, &path, Bytes::new()).await
+    }
+
+    /// Says who writes the output of a job to files, or with `None` that this is done. If it fails,
+    /// the daemon does not replace a follower that is gone.
+    pub(crate) async fn set_follower(&self, job: &str, follower: Option<&OutputFollower>) {
+        let method = if follower.is_some() { Method::PUT } else { Method::DELETE };
+        let body = Bytes::from(serde_json::to_vec(&follower).unwrap_or_default());
+        let path = format!("/v1/jobs/{}/follower", escape(job));
+        let send = async |it: &Self| it.exchange(method.clone(), &path, body.clone()).await;
+        let _: Result<Value, _> = self.until_answered(send).await;
+    }
+
+    /// Who writes the files with the output of a job, until they are complete.
+    pub(crate) async fn follower(&self, job: &str) -> Option<OutputFollower> {
+        self.get(&format!("/v1/jobs/{}/follower", escape(job))).await.unwrap_or_default()
+    }
+
+    /// Whether a job has run on a node that is not up, as far as the daemon can say.
+    pub(crate) async fn is_node_away(&self, job: &JobView) -> bool {
+        let (Some(id), Ok(nodes)) = (&job.node, self.members().await) else { return false };
+
+        nodes.iter().any(|node| node.id == *id && may_return(node.state))
+    }
+
+    /// Whether a node that may have output of an array is off.
+    pub(crate) async fn is_a_server_away(&self) -> bool {
+        let nodes = self.nodes().await.unwrap_or_default();
+        nodes.iter().any(|node| node.always_on == Some(true) && may_return(node.state))
+    }
+}
+
+fn may_return(state: NodeStatus) -> bool {
+    !state.is_alive() && state != NodeStatus::Expelled
+}

@@ -1,0 +1,155 @@
+//! `gpuvine pull`
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use super::disk;
+use super::exit::{Exit, Failure};
+use super::output::Printer;
+use crate::api::Code;
+use crate::api::client::Client;
+use crate::api::disk::{Delivered, DiskKind, DiskQuery, DiskTask, Disks};
+use crate::client::progress::Notice;
+use crate::client::results::is_complete;
+use crate::client::task_files::{TaskFiles, not_copied, received};
+use crate::content::{Destination, Guard, Receipt, Selection};
+use crate::model::array::Array;
+use crate::model::results::Wanted;
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named, or else all that the job has written where it started.\nNo file is replaced: a new one with the same name gets the job's id added."
+)]
+pub(crate) struct Args {
+    /// Job id, the first characters of it, job number or name
+    #[arg(value_name = "JOB")]
+    job: String,
+    /// The directory for the files
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    to: PathBuf,
+}
+
+pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let disks = disk::of_job(&args.job, &DiskQuery::default(), client, printer).await?;
+    let items = || disks.nodes.iter().flat_map(|node| &node.items);
+    if let Some(other) = items().next().filter(|_| items().all(|item| !item.is_yours)) {
+        let told = format!("only its user {} can pull the files of job {}", other.owner, other.id);
+        return Err(Code::NotYours.error(told).into());
+    }
+    let mut tasks = Vec::new();
+    for node in &disks.nodes {
+        for item in &node.items {
+            tasks.extend(item.tasks.iter().map(|task| (&node.id, &item.id, task)));
+        }
+    }
+    // The latest attempt comes first. Of a job over several nodes, only one task has the results.
+    tasks.sort_by_key(|(.., task)| std::cmp::Reverse((task.wanted.is_some(), &task.ended)));
+    let Some((node, job, first)) = tasks.first().copied() else {
+        let error =
+            Code::NoFiles.error(format!("no node has files that job {} has left", args.job));
+        return Err(Failure::from(error)
+            .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
+    };
+    if !first.is_batch && first.wanted.is_some() {
+        tasks.truncate(1);
+    }
+    let cannot = |error| Failure::usage(format!("cannot write {}: {error}", args.to.display()));
+    std::fs::create_dir_all(&args.to).map_err(cannot)?;
+    let mut pull = Pull { job, to: &args.to, client, printer, sum: Receipt::default() };
+    // A silent node may have other elements, or a later attempt.
+    let mut is_all = disks.silent.is_empty()
+        || !first.is_batch
+            && client.find(job).await.is_ok_and(|(_, it)| it.node.as_ref() == Some(node));
+    for (node, _, task) in tasks {
+        let what = || format!("getting the files of job {job}");
+        let got = Notice::new(printer, false).during(what, Box::pin(pull.task(node, task))).await;
+        is_all &= got.inspect_err(|failure| printer.error(failure)).unwrap_or(false);
+    }
+    if first.is_batch
+        && let Some(lacking) = lacking_element(job, &disks, client).await
+    {
+        printer.message(&format!("not all elements are here; the first is {lacking}"));
+        is_all = false;
+    }
+    if first.wanted.is_some() && items().any(|item| item.kind == DiskKind::Unnamed) {
+        printer.message(&format!("it has written more than --out names: see `gpuvine ls {job}`"));
+    }
+    let sum = json!({ "job": job, "files": pull.sum.files, "bytes": pull.sum.bytes });
+    printer.value(&sum, |_| {
+        if is_all || pull.sum.files > 0 { received(&pull.sum) } else { "received no file".into() }
+    })?;
+    Ok(if is_all { Exit::Done } else { Exit::Failed })
+}
+
+/// Names an element of an array whose files are on none of these disks, if its home knows one.
+async fn lacking_element(job: &str, disks: &Disks, client: &Client) -> Option<String> {
+    let (home, whole) = client.find(job).await.ok()?;
+    let array: Array = whole.array?.spec.parse().ok()?;
+    for index in (0..).map_while(|position| array.indexes.get(position)) {
+        let element = home.job(&format!("{job}.{index}")).await.ok()?;
+        let has_answered = |node: &String| disks.nodes.iter().any(|it| it.id == *node);
+        let why = match element.files_removed {
+            Some(why) => why,
+            None if !element.state.is_ended() => "it has not ended".into(),
+            None if element.node.as_ref().is_none_or(has_answered) => continue,
+            None => format!("{} is off or expelled", element.node_name.unwrap_or_default()),
+        };
+        return Some(format!("{job}.{index}: {why}"));
+    }
+    None
+}
+
+struct Pull<'a> {
+    job: &'a str,
+    to: &'a Path,
+    client: &'a Client,
+    printer: &'a Printer,
+    sum: Receipt,
+}
+
+impl Pull<'_> {
+    /// Gets the files of a task, and returns whether that was all.
+    async fn task(&mut self, node: &str, task: &DiskTask) -> Result<bool, Failure> {
+        let files = |element| TaskFiles::kept(self.client, node, &task.task, element);
+        let everything =
+            || Wanted { patterns: vec![String::new()], changed: true, ..Wanted::default() };
+        let wanted = task.wanted.clone().unwrap_or_else(everything);
+        let (mut folders, mut is_all) = (vec![files(None)], true);
+        if task.has_element_folders {
+            let (listed, is_cut) = files(None).list(b"").await?;
+            let indexes =
+                listed.iter().filter_map(|it| str::from_utf8(&it.name).ok()?.parse().ok());
+            (folders, is_all) = (indexes.map(|index| files(Some(index))).collect(), !is_cut);
+        }
+        for folder in folders {
+            is_all &= self.folder(&folder, &wanted).await?;
+        }
+        if is_all {
+            let (ids, node) = (vec![task.task.clone()], Some(node.to_owned()));
+            self.client.confirm(&Delivered { ids, node, output: false }).await;
+        }
+        Ok(is_all)
+    }
+
+    async fn folder(&mut self, files: &TaskFiles<'_>, wanted: &Wanted) -> Result<bool, Failure> {
+        let selection = Selection::new(&wanted.patterns).map_err(std::io::Error::other)?;
+        // The id comes from another node, and becomes part of a name.
+        let job: String = self.job.chars().filter(char::is_ascii_alphanumeric).collect();
+        let guard = Guard { suffix: format!("job-{job}"), ..Guard::default() };
+        let destination = Destination::new(File::open(self.to)?.into(), selection).guard(guard);
+        let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
+        let (_, mut left_out) = files.get(&wanted, &destination).await?;
+        destination.sync()?;
+        let mut receipt = destination.take_receipt();
+        left_out.append(&mut receipt.refused);
+        not_copied(&left_out).for_each(|told| self.printer.message(&told));
+        for (path, _) in &receipt.beside {
+            self.printer.message(&format!("kept your file; that of the job is {path}"));
+        }
+        self.sum.files += receipt.files;
+        self.sum.bytes += receipt.bytes;
+        Ok(is_complete(&left_out, &wanted))
+    }
+}

@@ -1,0 +1,32 @@
+//! What the person who starts a node has to know about it.
+
+use crate::api::{NodeStatus, NodeView, messages};
+use crate::config::Config;
+
+/// A background program on a Mac does not have the permissions of the terminal.
+pub(super) const MAC_NETWORK: &str =
+    "allow gpuvine in System Settings > Privacy & Security > Local Network";
+
+pub(super) const WSL: &str = "WSL stops soon after its last window is closed, and so do this node \
+                              and its jobs: keep one open";
+
+/// Whose jobs run on a node, and as whom. `account` is that of a daemon without root.
+pub(super) fn guests(node: &NodeView, config: &Config, account: Option<&str>) -> Option<String> {
+    if node.state == NodeStatus::Guest || config.tasks_max == 0 && node.gpus_total == 0 {
+        return None;
+    }
+    let whose = match &node.allow_users {
+        Some(users) if users.is_empty() => return None,
+        Some(users) => messages::list(users),
+        None => "all members".into(),
+    };
+    let runs_as = match (account, &config.task_user) {
+        (Some(account), _) => format!("as your account {account}"),
+        _ if config.owner_accounts => "as the account with their user's name".into(),
+        (_, Some(shared)) => format!("as the account {shared}"),
+        _ => "with an id for each user".into(),
+    };
+    let is_spare = node.always_on == Some(false);
+    let when = if is_spare { ", if they name it or no server could run them" } else { "" };
+    Some(format!("jobs of {whose} can run on this machine {runs_as}{when}; see --allow-users"))
+}

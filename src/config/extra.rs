@@ -1,0 +1,48 @@
+//! The settings of `config.toml` that [`Config`](super::Config) has no fields for. Programs build
+//! that type with all its fields, so it cannot get more.
+
+use serde::Deserialize;
+use serde::de::{Deserializer, Error as _};
+
+use crate::model::time::Duration;
+
+/// The names of the fields of [`Extra`].
+pub(super) const KEYS: [&str; 6] = [
+    "closed_accounts",
+    "hide_sessions",
+    "keep_undelivered_for",
+    "mps",
+    "task_group",
+    "trust_accounts_of",
+];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Extra {
+    /// Whether `owner_accounts` includes accounts that cannot log in.
+    pub(crate) closed_accounts: bool,
+    /// Whether `owner_accounts` hides `/run/user` from tasks. `None` means yes.
+    pub(crate) hide_sessions: Option<bool>,
+    /// When results and output are removed although their user has not got them.
+    #[serde(deserialize_with = "some_duration")]
+    pub(crate) keep_undelivered_for: Option<Duration>,
+    /// Whether tasks with GPUs use NVIDIA's Multi-Process Service.
+    pub(crate) mps: bool,
+    /// The first group of tasks with an id of their own. NFS servers often ignore the others.
+    pub(crate) task_group: Option<String>,
+    /// The ids of the nodes whose accounts are those of this machine, or `*` for all nodes.
+    pub(crate) trust_accounts_of: Vec<String>,
+}
+
+pub(super) fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    let text = String::deserialize(from)?;
+    humantime::parse_duration(&text).map_err(|_| {
+        D::Error::custom(format!("\"{text}\" is not a duration; examples: \"10s\", \"2m\", \"7d\""))
+    })
+}
+
+pub(super) fn some_duration<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Duration>, D::Error> {
+    duration(from).map(Some)
+}

@@ -1,0 +1,71 @@
+//! Hands jobs to the other server before this one stops, and takes those of one that is lost.
+
+use tokio::time::{sleep, timeout};
+
+use super::EventLoop;
+use crate::clock;
+use crate::core::node::Input;
+use crate::daemon::inbox::{AboutServers, Inbox, Request};
+use crate::model::outbox::Outbox;
+use crate::model::time::Duration;
+
+/// How long a node that is drained or stops waits for its standby, and how often it looks.
+const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+impl EventLoop {
+    /// Returns false if the node can leave at once. Otherwise it is asked to leave again later.
+    pub(super) fn begin_hand_over(&mut self) -> bool {
+        if std::mem::replace(&mut self.is_leaving, true) || !self.node.replicas().can_hand_over() {
+            return false;
+        }
+        // This is not stored, so the next daemon takes tasks again.
+        let why = self.node.report().drained.clone().unwrap_or_else(|| "it stops".into());
+        self.input(Input::Drain(Some(why)));
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            if !inbox.until_handed_over().await {
+                tracing::warn!("some jobs wait for this node, or for `gpuvine lost`");
+            }
+            inbox.tell(Request::Leave).await;
+        });
+        true
+    }
+
+    pub(super) fn on_servers(&mut self, request: AboutServers) {
+        match request {
+            AboutServers::CanHandOver(reply) => {
+                _ = reply.send(self.node.replicas().can_hand_over());
+            }
+            AboutServers::Lost { node, was_cut_off, reply } => {
+                let (jobs, mut out) = (self.node.replicas().shared_with(node), Outbox::new());
+                let is_lost = self.node.declare_lost(
+                    node,
+                    was_cut_off,
+                    clock::now(),
+                    clock::wall(),
+                    &mut out,
+                );
+                out.drain().for_each(|effect| self.perform(effect));
+                let _ = reply.send(is_lost.then_some(jobs));
+            }
+            AboutServers::Members(reply) => drop(reply.send(self.members.reports())),
+        }
+    }
+}
+
+impl Inbox {
+    /// Waits until the standby has the jobs that it can take. Returns false if that takes too long.
+    pub(crate) async fn until_handed_over(&self) -> bool {
+        let question = |reply| Request::Servers(AboutServers::CanHandOver(reply));
+        let handed_over = async {
+            while self.ask(question).await == Some(true) {
+                sleep(LOOK_EVERY).await;
+            }
+            // The new home needs the answers to its writes, which follow the disk.
+            self.ask(Request::Stored).await;
+            sleep(LOOK_EVERY).await;
+        };
+        timeout(HANDED_OVER_WITHIN, handed_over).await.is_ok()
+    }
+}

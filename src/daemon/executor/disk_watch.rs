@@ -1,0 +1,256 @@
+//! Stops a task that is about to fill the disk of the state folder, while others can still save.
+//! Refuses the next task of a user whose ended ones are filling it.
+
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytesize::ByteSize;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::local_tasks::{LocalTask, Table};
+use crate::clock;
+use crate::core::executor::disk_watch::{DiskWatch, Written, takes_too_much};
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
+use crate::model::grant::Refusal;
+use crate::model::task::Outcome;
+use crate::model::task::TaskId;
+use crate::model::time::Duration;
+use crate::runtime::{Kept, TaskFiles};
+
+/// The next look comes before a writer of so many bytes per millisecond could reach the margin.
+const FASTEST: u64 = 4 << 20;
+
+/// The least and the most milliseconds between two looks while tasks run.
+const PAUSE: (u64, u64) = (50, 2_000);
+
+/// If a disk has fewer free inodes than pieces of this size, each file counts as one such piece.
+const INODE: u64 = 256 * 1024;
+
+/// How long an offer, or the outcome of a task that has failed, waits for a look.
+const LOOKED_WITHIN: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub(crate) struct DiskGuard {
+    node: Arc<str>,
+    files: TaskFiles,
+    table: Table,
+    watch: Arc<Mutex<DiskWatch>>,
+    shortage: Arc<Mutex<Shortage>>,
+    /// Whether the last look has found much room. Offers then need no look of their own.
+    has_room: Arc<AtomicBool>,
+    /// Asks the node to give up caches and delivered files until so many bytes are free.
+    wanted: mpsc::Sender<u64>,
+    lane: Lane,
+}
+
+/// Tells apart the tasks that share a home, while little is free.
+#[derive(Debug, Default)]
+struct Shortage {
+    /// The bytes that each task had written anywhere when it was first measured.
+    written_before: BTreeMap<TaskId, u64>,
+    /// The second by which a user's stopped task is gone. What it has left is not held against the
+    /// user's other tasks.
+    stopped_at: BTreeMap<String, i64>,
+}
+
+/// What the running tasks of one user have written.
+#[derive(Default)]
+struct Writer {
+    sum: Written,
+    tasks: Vec<(Written, Arc<LocalTask>)>,
+    /// The home and the caches, which those tasks share.
+    shared: Vec<(Written, Shared)>,
+}
+
+#[derive(Clone)]
+struct Shared {
+    folder: PathBuf,
+    is_home: bool,
+}
+
+impl DiskGuard {
+    pub(crate) fn new(
+        node: &str,
+        files: TaskFiles,
+        table: Table,
+        wanted: mpsc::Sender<u64>,
+    ) -> Self {
+        Self {
+            node: node.into(),
+            files,
+            table,
+            watch: Arc::default(),
+            shortage: Arc::default(),
+            has_room: Arc::default(),
+            wanted,
+            lane: Lane::new(1),
+        }
+    }
+
+    /// Runs until the daemon stops.
+    pub(crate) async fn run(self) {
+        loop {
+            self.table.some_running().await;
+            let room = self.look().await.unwrap_or(u64::MAX);
+            let pause = (room / FASTEST).clamp(PAUSE.0, PAUSE.1);
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    /// A task has failed. It may have filled the disk since the last look.
+    pub(crate) async fn on_failure(&self) {
+        let _ = timeout(LOOKED_WITHIN, self.look()).await;
+    }
+
+    /// Why a user gets no further task here. Many short tasks fill a disk as surely as a long one.
+    pub(crate) async fn refusal(&self, user: &str) -> Option<Refusal> {
+        if self.has_room.load(Ordering::Relaxed) {
+            return None;
+        }
+        let root = self.files.root.clone();
+        let space = self.files.disk.run(move || Space::of(&root));
+        let space = timeout(LOOKED_WITHIN, space).await.ok()?.ok()?;
+        if space.free >= space.margin() {
+            return None;
+        }
+        let counts = |_, kept: &Kept| kept.bytes > 0 && kept.whose.1 == user && kept.holds_room();
+        let left = self.files.kept(counts).iter().map(|(_, kept)| kept.bytes).sum();
+        if !takes_too_much(left, space.free, space.margin()) {
+            return None;
+        }
+        let _ = self.wanted.try_send(2 * space.margin());
+        let why = format!(
+            "its disk is nearly full, and earlier jobs of this user have left {} there; see \
+             `gpuvine disk` and `gpuvine clean`",
+            ByteSize(left).display().si()
+        );
+        Some(Refusal::CannotStart { why, elsewhere: true })
+    }
+
+    async fn look(&self) -> io::Result<u64> {
+        let this = self.clone();
+        self.lane.run(move || this.check()).await
+    }
+
+    /// Returns the free bytes above the margin. Blocks.
+    fn check(&self) -> io::Result<u64> {
+        let bytes = Space::of(&self.files.root)?;
+        let inodes = bytes.files.map(|files| files.saturating_mul(INODE));
+        let inodes = inodes.filter(|inodes| *inodes < bytes.free);
+        let space = Space { free: inodes.unwrap_or(bytes.free), ..bytes };
+        let (free, margin) = (space.free, space.margin());
+        self.has_room.store(free >= 2 * margin, Ordering::Relaxed);
+        if free >= 2 * margin {
+            *self.shortage.lock() = Shortage::default();
+        }
+        if self.watch.lock().should_measure(free, margin) {
+            let writers = self.measure(inodes.is_some());
+            let written: u64 = writers.values().map(|writer| writer.sum.last_hour).sum();
+            // If the channel is full, the node is making room already.
+            let _ = self.wanted.try_send(2 * written.min(margin));
+            let sums = writers.iter().map(|(user, writer)| (user.as_str(), writer.sum));
+            let culprit = self.watch.lock().culprit(free, margin, sums);
+            if let Some(writer) = culprit.and_then(|user| writers.get(user)) {
+                let amount = |bytes: u64| match inodes {
+                    Some(_) => format!("{} files", bytes / INODE),
+                    None => ByteSize(bytes).display().si().to_string(),
+                };
+                let why = format!(
+                    "ended by {}: it was filling the disk; its user's running jobs had written \
+                     {}, and there was room for {} more; see `gpuvine disk`",
+                    self.node,
+                    amount(writer.sum.in_all),
+                    amount(free),
+                );
+                self.stop(writer, why, margin);
+            }
+        }
+        Ok(free.saturating_sub(margin))
+    }
+
+    fn measure(&self, counts_inodes: bool) -> BTreeMap<String, Writer> {
+        let now = clock::file_time().secs();
+        let count = |file: &Metadata, sums: [&mut Written; 2]| {
+            let bytes = if counts_inodes { INODE } else { file.blocks() * 512 };
+            let secs_ago = now.saturating_sub(file.ctime().cast_unsigned());
+            sums.into_iter().for_each(|sum| sum.add(bytes, secs_ago));
+        };
+        let mut writers = BTreeMap::<String, Writer>::new();
+        let running = self.table.running();
+        self.shortage
+            .lock()
+            .written_before
+            .retain(|task, _| running.iter().any(|it| it.task == *task));
+        for local in running {
+            let writer = writers.entry(local.keeping.lock().user.clone()).or_default();
+            let mut own = Written::default();
+            self.files.written_by(local.task, |file| count(file, [&mut own, &mut writer.sum]));
+            let so_far = self.files.write_calls(local.task);
+            self.shortage.lock().written_before.entry(local.task).or_insert(so_far);
+            writer.tasks.push((own, local));
+        }
+        for (label, folder) in self.files.user_folders().filter(|it| !it.0.user.is_empty()) {
+            let Some(writer) = writers.get_mut(&label.user) else { continue };
+            let starts = writer.tasks.iter().filter_map(|(_, local)| self.files.begun(local.task));
+            let Some(since) = starts.min() else { continue };
+            let stopped = self.shortage.lock().stopped_at.get(&label.user).copied();
+            let since = since.max((stopped.unwrap_or(0), 0));
+            let mut own = Written::default();
+            TaskFiles::changed_in(&folder, since, |file| count(file, [&mut own, &mut writer.sum]));
+            writer.shared.push((own, Shared { folder, is_home: label.is_home }));
+        }
+        writers
+    }
+
+    /// Kills the task of a user that writes most. With a grace period it would fill the rest.
+    fn stop(&self, writer: &Writer, why: String, margin: u64) {
+        let shared = writer.shared.iter().max_by_key(|(written, _)| written.last_minute);
+        let shared = shared
+            .filter(|it| writer.tasks.iter().all(|task| task.0.last_minute < it.0.last_minute));
+        let most = writer.tasks.iter().max_by_key(|(written, local)| match shared {
+            Some(_) => {
+                let all = self.files.write_calls(local.task);
+                let before = self.shortage.lock().written_before.get(&local.task).copied();
+                (all.saturating_sub(before.unwrap_or(0)), all)
+            }
+            None => (written.last_minute, 0),
+        });
+        let Some((written, local)) = most.cloned() else { return };
+        tracing::warn!(task = %local.task, "{why}");
+        let gone_by = clock::file_time().secs().cast_signed() + 2;
+        self.shortage.lock().stopped_at.insert(local.keeping().user, gone_by);
+        let is_first = local.ended_because.set(Outcome::failed(why.clone())).is_ok();
+        local.keeping.lock().owed.has_filled_disk |= written.is_flood(margin);
+        let grown = shared.filter(|it| it.0.is_flood(margin)).map(|it| it.1.clone());
+        let grown = grown.zip(self.files.begun(local.task));
+        let lane = self.lane.clone();
+        tokio::spawn(async move {
+            // Elements of an array have no reason of their own.
+            let is_batch = local.keeping.lock().is_batch;
+            if let Some(control) = local.control.as_ref().filter(|_| is_first && is_batch) {
+                let _ = control.tell(why).await;
+            }
+            local.stop(Duration::ZERO).await;
+            let Some((Shared { folder, is_home }, since)) = grown else { return };
+            let _ = local.progress.clone().wait_for(|task| task.ended.is_some()).await;
+            let remove = move || match is_home {
+                true => TaskFiles::remove_flood(&folder, since).map(|()| true),
+                false if Space::of(&folder)?.is_short_of(0) => {
+                    TaskFiles::remove_user_folder(&folder)
+                }
+                false => Ok(false),
+            };
+            if lane.run(remove).await.unwrap_or_default() {
+                tracing::warn!(local.owner, "removed what had filled a home or cache");
+            }
+        });
+    }
+}

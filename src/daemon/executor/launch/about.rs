@@ -1,0 +1,44 @@
+//! What is stored beside a task for a later daemon.
+
+use serde::{Deserialize, Serialize};
+
+use crate::core::executor::ledger::LeaseRecord;
+use crate::model::stream::Offer;
+use crate::runtime::{Keeping, Owed, RESULTS, ResultsState};
+
+/// Most bytes of the patterns of results that are kept. With more, `pull` gets all files.
+const WANTED_MAX: usize = 16 * 1024;
+
+/// Version 0.1 reads and writes it as a plain lease.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct About {
+    #[serde(flatten)]
+    pub(super) lease: LeaseRecord,
+    #[serde(default)]
+    pub(super) keeping: Keeping,
+}
+
+impl About {
+    pub(super) fn new(lease: LeaseRecord, offer: &Offer, user: &str) -> Self {
+        // The results of a job over several nodes come from the first.
+        let is_first = offer.team.as_ref().is_none_or(|team| team.rank == 0);
+        let named = offer.command.env.iter().rfind(|it| is_first && it.0 == RESULTS.as_bytes());
+        let owed = Owed {
+            results: named.map_or(ResultsState::Unnamed, |_| ResultsState::Undelivered),
+            output: !offer.follow && !offer.command.watched,
+            ..Owed::default()
+        };
+        let named = named.map(|(_, value)| value).filter(|value| value.len() <= WANTED_MAX);
+        let keeping = Keeping {
+            user: user.to_owned(),
+            job: offer.part_of(),
+            name: lease.name.clone(),
+            wanted: named.and_then(|value| serde_json::from_slice(value).ok()),
+            is_batch: offer.batch.is_some(),
+            has_element_folders: offer.batch.is_some() && offer.command.files.is_none(),
+            owed,
+            ..Keeping::default()
+        };
+        Self { lease, keeping }
+    }
+}

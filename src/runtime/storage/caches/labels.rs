@@ -1,0 +1,56 @@
+//! Says whose a home or cache is. The names of those folders are hashes, and tasks can change what
+//! is in them, so the labels have a folder of their own.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::{CACHES, make, parse};
+use crate::runtime::storage::folder::{load, save};
+use crate::runtime::storage::folders::remove;
+use crate::runtime::storage::task_files::TaskFiles;
+
+const LABELS: &str = "labels";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Label {
+    pub(crate) user: String,
+    pub(crate) is_home: bool,
+}
+
+impl Label {
+    fn path(folder: &Path) -> Option<PathBuf> {
+        let (name, _) = parse(folder.file_name()?.to_str()?);
+        Some(folder.parent()?.with_file_name(LABELS).join(name))
+    }
+
+    pub(super) fn of(folder: &Path) -> Option<Self> {
+        load(&Self::path(folder)?).ok()
+    }
+
+    /// If a label cannot be saved, the next task of its user tries again.
+    pub(super) fn save(&self, folder: &Path) {
+        if let (None, Some(path)) = (Self::of(folder), Self::path(folder)) {
+            let _ = path.parent().map_or(Ok(()), make).and_then(|()| save(&path, self));
+        }
+    }
+}
+
+impl TaskFiles {
+    /// All homes, caches and data. The user of data is empty. Blocks.
+    pub(crate) fn user_folders(&self) -> impl Iterator<Item = (Label, PathBuf)> {
+        let folders = fs::read_dir(self.root.join(CACHES)).into_iter().flatten().flatten();
+        folders.map(|entry| (Label::of(&entry.path()).unwrap_or_default(), entry.path()))
+    }
+
+    /// Removes one of those folders. Returns false if a task uses it. Blocks.
+    pub(crate) fn remove_user_folder(folder: &Path) -> io::Result<bool> {
+        let lock = File::open(folder)?;
+        if lock.try_lock().is_err() {
+            return Ok(false);
+        }
+        remove(folder).map(|()| true)
+    }
+}

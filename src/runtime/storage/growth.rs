@@ -1,0 +1,106 @@
+//! Finds the files that running tasks have written. All functions block.
+
+use std::collections::{BinaryHeap, HashSet};
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, unlinkat};
+use rustix::process::Pid;
+
+use super::folder::{BEGUN, trail};
+use super::folders::walk;
+use super::task_files::TaskFiles;
+use crate::fs::below::open_below;
+use crate::fs::space::Space;
+use crate::model::files::split;
+use crate::model::task::TaskId;
+use crate::runtime::os::processes::descendants;
+
+/// The time of a file's last change in seconds and nanoseconds. Programs cannot set it.
+type Changed = (i64, i64);
+
+fn changed(file: &Metadata) -> Changed {
+    (file.ctime(), file.ctime_nsec())
+}
+
+impl TaskFiles {
+    /// When a running task has begun.
+    pub(crate) fn begun(&self, task: TaskId) -> Option<Changed> {
+        self.folder(task).join(BEGUN).metadata().ok().as_ref().map(changed)
+    }
+
+    /// Shows the files in a folder that were changed since a time, each once.
+    pub(crate) fn changed_in(folder: &Path, since: Changed, mut each: impl FnMut(&Metadata)) {
+        let mut linked = HashSet::new();
+        walk(folder, |file| {
+            if changed(file) >= since && (file.nlink() == 1 || linked.insert(file.ino())) {
+                each(file);
+            }
+        });
+    }
+
+    /// Shows what a task has written into its folder, and the files on that disk that it has
+    /// deleted and keeps open, as Python's `TemporaryFile` does.
+    pub(crate) fn written_by(&self, task: TaskId, mut each: impl FnMut(&Metadata)) {
+        let (Some(since), Ok(root)) = (self.begun(task), self.root.metadata()) else { return };
+        Self::changed_in(&self.folder(task), since, &mut each);
+        let lists = self.processes(task).flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")));
+        // Only those are looked at: others may be on a file server that does not answer.
+        let is_deleted = |to: std::path::PathBuf| to.to_string_lossy().ends_with(" (deleted)");
+        let links = lists.flatten().flatten().map(|entry| entry.path());
+        let deleted = links.filter(|link| fs::read_link(link).is_ok_and(is_deleted));
+        let mut seen = HashSet::new();
+        for file in deleted.flat_map(fs::metadata) {
+            if file.dev() == root.dev() && file.nlink() == 0 && seen.insert(file.ino()) {
+                each(&file);
+            }
+        }
+    }
+
+    /// Shows the path and the size of each file that a task has written in its working folder.
+    pub(crate) fn left_by(&self, task: TaskId, each: impl FnMut(&Path, u64)) {
+        named_changes(&self.work(task), self.begun(task).unwrap_or_default(), each);
+    }
+
+    /// Removes the files of a home that were changed since a time, the largest first, until the
+    /// disk has its margin again. Other tasks of its user may keep that home in use for weeks.
+    pub(crate) fn remove_flood(home: &Path, since: Changed) -> io::Result<()> {
+        let (top, mut files) = (fs::File::open(home)?.into(), BinaryHeap::new());
+        named_changes(home, since, |path, bytes| files.push((bytes, path.to_owned())));
+        while let Some((_, path)) = files.pop()
+            && Space::of(home).map(|it| it.free < it.margin())?
+        {
+            let (above, name) = split(path.as_os_str().as_encoded_bytes());
+            // A task may have moved the file meanwhile.
+            let _ = open_below(&top, above).map(|above| unlinkat(above, name, AtFlags::empty()));
+        }
+        Ok(())
+    }
+
+    /// Bytes that the processes of a task have written anywhere.
+    pub(crate) fn write_calls(&self, task: TaskId) -> u64 {
+        let of = |pid| {
+            let counts = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+            counts.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse::<u64>().ok())
+        };
+        self.processes(task).filter_map(of).sum()
+    }
+
+    fn processes(&self, task: TaskId) -> impl Iterator<Item = Pid> {
+        trail(&self.folder(task)).into_iter().flat_map(|it| descendants(it.supervisor()))
+    }
+}
+
+/// Shows the relative path and the size of each file in a folder that was changed since a time.
+fn named_changes(folder: &Path, since: Changed, mut each: impl FnMut(&Path, u64)) {
+    for entry in ignore::WalkBuilder::new(folder).standard_filters(false).build().flatten() {
+        if let (Ok(path), Ok(file)) = (entry.path().strip_prefix(folder), entry.metadata())
+            && file.is_file()
+            && changed(&file) >= since
+        {
+            each(path, file.len());
+        }
+    }
+}

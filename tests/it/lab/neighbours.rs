@@ -1,0 +1,99 @@
+//! One user's job does not harm another's.
+
+use gpuvine::api::{JobStatus, JobView};
+use testnet::live::mesh::{Mesh, Node, View};
+
+use super::{GPU, Gate, project, reaches, submit};
+use crate::support::small_disk::SmallDisk;
+use crate::support::{mesh_of_users, program, root_or_skip};
+
+/// The laptops of Ada and Bob, and the server alpha with a disk of 128 MiB.
+async fn with_small_server(gpus: &str) -> (Mesh, SmallDisk) {
+    let mut mesh = mesh_of_users(&[("one", "ada", "none"), ("two", "bob", "none")]).await;
+    let disk = SmallDisk::mount(&mesh.root().join("alpha"), 128).unwrap();
+    let options = ["--gpus", gpus, "--always-on", "true"];
+    mesh.join(Node::new(&program(), mesh.root(), "alpha", &options)).await.unwrap();
+    mesh.settle().await.unwrap();
+    (mesh, disk)
+}
+
+/// Bob's job runs on alpha until its reason has these words.
+async fn misbehave(mesh: &Mesh, options: &str, script: &str, words: &str) -> String {
+    let (bob, options) = (&mesh.nodes[1], format!("-G0 --node alpha {options}"));
+    let job = submit(bob, &project(mesh, "greedy"), &options, script).await;
+    let is_told = |job: &&JobView| job.reason.iter().any(|it| it.contains(words));
+    bob.until(words, |view: &View| view.jobs.iter().find(is_told).map(drop)).await.unwrap();
+    job
+}
+
+fn filling(place: &str) -> String {
+    format!("while :; do head -c 1000000 /dev/zero {place}; sleep 0.05; done")
+}
+
+#[deadline::test]
+async fn a_job_that_fills_the_disk_is_stopped_while_another_can_still_save() {
+    if !root_or_skip("a job that fills a disk") {
+        return;
+    }
+    for place in [">> dump", ">> /tmp/dump", ">> ~/dump", ""] {
+        let (mesh, _disk) = with_small_server(GPU).await;
+        let (ada, gate, folder) = (&mesh.nodes[0], Gate::new(&mesh), project(&mesh, "project"));
+        let save = gate.then("head -c 2000000 /dev/zero > model");
+        let training = submit(ada, &folder, "--out model", &save).await;
+        reaches(ada, &training, JobStatus::Running).await;
+        misbehave(&mesh, "", &filling(place), "it was filling the disk").await;
+        gate.open();
+        ada.output(&["wait", &training]).await.unwrap();
+        assert_eq!(folder.join("model").metadata().unwrap().len(), 2_000_000);
+        mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+async fn many_short_jobs_that_fill_the_disk_wait_while_those_of_others_run() {
+    if !root_or_skip("jobs that fill a disk") {
+        return;
+    }
+    let (mesh, _disk) = with_small_server(GPU).await;
+    let script = "head -c 3000000 /dev/zero > dump$GPUVINE_ARRAY_INDEX; sleep 0.6";
+    misbehave(&mesh, "--array 1-60%1", script, "earlier jobs of this user have left").await;
+    let (ada, folder) = (&mesh.nodes[0], project(&mesh, "project"));
+    let training = submit(ada, &folder, "--out model", "head -c 2000000 /dev/zero > model").await;
+    ada.output(&["wait", &training]).await.unwrap();
+    assert_eq!(folder.join("model").metadata().unwrap().len(), 2_000_000);
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn jobs_start_although_another_has_filled_the_disk_of_their_home() {
+    if !root_or_skip("a job that fills a disk") {
+        return;
+    }
+    let (mut mesh, _disk) = with_small_server("none").await;
+    let job = submit(&mesh.nodes[0], &project(&mesh, "project"), "--hold -G0", "true").await;
+    misbehave(&mesh, "", &filling(">> /tmp/dump"), "it was filling the disk").await;
+    mesh.add(&program(), "beta", &["--gpus", GPU]).await.unwrap();
+    mesh.nodes[0].output(&["release", &job]).await.unwrap();
+    mesh.nodes[0].output(&["wait", &job]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_home_that_is_in_use_loses_only_what_has_filled_the_disk() {
+    if !root_or_skip("a job that fills a disk") {
+        return;
+    }
+    let (mesh, _disk) = with_small_server(GPU).await;
+    let (bob, folder) = (&mesh.nodes[1], project(&mesh, "project"));
+    let script = "echo kept > ~/notes
+        until [ -e ~/begun ] && [ ! -e ~/dump ]; do sleep 0.1; done; cat ~/notes";
+    let training = submit(bob, &folder, "", script).await;
+    reaches(bob, &training, JobStatus::Running).await;
+    // One call takes all but 4 MiB, so the node cannot stop it on the way.
+    let fill = "head -c 2000000 /dev/zero > ~/dump; touch ~/begun
+        fallocate -l $(($(df -k --output=avail ~ | tail -1) - 2048))K ~/dump; sleep 1000";
+    misbehave(&mesh, "", fill, "it was filling the disk").await;
+    bob.output(&["wait", &training]).await.unwrap();
+    assert_eq!(bob.output(&["logs", &training]).await.unwrap(), "kept\n");
+    mesh.stop().await.unwrap();
+}

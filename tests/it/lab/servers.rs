@@ -1,0 +1,158 @@
+//! Servers stop, crash and lose files while jobs wait.
+
+use gpuvine::api::{JobStatus, JobView};
+use rustix::process::{Pid, Signal, kill_process};
+use testnet::live::leftovers::belonging;
+use testnet::live::mesh::{Mesh, View};
+
+use super::{GPU, Gate, misses, project, reaches, read, submit};
+use crate::support::{code, gpuvine, mesh, program};
+
+/// Alpha is the home of four jobs, and has no GPU. The first runs on beta.
+async fn with_queue() -> (Mesh, Gate, Vec<String>) {
+    let mesh = mesh(&[("laptop", "none"), ("alpha", "cpu"), ("beta", GPU)]).await;
+    let (gate, folder, laptop) = (Gate::new(&mesh), project(&mesh, "project"), &mesh.nodes[0]);
+    mesh.nodes[2].output(&["drain"]).await.unwrap();
+    let mut jobs = Vec::new();
+    for index in 0..4 {
+        let witness = format!("echo run >> {}/runs", mesh.root().display());
+        let script = gate.then(&format!("{witness}; cp input model{index}"));
+        jobs.push(submit(laptop, &folder, &format!("--out model{index}"), &script).await);
+    }
+    mesh.nodes[2].output(&["undrain"]).await.unwrap();
+    assert_eq!(reaches(laptop, &jobs[0], JobStatus::Running).await, "beta");
+    (mesh, gate, jobs)
+}
+
+async fn all_run_once(mut mesh: Mesh, gate: Gate, jobs: Vec<String>) {
+    gate.open();
+    for (index, job) in jobs.iter().enumerate() {
+        mesh.nodes[0].output(&["wait", job]).await.unwrap();
+        assert_eq!(read(mesh.root(), &format!("project/model{index}")), "weights\n");
+    }
+    mesh.nodes[1].start(None).await.unwrap();
+    mesh.settle().await.unwrap();
+    let has_none = |view: &View| view.jobs.iter().all(|job| job.state.is_ended()).then_some(());
+    mesh.nodes[1].until("the first home has given up its jobs", has_none).await.unwrap();
+    assert_eq!(read(mesh.root(), "runs"), "run\n".repeat(4));
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_server_that_leaves_hands_its_jobs_to_the_other() {
+    let (mut mesh, gate, jobs) = with_queue().await;
+    mesh.nodes[1].leave().await.unwrap();
+    all_run_once(mesh, gate, jobs).await;
+}
+
+#[deadline::test]
+async fn after_a_crash_one_command_lets_the_other_server_go_on() {
+    for command in ["lost", "expel"] {
+        let (mut mesh, gate, jobs) = with_queue().await;
+        mesh.nodes[1].kill().await.unwrap();
+        misses(&mesh.nodes[2], "alpha").await;
+        mesh.nodes[0].output(&[command, "alpha"]).await.unwrap();
+        if command == "lost" {
+            all_run_once(mesh, gate, jobs).await;
+        } else {
+            gate.open();
+            mesh.nodes[0].output(&["wait", &jobs[0], &jobs[3]]).await.unwrap();
+            assert_eq!(read(mesh.root(), "project/model3"), "weights\n");
+            mesh.stop().await.unwrap();
+        }
+    }
+}
+
+#[deadline::test]
+async fn a_server_that_answers_cannot_be_called_lost_although_its_namesake_is_expelled() {
+    let mut mesh = mesh(&[("alpha", GPU), ("beta", GPU)]).await;
+    mesh.nodes[1].kill().await.unwrap();
+    mesh.nodes[0].output(&["expel", "beta"]).await.unwrap();
+    std::fs::remove_dir_all(&mesh.nodes.remove(1).dir).unwrap();
+    mesh.add(&program(), "beta", &["--gpus", GPU]).await.unwrap();
+    let serving = |view: &View| view.nodes.iter().filter(|it| it.state.is_alive()).nth(1).map(drop);
+    mesh.nodes[0].until("the new beta is up", serving).await.unwrap();
+    assert_eq!(code(&gpuvine(&mesh.nodes[0], &["lost", "beta"], b"").await), 1);
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_job_that_becomes_due_during_a_reboot_waits() {
+    let mut mesh = mesh(&[("alpha", "cpu"), ("beta", GPU)]).await;
+    let (gate, folder) = (Gate::new(&mesh), project(&mesh, "project"));
+    let first = submit(&mesh.nodes[0], &folder, "-G0 --node alpha", &gate.then("true")).await;
+    let second = submit(&mesh.nodes[0], &folder, &format!("--after {first}"), "true").await;
+    mesh.nodes[1].leave().await.unwrap();
+    misses(&mesh.nodes[0], "beta").await;
+    gate.open();
+    mesh.nodes[0].output(&["wait", &first]).await.unwrap();
+    mesh.nodes[1].start(None).await.unwrap();
+    mesh.nodes[0].output(&["wait", &second]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_server_without_its_files_gets_them_from_the_laptop_again() {
+    let mut mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
+    let (gate, folder) = (Gate::new(&mesh), project(&mesh, "project"));
+    let options = "--restart-on node-loss --out model";
+    let job = submit(&mesh.nodes[1], &folder, options, &gate.then("cp input model")).await;
+    reaches(&mesh.nodes[1], &job, JobStatus::Running).await;
+    let alpha = &mut mesh.nodes[0];
+    alpha.kill().await.unwrap();
+    for pid in belonging(&alpha.dir.join("tasks")) {
+        let _ = kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::KILL);
+    }
+    for name in ["tasks", "files"] {
+        std::fs::rename(alpha.dir.join(name), alpha.dir.with_file_name(name)).unwrap();
+    }
+    gate.open();
+    alpha.start(None).await.unwrap();
+    mesh.nodes[1].output(&["wait", &job]).await.unwrap();
+    assert_eq!(read(&folder, "model"), "weights\n");
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_waiting_jobs_of_a_server_that_was_cut_off_are_held() {
+    let (mut mesh, gate, jobs) = with_queue().await;
+    mesh.nodes[1].kill().await.unwrap();
+    misses(&mesh.nodes[2], "alpha").await;
+    let laptop = &mesh.nodes[0];
+    laptop.output(&["lost", "alpha", "--cut-off"]).await.unwrap();
+    let is_held = |job: &&JobView| job.reason.iter().any(|it| it.contains("may have started"));
+    let all_held = |view: &View| (view.jobs.iter().filter(is_held).count() == 3).then_some(());
+    laptop.until("the waiting jobs are held", all_held).await.unwrap();
+    for job in &jobs[1..] {
+        laptop.output(&["release", job]).await.unwrap();
+    }
+    all_run_once(mesh, gate, jobs).await;
+}
+
+#[deadline::test]
+async fn a_server_can_be_switched_off_as_soon_as_drain_has_returned() {
+    let (mut mesh, gate, jobs) = with_queue().await;
+    mesh.nodes[1].output(&["drain"]).await.unwrap();
+    mesh.nodes[1].kill().await.unwrap();
+    gate.open();
+    for job in &jobs {
+        mesh.nodes[0].output(&["wait", job]).await.unwrap();
+    }
+    assert_eq!(read(mesh.root(), "runs"), "run\n".repeat(4));
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_replacement_of_an_expelled_server_is_a_standby_without_a_vote() {
+    let (mut mesh, gate, jobs) = with_queue().await;
+    mesh.nodes[1].kill().await.unwrap();
+    misses(&mesh.nodes[2], "alpha").await;
+    mesh.nodes[0].output(&["expel", "alpha"]).await.unwrap();
+    mesh.add(&program(), "gamma", &["--gpus", "none", "--always-on", "true"]).await.unwrap();
+    mesh.nodes[0].output(&["hold", &jobs[3]]).await.unwrap();
+    mesh.nodes[3].kill().await.unwrap();
+    mesh.nodes[0].output(&["release", &jobs[3]]).await.unwrap();
+    gate.open();
+    mesh.nodes[0].output(&["wait", &jobs[3]]).await.unwrap();
+    mesh.stop().await.unwrap();
+}
