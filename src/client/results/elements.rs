@@ -74,7 +74,7 @@ pub(crate) async fn receive(
             (Some(batch), _) => match arriving()?.receive(&element, home, notice).await {
                 Ok(more) => progress.add(batch, more),
                 Err(gone) if gone.error.is(Code::NoFiles) => {
-                    progress.lacks(&id, "its node has removed them")
+                    progress.lacks(&id, "its node has removed them");
                 }
                 Err(error) => {
                     // Each further try would wait for a node that does not answer.
