@@ -85,7 +85,7 @@ async fn another_node_takes_over_when_a_relay_dies() {
     let mut mesh = founded(&lan, 4).await;
     let first = relay(&mesh).await;
     let go_on = Fifo::new(mesh.root().join("go-on"));
-    let bytes = noise(64 << 20);
+    let bytes = noise(16 << 20);
     let file = mesh.root().join("output");
     std::fs::write(&file, &bytes).unwrap();
     let script = "head -c 1000 $0; cat $0; read go < $1; cat $0";
