@@ -104,7 +104,9 @@ async fn short_jobs(what: &str, node: &Node) -> Result<Figure> {
 async fn all_queued(mesh: &Mesh, jobs: usize) -> Result<String> {
     let wait = async {
         loop {
-            let leader = mesh.nodes[1].client().status().await?.controller.map(|it| it.name);
+            // Any node may have been the controller that was killed.
+            let asked = mesh.nodes.iter().find(|it| it.runs()).context("no daemon runs")?;
+            let leader = asked.client().status().await?.controller.map(|it| it.name);
             let leads = |node: &&Node| node.runs() && Some(&node.name) == leader.as_ref();
             if let Some(node) = mesh.nodes.iter().find(leads)
                 && node.client().status().await?.queue as usize >= jobs
