@@ -387,7 +387,7 @@ impl Node {
         self.tell_ledger(ledger::Input::State(state), turn);
         self.tell_reporting(reporting::Input::State { state, disk_full, drained }, turn);
         self.show_controller(before, turn);
-        if state != NodeState::Serving && self.replicas.can_hand_over() {
+        if state != NodeState::Serving && self.replicas.hands_over_at_stop() {
             // The standby must not have to wait for gossip.
             self.show_links(turn);
         }

@@ -60,6 +60,9 @@ def mesh():
         try:
             mesh.add("laptop", "--gpus", "none")
             mesh.add("server", *SERVER)
+            # A daemon that has just started answers 503 for a node that it may yet hear of. This
+            # command asks again until the answer is final.
+            assert mesh.gpuvine("run", "--node", "nobody", "true").wait() != 0
             yield mesh
         finally:
             mesh.stop()

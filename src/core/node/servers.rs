@@ -4,7 +4,6 @@ use super::{Effect, Node, Turn};
 use crate::core::jobs::{JobRecord, JobState};
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
-use crate::model::report::NodeState;
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// A node whose timers are so late has not been running.
@@ -47,12 +46,7 @@ impl Node {
         let report = self.directory.get(node).map(|entry| entry.report());
         if let Some(report) = report.filter(|it| it.can_stand_by() && self.may_run_tasks(node)) {
             let mut effects = Outbox::new();
-            self.replicas.on_server(
-                node,
-                report.state != NodeState::Serving,
-                turn.now,
-                &mut effects,
-            );
+            self.replicas.on_server(report, turn.now, &mut effects);
             self.route_replicas(effects, turn);
         }
     }

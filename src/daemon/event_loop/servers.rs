@@ -4,6 +4,7 @@ use tokio::time::{sleep, timeout};
 
 use super::EventLoop;
 use crate::clock;
+use crate::core::jobs::replicas::STOPS;
 use crate::core::node::Input;
 use crate::daemon::inbox::{AboutServers, Inbox, Request};
 use crate::model::outbox::Outbox;
@@ -16,12 +17,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 impl EventLoop {
     /// Returns false if the node can leave at once. Otherwise it is asked to leave again later.
     pub(super) fn begin_hand_over(&mut self) -> bool {
-        if std::mem::replace(&mut self.is_leaving, true) || !self.node.replicas().can_hand_over() {
+        if std::mem::replace(&mut self.is_leaving, true)
+            || !self.node.replicas().hands_over_at_stop()
+        {
             return false;
         }
         // This is not stored, so the next daemon takes tasks again.
-        let why = self.node.report().drained.clone().unwrap_or_else(|| "it stops".into());
-        self.input(Input::Drain(Some(why)));
+        self.input(Input::Drain(Some(STOPS.into())));
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
             if !inbox.until_handed_over().await {
@@ -35,7 +37,10 @@ impl EventLoop {
     pub(super) fn on_servers(&mut self, request: AboutServers) {
         match request {
             AboutServers::CanHandOver(reply) => {
-                _ = reply.send(self.node.replicas().can_hand_over());
+                let replicas = self.node.replicas();
+                _ = reply.send(
+                    replicas.can_hand_over() || self.is_leaving && replicas.hands_over_at_stop(),
+                );
             }
             AboutServers::Lost { node, was_cut_off, reply } => {
                 let (jobs, mut out) = (self.node.replicas().shared_with(node), Outbox::new());

@@ -192,6 +192,7 @@ impl World {
             let records = nodes.filter_map(|node| node.jobs().find(job.spec.id));
             let mut originals = records.filter(|record| record.copy_of.is_none());
             return !job.holders.agree(|holder| !gone(*holder))
+                || self.waits_for_a_person(job.spec.id)
                 || originals.any(|record| self.is_stranded(record));
         }
         let homes = self.present().filter_map(|(_, machine)| machine.node.as_ref());

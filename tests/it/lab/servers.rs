@@ -46,6 +46,16 @@ async fn a_server_that_leaves_hands_its_jobs_to_the_other() {
 }
 
 #[deadline::test]
+async fn a_drained_server_takes_the_jobs_of_one_that_leaves() {
+    let (mut mesh, gate, jobs) = with_queue().await;
+    mesh.nodes[2].output(&["drain"]).await.unwrap();
+    mesh.nodes[1].output(&["drain"]).await.unwrap();
+    mesh.nodes[1].leave().await.unwrap();
+    mesh.nodes[2].output(&["undrain"]).await.unwrap();
+    all_run_once(mesh, gate, jobs).await;
+}
+
+#[deadline::test]
 async fn after_a_crash_one_command_lets_the_other_server_go_on() {
     for command in ["lost", "expel"] {
         let (mut mesh, gate, jobs) = with_queue().await;

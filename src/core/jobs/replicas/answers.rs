@@ -20,8 +20,12 @@ impl Replicas {
 
     /// Whether a job whose record this node stores has ended with neither a success nor a failure.
     pub(crate) fn was_called_off(&self, job: JobId) -> bool {
-        let replica = self.held.get(job).and_then(Register::replica);
-        replica.and_then(record).is_some_and(|record| record.was_called_off())
+        self.held_record(job).is_some_and(|record| record.was_called_off())
+    }
+
+    /// The record that this node holds for the home of a job.
+    pub(crate) fn held_record(&self, job: JobId) -> Option<Box<JobRecord>> {
+        self.held.get(job).and_then(Register::replica).and_then(record)
     }
 
     pub(super) fn on_received(
@@ -47,7 +51,10 @@ impl Replicas {
                 Some(answer @ (Message::Conflict { .. } | Message::Ended)) => {
                     out.push(Effect::Send(from, job, answer));
                 }
-                Some(answer) => self.keep(job, from, answer, out),
+                Some(answer) => {
+                    self.note_answer(job, from, &answer);
+                    self.keep(job, from, answer, out);
+                }
                 None => {}
             }
             if is_write {
@@ -247,6 +254,13 @@ impl Replicas {
         entry.records_stored = entry.records_written;
         let waiting = std::mem::take(&mut entry.current);
         let mut adopt = None;
+        // A home that stops waits for the second write of the standby that relieves it.
+        let is_awaited = entry.role == Role::Elect
+            && entry
+                .writer
+                .holders()
+                .partners(self.first.node)
+                .any(|it| Some(it) == entry.relieves);
         if entry.role == Role::Elect {
             entry.role = Role::Home;
             entry.has_leapt = false;
@@ -261,7 +275,7 @@ impl Replicas {
             // Its watchers may wait until it is stored.
             out.push(Effect::Job(JobEffect::Changed(job)));
         }
-        if entry.record.holders.before.is_empty() {
+        if entry.record.holders.before.is_empty() && !is_awaited {
             self.tell_former(job, out);
             self.tell_submitter(job, out);
             self.write_next(job, now, out);

@@ -16,7 +16,8 @@ use crate::core::jobs::JobRecord;
 use crate::core::jobs::register::Register;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
-use crate::model::replica::Replica;
+use crate::model::replica::{Ballot, Message, Replica};
+use crate::model::report::{NodeState, Report};
 use crate::model::time::{Duration, Instant};
 
 /// After so many messages without an answer, a home goes on without its standby. Fewer than it
@@ -33,10 +34,36 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_secs(30);
 /// After a stall of this node, writes that arrive within this time may be old ones.
 const BACKLOG: Duration = Duration::from_secs(2);
 
+/// The reason with which a daemon drains itself for its hand-over.
+pub(crate) const STOPS: &str = "it stops";
+
+/// How close a server is to being off. Jobs go to the one of a pair that is further from that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Closing {
+    #[default]
+    Open,
+    Drained,
+    Stops,
+}
+
+impl Closing {
+    fn of(report: &Report) -> Self {
+        match report.state {
+            NodeState::Serving => Self::Open,
+            NodeState::Leaving => Self::Stops,
+            _ if report.drained.as_deref() == Some(STOPS) => Self::Stops,
+            _ => Self::Drained,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Standby {
-    /// The always-on nodes, and whether each takes no new tasks.
-    servers: BTreeMap<NodeId, bool>,
+    /// The always-on nodes.
+    servers: BTreeMap<NodeId, Closing>,
+    /// The jobs that the standby is taking from this node, with its first write. Only its second
+    /// write shows that it has got the answer to the first, and can go on alone.
+    leaving: BTreeMap<JobId, Option<Ballot>>,
     pub(super) lost: BTreeSet<NodeId>,
     /// For each server: since when this node has been in touch with it, and the jobs of which it
     /// has got a write while it was catching up.
@@ -44,6 +71,10 @@ pub(super) struct Standby {
 }
 
 impl Standby {
+    fn closing(&self, node: NodeId) -> Closing {
+        self.servers.get(&node).copied().unwrap_or_default()
+    }
+
     pub(super) fn on_node_up(&mut self, node: NodeId, was_up: bool, now: Instant) {
         self.lost.remove(&node);
         if !was_up && self.servers.contains_key(&node) {
@@ -64,18 +95,16 @@ impl Standby {
 
 impl Replicas {
     /// An always-on node has a new report.
-    pub(crate) fn on_server(
-        &mut self,
-        node: NodeId,
-        is_closed: bool,
-        now: Instant,
-        out: &mut Outbox<Effect>,
-    ) {
-        let before = self.standby.servers.insert(node, is_closed);
+    pub(crate) fn on_server(&mut self, report: &Report, now: Instant, out: &mut Outbox<Effect>) {
+        let (node, closing) = (report.node, Closing::of(report));
+        let before = self.standby.servers.insert(node, closing);
         if before.is_none() {
             self.standby.on_node_up(node, false, now);
         }
-        if before.unwrap_or(false) != is_closed {
+        if node == self.first.node && closing == Closing::Open {
+            self.standby.leaving.clear();
+        }
+        if before.unwrap_or_default() != closing {
             self.stand_in_for_all(now, out);
         }
     }
@@ -115,12 +144,47 @@ impl Replicas {
         self.held.unended().filter(|(_, replica)| is_shared(replica)).count()
     }
 
-    /// Whether this is the home of a job that its standby could take.
+    /// Whether this node has a job that its standby could take, or is taking.
     #[doc(hidden)]
     pub fn can_hand_over(&self) -> bool {
-        let is_open = |it| self.up.contains(&it) && self.standby.servers.get(&it) == Some(&false);
-        let mut unended = self.entries.values().filter(|it| !it.record.state.is_ended());
-        unended.any(|entry| entry.writer.holders().partners(self.first.node).any(is_open))
+        self.hands_over_if(self.standby.closing(self.first.node).max(Closing::Drained))
+    }
+
+    /// The same if this node stopped. A drained standby then takes its jobs, too.
+    pub(crate) fn hands_over_at_stop(&self) -> bool {
+        self.hands_over_if(Closing::Stops)
+    }
+
+    fn hands_over_if(&self, own: Closing) -> bool {
+        let takes =
+            |it| self.up.contains(&it) && self.standby.servers.get(&it).is_some_and(|it| *it < own);
+        let unended = self.entries.values().filter(|it| !it.record.state.is_ended());
+        let leaving = self.standby.leaving.keys().filter_map(|job| self.held.latest(*job));
+        let leaving = leaving.filter(|it| !it.ended).map(|it| &it.holders);
+        let mut all = unended.map(|entry| entry.writer.holders()).chain(leaving);
+        all.any(|holders| holders.partners(self.first.node).any(takes))
+    }
+
+    /// Follows a hand-over by the answers that this node gives to the other server.
+    pub(super) fn note_answer(&mut self, job: JobId, to: NodeId, answer: &Message) {
+        let (me, standby) = (self.first.node, &mut self.standby);
+        if standby.closing(me) <= standby.closing(to) {
+            return;
+        }
+        match (answer, standby.leaving.get(&job)) {
+            (Message::Promise { .. }, known)
+                if known.is_some() || self.entries.contains_key(&job) =>
+            {
+                standby.leaving.insert(job, None)
+            }
+            (Message::Accepted { ballot }, Some(None)) => {
+                standby.leaving.insert(job, Some(*ballot))
+            }
+            (Message::Accepted { ballot }, Some(Some(first))) if ballot > first => {
+                standby.leaving.remove(&job)
+            }
+            _ => None,
+        };
     }
 
     /// Whether this node is the standby of the job in a register.
@@ -128,15 +192,13 @@ impl Replicas {
         replica.holders.partners(self.first.node).any(|node| node == replica.home)
     }
 
-    /// Whether this node is the standby of a home that takes no new tasks, and takes some itself.
+    /// Whether this node is the standby of a home that is closer to being off.
     pub(super) fn may_relieve(&self, replica: &Replica) -> bool {
-        let is_closed = |node| self.standby.servers.get(&node) == Some(&true);
         self.stands_by(replica)
             && !replica.ended
             && replica.holders.before.is_empty()
             && self.up.contains(&replica.home)
-            && is_closed(replica.home)
-            && !is_closed(self.first.node)
+            && self.standby.closing(replica.home) > self.standby.closing(self.first.node)
     }
 
     pub(super) fn replaces_lost(&self, replica: &Replica) -> bool {
@@ -145,7 +207,9 @@ impl Replicas {
 
     /// Becomes the home of the jobs whose home is closed or lost.
     pub(super) fn stand_in_for_all(&mut self, now: Instant, out: &mut Outbox<Effect>) {
-        if self.standby.lost.is_empty() && !self.standby.servers.values().any(|closed| *closed) {
+        if self.standby.lost.is_empty()
+            && self.standby.servers.values().all(|it| *it == Closing::Open)
+        {
             return;
         }
         let open = self.held.in_need_of_home().filter(|(job, _)| !self.entries.contains_key(job));

@@ -11,6 +11,9 @@ use gpuvine::model::notify::NotifyEvent;
 use super::stale_machines::StaleMachines;
 use super::{Fact, Invariant};
 
+/// A standby adds this to the epoch of a lost home, whose last writes it may have missed.
+const EPOCH_LEAP: u64 = 1 << 16;
+
 #[derive(Debug, Default)]
 pub(super) struct Rule {
     jobs: BTreeMap<JobId, Job>,
@@ -90,7 +93,8 @@ impl Job {
         }
         let (arrivals, (.., epoch)) = (self.arrivals(event), sender);
         let is_first = arrivals.senders.is_empty();
-        if !arrivals.senders.insert(sender) || arrivals.recorded_in.is_some_and(|it| it <= epoch) {
+        let could_know = |recorded: u64| (recorded..recorded + EPOCH_LEAP).contains(&epoch);
+        if !arrivals.senders.insert(sender) || arrivals.recorded_in.is_some_and(could_know) {
             return Err(format!("`{event}` arrives again without a reason"));
         }
         match event {

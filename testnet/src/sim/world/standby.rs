@@ -12,7 +12,9 @@ impl World {
     pub(super) fn strike_drain(&mut self, machine: usize) {
         self.later(machine, Duration::ZERO, move |world| {
             if world.striking {
-                world.input(machine, Input::Drain(Some(String::new())));
+                // A daemon that stops gives this reason, and even a drained standby relieves it.
+                let why = if world.wall().0 % 2 == 0 { "it stops" } else { "" };
+                world.input(machine, Input::Drain(Some(why.into())));
             }
         });
         if self.chance.random_bool(0.5) {
