@@ -286,7 +286,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, Failure> {
     let globals = &cli.globals;
     let submit = |args: run::Args, change: fn(&mut JobOptions)| {
-        let (mut job, view) = args.complete(printer)?;
+        let mut changed = JobOptions::default();
+        change(&mut changed);
+        let (mut job, view) = args.complete(changed.detach, printer)?;
         change(&mut job.options);
         wait(run::run(job, view, globals, &globals.client()?, printer))
     };

@@ -32,6 +32,8 @@ pub mod node_map;
 #[doc(hidden)]
 pub mod notify;
 pub mod outbox;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no files"))]
+pub(crate) mod pipeline;
 pub mod replica;
 pub mod report;
 pub mod request;

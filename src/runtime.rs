@@ -28,16 +28,22 @@ pub(crate) use self::os::programs::{
     find_program, installed_program, is_for_this_machine, not_started, only_root_can_replace,
     running_program, shown_program,
 };
-pub(crate) use self::prepare::{INSTALLER, UV_MIN, cdi, find_installer};
+pub(crate) use self::prepare::{
+    CUDA_FOR_CONDA, INSTALLER, UV_MIN, cdi, find_installer, is_for_conda,
+};
 pub use self::prepare::{PREPARE, prepare_main};
+pub(crate) use self::protocol::Live;
 pub(crate) use self::protocol::Start;
 pub(crate) use self::storage::archive::{Files, Kept, Limits, Notice, Outputs, Record};
 pub(crate) use self::storage::caches::InUse;
-pub(crate) use self::storage::copies::{Copies, DEPTH_MAX, GIT, Given, Project, modified};
+pub(crate) use self::storage::copies::{
+    Copies, DEPTH_MAX, GIT, Given, NO_FILE, Project, Replaced, modified,
+};
 pub(crate) use self::storage::data::{DataFolder, Download};
 pub(crate) use self::storage::folder::{Ending, task_of};
 pub(crate) use self::storage::folders::{bytes as bytes_in, remove as remove_folder};
 pub(crate) use self::storage::keeping::{Keeping, Left, Owed, RESULTS, ResultsState};
+pub(crate) use self::storage::live::LiveFolder;
 pub(crate) use self::storage::output::Chunk;
 pub(crate) use self::storage::shared_data::SharedData;
 pub(crate) use self::storage::spare_copies::{Copied, FOLDER, Spare, SpareSet, spare_folder};

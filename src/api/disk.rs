@@ -94,7 +94,8 @@ impl DiskKind {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
 pub(crate) struct DiskTask {
     pub(crate) task: String,
     pub(crate) ended: String,
@@ -104,6 +105,9 @@ pub(crate) struct DiskTask {
     /// Whether it has run elements of an array, and whether each has a folder of its own.
     pub(crate) is_batch: bool,
     pub(crate) has_element_folders: bool,
+    /// The path of its project on the user's machine, and the way there from where it has started.
+    pub(crate) project: String,
+    pub(crate) way_up: String,
 }
 
 /// `POST /v1/disk/clean`: removes items of one node.

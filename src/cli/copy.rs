@@ -135,11 +135,11 @@ async fn get(
     let name = name.map(|name| name.as_bytes().to_vec());
     let destination = Destination::new(top.into(), selection).rename(name);
     let bytes_max = destination.size();
-    let folder = ByteBuf::from(folder);
-    let wanted = Wanted { folder, patterns, changed: false, bytes_max };
     let find = async |client: &Client| client.find(job).await;
     let (home, found) = client.until_answered(find).await?;
-    let files = TaskFiles::new(&home, &found.id);
+    let (files, start) = TaskFiles::with_path([client, &home], &found, path);
+    let folder = ByteBuf::from(start.join(folder).as_os_str().as_bytes());
+    let wanted = Wanted { folder, patterns, changed: false, bytes_max };
     let what = || format!("copying files of job {}", found.id);
     let get = files.get(&wanted, &destination);
     let (has_some, mut left_out) = Notice::new(printer, false).during(what, get).await?;
@@ -246,7 +246,8 @@ async fn put(
     let to = if is_folder && !to.is_empty() { format!("{to}/") } else { to.to_owned() };
     let find = async |client: &Client| client.find(job).await;
     let (home, found) = client.until_answered(find).await?;
-    let files = TaskFiles::new(&home, &found.id);
+    let (files, start) = TaskFiles::with_path([client, &home], &found, &to);
+    let to = start.join(to).into_os_string();
     let what = || format!("sending {}", size(bytes));
     let put = files.put((offer.0, &offer.1), to.as_bytes());
     Notice::new(printer, false).during(what, put).await?;

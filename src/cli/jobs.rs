@@ -179,7 +179,22 @@ pub(crate) fn table(jobs: &[JobView], now: u64, printer: &Printer) -> String {
     if jobs.is_empty() {
         return "no jobs".into();
     }
-    printer.table(&header, jobs.iter().map(row).collect())
+    let table = printer.table(&header, jobs.iter().map(row).collect());
+    match rustix::termios::tcgetwinsize(io::stdout()) {
+        Ok(size) if size.ws_col > 0 => fitted(&table, size.ws_col.into()),
+        _ => table,
+    }
+}
+
+/// Cuts the reasons at the edge of a terminal. `gpuvine why` has the rest.
+fn fitted(table: &str, width: usize) -> String {
+    let (header, rows) = table.split_once('\n').unwrap_or_default();
+    let width = width.max(header.find("REASON").unwrap_or(0) + "REASON".len());
+    let cut = |row: &str| match row.chars().count() > width {
+        true => row.chars().take(width - 1).chain(['…']).collect(),
+        false => row.to_owned(),
+    };
+    rows.lines().map(cut).fold(header.to_owned(), |all, row| all + "\n" + &row)
 }
 
 #[cfg(test)]
@@ -236,5 +251,11 @@ mod tests {
     fn a_long_reason_does_not_fill_the_screen() {
         let job = JobView { reason: Some("é".repeat(500)), ..ended(0, JobStatus::Failed) };
         assert_eq!(reason(&job), format!("{}…; ran 60m", "é".repeat(120)));
+    }
+
+    #[test]
+    fn a_long_reason_ends_at_the_edge_of_the_terminal() {
+        let table = format!("ID  REASON\na   {}\nb   short", "ä".repeat(392));
+        assert_eq!(fitted(&table, 12), "ID  REASON\na   äääääää…\nb   short");
     }
 }

@@ -29,7 +29,9 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let find = async |client: &Client| client.find(&args.job).await;
     let (home, job) = client.until_answered(find).await?;
-    let (entries, is_cut) = TaskFiles::new(&home, &job.id).list(args.path.as_bytes()).await?;
+    let (files, start) = TaskFiles::with_path([client, &home], &job, &args.path);
+    let (entries, is_cut) =
+        files.list(start.join(&args.path).as_os_str().as_encoded_bytes()).await?;
     if is_cut {
         printer.message(&format!("only {} of the files are listed", entries.len()));
     }

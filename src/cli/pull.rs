@@ -9,9 +9,14 @@ use super::disk;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::Code;
+use crate::api::JobView;
 use crate::api::client::Client;
 use crate::api::disk::{Delivered, DiskKind, DiskQuery, DiskTask, Disks};
+use crate::client::job::JobOptions;
+use crate::client::pipeline::arrival::shared_paths;
+use crate::client::pipeline::registry::Registry;
 use crate::client::progress::Notice;
+use crate::client::project::Project;
 use crate::client::results::is_complete;
 use crate::client::task_files::{TaskFiles, not_copied, received};
 use crate::content::{Destination, Guard, Receipt, Selection};
@@ -20,19 +25,42 @@ use crate::model::results::Wanted;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named, or else all that the job has written where it started.\nNo file is replaced: a new one with the same name gets the job's id added."
+    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named, or else all that the job has written.\nIt replaces only files that the job was given as they are here. Otherwise the new one gets the job's id added."
 )]
 pub(crate) struct Args {
     /// Job id, the first characters of it, job number or name
     #[arg(value_name = "JOB")]
     job: String,
-    /// The directory for the files
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    to: PathBuf,
+    /// The directory for the files [default: the job's project if you are in it, or else the
+    /// current one]
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let disks = disk::of_job(&args.job, &DiskQuery::default(), client, printer).await?;
+    let to = args.to.as_deref();
+    let mut pull = Pull { job: String::new(), to, client, printer, sum: Receipt::default() };
+    let known = client.find(&args.job).await.ok().map(|(_, job)| job);
+    let shared = match &known {
+        Some(job) => Box::pin(pull.shared(job)).await?,
+        None => None,
+    };
+    let job = known.map_or_else(|| args.job.clone(), |job| job.id);
+    let is_all = match (Box::pin(own_files(&job, &mut pull)).await, shared) {
+        (Err(failure), Some(is_all)) if failure.error.is(Code::NoFiles) => is_all,
+        (is_all, shared) => is_all? && shared != Some(false),
+    };
+    let sum = json!({ "job": pull.job, "files": pull.sum.files, "bytes": pull.sum.bytes });
+    printer.value(&sum, |_| {
+        if is_all || pull.sum.files > 0 { received(&pull.sum) } else { "received no file".into() }
+    })?;
+    Ok(if is_all { Exit::Done } else { Exit::Failed })
+}
+
+/// Gets what the tasks of a job have left, and returns whether that was all.
+async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
+    let Pull { client, printer, .. } = *pull;
+    let disks = disk::of_job(text, &DiskQuery::default(), client, printer).await?;
     let items = || disks.nodes.iter().flat_map(|node| &node.items);
     if let Some(other) = items().next().filter(|_| items().all(|item| !item.is_yours)) {
         let told = format!("only its user {} can pull the files of job {}", other.owner, other.id);
@@ -47,17 +75,14 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     // The latest attempt comes first. Of a job over several nodes, only one task has the results.
     tasks.sort_by_key(|(.., task)| std::cmp::Reverse((task.wanted.is_some(), &task.ended)));
     let Some((node, job, first)) = tasks.first().copied() else {
-        let error =
-            Code::NoFiles.error(format!("no node has files that job {} has left", args.job));
+        let error = Code::NoFiles.error(format!("no node has files that job {text} has left"));
         return Err(Failure::from(error)
             .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
     };
     if !first.is_batch && first.wanted.is_some() {
         tasks.truncate(1);
     }
-    let cannot = |error| Failure::usage(format!("cannot write {}: {error}", args.to.display()));
-    std::fs::create_dir_all(&args.to).map_err(cannot)?;
-    let mut pull = Pull { job, to: &args.to, client, printer, sum: Receipt::default() };
+    pull.job.clone_from(job);
     // A silent node may have other elements, or a later attempt.
     let mut is_all = disks.silent.is_empty()
         || !first.is_batch
@@ -76,11 +101,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     if first.wanted.is_some() && items().any(|item| item.kind == DiskKind::Unnamed) {
         printer.message(&format!("it has written more than --out names: see `gpuvine ls {job}`"));
     }
-    let sum = json!({ "job": job, "files": pull.sum.files, "bytes": pull.sum.bytes });
-    printer.value(&sum, |_| {
-        if is_all || pull.sum.files > 0 { received(&pull.sum) } else { "received no file".into() }
-    })?;
-    Ok(if is_all { Exit::Done } else { Exit::Failed })
+    Ok(is_all)
 }
 
 /// Names an element of an array whose files are on none of these disks, if its home knows one.
@@ -102,19 +123,55 @@ async fn lacking_element(job: &str, disks: &Disks, client: &Client) -> Option<St
 }
 
 struct Pull<'a> {
-    job: &'a str,
-    to: &'a Path,
+    job: String,
+    to: Option<&'a Path>,
     client: &'a Client,
     printer: &'a Printer,
     sum: Receipt,
 }
 
 impl Pull<'_> {
+    /// Gets the shared paths of a job, and returns whether that was all. `None` if it has none.
+    async fn shared(&mut self, job: &JobView) -> Result<Option<bool>, Failure> {
+        let Some(mut pipeline) = job.details.pipeline.clone().filter(|it| !it.shared.is_empty())
+        else {
+            return Ok(None);
+        };
+        self.job.clone_from(&job.id);
+        let registry = Registry::of(pipeline.root.as_ref(), self.client);
+        let (mut is_all, is_here) = (true, self.to.is_none() && is_in(&pipeline.root));
+        let others: Vec<_> =
+            pipeline.shared.extract_if(.., |it| !is_here || !registry.has(it.id)).collect();
+        pipeline.registry = registry.folder.to_string_lossy().into_owned();
+        if let Some(received) = shared_paths(&pipeline, job, self.client).await? {
+            received.notes.iter().for_each(|note| self.printer.message(note));
+            (self.sum, is_all) = (received.receipt, received.is_all);
+        }
+        for shared in others {
+            let task = DiskTask {
+                task: shared.task().to_string(),
+                project: pipeline.root.clone(),
+                ..DiskTask::default()
+            };
+            is_all &= self.task(&shared.node.to_string(), &task).await?;
+        }
+        Ok(Some(is_all))
+    }
+
     /// Gets the files of a task, and returns whether that was all.
     async fn task(&mut self, node: &str, task: &DiskTask) -> Result<bool, Failure> {
         let files = |element| TaskFiles::kept(self.client, node, &task.task, element);
-        let everything =
-            || Wanted { patterns: vec![String::new()], changed: true, ..Wanted::default() };
+        let project =
+            Some(Path::new(&task.project)).filter(|_| self.to.is_none() && is_in(&task.project));
+        let to = self.to.or(project).unwrap_or_else(|| ".".as_ref());
+        let cannot = |error| Failure::usage(format!("cannot write {}: {error}", to.display()));
+        std::fs::create_dir_all(to).map_err(cannot)?;
+        let everything = || Wanted {
+            folder: task.way_up.clone().into_bytes().into(),
+            patterns: vec![String::new()],
+            changed: true,
+            ..Wanted::default()
+        };
         let wanted = task.wanted.clone().unwrap_or_else(everything);
         let (mut folders, mut is_all) = (vec![files(None)], true);
         if task.has_element_folders {
@@ -124,7 +181,7 @@ impl Pull<'_> {
             (folders, is_all) = (indexes.map(|index| files(Some(index))).collect(), !is_cut);
         }
         for folder in folders {
-            is_all &= self.folder(&folder, &wanted).await?;
+            is_all &= self.folder(&folder, &wanted, to).await?;
         }
         if is_all {
             let (ids, node) = (vec![task.task.clone()], Some(node.to_owned()));
@@ -133,12 +190,17 @@ impl Pull<'_> {
         Ok(is_all)
     }
 
-    async fn folder(&mut self, files: &TaskFiles<'_>, wanted: &Wanted) -> Result<bool, Failure> {
+    async fn folder(
+        &mut self,
+        files: &TaskFiles<'_>,
+        wanted: &Wanted,
+        to: &Path,
+    ) -> Result<bool, Failure> {
         let selection = Selection::new(&wanted.patterns).map_err(std::io::Error::other)?;
         // The id comes from another node, and becomes part of a name.
         let job: String = self.job.chars().filter(char::is_ascii_alphanumeric).collect();
         let guard = Guard { suffix: format!("job-{job}"), ..Guard::default() };
-        let destination = Destination::new(File::open(self.to)?.into(), selection).guard(guard);
+        let destination = Destination::new(File::open(to)?.into(), selection).guard(guard);
         let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
         let (_, mut left_out) = files.get(&wanted, &destination).await?;
         destination.sync()?;
@@ -152,4 +214,10 @@ impl Pull<'_> {
         self.sum.bytes += receipt.bytes;
         Ok(is_complete(&left_out, &wanted))
     }
+}
+
+/// Whether this is the project of the current directory. A node could name any folder above it.
+fn is_in(project: &str) -> bool {
+    let found = Project::find(&JobOptions::default(), "".as_ref());
+    matches!(found, Ok(Some(found)) if found.root == Path::new(project))
 }

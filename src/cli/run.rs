@@ -76,7 +76,11 @@ merge_fields!(View: label port explain quiet);
 impl Args {
     /// Adds the options of the job file and of the script to those that were typed, and the user's
     /// secrets.
-    pub(super) fn complete(mut self, printer: &Printer) -> Result<(Job, View), Failure> {
+    pub(super) fn complete(
+        mut self,
+        is_detached: bool,
+        printer: &Printer,
+    ) -> Result<(Job, View), Failure> {
         self.job.notifications.hide();
         if let Some(path) = self.file.take() {
             let mut merged: Self = job_file::read(&path, !self.job.command.is_empty())?;
@@ -87,7 +91,7 @@ impl Args {
             merged.merge(self);
             self = merged;
         }
-        let mut job = sources::complete(self.job, printer, self.view.quiet)?;
+        let mut job = sources::complete(self.job, is_detached, printer, self.view.quiet)?;
         if self.view.label && job.options.nodes.is_none() {
             return Err(Failure::usage("--label needs --nodes"));
         }

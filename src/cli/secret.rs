@@ -151,7 +151,9 @@ fn read(path: &Path) -> Result<OsString, Failure> {
     }
     let mut value = Vec::new();
     file.take(BYTES_MAX as u64).read_to_end(&mut value).map_err(fail)?;
-    Ok(OsString::from_vec(value))
+    // ssh needs the last line end of a key.
+    let has_lines = value.trim_ascii_end().contains(&b'\n');
+    Ok(OsString::from_vec(if has_lines { value } else { without_blank_end(value) }))
 }
 
 /// Replaces a secret atomically.
@@ -191,9 +193,15 @@ fn ask(name: &str) -> Result<Option<Vec<u8>>, Failure> {
     let mut bytes = Vec::new();
     // UTF-16 takes twice the room.
     io::stdin().take(4 * BYTES_MAX as u64).read_to_end(&mut bytes)?;
-    let mut value = decoded(&bytes);
-    while value.pop_if(|last| matches!(last, b'\r' | b'\n')).is_some() {}
-    Ok(Some(value))
+    Ok(Some(without_blank_end(decoded(&bytes))))
+}
+
+/// Removes the last line end of a value, and the blank lines after it.
+fn without_blank_end(mut value: Vec<u8>) -> Vec<u8> {
+    let end = value.trim_ascii_end().len();
+    let line_end = value[end..].iter().position(|byte| matches!(byte, b'\r' | b'\n'));
+    value.truncate(line_end.map_or(value.len(), |at| end + at));
+    value
 }
 
 /// Reads a line without showing it. In raw mode, so that Ctrl-C does not leave the echo off.

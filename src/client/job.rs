@@ -157,13 +157,20 @@ pub(crate) struct JobOptions {
     pub(crate) no_upload: bool,
     /// Give the job this directory, too, also if git ignores it, or a file that the node downloads;
     /// read-only. The node keeps it for your next jobs. `node:/PATH` names a directory that nodes
-    /// have. Can be repeated
+    /// have, and hf://ORG/NAME[@REVISION] a model or data set of Hugging Face. Can be repeated
     #[arg(long, value_name = "DIR|URL")]
     pub(crate) data: Vec<PathBuf>,
     /// Share this directory or file with the job: it finds what is there, and its changes come
     /// back; may have wildcards, can be repeated
     #[arg(long, value_name = "PATH")]
     pub(crate) out: Vec<String>,
+    /// Like --out, but all your jobs and elements that name it work in one copy, on one node. A
+    /// SQLite database in --out is shared by itself; can be repeated
+    #[arg(long, value_name = "PATH")]
+    pub(crate) out_shared: Vec<String>,
+    // The data and the image that only the project has named, so that they must be public.
+    #[arg(skip)]
+    pub(crate) named_by_project: Vec<String>,
     /// Start without what is in the --out paths. Those files stay: new ones get other names
     #[arg(long)]
     pub(crate) fresh: bool,
@@ -176,6 +183,9 @@ pub(crate) struct JobOptions {
     /// `none` uses the node's own Python [default: the one that is there]
     #[arg(long, value_name = "FILE")]
     pub(crate) deps: Option<PathBuf>,
+    /// Install the latest packages that fit, instead of using those of an earlier job
+    #[arg(long)]
+    pub(crate) refresh: bool,
     /// Run the command in a container, e.g. pytorch/pytorch, with your project in it
     #[arg(long, alias = "container-image", value_name = "IMAGE")]
     pub(crate) image: Option<String>,
@@ -207,7 +217,8 @@ pub(crate) struct JobOptions {
 merge_fields!(JobOptions:
     gpus nodes ntasks_per_node shares keep_going gpu_model gpu_mem share gpu_cap filter node
     exclude exclusive cpus mem time signal begin hold after array retries restart_on priority
-    name chdir project no_upload data out fresh upload_max deps image shm_size env files
+    name chdir project no_upload data out out_shared named_by_project
+    fresh upload_max deps refresh image shm_size env files
     notifications detach tty only_in_slurm;
     command
 );
@@ -238,7 +249,7 @@ impl JobOptions {
         }
         let needs = [
             (("--keep-going", self.keep_going), ("--nodes", self.nodes.is_some())),
-            (("--fresh", self.fresh), ("--out", !self.out.is_empty())),
+            (("--fresh", self.fresh), ("--out", self.out.len() + self.out_shared.len() > 0)),
             (("--shm-size", self.shm_size.is_some()), image),
         ];
         match needs.iter().find(|(a, b)| a.1 && !b.1) {

@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 
 use bytesize::ByteSize;
 
+use crate::api::Code;
+use crate::api::client::ClientError;
 use crate::clock;
 use crate::model::time::{Duration, Instant};
 
@@ -64,4 +66,22 @@ impl<'a> Notice<'a> {
 /// A number of bytes, for people.
 pub(crate) fn size(bytes: u64) -> String {
     ByteSize(bytes).display().si().to_string()
+}
+
+/// Submits a job. Retries while the daemon answers [`Code::NotReady`], which it does for a few
+/// seconds after its start.
+pub(crate) async fn when_ready<T>(
+    mut notice: Notice<'_>,
+    submit: impl AsyncFn() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    loop {
+        let accepted = || "waiting for the nodes that store the job".into();
+        match notice.during(accepted, submit()).await {
+            Err(ClientError::Api(error)) if error.is(Code::NotReady) => {
+                let again = clock::sleep_until(Some(clock::now() + TRY_AGAIN));
+                notice.during(|| format!("waiting: {}", error.message), again).await;
+            }
+            done => return done,
+        }
+    }
 }

@@ -4,6 +4,7 @@ mod cache;
 pub(super) mod data;
 mod git;
 mod hashes;
+pub(super) mod hub;
 pub(super) mod image;
 mod lending;
 pub(super) mod packages;
@@ -41,7 +42,7 @@ const NOT_SYSTEM: [&str; 4] = ["/run/media", "/usr/src", "/var/scratch", "/var/t
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Project {
     /// The topmost folder: that of the git repository, else the current one.
-    pub(super) root: PathBuf,
+    pub(crate) root: PathBuf,
     /// Where the command starts, relative to `root`.
     pub(super) folder: PathBuf,
 }

@@ -5,12 +5,11 @@ pub(crate) mod elements;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::future::pending;
+
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
-use tokio::sync::watch;
 
 use super::job::JobOptions;
 use super::project::upload::Upload;
@@ -21,7 +20,9 @@ use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
 use crate::client::task_files::{LeftOut, TaskFiles, files_of, not_copied, received};
-use crate::clock;
+use crate::content::sqlite::is_database;
+use crate::runtime::Replaced;
+
 use crate::content::{Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, is_link};
 use crate::fs::lane::Lane;
 use crate::fs::stamp::file_time;
@@ -29,16 +30,31 @@ use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
 use crate::model::results::FILES_REMOVED;
-use crate::model::results::{Wanted, pause_after};
+use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable};
 
 /// How the names of SQLite databases end.
-const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+pub(super) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
 
 /// The results of one job on their way to its user.
 pub(crate) struct Arriving {
     results: Results,
     destination: Destination,
+    /// See [`Guard::checkpointed`].
+    pub(super) checkpointed: Replaced,
+    /// Whether the job is an element of an array of which none has failed.
+    is_array_intact: bool,
+}
+
+/// How far the jobs are from which results come.
+#[derive(Default)]
+pub(super) struct Phase {
+    pub(super) suffix: String,
+    pub(super) attempt: u64,
+    pub(super) is_early: bool,
+    pub(super) has_succeeded: bool,
+    /// Whether a missing file may have been deleted on purpose.
+    pub(super) deletes: bool,
 }
 
 /// What is told about results that have arrived.
@@ -51,6 +67,25 @@ pub(crate) struct Received {
     pub(crate) notes: Vec<String>,
     /// Whether no file was left out.
     pub(crate) is_all: bool,
+}
+
+impl Received {
+    pub(crate) fn nothing() -> Self {
+        Self {
+            summary: String::new(),
+            receipt: Receipt::default(),
+            notes: Vec::new(),
+            is_all: true,
+        }
+    }
+
+    pub(super) fn add(&mut self, Self { receipt, notes, is_all, .. }: Self) {
+        self.receipt.files += receipt.files;
+        self.receipt.deleted += receipt.deleted;
+        self.receipt.bytes = self.receipt.bytes.saturating_add(receipt.bytes);
+        self.notes.extend(notes);
+        self.is_all &= is_all;
+    }
 }
 
 /// The results that a user wants, checked before the job is submitted. `None` if there are none.
@@ -118,21 +153,21 @@ pub(super) fn earlier(
 }
 
 /// Tells a user which results a job will not find, although it would locally.
-pub(super) fn tell_unseen(args: &JobOptions, progress: &dyn Progress) {
+pub(super) fn tell_unseen(args: &JobOptions, has_project: bool, progress: &dyn Progress) {
     if args.out.is_empty() {
         return;
     }
     let named = printable(&args.out.join(", "));
-    if !args.after.is_empty() {
-        progress.message(&format!(
-            "the job gets {named} as it is now, without the results of the jobs that it waits \
-             for; if it needs them, submit it after `gpuvine wait`"
-        ));
+    if !args.after.is_empty() && !has_project {
+        progress.message("the job starts without the results of the jobs that it waits for, as no project is sent");
     }
-    if args.array.is_some() && (args.retries.is_some() || args.restart_on.is_some()) {
+    if args.array.is_some()
+        && args.out_shared.is_empty()
+        && (args.retries.is_some() || args.restart_on.is_some())
+    {
         progress.message(&format!(
             "an element that starts again gets {named} as it is now, without its own checkpoints; \
-             if it needs them, submit one job for each index"
+             if it needs them, use --out-shared"
         ));
     }
 }
@@ -199,9 +234,16 @@ impl Arriving {
         let selection = Selection::new(&results.wanted.patterns)
             .map_err(|error| Error::usage(format!("--out: {error}")))?;
         let root = File::open(&results.root).map_err(|error| {
-            Error::usage(format!("cannot write results to {}: {error}", results.root.display()))
+            let root = results.root.display();
+            Error::usage(match error.kind() {
+                std::io::ErrorKind::NotFound => {
+                    format!("{root} is gone; use `gpuvine pull` in another folder")
+                }
+                _ => format!("cannot write results to {root}: {error}"),
+            })
         })?;
-        Ok(Self { destination: Destination::new(root.into(), selection), results })
+        let destination = Destination::new(root.into(), selection);
+        Ok(Self { destination, results, checkpointed: Replaced::new(), is_array_intact: false })
     }
 
     /// Continues what earlier processes with this journal have begun.
@@ -216,27 +258,61 @@ impl Arriving {
         job: &JobView,
         client: &Client,
     ) -> Result<(bool, LeftOut), Error> {
-        let attempt = job.attempt;
-        let is_early = !job.state.is_ended();
+        let files = TaskFiles::new(client, &job.id);
+        self.fetch_from(&files, &self.phase(job), Some((client, &job.id))).await
+    }
+
+    fn phase(&self, job: &JobView) -> Phase {
         let has_succeeded = job.state == JobStatus::Succeeded;
-        let guard = Guard {
+        // Other elements have worked in the same folder.
+        let is_sound = job.batch.is_none() || has_succeeded && self.is_array_intact;
+        Phase {
+            suffix: suffix(job),
+            attempt: job.attempt,
+            is_early: !job.state.is_ended(),
+            has_succeeded,
+            deletes: is_sound && job.state != JobStatus::Lost,
+        }
+    }
+
+    fn guarded(&self, phase: &Phase) -> Destination {
+        self.destination.clone().guard(Guard {
             since: self.results.since,
             unsent: self.results.unsent.as_slice().into(),
-            suffix: suffix(job),
-            attempt,
-            is_early,
-            has_failed: !is_early && !has_succeeded,
-        };
-        let destination = self.destination.clone().guard(guard);
+            suffix: phase.suffix.clone(),
+            attempt: phase.attempt,
+            is_early: phase.is_early,
+            has_failed: !phase.is_early && !phase.has_succeeded,
+            checkpointed: self.checkpointed.clone(),
+        })
+    }
+
+    /// The first of these files that results would not replace.
+    pub(super) fn first_changed<'a>(
+        &self,
+        mut paths: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<&'a [u8]> {
+        let destination = self.guarded(&Phase::default());
+        paths.find(|path| destination.has_changed(path))
+    }
+
+    /// See [`Self::fetch`]. `job` is set if the files may become those of another attempt.
+    pub(super) async fn fetch_from(
+        &self,
+        files: &TaskFiles<'_>,
+        phase: &Phase,
+        job: Option<(&Client, &str)>,
+    ) -> Result<(bool, LeftOut), Error> {
+        let Phase { attempt, is_early, has_succeeded, deletes, .. } = *phase;
+        let destination = self.guarded(phase);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
-        let files = TaskFiles::new(client, &job.id);
         let missing = |(has_some, left_out): &(bool, LeftOut)| {
             // Without new results, the node may have lost them, or the job may have failed after
-            // it had cleaned up. Elements of an array do not see what the others write.
+            // it had cleaned up.
             let counts = has_succeeded || destination.has_got_files();
             // The user must not end up with neither the old checkpoint nor the new one.
             let counts = counts && (is_early || left_out.iter().all(|(_, why)| is_link(why)));
-            match *has_some && counts && job.state != JobStatus::Lost && job.batch.is_none() {
+            match *has_some && counts && deletes {
                 true => destination.deleted(attempt, has_succeeded, left_out),
                 false => BTreeSet::new(),
             }
@@ -246,7 +322,9 @@ impl Arriving {
         if is_early && !deleted.is_empty() {
             // The job may just have been renaming them, or may have started again without them.
             deleted = &deleted & &missing(&files.get(&wanted, &destination).await?);
-            if client.job(&job.id).await?.attempt != attempt {
+            if let Some((client, job)) = job
+                && client.job(job).await?.attempt != attempt
+            {
                 deleted.clear();
             }
         }
@@ -263,11 +341,10 @@ impl Arriving {
         client: &Client,
         notice: &mut Notice<'_>,
     ) -> Result<Received, Error> {
-        let Results { named, .. } = &self.results;
         let node = job.node_name.as_deref().unwrap_or("its node");
         let what = || format!("getting the results from {node}");
         let got = notice.during(what, Box::pin(self.fetch(job, client))).await;
-        let (has_some, mut left_out) = got.map_err(|failure| {
+        let got = got.map_err(|failure| {
             if failure.error.message.starts_with(FILES_REMOVED) {
                 let told = format!("the results are gone: {}", failure.error.message);
                 return Error { error: Code::NoFiles.error(told), ..failure };
@@ -276,7 +353,30 @@ impl Arriving {
             let hint = format!("to get them: gpuvine pull {}", job.id);
             Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
-        let (mut receipt, named) = (self.destination.take_receipt(), printable(&named.join(", ")));
+        Ok(self.report(got, &self.phase(job), job.batch.as_ref().map(|_| job.id.as_str())))
+    }
+
+    fn named(&self) -> String {
+        printable(&self.results.named.join(", "))
+    }
+
+    /// Adds what has come of the job's shared paths.
+    pub(crate) fn with_shared(&self, mut own: Received, shared: Option<Received>) -> Received {
+        if let Some(shared) = shared {
+            own.add(shared);
+            own.summary = format!("{}: {}", received(&own.receipt), self.named());
+        }
+        own
+    }
+
+    /// Says what has arrived. `element` is the id of the job, if it is one of an array.
+    pub(super) fn report(
+        &self,
+        (has_some, mut left_out): (bool, LeftOut),
+        phase: &Phase,
+        element: Option<&str>,
+    ) -> Received {
+        let (mut receipt, named) = (self.destination.take_receipt(), self.named());
         left_out.append(&mut receipt.refused);
         // Nodes of earlier versions name the `.git` that the job was given.
         let is_here = |path: &[u8]| self.results.root.join(OsStr::from_bytes(path)).exists();
@@ -288,22 +388,29 @@ impl Arriving {
             true => format!("{}: {named}", received(&receipt)),
             false => format!("no results: the job has not changed anything in {named}"),
         };
-        let suffix = format!(".{}", suffix(job));
+        let suffix = format!(".{}", phase.suffix);
         let beside = receipt.beside.iter().map(|(path, why)| {
             let yours = path.rsplit_once(&suffix).map_or(path.as_str(), |(yours, _)| yours);
+            if let (Kept::Changed, Some(element)) = (why, element) {
+                return format!("{yours} was already there; that of {element} is {path}");
+            }
             let why = match why {
-                Kept::Changed if job.batch.is_some() => {
-                    return format!("{yours} was already there; that of {} is {path}", job.id);
-                }
                 Kept::Changed => "which has changed meanwhile",
                 Kept::Unsent => "which the job has not got",
                 Kept::Longer => "because the job seems to have ended while it wrote a new one",
             };
             format!("kept your {yours}, {why}; that of the job is {path}")
         });
-        let is_all = is_complete(&left_out, &self.results.wanted);
-        let notes = not_copied(&left_out).chain(beside).collect();
-        Ok(Received { summary, receipt, notes, is_all })
+        let is_split = |(path, why): &&(String, Kept)| {
+            *why == Kept::Changed
+                && File::open(self.results.root.join(path)).is_ok_and(|it| is_database(&it))
+        };
+        // Programs would go on with one copy, and lack the rows of the other.
+        let split = receipt.beside.iter().find(is_split).map(|(path, _)| {
+format!("{path} is a second copy of a database; jobs work in one if --out-shared names it, and no program here writes to it meanwhile") });
+        let is_all = is_complete(&left_out, &self.results.wanted) && split.is_none();
+        let notes = split.into_iter().chain(not_copied(&left_out)).chain(beside).collect();
+        Received { summary, receipt, notes, is_all }
     }
 
     /// Returns when the results that have arrived are on disk.
@@ -312,29 +419,6 @@ impl Arriving {
             let root = self.results.root.display();
             Code::NoResults.error(format!("cannot write results to {root}: {error}")).into()
         })
-    }
-
-    /// Gets results while their job runs, again and again.
-    pub(crate) async fn get_meanwhile(
-        &self,
-        client: &Client,
-        mut running: watch::Receiver<Option<JobView>>,
-    ) {
-        let job = match running.wait_for(Option::is_some).await {
-            Ok(job) => job.clone(),
-            Err(_closed) => None,
-        };
-        let Some(job) = job else { return pending().await };
-        for tries in 0.. {
-            let asked = clock::now();
-            // Whatever is missing comes after the end.
-            if let Ok(job) = client.job(&job.id).await {
-                let _ = Box::pin(self.fetch(&job, client)).await;
-            }
-            let now = clock::now();
-            let pause = pause_after(tries, now.since(asked));
-            clock::sleep_until(Some(now + pause)).await;
-        }
     }
 }
 
@@ -345,7 +429,12 @@ fn suffix(job: &JobView) -> String {
 }
 
 /// A pattern relative to the topmost folder.
-fn pattern(named: &str, root: &Path, folder: &Path, data: &[&Path]) -> Result<String, Error> {
+pub(super) fn pattern(
+    named: &str,
+    root: &Path,
+    folder: &Path,
+    data: &[&Path],
+) -> Result<String, Error> {
     let outside = || {
         let told = format!("--out {}: not in the directory that is sent", printable(named));
         Error::usage(told).hint("results come back to where the job has them: use a path in it")

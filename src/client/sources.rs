@@ -1,9 +1,10 @@
-//! Merges the sources of a job's options: the `#SBATCH` lines of its script, then a job file, then
-//! the command line. Each is parsed once, and later ones win.
+//! Merges the sources of a job's options: its project, the `#SBATCH` lines of its script, a job
+//! file, and the command line. Each is parsed once, and later ones win.
 
 mod interpreter;
 pub(crate) mod job_file;
 mod script;
+mod usual;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -21,22 +22,41 @@ use super::slurm::getopt::Given;
 use crate::model::text::printable;
 
 /// Adds the options of its script to those of a job, and puts a script that no node has into the
-/// command.
+/// command. `is_detached`: the subcommand detaches the job later.
 pub(crate) fn complete(
-    mut options: JobOptions,
+    mut typed: JobOptions,
+    is_detached: bool,
     progress: &dyn Progress,
     quiet: bool,
 ) -> Result<Job, Error> {
+    let project = Project::find(&typed, Path::new(""))?;
+    let (mut usual, told) =
+        project.as_ref().map(usual::find).transpose()?.flatten().unwrap_or_default();
+    if !quiet && !told.is_empty() {
+        progress.message(&told);
+    }
+    usual::give_way(&mut usual, &typed, is_detached);
+    let is_sent =
+        |data: &_| typed.command.first().is_some_and(|it| Path::new(it).starts_with(data));
+    let has_own =
+        [&typed, &usual].iter().any(|it| it.image.is_some() || it.data.iter().any(is_sent));
+    if project.is_some() && !has_own {
+        interpreter::leave_environment(&mut typed.command);
+    }
+    let mut options = usual.clone();
+    options.merge(typed.clone());
     check_exists(&options)?;
     let starts_steps = steps::are_started_by(&options.command, options.has_several_nodes());
     let only_here = is_only_here(&options);
-    let project = Project::find(&options, Path::new(""))?;
+
     let first = options.command.first().cloned().unwrap_or_default();
     let is_sent = only_here && project.as_ref().is_some_and(|it| it.has(Path::new(&first)));
     let mut job = Job { starts_steps, ..Job::default() };
     match Script::read(&first, only_here && !is_sent)? {
         Some(script) if script.is_for_slurm() => {
-            let slurm = script.options()?;
+            let mut slurm = script.options()?;
+            usual.merge(slurm.job);
+            slurm.job = usual;
             if let Some(Given { typed, value, .. }) = slurm.only_for_commands() {
                 let told = format!(
                     "{}: {typed} {} works only with `sbatch`",
@@ -48,7 +68,7 @@ pub(crate) fn complete(
             if !quiet {
                 tell_lost(&script, &slurm, progress);
             }
-            return for_slurm(script, slurm, options, project.is_some());
+            return for_slurm(script, slurm, typed, project.is_some());
         }
         Some(script) => {
             job.script_name = Some(script.name());
@@ -59,6 +79,7 @@ pub(crate) fn complete(
             if is_sent {
                 let name = Path::new(&first).file_name().unwrap_or_default();
                 job.script_name = Some(printable(&name.to_string_lossy()));
+                misplaced(&options).filter(|_| !quiet).inspect(|hint| progress.message(hint));
                 options.command = run_file(options.command)?;
             } else if only_here && !quiet {
                 let name = printable(&first.to_string_lossy());
@@ -174,4 +195,22 @@ fn is_only_here(args: &JobOptions) -> bool {
     let mut folders = std::env::split_paths(&folders).filter(|folder| folder.is_absolute());
     let is_program = path.components().count() == 1 && folders.any(|it| it.join(path).is_file());
     path.is_relative() && path.is_file() && !is_program
+}
+
+/// A hint if the arguments of a script have an option that was probably meant for the job.
+fn misplaced(options: &JobOptions) -> Option<String> {
+    let is_meant = |name: &&str| match *name {
+        "--gpus" | "-G" | "--gres" => options.gpus.is_none(),
+        "--nodes" => options.nodes.is_none(),
+        "--array" | "--detach" | "--gpu-mem" | "--gpu-model" | "--out-shared" | "--restart-on" => {
+            true
+        }
+        _ => false,
+    };
+    let name = options
+        .command
+        .iter()
+        .filter_map(|word| word.to_str()?.split('=').next())
+        .find(is_meant)?;
+    Some(format!("{name} goes to your script; options of gpuvine come before the command"))
 }

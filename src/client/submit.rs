@@ -7,20 +7,23 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
+use futures::future::OptionFuture;
 
 use super::in_place::own_umask;
 use super::job::Job;
-use super::progress::{Notice, Progress, TRY_AGAIN};
+use super::pipeline::{self, Asked, Planner};
+use super::progress::{Notice, Progress, when_ready};
 use super::project::data::{self, Data};
 use super::project::upload::Upload;
-use super::project::{self, Earlier, Project, image, packages, revision};
+use super::project::{self, Earlier, Project, hub, image, packages, revision};
 use super::{Error, results};
-use crate::api::client::{Client, ClientError};
+use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
 use crate::api::{NodeView, SubmitFiles, messages};
 use crate::clock;
 use crate::content::hash;
 use crate::model::files::PROJECT_DIR;
+use crate::model::files::claims::{REFRESH, VENV};
 use crate::model::text::printable;
 use crate::runtime::RESULTS;
 use crate::runtime::environment::JOB_NAME;
@@ -51,6 +54,7 @@ pub(crate) struct Draft {
     packages: Option<PathBuf>,
     is_plain: bool,
     is_named: bool,
+    asked: Asked,
 }
 
 /// A job whose files the daemon has.
@@ -60,6 +64,8 @@ pub(crate) struct Ready {
     pub(crate) results: Option<Results>,
     /// The git repository that the project is.
     pub(crate) repository: Option<PathBuf>,
+    /// Locks that keep its shared paths on their node until the daemon knows the job.
+    pub(crate) held: Vec<std::fs::File>,
 }
 
 impl Sender<'_> {
@@ -85,16 +91,19 @@ impl Sender<'_> {
         }
         options.files.check()?;
         let project = Project::find(options, &job.start_in)?;
+        let shared = pipeline::named(&mut job.options, project.as_ref())?;
+        let of_hub = hub::take(&mut job.options, self.progress, self.quiet).await?;
+        job.options.env.extend(job.options.refresh.then(|| format!("{REFRESH}=1").into()));
+        let options = &job.options;
         if project.is_none() && !self.quiet {
             project::tell_unsent(options, self.progress);
         }
         let mut data = data::find(&options.data, project.as_ref())?;
+        data.extend(of_hub);
         data.extend(image::find(options, self.notice()).await?);
         let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
         let results = results::wanted(options, project.as_ref(), &places)?;
-        if !self.quiet {
-            results::tell_unseen(options, self.progress);
-        }
+        results::tell_unseen(options, project.is_some(), self.progress);
         let has_folder = project.is_some() || options.chdir.is_some();
         let mut draft = Draft {
             earlier: results::earlier(options, project.as_ref(), results.as_ref())?,
@@ -104,12 +113,13 @@ impl Sender<'_> {
             packages: packages::on_node(options.deps.as_deref(), has_folder)?,
             is_plain: interactive::is_plain(&job),
             is_named: options.name.is_some(),
+            asked: Asked { after: Vec::new(), shared, is_fresh: options.fresh },
             submit: job.request()?,
             project,
             data,
             results,
         };
-        find_awaited(&mut draft.submit, self.client).await?;
+        draft.asked.after = find_awaited(&mut draft.submit, self.client).await?;
         Ok(draft)
     }
 
@@ -165,6 +175,8 @@ impl Sender<'_> {
             results: None,
             lends: false,
         };
+        let planner = project.as_ref().map(|it| Box::pin(Planner::begin(it, draft.asked, upload)));
+        let planner = OptionFuture::from(planner).await.transpose()?;
         let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
         if let Some((results, earlier)) = results.as_mut().zip(earlier.as_ref()) {
             let chosen = project.as_ref().map(|_| &sent.results);
@@ -178,6 +190,12 @@ impl Sender<'_> {
             if submit.image.is_none() {
                 let deps = draft.deps.as_deref();
                 packages = packages::of_project(deps, project, &sent.manifest, &command)?;
+                packages = packages::unless_too_new(packages, upload).await?;
+                let own = packages::environment(project, &sent.manifest);
+                own.inspect(|path| set_variable(&mut submit, VENV, path.as_os_str().as_bytes()));
+                if let Some(list) = &packages {
+                    packages::tell_neighbours(list, project, &data, self.progress);
+                }
             }
         }
         let list = project.as_ref().zip(packages.as_ref());
@@ -190,21 +208,13 @@ impl Sender<'_> {
         if submit.image.is_none() && submit.files.is_some() {
             submit.installer = upload.send_installer(&submit).await;
         }
-        if let Some(results) = results.as_ref().filter(|_| !submit.detached) {
-            set_variable(
-                &mut submit,
-                RESULTS,
-                &serde_json::to_vec(&results.wanted).unwrap_or_default(),
-            );
-        }
-        if submit.detached {
-            submit.details.umask =
-                results.as_ref().map(|_| own_umask()).filter(|mask| *mask != 0o022);
-            let has_project = submit.files.is_some();
-            submit.results = results.take().map(|results| Results { has_project, ..results });
-        }
+        let held = match planner {
+            Some(it) => Box::pin(it.finish(&mut submit, results.as_ref(), &sent.manifest)).await?,
+            None => Vec::new(),
+        };
+        let results = results.and_then(|results| add_results(&mut submit, results));
         let repository = project.map(|it| it.root).filter(|root| root.join(".git").exists());
-        Ok(Ready { submit, results, repository })
+        Ok(Ready { submit, results, repository, held })
     }
 
     /// Submits a detached job, and tells its home the commit of its repository.
@@ -239,22 +249,15 @@ impl Sender<'_> {
     }
 }
 
-/// Submits a job. Retries while the daemon answers [`Code::NotReady`], which it does for a few
-/// seconds after its start.
-pub(crate) async fn when_ready<T>(
-    mut notice: Notice<'_>,
-    submit: impl AsyncFn() -> Result<T, ClientError>,
-) -> Result<T, ClientError> {
-    loop {
-        let accepted = || "waiting for the nodes that store the job".into();
-        match notice.during(accepted, submit()).await {
-            Err(ClientError::Api(error)) if error.is(Code::NotReady) => {
-                let again = clock::sleep_until(Some(clock::now() + TRY_AGAIN));
-                notice.during(|| format!("waiting: {}", error.message), again).await;
-            }
-            done => return done,
-        }
+/// Names the results in a submission. Returns them unless the daemon will get them.
+fn add_results(submit: &mut Submit, results: Results) -> Option<Results> {
+    if !submit.detached {
+        set_variable(submit, RESULTS, &serde_json::to_vec(&results.wanted).unwrap_or_default());
+        return Some(results);
     }
+    submit.details.umask = Some(own_umask()).filter(|mask| *mask != 0o022);
+    submit.results = Some(Results { has_project: submit.files.is_some(), ..results });
+    None
 }
 
 pub(crate) fn set_variable(submit: &mut Submit, name: &str, value: &[u8]) {
@@ -262,14 +265,16 @@ pub(crate) fn set_variable(submit: &mut Submit, name: &str, value: &[u8]) {
 }
 
 /// Replaces the names of the jobs that have to end first by their ids.
-async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<(), Error> {
+async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobView, bool)>, Error> {
+    let mut jobs = Vec::new();
     for after in &mut submit.after {
         let (home, job) = client.until_answered(async |it| it.find(&after.job).await).await?;
         if home.is_of_other_home() && !submit.detached {
             let told = format!("--after {}: that job was submitted on {}", after.job, job.home);
             return Err(Error::usage(told).hint("only detached jobs can wait for it: add -d"));
         }
-        after.job = job.id;
+        after.job.clone_from(&job.id);
+        jobs.push((job, home.is_of_other_home()));
     }
-    Ok(())
+    Ok(jobs)
 }

@@ -1,19 +1,21 @@
 //! Copies files between this machine and the folder of a job.
 
+use std::path::{Path, PathBuf};
+
 use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
 use super::Error;
 use super::progress::{Progress, size};
-use crate::api::Code;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
+use crate::api::{Code, JobView};
 use crate::clock;
 use crate::content::{
     self, Destination, FetchError, LEFT_OUT_MAX, Receipt, Request, Serve, ask, in_time,
 };
 use crate::fs::lane::Lane;
-use crate::model::files::FileHash;
-use crate::model::folder::{FromFolder, Listed, ToFolder};
+use crate::model::files::{FileHash, is_in_or_at};
+use crate::model::folder::{FromFolder, Listed, ToFolder, resolve};
 use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::text::{printable, printable_bytes};
@@ -41,25 +43,41 @@ pub(crate) type LeftOut = Vec<(ByteBuf, String)>;
 pub(crate) struct TaskFiles<'a> {
     /// A client of the job's home.
     home: &'a Client,
-    job: &'a str,
+    job: String,
     /// The node and the element, if `job` is an ended task that is reached without a home.
-    kept: Option<(&'a str, Option<u32>)>,
+    kept: Option<(String, Option<u32>)>,
     disk: Lane,
 }
 
 impl<'a> TaskFiles<'a> {
-    pub(crate) fn new(home: &'a Client, job: &'a str) -> Self {
-        Self { home, job, kept: None, disk: Lane::new(1) }
+    pub(crate) fn new(home: &'a Client, job: &str) -> Self {
+        Self { home, job: job.into(), kept: None, disk: Lane::new(1) }
+    }
+
+    /// The files that have a path of a job, and the folder in them to which it is relative. A path
+    /// that the job shares is not in the folder of its task.
+    pub(crate) fn with_path(
+        [client, home]: [&'a Client; 2],
+        job: &JobView,
+        path: &str,
+    ) -> (Self, PathBuf) {
+        let shared = || {
+            let pipeline = job.details.pipeline.as_ref()?;
+            let directory = Path::new(job.command_line.as_ref()?.directory.as_ref()?);
+            let start = directory.strip_prefix(&pipeline.root).unwrap_or_else(|_| "".as_ref());
+            let path = resolve(start.as_os_str().as_encoded_bytes(), path.as_bytes())?;
+            let shared =
+                pipeline.shared.iter().find(|it| is_in_or_at(&path, it.path.as_bytes()))?;
+            let files =
+                Self::kept(client, &shared.node.to_string(), &shared.task().to_string(), None);
+            Some((files, start.to_owned()))
+        };
+        shared().unwrap_or_else(|| (Self::new(home, &job.id), PathBuf::new()))
     }
 
     /// The files that a node has kept of an ended task, or of one of its elements.
-    pub(crate) fn kept(
-        client: &'a Client,
-        node: &'a str,
-        task: &'a str,
-        element: Option<u32>,
-    ) -> Self {
-        Self { kept: Some((node, element)), ..Self::new(client, task) }
+    pub(crate) fn kept(client: &'a Client, node: &str, task: &str, element: Option<u32>) -> Self {
+        Self { kept: Some((node.into(), element)), ..Self::new(client, task) }
     }
 
     /// What is in a folder, and whether that is not all.
@@ -78,7 +96,7 @@ impl<'a> TaskFiles<'a> {
     /// depends on the answer.
     async fn written(&self) -> Option<Vec<ByteBuf>> {
         let ask = async {
-            let mut ends = split(content::stream(self.home.folder(self.job).await.ok()?));
+            let mut ends = split(content::stream(self.home.folder(&self.job).await.ok()?));
             ends.1.message(&ToFolder::Written).await.ok()?;
             match ends.0.message().await.ok()? {
                 FromFolder::Written(paths) => Some(paths),
@@ -146,9 +164,9 @@ impl<'a> TaskFiles<'a> {
         let mut tries = 1;
         loop {
             let asked = clock::now();
-            let stream = match self.kept {
-                Some((node, element)) => self.home.kept_folder(node, self.job, element).await,
-                None => self.home.folder(self.job).await,
+            let stream = match &self.kept {
+                Some((node, element)) => self.home.kept_folder(node, &self.job, *element).await,
+                None => self.home.folder(&self.job).await,
             };
             let error: Error = match stream {
                 Ok(stream) => match talk(&mut split(content::stream(stream))).await {

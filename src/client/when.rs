@@ -56,9 +56,9 @@ fn parse(text: &str, now: &ZonedDateTime, is_past: bool) -> Option<WallTime> {
         if is_past { now.checked_sub(span).ok()? } else { now.checked_add(span).ok()? }
     } else if let Ok(time) = text.parse::<Timestamp>() {
         time.to_zoned_datetime(TimeZone::UTC)
-    } else if let Ok(time) = text.parse::<DateTime>() {
+    } else if let Ok(time) = with_two_digits(text).parse::<DateTime>() {
         time.to_zoned_datetime(now.time_zone().clone()).ok()?
-    } else if let Ok(time) = text.parse::<Time>() {
+    } else if let Some(time) = time_of_day(text) {
         let today = now.with().time(time).build().ok()?;
         match is_past {
             true if today > *now => today.yesterday().ok()?,
@@ -75,6 +75,29 @@ fn parse(text: &str, now: &ZonedDateTime, is_past: bool) -> Option<WallTime> {
         day.start_of_day().ok()?
     };
     u64::try_from(found.timestamp().as_millisecond()).ok().map(WallTime)
+}
+
+/// Turns `9:00` into `09:00`, also after a date.
+fn with_two_digits(text: &str) -> String {
+    let (date, time) = text.split_at(text.rfind([' ', 'T']).map_or(0, |at| at + 1));
+    format!("{date}{}{time}", if time.find(':') == Some(1) { "0" } else { "" })
+}
+
+/// Reads `9:00`, `9pm`, `9:30 PM`, and the words of Slurm.
+fn time_of_day(text: &str) -> Option<Time> {
+    let text = text.to_ascii_lowercase();
+    let words = [("midnight", 0), ("elevenses", 11), ("noon", 12), ("fika", 15), ("teatime", 16)];
+    if let Some((_, hour)) = words.iter().find(|(word, _)| *word == text) {
+        return Time::new(*hour, 0, 0, 0).ok();
+    }
+    let Some(clock) = text.strip_suffix("am").or_else(|| text.strip_suffix("pm")) else {
+        return with_two_digits(&text).parse().ok();
+    };
+    let (hour, minute) =
+        clock.trim_end().split_once(':').unwrap_or_else(|| (clock.trim_end(), "0"));
+    let hour: i8 = hour.parse().ok().filter(|hour| (1..=12).contains(hour))?;
+    Time::new(hour % 12 + if text.ends_with("pm") { 12 } else { 0 }, minute.parse().ok()?, 0, 0)
+        .ok()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! is damaged. They also let a node use the results of one job as files of the next, so that they
 //! do not cross the network again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -58,6 +58,19 @@ impl Checksums {
             checksums.damaged(b"", &manifest);
         }
         Ok(())
+    }
+
+    /// The hashes that were taken, by the paths of their files.
+    pub(crate) fn known(&self) -> BTreeMap<ByteBuf, FileHash> {
+        let own = read(&self.path).into_iter().filter(|((element, _), _)| *element == self.element);
+        own.map(|((_, path), content)| (path, content)).collect()
+    }
+
+    /// The same without those of links, which are the hashes of the files behind them.
+    pub(super) fn of_files(&self, folder: &TaskFolder) -> BTreeMap<ByteBuf, FileHash> {
+        let mut known = self.known();
+        known.retain(|path, _| folder.top.linked_file(path).is_none());
+        known
     }
 
     /// The files in the folder `above` whose contents are not what they were. Remembers the hashes

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
 pub(super) use self::read::WhileWanted;
+pub(crate) use self::read::is_unfinished;
 use super::selection::{Selection, bad_name};
 use super::whole::{Writers, is_new_checkpoint};
 use crate::fs::below::{Top, open_below, open_file_below};
@@ -24,7 +25,7 @@ use crate::model::files::{
     ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
 use crate::model::folder::resolve;
-use crate::runtime::{Copies, DEPTH_MAX, GIT, modified};
+use crate::runtime::{Copies, DEPTH_MAX, GIT, Replaced, modified};
 
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
@@ -77,6 +78,10 @@ pub(crate) struct Collected {
     removed: Vec<ByteBuf>,
     /// See [`Manifest::growing`](crate::model::files::Manifest::growing).
     growing: Vec<ByteBuf>,
+    /// Files that need not be read for their hashes.
+    pub(crate) known: BTreeMap<ByteBuf, FileHash>,
+    /// Sent after the manifest, where earlier versions ignore it.
+    pub(crate) replaced: Option<Replaced>,
 }
 
 /// Why files cannot be collected.

@@ -14,6 +14,7 @@ use rustix::fs::{AtFlags, CWD, statat, utimensat};
 use tokio::sync::oneshot;
 
 use super::carried::without_orphans;
+use super::inherit::Inherited;
 use super::map_parallel;
 use super::store::{Folders, Store};
 use crate::clock;
@@ -22,7 +23,9 @@ use crate::fs::stamp::SECOND;
 use crate::fs::stamp::{FileTime, Stamp, file_time, timestamps};
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, split};
 use crate::model::time::Duration;
-use crate::runtime::{Account, Copied, Copies, FOLDER, Given, Project, Spare, SpareSet, modified};
+use crate::runtime::{
+    Account, Copied, Copies, FOLDER, Given, NO_FILE, Project, Spare, SpareSet, modified,
+};
 
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;
@@ -151,6 +154,24 @@ impl Folders {
         let entries = paths.zip(made.iter().map(|made| made.inode)).collect();
         let mut copies = Copies::new(entries, given, last);
         copies.removed_before = carried.map(|it| it.removed.clone()).unwrap_or_default();
+        let first = |entry: &Entry| {
+            (
+                entry.path.clone(),
+                match &entry.kind {
+                    Kind::Link(target) => super::hash(target),
+                    kind => kind.content().map_or(NO_FILE, |it| it.0),
+                },
+            )
+        };
+        copies.replaced_before = manifest
+            .entries
+            .iter()
+            .filter(|it| matches!(it.kind, Kind::Link(_)))
+            .map(first)
+            .collect();
+        if carried.is_some() {
+            copies.replaced_before.extend(manifest.changed_since(all).map(|it| first(it.1)));
+        }
         copies.spare = owner
             .spare
             .as_ref()
@@ -228,8 +249,14 @@ impl Folders {
             (Kind::File { size, .. }, Some(copied)) if !is_taken(copied) => {
                 let mut options = File::options();
                 let new = options.write(true).create_new(true).mode(copied.1).open(&at)?;
-                if !self.copy_content(copied.0, *size, &new, buffer)? {
+                let direct = owner.inherited.open(copied.0);
+                if !self.copy_content((copied.0, *size), direct, &new, buffer)? {
+                    let is_inherited = owner.inherited.changes.find(path).is_some();
                     let path = String::from_utf8_lossy(path).into_owned();
+                    if is_inherited {
+                        let why = format!("the result `{path}` is damaged, or was removed");
+                        return Err(io::Error::other(why).into());
+                    }
                     return Err(CopyError::Missing { path, is_carried: false });
                 }
             }
@@ -241,13 +268,14 @@ impl Folders {
     /// Copies a content. Returns false if it is missing or damaged; it is missing then.
     fn copy_content(
         &self,
-        content: FileHash,
-        size: u64,
+        (content, size): (FileHash, u64),
+        direct: Option<File>,
         mut to: &File,
         buffer: &mut [u8],
     ) -> io::Result<bool> {
         let path = self.content(content);
-        let mut from = match File::open(&path) {
+        let is_stored = direct.is_none();
+        let mut from = match direct.map_or_else(|| File::open(&path), Ok) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             file => file?,
         };
@@ -265,7 +293,7 @@ impl Folders {
             }
         }
         let is_whole = FileHash(hasher.finalize().into()) == content;
-        if !is_whole {
+        if !is_whole && is_stored {
             tracing::warn!(%content, "a stored file is damaged");
             fs::remove_file(path)?;
         }
@@ -274,7 +302,7 @@ impl Folders {
 }
 
 /// The files of a job as an attempt with these results has left them.
-fn with_results(given: &Manifest, results: &Manifest) -> Manifest {
+pub(crate) fn with_results(given: &Manifest, results: &Manifest) -> Manifest {
     let mut all: BTreeMap<&[u8], &Entry> = BTreeMap::new();
     all.extend(given.entries.iter().map(|entry| (entry.path.as_slice(), entry)));
     for path in &results.removed {
@@ -362,6 +390,8 @@ pub(crate) struct CopyOwner {
     pub(crate) account: Option<Account>,
     /// The folder with copies that earlier tasks of the user have left.
     pub(crate) spare: Option<PathBuf>,
+    /// The files that come from earlier jobs.
+    pub(crate) inherited: Arc<Inherited>,
 }
 
 /// Gives a new file, link or folder to the account of a task.

@@ -6,9 +6,11 @@
 
 mod aliases;
 mod append;
+mod database;
 mod guard;
 mod links;
 mod own;
+mod permissions;
 mod sweep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +22,8 @@ use std::sync::{Arc, Weak};
 use bytesize::ByteSize;
 use parking_lot::Mutex;
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Uid, fchmod, fchown, mkdirat, openat, readlinkat,
-    renameat, statat, unlinkat, utimensat,
+    AtFlags, FileType, Mode, OFlags, mkdirat, openat, readlinkat, renameat, statat, unlinkat,
+    utimensat,
 };
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
@@ -41,6 +43,7 @@ use crate::fs::stamp::{Stamp, new_name, timestamps};
 use crate::model::files::{Entry, FileHash, Kind, Manifest, join, split};
 use crate::model::text::printable_bytes;
 use crate::model::transfer::ToSource;
+use crate::runtime::Replaced;
 use crate::wire::stream::Ends;
 
 /// How many of the files that were written beside others are named.
@@ -83,6 +86,12 @@ struct State {
     /// The folders without files that an earlier delivery has not completed.
     swept: BTreeSet<Vec<u8>>,
     aliases: Aliases,
+    /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
+    replaced: Option<Replaced>,
+    /// The hashes of protected files, so that each version is read once.
+    hashed: BTreeMap<Vec<u8>, (Stamp, Option<FileHash>)>,
+    /// A database that a program here has kept from being written.
+    busy: Option<Vec<u8>>,
 }
 
 /// What has arrived.
@@ -205,7 +214,8 @@ impl Destination {
         disk: &Lane,
     ) -> Result<(), FetchError> {
         ends.1.message(&ToSource::Manifest(hash)).await?;
-        let (_, manifest) = manifest(&mut ends.0, hash, disk).await?;
+        let (bytes, manifest) = manifest(&mut ends.0, hash, disk).await?;
+        self.note_replaced(&bytes);
         // Nothing has been written yet.
         self.selection.check(&manifest)?;
         let asked = Arc::new(());
@@ -226,7 +236,8 @@ impl Destination {
         let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
         receive_all(incoming, ends, disk).await?;
         self.state.lock().latest = Arc::clone(&manifest);
-        Ok(disk.run(move || this.link_all(&manifest)).await?)
+        disk.run(move || this.link_all(&manifest)).await?;
+        Ok(self.check_busy()?)
     }
 
     /// The path of an entry here.
@@ -263,27 +274,6 @@ impl Destination {
             };
         }
         Ok(at)
-    }
-
-    /// Gives a new file or folder to its owner. Not by its name, which may lead to another file by
-    /// now.
-    fn give(&self, new: &OwnedFd) -> io::Result<()> {
-        let Some((user, group)) = self.owner else { return Ok(()) };
-        Ok(fchown(new, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))?)
-    }
-
-    /// Gives a new file the permissions of the one that it will replace, as `cp` does.
-    fn keep_permissions(&self, folder: &OwnedFd, name: &[u8], new: &OwnedFd) -> io::Result<()> {
-        let Ok(old) = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) else { return Ok(()) };
-        if FileType::from_raw_mode(old.st_mode) != FileType::RegularFile {
-            return Ok(());
-        }
-        if self.owner.is_none() {
-            // Only root can give files away.
-            let (user, group) = (Uid::from_raw(old.st_uid), Gid::from_raw(old.st_gid));
-            let _ = fchown(new, Some(user), Some(group));
-        }
-        Ok(fchmod(new, Mode::from_raw_mode(old.st_mode & 0o777))?)
     }
 
     /// Whether a file or link is here with the content of this entry.
@@ -332,6 +322,9 @@ impl Destination {
 
     /// Gives a new file or link its name and its time. `path` is that of its entry here.
     fn place(&self, folder: &OwnedFd, new: &[u8], path: &[u8], entry: &Entry) -> io::Result<()> {
+        if self.place_database(folder, new, path, entry)? {
+            return Ok(unlinkat(folder, new, AtFlags::empty())?);
+        }
         let Some(name) = self.free_name(folder, path, entry) else {
             // Another delivery has brought it meanwhile.
             unlinkat(folder, new, AtFlags::empty())?;
@@ -414,6 +407,11 @@ impl Target for Destination {
             self.give(&file)?;
             if self.guard.is_none() {
                 self.keep_permissions(&folder, split(&path).1, &file)?;
+            } else if let Some([_, mode]) =
+                permissions::changed(&folder, split(&path).1, &entry.kind)
+            {
+                // Some file systems have no permissions.
+                let _ = rustix::fs::fchmod(&file, mode);
             }
             Ok((file.into(), (folder, new)))
         };

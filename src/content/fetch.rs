@@ -296,6 +296,13 @@ pub(crate) async fn ask(
     (reader, writer): &mut Ends,
 ) -> Result<(Option<FileHash>, Vec<(ByteBuf, String)>), FetchError> {
     writer.message(&ToFolder::Get(wanted.clone())).await?;
+    found(reader).await
+}
+
+/// The answer to [`ask`].
+pub(crate) async fn found(
+    reader: &mut Reader,
+) -> Result<(Option<FileHash>, Vec<(ByteBuf, String)>), FetchError> {
     loop {
         match in_time(reader.message()).await? {
             FromFolder::Reading(_) => {}

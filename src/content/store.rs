@@ -163,6 +163,11 @@ impl Store {
         self.of(format!("node-{node}")).await
     }
 
+    /// The same for the results of a user's jobs on a node.
+    pub(crate) async fn of_results(&self, user: &str, node: NodeId) -> io::Result<Self> {
+        self.of(format!("results-{}", hash(format!("{node} {user}").as_bytes()))).await
+    }
+
     async fn of(&self, name: String) -> io::Result<Self> {
         let transfers = self.transfers.part(&name, TRANSFERS_EACH);
         let mut sender = self.senders.find(&name);

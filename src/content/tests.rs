@@ -482,8 +482,10 @@ async fn a_spare_copy_of_another_size_is_not_used() {
     let spare = source.join(format!("1/{}.600", hash(b"whole")));
     fs::create_dir(source.join("1")).unwrap();
     fs::write(&spare, "wh").unwrap();
-    let (to, owner) =
-        (root.path().join("copy"), CopyOwner { spare: Some(source.clone()), account: None });
+    let (to, owner) = (
+        root.path().join("copy"),
+        CopyOwner { spare: Some(source.clone()), ..CopyOwner::default() },
+    );
     store.folders.copy(&serve.manifest, None, &to, &owner).unwrap();
     assert!(!spare.exists() && fs::read(to.join("000")).unwrap() == b"whole");
 }

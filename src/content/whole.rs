@@ -18,7 +18,7 @@ use rustix::fs::{OFlags, Stat, fstat};
 
 use self::lease::Lease;
 use crate::clock;
-use crate::fs::stamp::SECOND;
+use crate::fs::stamp::{SECOND, unnamed_file};
 use crate::model::files::{Entry, Manifest, split};
 use crate::model::time::Duration;
 
@@ -158,17 +158,6 @@ impl Watch {
     }
 }
 
-#[cfg(target_os = "linux")]
-fn unnamed_file(folder: &OwnedFd) -> io::Result<File> {
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(folder, ".", flags, rustix::fs::Mode::RUSR)?.into())
-}
-
-#[cfg(not(target_os = "linux"))]
-fn unnamed_file(_: &OwnedFd) -> io::Result<File> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
 fn is_active(about: &Stat) -> bool {
     clock::wall().secs().cast_signed() - about.st_ctime < ACTIVE_SECS
 }
@@ -255,4 +244,10 @@ impl Interrupted {
         let is_shorter = size < before && (size == 0 || before - size > SHRINKS_BY_MAX);
         is_last && is_shorter && !is_log(&entry.path)
     }
+}
+
+/// Whether a process is known to have a file open or mapped for writing. A write to a mapping may
+/// not change the times of the file.
+pub(crate) fn has_writer(file: &File) -> bool {
+    matches!(Lease::take(file), Ok(None))
 }

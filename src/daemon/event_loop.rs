@@ -87,6 +87,8 @@ pub(super) struct EventLoop {
     pub(super) metrics: Option<String>,
     /// The running tasks whose results the next attempts of their jobs get.
     pub(super) carried: BTreeMap<JobId, TaskId>,
+    /// The nodes that were asked to install the packages of a job. Dropping a sender ends that.
+    pub(super) installing: BTreeMap<JobId, BTreeMap<crate::model::id::NodeId, oneshot::Sender<()>>>,
     /// Who presents the grant that the ledger is checking. It answers before the next input.
     pub(super) offer: Option<oneshot::Sender<ledger::Effect>>,
     /// The members as stored on disk, and when to compare them again.
@@ -134,6 +136,7 @@ impl EventLoop {
         known: Vec<Input>,
     ) -> Result<(), Ended> {
         tokio::spawn(self.streams.executor.clone().remind());
+        tokio::spawn(super::home::renewal::run(self.streams.clone(), self.inbox.clone()));
         self.prove();
         self.send_rules();
         known.into_iter().for_each(|input| self.input(input));
@@ -302,6 +305,8 @@ impl EventLoop {
             Request::Carrying { task, reply } => drop(reply.send(self.carrying(task))),
             Request::Carry { job, reply } => self.carry_now(job, reply),
             Request::Changed => self.changed(),
+            Request::Locate(job, reply) => drop(reply.send(self.locate(job))),
+            Request::Planned(reply) => drop(reply.send(self.planned())),
             Request::ChangedJobs { all, reply } => drop(reply.send(self.changed_jobs(all))),
             Request::Decided => self.on_decided(),
             Request::Drain(why) => self.on_drain(why),
@@ -354,11 +359,7 @@ impl EventLoop {
                 let snapshot = self.node.snapshot_of_nodes(now);
                 drop(reply.send(self.member_filter.with_expelled(snapshot)));
             }
-            Request::Status(reply) => {
-                if let Some(status) = self.status(now) {
-                    drop(reply.send(status));
-                }
-            }
+            Request::Status(reply) => _ = self.status(now).map(|status| reply.send(status).is_ok()),
             Request::Stored(reply) => {
                 let stored = self.store.synced();
                 tokio::spawn(async move { stored.await.map(|()| reply.send(())) });

@@ -11,10 +11,12 @@ pub(super) mod disk_watch;
 mod folder;
 pub(super) mod gpu_watch;
 mod in_place;
+mod inheriting;
 mod kept;
 pub(super) mod launch;
 pub(super) mod local_tasks;
 mod owner;
+mod stages;
 pub(super) mod starting;
 pub(super) mod team;
 mod transfer;
@@ -211,7 +213,7 @@ impl Executor {
                 starting.ask_early(&offer);
                 let user = owner.cache_user;
                 let gpu_facts = self.launcher.gpus.facts(&gpus);
-                let offer = LocalOffer { offer, gpus, gpu_facts, user };
+                let offer = LocalOffer { offer, gpus, gpu_facts, user, executor: self.clone() };
                 let launch = Arc::clone(&self.launcher).launch(lease, offer, Arc::clone(&starting));
                 match takes_time {
                     // It must go on if this stream is lost.

@@ -5,6 +5,7 @@ mod data;
 mod download;
 mod early;
 mod hold;
+mod inputs;
 mod peers;
 mod room;
 mod serving;
@@ -22,6 +23,8 @@ use self::borrowed::Lenders;
 pub(crate) use self::data::{Place, Wanted, places, report_data};
 pub(crate) use self::download::name_of;
 use self::early::EarlyData;
+pub(crate) use self::early::takes_any_task;
+pub(crate) use self::inputs::{Inputs, Sharing, ToStage, plan_of};
 use self::turns::Turns;
 use super::executor::starting::Starting;
 use super::home::sharing::Jobs;
@@ -77,17 +80,18 @@ const SEALING_THREADS: u32 = 2;
 pub(crate) struct Files {
     pub(crate) store: Store,
     pub(crate) me: NodeId,
-    key: Arc<Key>,
+    pub(crate) key: Arc<Key>,
     pub(crate) net: net::Handle,
     pub(crate) links: watch::Receiver<Links>,
     pub(crate) inbox: Inbox,
     pub(crate) jobs: Jobs,
     /// One for each folder with data that is being prepared, and for the results of each task.
-    pub(super) preparing: Places,
+    pub(crate) preparing: Places,
     pub(crate) folders: FolderLanes,
     sealing: Lane,
     turns: Turns,
     early: EarlyData,
+    inputs: inputs::Remembered,
     /// The space that a task has lacked last.
     lack: watch::Sender<Option<NoRoom>>,
     pub(crate) lenders: Lenders,
@@ -136,6 +140,7 @@ impl Files {
             sealing: Lane::new(SEALING_THREADS),
             turns: Turns::default(),
             early: EarlyData::default(),
+            inputs: Arc::default(),
             lack: watch::Sender::default(),
             lenders: Lenders::default(),
             folders: FolderLanes {
@@ -150,7 +155,7 @@ impl Files {
     pub(crate) async fn prepare(
         &self,
         (task, files, carried): (TaskId, &JobFiles, Option<&Carried>),
-        places: &[Place],
+        (places, sharing): (&[Place], &Sharing<'_>),
         (home, home_name): (NodeId, &str),
         owner: &CopyOwner,
         starting: &Starting,
@@ -159,8 +164,9 @@ impl Files {
         let prepare = async {
             for _ in 0..REPAIRS_MAX {
                 let first = ToSource::ForTask(task);
+                let sent = self.manifest(first, files.manifest, home, home_name, starting).await?;
                 let mut manifest =
-                    self.manifest(first, files.manifest, home, home_name, starting).await?;
+                    self.with_inputs((files, sent), (places, sharing), owner).await?;
                 data::make_places(&mut manifest, places)?;
                 let carried = self.carried(&mut earlier, home, home_name, starting).await?;
                 if !manifest.has_folder(&files.folder) {
@@ -222,7 +228,7 @@ impl Files {
     }
 
     /// The manifest of a task's job, once all contents are here.
-    async fn manifest(
+    pub(crate) async fn manifest(
         &self,
         first: ToSource,
         hash: FileHash,
@@ -311,7 +317,11 @@ impl Files {
     }
 
     /// Opens a stream for files, and sends its first message.
-    async fn connect(&self, node: NodeId, first: &ToSource) -> Result<Ends, FetchError> {
+    pub(crate) async fn connect(
+        &self,
+        node: NodeId,
+        first: &(impl serde::Serialize + Sync),
+    ) -> Result<Ends, FetchError> {
         match links::open(&self.net, &self.links, node, FILES).await {
             Ok(stream) => {
                 let mut ends = split(content::stream(stream));

@@ -8,6 +8,7 @@ pub(super) mod carrying;
 pub(super) mod deliveries;
 pub(super) mod followers;
 pub(super) mod notifier;
+pub(super) mod renewal;
 pub(super) mod sharing;
 #[cfg(test)]
 mod tests;

@@ -27,6 +27,7 @@ mod members;
 mod mesh;
 mod of_job;
 mod openapi;
+mod plan;
 mod remote;
 mod revision;
 mod tasks;

@@ -23,12 +23,13 @@ use crate::model::files::FileHash;
 use crate::model::gang::Gang;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::notify::Notify;
+use crate::model::pipeline::Whereabouts;
 use crate::model::replica::TaskHome;
 use crate::model::report::Report;
 use crate::model::request::Need;
 use crate::model::results::Carried;
 use crate::model::signed::Signed;
-use crate::model::task::{TaskId, TaskSpec};
+use crate::model::task::{SharedSpec, TaskId, TaskSpec};
 use crate::runtime::ForeignProcess;
 
 /// Size of the queue.
@@ -38,6 +39,10 @@ pub(crate) const INBOX_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) enum Request {
     Servers(AboutServers),
+    /// Where the results of a job are, if this node has the record of its end.
+    Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
+    /// The tasks of this home's unended jobs that have a plan.
+    Planned(oneshot::Sender<Vec<SharedSpec>>),
     /// A process that already uses GPUs of this node becomes a job.
     Adopt {
         adoption: Box<Adoption>,

@@ -33,6 +33,7 @@ use super::home::watchers::Watchers;
 use super::host::disk;
 use super::host::gpus::{self};
 use super::host::isolation::close_memory;
+use super::http::Api;
 use super::inbox::{Inbox, Request};
 use super::links::Links;
 use super::mesh::diagnostics::Diagnostics;
@@ -116,12 +117,13 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let administration = administration(&config, &member, &name, &policy, &inbox)?;
     let (net, events) = network(&config, &member, Arc::clone(&policy))?;
     let (links_in, links) = watch::channel(Links::default());
+    let (changes_in, changes) = watch::channel(1);
     let job_files = Files::open(&config, &member.key, &net, &links, &inbox)?;
     let (launcher, isolation) =
         launcher(&config, &member, &name, &inbox, (job_files, gpus)).await?;
     tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
     let executor = Executor { launcher: Arc::clone(&launcher), members: Arc::clone(&policy) };
-    let (changes_in, changes) = watch::channel(1);
+
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
     let streams = Streams { me, own: Arc::clone(&member.own), net, executor, links };
     let (metrics, warning) = metrics::start(config.metrics, &inbox, &launcher.gpus).await;
@@ -151,6 +153,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         notifier: Notifier::new(Arc::clone(&launcher), policy),
         metrics,
         carried: BTreeMap::new(),
+        installing: BTreeMap::new(),
         offer: None,
         members: Members::new(&member.loaded.peers),
         keep_at: None,
@@ -164,8 +167,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     tokio::spawn(usage_copies::give(streams.clone(), inbox.clone()));
     administration.start(&streams, member.loaded.peers);
     let maintenance = http::Maintenance::new(&config, upgrades);
-    let api =
-        http::Api::new(inbox.clone(), streams, changes, deliveries, administration, maintenance);
+    let api = Api::new(inbox.clone(), streams, changes, deliveries, administration, maintenance);
     let server = tokio::spawn(http::serve(listener, remote_clients, api));
     let socket = config.paths.socket.display().to_string();
     let signals = Signals::new()?;

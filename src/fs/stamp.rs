@@ -117,6 +117,19 @@ pub(crate) fn file_time(folder: &OwnedFd) -> io::Result<FileTime> {
     Ok(Stamp::from(&about?).changed_at())
 }
 
+/// Creates a file that ends with its descriptor, on the file system of a folder.
+pub(crate) fn unnamed_file(folder: &OwnedFd) -> io::Result<std::fs::File> {
+    let flags = OFlags::RDWR | OFlags::CLOEXEC;
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = openat(folder, ".", flags | OFlags::TMPFILE, Mode::RUSR) {
+        return Ok(file.into());
+    }
+    let name = new_name("copy");
+    let file = openat(folder, &name[..], flags | OFlags::CREATE | OFlags::EXCL, Mode::RUSR)?;
+    unlinkat(folder, name, AtFlags::empty())?;
+    Ok(file.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cbor::is_default;
 use super::exit_status::ExitStatus;
+use super::pipeline::Pipeline;
 use super::text::shorten;
 use super::time::WallTime;
 
@@ -95,9 +96,15 @@ pub struct Details {
     /// Whether it is held because it may have started on a node that was lost.
     #[serde(skip_serializing_if = "is_default")]
     pub may_have_run: bool,
+    /// Whether it is attached, and has `--out`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) brings_results: bool,
     /// The steps that it has run, once its script has ended.
     #[serde(skip_serializing_if = "is_default")]
     pub steps: Vec<StepView>,
+    /// The jobs whose results it gets, and the paths that it shares.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) pipeline: Option<Box<Pipeline>>,
 }
 
 /// What one `srun` has started in a job.
@@ -139,6 +146,10 @@ impl Details {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
         self.steps.clear();
+        self.pipeline = self.pipeline.map(|whole| {
+            let Pipeline { root, after, shared, .. } = *whole;
+            Box::new(Pipeline { root, after, shared, ..Pipeline::default() })
+        });
         self
     }
 }

@@ -19,6 +19,10 @@ pub const ADDRESS_MAX: usize = 8 * 1024;
 #[cfg(feature = "daemon")]
 pub(crate) const ON_NODE: &str = "node:";
 
+/// The folder of a project in which a task finds the repositories of `hf://`, as in their cache.
+#[cfg(feature = "daemon")]
+pub(crate) const HUB: &str = ".gpuvine-hub";
+
 /// A folder that a job only reads, as part of its [`TaskSpec`](super::task::TaskSpec).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JobData {

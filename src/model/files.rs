@@ -27,6 +27,15 @@ pub const MANIFEST_MAX: u64 = 64 * 1024 * 1024;
 #[cfg(feature = "daemon")]
 pub(crate) const PROJECT_DIR: &str = "GPUVINE_PROJECT_DIR";
 
+/// Further variables of that kind: the paths that a job's data has on the user's machine, as JSON
+/// by their places in the project; the place of the user's virtual environment; and `--refresh`.
+#[cfg(feature = "daemon")]
+pub(crate) mod claims {
+    pub(crate) const DATA_PATHS: &str = "GPUVINE_DATA_PATHS";
+    pub(crate) const VENV: &str = "GPUVINE_VENV";
+    pub(crate) const REFRESH: &str = "GPUVINE_REFRESH";
+}
+
 /// Longest path and longest name on Linux, in bytes.
 const PATH_MAX: usize = 4_095;
 const NAME_MAX: usize = 255;
@@ -312,7 +321,6 @@ pub fn join(folder: &[u8], name: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a path is this folder, or in it. An empty folder is the topmost one.
-#[cfg(feature = "daemon")]
 pub(crate) fn is_in_or_at(path: &[u8], folder: &[u8]) -> bool {
     match path.strip_prefix(folder) {
         Some(rest) => folder.is_empty() || rest.is_empty() || rest.starts_with(b"/"),

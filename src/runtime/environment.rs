@@ -18,6 +18,7 @@ use crate::model::array::Batch;
 use crate::model::files::PROJECT_DIR;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::machine_need::MachineNeed;
+use crate::model::pipeline::PLAN;
 use crate::model::task::TaskId;
 use crate::runtime::storage::keeping::RESULTS;
 
@@ -110,8 +111,9 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables.extend(network::inherited(user));
     // They would choose other GPUs. CUDA_VISIBLE_DEVICES works for AMD, too.
     let chooses = |name: &[u8]| AMD_CHOICES.iter().any(|choice| choice.as_bytes() == name);
-    // Both are for the node. The supervisor sets the first to the path that the task really gets.
-    let is_claim = |name: &[u8]| name == PROJECT_DIR.as_bytes() || name == RESULTS.as_bytes();
+    // These are for the node. The supervisor sets the first to the path that the task really gets.
+    let is_claim =
+        |name: &[u8]| [PROJECT_DIR, RESULTS, PLAN].iter().any(|it| it.as_bytes() == name);
     let user = user.iter().filter(|(name, _)| !chooses(name) && !is_claim(name));
     let name = user.clone().filter(|(name, _)| name == JOB_NAME.as_bytes()).cloned();
     variables.extend_from_slice(context.account);

@@ -22,11 +22,12 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 
 pub(super) use self::beginning::Beginning;
 use self::image::Container;
-pub(crate) use self::packages::{INSTALLER, UV_MIN, find_installer};
+pub(crate) use self::packages::{CUDA_FOR_CONDA, INSTALLER, UV_MIN, find_installer, is_for_conda};
 use super::environment::Variable;
 use super::os::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
 use super::storage::folders::WORK;
+use crate::model::files::claims::VENV;
 use crate::model::grant::Refusal;
 use crate::model::task::Unprepared;
 use crate::model::text::printable;
@@ -222,6 +223,11 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
     };
     match prepared {
         Ok((mut command, _place)) => {
+            command.envs(kernel_cache().filter(|_| tool != IMAGE));
+            if std::env::var_os(VENV).is_some() && std::env::var_os("UV_VENV_CLEAR").is_none() {
+                // A script that creates its environment must not fail at the one that stands in.
+                command.env("UV_VENV_CLEAR", "1");
+            }
             // Returns only if that fails.
             let error = command.exec();
             let (code, what) = not_started(&error).unwrap_or((FAILED, "cannot be started"));
@@ -235,6 +241,14 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
             ExitCode::from(FAILED)
         }
     }
+}
+
+/// `torch.compile` keeps its kernels in the temporary folder, which ends with the task.
+fn kernel_cache() -> Option<(&'static str, std::path::PathBuf)> {
+    let name = "TORCHINDUCTOR_CACHE_DIR";
+    let home = std::env::var_os("HOME").filter(|_| std::env::var_os(name).is_none())?;
+    rustix::fs::access(&home, rustix::fs::Access::WRITE_OK).ok()?;
+    Some((name, Path::new(&home).join(".cache/torchinductor")))
 }
 
 /// Runs a program that prepares a task. If that takes long, tells the user what it does.

@@ -21,7 +21,9 @@ use crate::model::array::Batch;
 use crate::model::cbor;
 use crate::model::change::TaskChange;
 use crate::model::contact::ContactLimit;
+use crate::model::files::claims::DATA_PATHS;
 use crate::model::grant::Refusal;
+use crate::model::id::JobId;
 use crate::model::machine_need::MachineNeed;
 use crate::model::stream::{LastElement, Offsets, Output};
 use crate::model::task::{Outcome, TaskSpec};
@@ -105,6 +107,12 @@ pub(crate) struct Start {
     /// What the task only reads.
     #[serde(default)]
     pub(crate) data: Vec<SharedData>,
+    /// The paths that it shares with other tasks.
+    #[serde(default)]
+    pub(crate) live: Vec<Live>,
+    /// Messages for the user, before the output of the command.
+    #[serde(default)]
+    pub(crate) notices: Vec<String>,
     /// The device files of its GPUs. Those of all others are hidden. `None` if they are unknown.
     #[serde(default)]
     pub(crate) gpu_files: Option<Vec<serde_bytes::ByteBuf>>,
@@ -135,6 +143,22 @@ pub(crate) struct Start {
 }
 
 impl Start {
+    /// Its data that is outside of the project on the user's machine, with its path there.
+    pub(super) fn data_paths(&self) -> Vec<(&SharedData, std::path::PathBuf)> {
+        let claimed =
+            self.variable(DATA_PATHS).and_then(|it| serde_json::from_slice(it.as_bytes()).ok());
+        let mut paths: std::collections::BTreeMap<String, _> = claimed.unwrap_or_default();
+        self.data
+            .iter()
+            .filter_map(|it| Some((it, paths.remove(str::from_utf8(&it.at).ok()?)?)))
+            .collect()
+    }
+
+    /// The folder with those of all tasks.
+    pub(super) fn tasks(&self) -> &Path {
+        self.folder().parent().unwrap_or_else(|| self.folder())
+    }
+
     /// The task's folder.
     pub(super) fn folder(&self) -> &Path {
         Path::new(OsStr::from_bytes(&self.folder))
@@ -257,6 +281,15 @@ pub(super) async fn next(stream: &mut UnixStream, received: &mut Vec<u8>) -> io:
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+}
+
+/// A shared path of a task. Its supervisor calls the methods in the task's folder.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Live {
+    pub(crate) id: JobId,
+    pub(crate) path: String,
+    /// Otherwise the task has a link to it.
+    pub(crate) is_mounted: bool,
 }
 
 #[cfg(test)]

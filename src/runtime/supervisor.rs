@@ -134,7 +134,7 @@ fn run_tasks(
                 context.limit(&start).map_err(node_failure)?;
                 let [stdout, stderr] = Output::ALL.map(|it| Drain::new(it, start.output_max));
                 let mut outputs = [stdout.map_err(node_failure)?, stderr.map_err(node_failure)?];
-                if let Some(notice) = &entered.notice {
+                for notice in entered.notice.iter().chain(&start.notices) {
                     let end = if start.command.terminal { "\r\n" } else { "\n" };
                     outputs[1].append(&format!("gpuvine: {}{end}", printable(notice)));
                 }

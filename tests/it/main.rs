@@ -45,6 +45,7 @@ mod nat;
 mod notify;
 mod nvml;
 mod packages;
+mod pipelines;
 mod race;
 mod relay;
 mod released;

@@ -25,12 +25,12 @@ const ELSEWHERE: [&str; 8] = [
     "gpuvine run --out runs train.py --steps 12",
 ];
 
-fn read(file: &str) -> String {
+pub(crate) fn read(file: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap()
 }
 
 /// The commands of a page without their comments, each with the name in its prompt: `beta$ ls`.
-fn commands(page: &str) -> Vec<(&str, &str)> {
+pub(crate) fn commands(page: &str) -> Vec<(&str, &str)> {
     let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
     let lines = blocks.flat_map(str::lines).filter_map(|line| line.split_once("$ "));
     let typed = lines.filter(|(name, _)| name.chars().all(char::is_alphabetic));

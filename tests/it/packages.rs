@@ -4,6 +4,7 @@
 
 mod index;
 mod lists;
+mod projects;
 mod tools;
 
 use std::fs;

@@ -29,6 +29,22 @@ print(list(gpuvine.Executor().map(train, [1, 2])) == [Loss(2), Loss(4)])
 print(gpuvine.Executor().submit(train, None).exception().__cause__)
 """
 
+PICKLES = """
+import gpuvine, multiprocessing, pickle
+
+class Model:
+    size = 3
+
+def square(number):
+    return number * number
+
+def train(method, model):
+    with multiprocessing.get_context(method).Pool(2) as pool:
+        return pool.map(square, [2, pickle.loads(pickle.dumps(model)).size])
+
+print(*gpuvine.Executor().map(train, ["fork", "spawn"], [Model(), Model()]))
+"""
+
 VERSION = """
 import gpuvine, sys
 ex = gpuvine.Executor(env={"PATH": sys.argv[1] + "/usr/local/bin:/usr/bin:/bin"})
@@ -51,6 +67,11 @@ def test_a_script_sends_its_functions_and_imports_its_neighbours(lab):
     printed = lab.python("scripts/main.py").output()
     assert printed.startswith("True\n")
     assert 'main.py", line 9, in train\n    return Loss(helper.double(rate))' in printed
+
+
+def test_a_call_can_pickle_the_classes_and_functions_of_its_script(lab):
+    Path("main.py").write_text(PICKLES)
+    assert lab.python("main.py").output() == "[4, 9] [4, 9]\n"
 
 
 def test_a_program_for_the_released_package_works(lab):

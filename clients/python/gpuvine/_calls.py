@@ -36,7 +36,16 @@ METADATA = {
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Keeps the file names of code for tracebacks. cloudpickle would write `<dynamic-code>`."""
 
+    def dump_with_names(self, value: object) -> dict[str, object]:
+        """Adds the classes and functions of the script that a value uses, by their names."""
+        self.named: dict[str, object] = {}
+        self.dump(value)
+        self.dump(dict(self.named))
+        return self.named
+
     def reducer_override(self, value: object) -> Any:
+        if isinstance(value, (type, types.FunctionType)) and value.__module__ == "__main__":
+            self.named[value.__qualname__] = value
         if isinstance(value, types.CodeType):
             return marshal.loads, (marshal.dumps(value),)
         return super().reducer_override(value)
@@ -57,8 +66,10 @@ def submit_calls(
         (folder / "code.zip").write_bytes(code())
         with (folder / "function").open("wb") as file:
             pickle.dump(search_path(start), file)
-            Pickler(file).dump(function)
-        write_arguments(folder / "arguments", calls)
+            named = Pickler(file).dump_with_names(function)
+        named = {**write_arguments(folder / "arguments", calls), **named}
+        with (folder / "names").open("wb") as file:
+            Pickler(file).dump_with_names(named)
         # Pickled code runs only in the version of Python that has compiled it.
         env = {"UV_PYTHON": version, **(options.get("env") or {})}
         # The node keeps the outcomes until `_outcomes.confirm`, however long that takes.
@@ -109,15 +120,17 @@ def search_path(start: Path) -> list[str]:
     ]
 
 
-def write_arguments(path: Path, calls: Sequence[Arguments]) -> None:
-    offsets = []
+def write_arguments(path: Path, calls: Sequence[Arguments]) -> dict[str, object]:
+    """Returns what they use of the script."""
+    offsets, named = [], {}
     with path.open("wb") as file:
         file.seek(_worker.OFFSET_BYTES * len(calls))
         for call in calls:
             offsets.append(file.tell().to_bytes(_worker.OFFSET_BYTES, "big"))
-            Pickler(file).dump(call)
+            named.update(Pickler(file).dump_with_names(call))
         file.seek(0)
         file.writelines(offsets)
+    return named
 
 
 @functools.cache

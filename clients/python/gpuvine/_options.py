@@ -39,8 +39,10 @@ class Options(TypedDict, total=False):
     notify_on: str
     ntasks_per_node: int | str
     out: Path | Sequence[Path]
+    out_shared: Path | Sequence[Path]
     priority: int
     project: Path
+    refresh: bool
     restart_on: str
     retries: int
     share: bool

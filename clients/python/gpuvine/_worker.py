@@ -81,15 +81,34 @@ def switch_python(version: str) -> None:
 
 
 def call() -> Any:
+    script = vars(sys.modules["__main__"])
+    # Processes that `multiprocessing` spawns run this module in the place of the script.
+    script["__spec__"] = __spec__
+    function, (args, kwargs) = load_call(script)
+    return function(*args, **kwargs)
+
+
+def load_call(script: dict[str, Any]) -> tuple[Any, Any]:
+    """Also defines what the call uses of its script, so that `pickle` finds that by its name."""
+    names: dict[str, Any] = {}
     folder = os.path.dirname(os.path.dirname(__file__))
     with open(os.path.join(folder, "function"), "rb") as file:
         sys.path[2:2] = map(os.path.abspath, pickle.load(file))
-        function = pickle.load(file)
+        function = load_with_names(file, names)
     with open(os.path.join(folder, "arguments"), "rb") as file:
         file.seek(OFFSET_BYTES * int(os.environ.get("GPUVINE_ARRAY_INDEX", "0")))
         file.seek(int.from_bytes(file.read(OFFSET_BYTES), "big"))
-        args, kwargs = pickle.load(file)
-    return function(*args, **kwargs)
+        arguments = load_with_names(file, names)
+    script.update(names)
+    return function, arguments
+
+
+def load_with_names(file: Any, names: dict[str, Any]) -> Any:
+    reader = pickle.Unpickler(file)
+    value = reader.load()
+    for name, definition in reader.load().items():
+        names.setdefault(name, definition)
+    return value
 
 
 def save_error(path: str, error: BaseException) -> None:
@@ -120,3 +139,9 @@ def save(path: str, kind: str, summary: str = "", trace: str = "", value: object
 
             cloudpickle.dump(value, file)
     os.replace(f"{path}.part", path)
+
+
+if __name__ == "__mp_main__":
+    # A spawned process has the search path of its parent, and does not need the arguments.
+    with open(os.path.join(os.path.dirname(os.path.dirname(__file__)), "names"), "rb") as named:
+        globals().update(pickle.load(named))

@@ -40,3 +40,11 @@ impl Client {
         }
     }
 }
+
+impl crate::api::NodeView {
+    /// Whether this is a node of 0.1 that a new job may meet. Laptops of others do not count.
+    pub(crate) fn holds_back_jobs(&self) -> bool {
+        let matters = self.me || self.gpus_total > 0 || self.always_on != Some(false);
+        matters && self.version.starts_with("0.1.") && !self.state.has_left()
+    }
+}

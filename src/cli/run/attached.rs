@@ -10,6 +10,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::Ports;
 use crate::cli::output::Printer;
 use crate::client::job::output::OutputOptions;
+use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
 use crate::client::results::Arriving;
 use crate::client::submit::{Ready, set_variable};
@@ -29,7 +30,7 @@ impl Attached {
     /// Submits the job, and follows it to its end.
     pub(super) async fn run(
         self,
-        Ready { mut submit, results, repository }: Ready,
+        Ready { mut submit, results, repository, held }: Ready,
         globals: &Globals,
         client: &Client,
         printer: &Printer,
@@ -46,6 +47,8 @@ impl Attached {
         let mut session = Session::new(client, folder, printer, quiet, files, signals);
         session.ranks.lines.has_labels = has_labels;
         let results = results.map(Arriving::new).transpose()?;
+        let pipeline = *submit.details.pipeline.clone().unwrap_or_default();
+        let results = results.map(|own| Returning { own, pipeline, held: held.into() });
         let running = session.running();
         let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
         let revision = revision.map(tokio::spawn);

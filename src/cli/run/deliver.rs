@@ -19,8 +19,10 @@ use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::client::job::output::OutputOptions;
+use crate::client::pipeline::arrival::shared_paths;
 use crate::client::progress::Notice;
 use crate::client::results::{Arriving, Received, elements};
+use crate::model::pipeline::Pipeline;
 use crate::model::results::Delivery;
 
 /// The exit code if files were left out.
@@ -36,6 +38,9 @@ pub(crate) struct Args {
     /// The file that lists what has arrived before
     #[arg(long)]
     journal: Option<PathBuf>,
+    /// The file with the job's shared paths, if it has any. The user may not read it
+    #[arg(long, value_parser = read_pipeline)]
+    pipeline: Option<Box<Pipeline>>,
     /// Only get what the running job has written so far
     #[arg(long)]
     early: bool,
@@ -70,6 +75,13 @@ pub(in crate::cli) fn begin(
         return Err(follower.current_dir(delivery.results.root).exec().into());
     }
     Ok((delivery, journal))
+}
+
+fn read_pipeline(file: &str) -> std::io::Result<Box<Pipeline>> {
+    match std::fs::read(file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Box::default()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
 }
 
 fn become_user(uid: u32) -> std::io::Result<()> {
@@ -147,10 +159,17 @@ async fn deliver(
     if job.state.is_ended() == args.early || args.early && journal.is_none() {
         return Ok(End::NotYet);
     }
+    let pipeline = args.pipeline.clone().unwrap_or_default();
+    let shared = Box::pin(shared_paths(&pipeline, &job, client)).await;
     if job.node.is_none() && job.array.is_none() {
+        // It may be the last job of a path that others have written.
+        if !pipeline.shared.is_empty() {
+            shared?;
+        }
         return Ok(End::Arrived("no results: the job never ran".into(), true));
     }
     if let Some(why) = &job.files_removed {
+        shared?;
         return Ok(End::Gone(format!("the results are gone: {why}")));
     }
     if let DeliveryState::Late(why) = state
@@ -162,7 +181,7 @@ async fn deliver(
     let arriving = Arriving::new(results.clone())?;
     let mut notice = Notice::new(printer, true);
     let array = job.array.as_ref().and_then(|it| it.spec.parse().ok());
-    let Received { summary, notes, is_all, .. } = if let Some(array) = array {
+    let own = if let Some(array) = array {
         elements::receive((&job, &array), results, journal, &home, &mut notice).await?
     } else {
         journal.map_or(Ok(()), |journal| arriving.continue_with(journal))?;
@@ -178,6 +197,7 @@ async fn deliver(
         return Ok(End::NotYet);
     }
     arriving.sync()?;
+    let Received { summary, notes, is_all, .. } = arriving.with_shared(own, shared?);
     if is_all {
         client.confirm_job(&job, false).await;
     }

@@ -29,9 +29,9 @@ use crate::cli::output::Printer;
 use crate::cli::ranks::Ranks;
 use crate::cli::terminal::{RawMode, UserInput};
 use crate::cli::usage;
+use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
-use crate::client::results::Arriving;
-use crate::client::submit::when_ready;
+use crate::client::progress::when_ready;
 use crate::clock;
 use crate::core::jobs::input::Limits;
 use crate::model::stream::Output;
@@ -148,7 +148,7 @@ impl<'a> Session<'a> {
         mut self,
         submit: &Submit,
         ports: Vec<Ports>,
-        results: Option<&Arriving>,
+        results: Option<&Returning>,
     ) -> Result<Exit, Failure> {
         (self.has_terminal, self.ports) = (submit.terminal, ports);
         self.time_limit = submit.time_limit.map(|limit| Duration::from_secs(limit.secs));

@@ -234,7 +234,7 @@ fn complete(line: &[&str]) -> Result<Job, Failure> {
     let args = Line::try_parse_from([&["run"], line].concat()).unwrap().args;
     let color = super::super::args::Color::Never;
     let globals = Globals { dir: None, socket: None, json: false, verbose: 0, color };
-    Ok(args.complete(&Printer::new(&globals))?.0)
+    Ok(args.complete(false, &Printer::new(&globals))?.0)
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     let mut job = describe(&mut slurm, command, context).await?;
     if !job.setup.is_in_place {
         let told = "no node sees this directory as you: the steps get a copy of the project, and \
-                    only the variables of --export; `gpuvine cp` gets what they write";
+                    only the variables of --export; `gpuvine pull` gets what they write";
         context.printer.message(told);
     }
     let is_kept = slurm.get("no-shell").is_some();

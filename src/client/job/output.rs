@@ -66,8 +66,9 @@ impl OutputOptions {
             let folder = path.parent().filter(|folder| !folder.to_string_lossy().contains('%'));
             let Some(folder) = folder else { continue };
             let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+            let written = if path.exists() { path } else { folder };
             let is_writable = fs::create_dir_all(folder)
-                .and_then(|()| Ok(rustix::fs::access(folder, rustix::fs::Access::WRITE_OK)?));
+                .and_then(|()| Ok(rustix::fs::access(written, rustix::fs::Access::WRITE_OK)?));
             is_writable.map_err(|error| {
                 let told = format!("cannot write {}: {error}", path.display());
                 Error::usage(told).hint("choose another file with --output or --error")
@@ -116,7 +117,9 @@ pub(crate) fn expand(text: &str, job: Option<&JobView>) -> Result<String, String
         Piece::Value { letter, width } => {
             // A value is never a path or a hidden file.
             let mut value = value(letter, job).unwrap_or_default().replace('/', "_");
-            if value.starts_with('.') {
+            if value.is_empty() && width == 0 && job.is_some() {
+                value.push('_');
+            } else if value.starts_with('.') {
                 value.replace_range(..1, "_");
             }
             format!("{value:0>width$}")

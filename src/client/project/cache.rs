@@ -18,6 +18,8 @@ pub(super) enum Cache {
     Git,
     /// Exported container images.
     Images,
+    /// Links to snapshots in the cache of Hugging Face.
+    Hub,
 }
 
 impl Cache {
@@ -28,6 +30,7 @@ impl Cache {
         Some(caches.join(match self {
             Self::Hashes => "gpuvine",
             Self::Git => "gpuvine-git",
+            Self::Hub => "gpuvine-hub",
             Self::Images => "gpuvine-images",
         }))
     }
@@ -35,7 +38,7 @@ impl Cache {
     /// How many of the newest entries always stay, and for how long the others do.
     const fn keeps(self) -> (usize, Duration) {
         match self {
-            Self::Hashes => (0, Duration::from_hours(90 * 24)),
+            Self::Hashes | Self::Hub => (0, Duration::from_hours(90 * 24)),
             // A run may still be sending a recent summary.
             Self::Git => (32, Duration::from_mins(10)),
             Self::Images => (0, Duration::from_hours(7 * 24)),

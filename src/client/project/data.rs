@@ -14,7 +14,8 @@ use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
 use crate::content::hash;
 use crate::model::cbor;
-use crate::model::data::{ON_NODE, name_at, node_folder};
+use crate::model::data::{HUB, ON_NODE, name_at, node_folder};
+use crate::model::files::claims::DATA_PATHS;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
@@ -27,6 +28,8 @@ pub(in crate::client) struct Data {
     from: Source,
     /// Its place in the copy of the project.
     pub(in crate::client) at: PathBuf,
+    /// Its path on this machine, if that is outside of the project.
+    pub(in crate::client) outside: Option<PathBuf>,
 }
 
 /// Where it comes from.
@@ -41,7 +44,7 @@ enum Source {
 impl Data {
     /// A folder of this machine.
     pub(in crate::client) const fn new(named: String, from: PathBuf, at: PathBuf) -> Self {
-        Self { named, from: Source::Folder(from), at }
+        Self { named, from: Source::Folder(from), at, outside: None }
     }
 
     /// How a submission would name it. Reads the files, but sends nothing.
@@ -113,7 +116,7 @@ fn find_one(
             let name = printable(&at.to_string_lossy());
             return Err(refuse(&format!("the project has a `{name}` of its own")));
         }
-        return Ok(Data { from: Source::Address(named.clone()), named, at });
+        return Ok(Data { from: Source::Address(named.clone()), named, at, outside: None });
     }
     let from = current.join(path).canonicalize().map_err(|error| match path.is_absolute() {
         true => refuse(&error).hint(format!("if the nodes have it: --data {ON_NODE}{named}")),
@@ -147,7 +150,7 @@ fn find_one(
         if project.folder.starts_with(inside) {
             return Err(refuse(&"the command starts there, and could not write anything"));
         }
-        return Ok(Data { named, from: Source::Folder(from), at: inside.to_owned() });
+        return Ok(Data::new(named, from, inside.to_owned()));
     }
     let at = PathBuf::from(place.file_name().unwrap_or_default());
     if is_in(project, &at) {
@@ -155,7 +158,10 @@ fn find_one(
         let refused = refuse(&format!("the project has a `{name}` of its own"));
         return Err(refused.hint(format!("link to it in the project: ln -s {named} NAME")));
     }
-    Ok(Data { named, from: Source::Folder(from), at })
+    let is_tool = at.as_os_str().as_bytes().starts_with(crate::fs::stamp::UNFINISHED);
+    let outside = Some(place)
+        .filter(|it| !is_tool && project.is_none_or(|project| !project.root.starts_with(it)));
+    Ok(Data { outside, ..Data::new(named, from, at) })
 }
 
 /// Where a job finds what is at an address.
@@ -195,6 +201,15 @@ impl Upload<'_> {
             None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
         };
         submit.files.clone_from(&sent.files);
+        let outside =
+            data.iter().filter_map(|it| Some((it.at.to_str()?, it.outside.as_ref()?.to_str()?)));
+        let outside: std::collections::BTreeMap<_, _> = outside.collect();
+        if !outside.is_empty() {
+            let paths = serde_json::json!(outside).to_string();
+            submit
+                .env
+                .push((BASE64.encode(DATA_PATHS.as_bytes()), BASE64.encode(paths.as_bytes())));
+        }
         submit.data = Self { lends: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
     }
@@ -213,7 +228,7 @@ impl Upload<'_> {
     /// Sends what the job reads, and tells the user where it finds that.
     async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Error> {
         let mut submitted = Vec::new();
-        for one @ Data { named, from, at } in data {
+        for one @ Data { named, from, at, .. } in data {
             let from = match from {
                 Source::Folder(from) => from,
                 Source::Address(address) => {
@@ -238,7 +253,9 @@ impl Upload<'_> {
                 let at = printable(&at.to_string_lossy());
                 let told = match named.trim_end_matches('/') == at {
                     true => format!("{at}/: {receipt}"),
-                    false if at == IMAGE_FOLDER => format!("{named}: {receipt}"),
+                    false if at == IMAGE_FOLDER || at.starts_with(HUB) => {
+                        format!("{named}: {receipt}")
+                    }
                     false => format!("{named} is {at}/ in the job: {receipt}"),
                 };
                 self.progress.message(&told);

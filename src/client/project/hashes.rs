@@ -10,7 +10,7 @@ use super::cache::Cache;
 use super::scan::{Found, Scan, What, unless_gone};
 use crate::client::Error;
 use crate::clock;
-use crate::content::{hash, hash_file, map_parallel};
+use crate::content::{has_writer, hash, hash_file, map_parallel};
 use crate::fs::stamp::Stamp;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
 
@@ -101,9 +101,10 @@ fn content(root: &Path, found: &Found, known: &Known) -> Result<Option<Content>,
             was_read: false,
         }));
     }
-    let version = stamp.is_settled(clock::wall()).then_some(version);
+    let mut version = stamp.is_settled(clock::wall()).then_some(version);
     let path = root.join(std::ffi::OsStr::from_bytes(&found.path));
-    let read = unless_gone(&path, File::open(&path).and_then(hash_file))?;
+    let file = File::open(&path).inspect(|file| _ = version.take_if(|_| has_writer(file)));
+    let read = unless_gone(&path, file.and_then(hash_file))?;
     Ok(read.map(|(hash, size)| Content { hash, size, version, was_read: true }))
 }
 

@@ -44,7 +44,8 @@ pub(in crate::client) async fn find(
     let image = args.image.clone().filter(|name| !name.starts_with('-') && args.chdir.is_none());
     let Some(name) = image else { return Ok(None) };
     let named = format!("image {}", printable(&name));
-    let export = tokio::task::spawn_blocking(move || export(&name));
+    let may_send = !args.named_by_project.contains(&name);
+    let export = tokio::task::spawn_blocking(move || export(&name, may_send));
     let what = || format!("exporting the {named}");
     let exported = notice.during(what, export).await;
     let exported = exported.map_err(io::Error::other)??;
@@ -52,7 +53,7 @@ pub(in crate::client) async fn find(
 }
 
 /// The folder with an image that only this machine has.
-fn export(named: &str) -> Result<Option<PathBuf>, Error> {
+fn export(named: &str, may_send: bool) -> Result<Option<PathBuf>, Error> {
     let name = named.strip_prefix(LOCAL).unwrap_or(named);
     let Some((id, script)) = ENGINES.iter().find_map(|(engine, script)| {
         let mut inspect = Command::new(engine);
@@ -64,6 +65,11 @@ fn export(named: &str) -> Result<Option<PathBuf>, Error> {
         let told = format!("--image {}: neither podman nor Docker has it here", printable(named));
         return if name == named { Ok(None) } else { Err(Error::usage(told)) };
     };
+    if !may_send {
+        let named = printable(named);
+        let told = Error::usage(format!("a project cannot send your image {named}"));
+        return Err(told.hint(format!("if you want that, add --image {named}")));
+    }
     let cannot = |why: &dyn std::fmt::Display| {
         let told = format!("cannot export the image {}: {why}", printable(name));
         let hint = "save it to a file of your project: --image docker-archive:FILE";

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE64;
 
 use super::Project;
+use super::data::Data;
+use super::upload::Upload;
 use crate::client::Error;
 use crate::client::progress::Progress;
 use crate::model::files::Manifest;
@@ -18,7 +20,7 @@ use crate::model::folder::resolve;
 use crate::model::text::printable;
 
 /// Files that list packages. The first one that is there counts.
-const LISTS: [&str; 8] = [
+const LISTS: [&str; 12] = [
     "uv.lock",
     "requirements.txt",
     "poetry.lock",
@@ -27,7 +29,18 @@ const LISTS: [&str; 8] = [
     "environment.yml",
     "environment.yaml",
     PYPROJECT,
+    "pylock.toml",
+    "Pipfile.lock",
+    "Pipfile",
+    "setup.py",
 ];
+
+/// Nodes of 0.1 know so many of them.
+const KNOWN_TO_ALL: usize = 8;
+
+/// Programs that run the commands in one of these files.
+const RUNNERS: [&str; 3] = ["gmake", "just", "make"];
+const RECIPES: [&str; 5] = ["GNUmakefile", "Makefile", "makefile", "Justfile", "justfile"];
 
 const PYPROJECT: &str = "pyproject.toml";
 
@@ -89,16 +102,25 @@ pub(in crate::client) fn of_project(
     if let Some(script) = script.filter(|script| has_metadata(&start.join(script))) {
         return Ok(Some(script.to_owned()));
     }
-    let mut scripts = command.iter().map(Path::new).enumerate();
-    let has_script = scripts.any(|(index, word)| {
-        (index == 0 || word.extension().is_some_and(|it| it == "sh")) && is_sent(word)
+    let words = command.iter().filter_map(|it| it.to_str());
+    let words: Vec<&str> =
+        words.clone().chain(words.flat_map(|it| it.split([' ', ';', '&', '\n']))).collect();
+    let has_script = words.iter().enumerate().any(|(index, word)| {
+        let is_run = index == 0 || index == 1 && words[0].ends_with("sh");
+        (is_run || word.ends_with(".sh")) && is_sent(word.as_ref())
+            || RUNNERS.contains(word)
+                && RECIPES.iter().any(|it| is_python(&[read(&start.join(it)).into()]))
     });
     // From the folder of the command up to that of the project.
     let up = |levels| (0..levels).map(|_| "..").collect::<PathBuf>();
     let folders = (0..=project.folder.components().count()).map(up);
     let projects = folders.clone().map(|folder| folder.join(PYPROJECT)).filter(|it| is_sent(it));
     let projects = projects.map(|file| start.join(file));
-    let lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
+    // A `setup.py` in a folder below the project's list builds only a part of it.
+    let among = |names: &'static [&str]| {
+        folders.clone().flat_map(move |folder| names.iter().map(move |name| folder.join(name)))
+    };
+    let lists = among(&LISTS[..KNOWN_TO_ALL]).chain(among(&LISTS[KNOWN_TO_ALL..]));
     let sent_lists = lists.clone().filter(|list| is_sent(list)).map(|list| start.join(list));
     if !is_python(command)
         && !has_script
@@ -130,6 +152,9 @@ fn is_list(file: &Path) -> bool {
     };
     if file.extension().is_some_and(|extension| extension == "yml" || extension == "yaml") {
         return has_line(&["dependencies:"]);
+    }
+    if file.ends_with("setup.py") {
+        return read(file).contains("setuptools");
     }
     if !file.ends_with(PYPROJECT) {
         return true;
@@ -209,6 +234,75 @@ pub(in crate::client) fn read(path: &Path) -> String {
     // PowerShell writes UTF-16. Its ASCII is enough to recognize a list.
     text.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
     String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').to_owned()
+}
+
+/// Leaves out a list that a node of the mesh would misread.
+pub(in crate::client) async fn unless_too_new(
+    list: Option<PathBuf>,
+    upload: Upload<'_>,
+) -> Result<Option<PathBuf>, Error> {
+    let is_new = |list: &&PathBuf| LISTS[KNOWN_TO_ALL..].iter().any(|it| list.ends_with(it));
+    let Some(new) = list.as_ref().filter(is_new) else { return Ok(list) };
+    let nodes = upload.client.until_answered(async |client| client.nodes().await).await?;
+    let Some(node) = nodes.iter().find(|node| node.holds_back_jobs()) else { return Ok(list) };
+    let (new, node) = (new.display(), printable(&node.name));
+    upload.progress.message(&format!(
+        "the job starts without the packages of {new}: {node} has to be updated first"
+    ));
+    Ok(None)
+}
+
+/// The place of the user's virtual environment in the project, which scripts may activate.
+pub(in crate::client) fn environment(project: &Project, sent: &Manifest) -> Option<PathBuf> {
+    let mut places = project
+        .folder
+        .ancestors()
+        .flat_map(|it| [".venv", "venv", "env"].map(|name| it.join(name)));
+    places.find(|it| {
+        project.root.join(it).join("pyvenv.cfg").exists()
+            && sent.find(it.as_os_str().as_bytes()).is_none()
+    })
+}
+
+/// Says how to send the folders beside the project that a list installs.
+pub(in crate::client) fn tell_neighbours(
+    list: &Path,
+    project: &Project,
+    data: &[Data],
+    progress: &dyn Progress,
+) {
+    let file = project.root.join(&project.folder).join(list);
+    let text = read(&file);
+    let lines = text
+        .lines()
+        .filter(|line| list.extension().is_some_and(|it| it == "py") == line.starts_with('#'));
+    let words = lines.flat_map(|line| line.split([' ', '"', '\'', '=', ':', '[']));
+    let paths = words
+        .filter(|it| it.starts_with("../"))
+        .flat_map(|it| file.with_file_name(it).canonicalize());
+    let folders = paths.filter_map(|it| Some(it.ancestors().find(|it| it.is_dir())?.to_owned()));
+    let sent: Vec<_> = data.iter().flat_map(|it| &it.outside).chain([&project.root]).collect();
+    for folder in folders.collect::<std::collections::BTreeSet<_>>() {
+        if !sent.iter().any(|sent| folder.starts_with(sent)) && has_packages(&folder) {
+            let option = if project.root.starts_with(&folder) { "--project" } else { "--data" };
+            let folder = folder.to_string_lossy();
+            let folder = shlex::try_quote(&folder).unwrap_or_default();
+            progress.message(&format!(
+                "{} needs a directory that is not sent; add {option} {folder}",
+                list.display()
+            ));
+        }
+    }
+}
+
+/// Whether a folder has something to install. A cloned list could also name one with secrets.
+fn has_packages(folder: &Path) -> bool {
+    let is_sign = |name: &str| {
+        LISTS.contains(&name) || [".whl", ".tar.gz"].iter().any(|end| name.ends_with(end))
+    };
+    let mut files = folder.read_dir().into_iter().flatten().flatten();
+    std::env::home_dir().is_none_or(|home| !home.starts_with(folder))
+        && files.any(|file| is_sign(&file.file_name().to_string_lossy()))
 }
 
 #[cfg(test)]

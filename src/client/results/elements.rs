@@ -49,7 +49,8 @@ pub(crate) async fn receive(
     journal.as_ref().map_or(Ok(()), File::lock)?;
     let before = journal.as_ref().and_then(|it| serde_json::from_reader(BufReader::new(it)).ok());
     let mut progress: Progress = before.unwrap_or_default();
-    let arriving = || Arriving::new(results.clone());
+    let is_array_intact = job.array.as_ref().is_some_and(|it| it.failed + it.cancelled == 0);
+    let arriving = || Arriving::new(results.clone()).map(|it| Arriving { is_array_intact, ..it });
     let (mut failed, mut failure) = (BTreeSet::new(), None);
     // For each batch: its node, and whether all its results are here.
     let mut batches = BTreeMap::new();

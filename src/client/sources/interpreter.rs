@@ -104,6 +104,18 @@ fn interpreter(script: &[u8]) -> Option<Vec<OsString>> {
     Some(words.map(|word| OsStr::from_bytes(word).to_owned()).collect())
 }
 
+/// Turns `.venv/bin/python` into `python`: the job has an environment of its own.
+pub(super) fn leave_environment(command: &mut [OsString]) {
+    let Some(first) = command.first_mut() else { return };
+    let path = Path::new(first);
+    let is_in_one = path.ancestors().nth(2).is_some_and(|it| it.join("pyvenv.cfg").exists());
+    if let Some(name) =
+        path.file_name().filter(|_| is_in_one && path.is_relative() && !path.starts_with(".."))
+    {
+        *first = name.to_owned();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;

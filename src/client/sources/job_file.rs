@@ -16,6 +16,9 @@ use crate::model::text::{printable, shorten};
 
 type Value<'a> = Spanned<DeValue<'a>>;
 
+/// The keys whose values are paths.
+const PATHS: [&str; 7] = ["chdir", "data", "error", "out", "out-shared", "output", "project"];
+
 /// Reads the options `A`, whose long names are the keys. `has_command`: another source names the
 /// command, so the file need not.
 pub(crate) fn read<A: clap::Args>(path: &Path, has_command: bool) -> Result<A, Error> {
@@ -26,15 +29,58 @@ pub(crate) fn read<A: clap::Args>(path: &Path, has_command: bool) -> Result<A, E
     }
     let line = words(path, &options)?;
     let matches = options.try_get_matches_from(line);
-    matches.and_then(|it| A::from_arg_matches(&it)).map_err(|error| explain(path, &error))
+    matches
+        .and_then(|it| A::from_arg_matches(&it))
+        .map_err(|error| explain(&path.display().to_string(), &error))
 }
 
-fn explain(file: &Path, error: &clap::Error) -> Error {
+/// Reads one key of a file with this text. `place` names its line.
+pub(super) fn read_key<A: clap::Args>(
+    place: &str,
+    (key, value): (&str, &Value<'_>),
+    text: &str,
+) -> Result<A, Error> {
+    let optional = |it: Arg| it.required_unless_present(Resettable::Reset);
+    let options = A::augment_args(Command::new("run")).mut_arg("command", optional);
+    let words = match find(&options, key) {
+        Some(known) => option(key, known, value, text),
+        None => Ok(vec![format!("--{key}")]),
+    };
+    let words =
+        words.map_err(|expected| Error::usage(format!("{place}: {key} takes {expected}")))?;
+    let matches = options.disable_help_flag(true).no_binary_name(true).try_get_matches_from(words);
+    matches.and_then(|it| A::from_arg_matches(&it)).map_err(|error| explain(place, &error))
+}
+
+fn find<'a>(known: &'a Command, key: &str) -> Option<&'a Arg> {
+    known.get_arguments().find(|option| {
+        let aliases = option.get_all_aliases().unwrap_or_default();
+        option.get_long() == Some(key) || aliases.contains(&key)
+    })
+}
+
+/// The text of a file, as an editor may have saved it.
+pub(super) fn text_of(path: &Path) -> Result<String, Error> {
+    let name = path.display();
+    let bytes = std::fs::read(path)
+        .map_err(|error| Error::usage(format!("cannot read {name}: {error}")))?;
+    String::from_utf8(plain(&bytes))
+        .map_err(|_| Error::usage(format!("{name} is not in UTF-8: save it in that encoding")))
+}
+
+/// A path in which `~` is the home, as after a shell.
+fn with_home(key: &str, value: &str) -> String {
+    let rest = Path::new(value).strip_prefix("~").ok().filter(|_| PATHS.contains(&key));
+    let path = std::env::home_dir().zip(rest).map(|(home, rest)| home.join(rest));
+    path.map_or_else(|| value.to_owned(), |path| path.to_string_lossy().into_owned())
+}
+
+fn explain(file: &str, error: &clap::Error) -> Error {
     let named = |kind| match error.get(kind) {
         Some(ContextValue::String(name)) => Some(name.trim_start_matches('-')),
         _ => None,
     };
-    let file = file.display();
+
     match (error.kind(), named(ContextKind::InvalidArg), named(ContextKind::SuggestedArg)) {
         (ErrorKind::UnknownArgument, Some(key), Some(known)) => {
             Error::usage(format!("{file}: unknown key `{key}`; did you mean `{known}`?"))
@@ -55,21 +101,14 @@ fn explain(file: &Path, error: &clap::Error) -> Error {
 
 /// The keys of a file as a command line.
 fn words(path: &Path, known: &Command) -> Result<Vec<OsString>, Error> {
-    let name = path.display();
-    let bytes = std::fs::read(path)
-        .map_err(|error| Error::usage(format!("cannot read {name}: {error}")))?;
-    let text = String::from_utf8(plain(&bytes))
-        .map_err(|_| Error::usage(format!("{name} is not in UTF-8: save it in that encoding")))?;
+    let (name, text) = (path.display(), text_of(path)?);
     let keys = DeTable::parse(&text)
         .map_err(|error| Error::usage(config::explain(path, &text, &error).to_string()))?;
     let (mut options, mut program) = (vec![OsString::from("run")], Vec::new());
     for (key, value) in keys.get_ref() {
         let key: &str = key.get_ref();
-        let has_key = |option: &&Arg| {
-            let aliases = option.get_all_aliases().unwrap_or_default();
-            option.get_long() == Some(key) || aliases.contains(&key)
-        };
-        let (words, to) = match known.get_arguments().find(has_key) {
+
+        let (words, to) = match find(known, key) {
             Some(known) => (option(key, known, value, &text), &mut options),
             None if key == "command" => (command(value, &text), &mut program),
             // The parser of the options names a similar key.
@@ -131,7 +170,11 @@ fn option(
         }
         _ => one(value).map(|value| vec![value]),
     };
-    Ok(values.ok_or(expected)?.iter().map(|value| format!("--{key}={value}")).collect())
+    Ok(values
+        .ok_or(expected)?
+        .iter()
+        .map(|value| format!("--{key}={}", with_home(key, value)))
+        .collect())
 }
 
 /// A single value as a word. A decimal number keeps its spelling: the version `3.10` is not `3.1`.

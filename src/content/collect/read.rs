@@ -8,12 +8,14 @@ use rustix::fs::{Stat, fstat};
 
 use super::{CollectError, Collected, Source};
 use crate::content::serve::Serve;
+use crate::content::sqlite::{Database, database_of, is_database};
 use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_log, is_record};
 use crate::content::{hash, hash_file};
 use crate::fs::below::{open_below, open_file_below};
 use crate::fs::lane::Lane;
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
+use crate::model::files::MANIFEST_MAX;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
 use crate::runtime::modified;
 
@@ -22,7 +24,7 @@ const BEING_WRITTEN: &str = "the job is writing it";
 
 /// Why a file of a lost task is left out.
 const DOUBTFUL: &str = "it may be incomplete, because the job was lost soon after it was written; \
-                        `gpuvine cp` gets it as it is";
+                        `gpuvine cp` gets it as it is, best under a new name";
 
 /// A file that can be sent.
 struct Taken {
@@ -42,6 +44,9 @@ impl Source {
         found: &mut Collected,
         mut go_on: impl FnMut(u64) -> bool,
     ) -> Result<Manifest, CollectError> {
+        if self.follows {
+            self.drop_logs(found);
+        }
         let mut left = found.bytes;
         let mut failed = Vec::new();
         let mut watch = Watch::new(self.writers == Writers::Running { takes_idle: true });
@@ -51,6 +56,10 @@ impl Source {
             left -= *size;
             let go_on = |read| go_on(before.saturating_sub(read));
             let real = found.aliases.get(path).unwrap_or(path);
+            if let Some(known) = found.known.get(&entry.path) {
+                *hash = *known;
+                continue;
+            }
             match self.take(real, found.last_change, &mut watch, go_on) {
                 Ok(taken) => {
                     *hash = taken.hash;
@@ -75,6 +84,29 @@ impl Source {
         Ok(found.manifest()?)
     }
 
+    /// Replaces the logs of SQLite by their databases, which [`Self::take`] completes with them.
+    fn drop_logs(&self, found: &mut Collected) {
+        let logs: Vec<_> =
+            found.files.keys().filter(|it| database_of(it).is_some()).cloned().collect();
+        for log in logs {
+            let path = database_of(&log).unwrap_or_default();
+            let Some(database) = Database::open(&self.top.folder, path, self.owner) else {
+                continue;
+            };
+            // A user who has named only the log gets that.
+            if !found.files.contains_key(path) && !self.was_given(path) {
+                continue;
+            }
+            found.files.remove(&log);
+            found.known.remove(serde_bytes::Bytes::new(path));
+            if database.has_log()
+                && let Ok((_, about)) = open_file_below(&self.top.folder, path, self.owner)
+            {
+                found.add(path.to_vec(), super::file_kind(&about), modified(&about));
+            }
+        }
+    }
+
     /// Reads one file. `last_change` is that of all files.
     fn take(
         &self,
@@ -96,6 +128,16 @@ impl Source {
             }
             Writers::Lost { .. } | Writers::None => (Version::AsItIs, about),
         };
+        if self.follows
+            && is_database(&file)
+            && let Some(database) = Database::open(&self.top.folder, path, self.owner)
+            && (matches!(version, Version::Open) || database.has_log())
+        {
+            let copy = database.snapshot()?.ok_or_else(|| io::Error::other(BEING_WRITTEN))?;
+            let (hash, size) = hash_start(&copy, &fstat(&copy)?, go_on)?;
+            let modified = modified(&about);
+            return Ok(Taken { hash, size, modified, is_growing: false, kept: Some(copy) });
+        }
         let mut is_growing = matches!(version, Version::Growing);
         let may_change = matches!(version, Version::Closed);
         let is_copy = matches!(version, Version::Copied(_));
@@ -145,7 +187,12 @@ impl Source {
         manifest: Manifest,
         disk: Lane,
     ) -> (FileHash, Serve) {
-        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
+        let mut bytes = cbor::encode(&manifest);
+        let replaced = found.replaced.as_ref().map(cbor::encode).unwrap_or_default();
+        if (bytes.len() + replaced.len()) as u64 <= MANIFEST_MAX {
+            bytes.extend(replaced);
+        }
+        let bytes: Arc<[u8]> = bytes.into();
         let hash = hash(&bytes);
         let Collected { aliases, kept, .. } = found;
         let open = move |entry: &Entry| {
@@ -164,6 +211,12 @@ impl Source {
 }
 
 impl Collected {
+    /// The files that are sent as they are on the disk, so that their checksums apply.
+    pub(crate) fn plain_files(&self) -> Manifest {
+        let plain = self.files.iter().filter(|(path, _)| !self.kept.contains_key(*path));
+        plain.map(|(_, entry)| entry.clone()).collect::<Vec<_>>().into()
+    }
+
     /// The manifest of the files, once they were read.
     pub(crate) fn manifest(&self) -> Result<Manifest, ManifestError> {
         let manifest = Manifest {
@@ -202,4 +255,9 @@ impl<F: Read, G: FnMut(u64) -> bool> Read for WhileWanted<F, G> {
         self.read += len as u64;
         Ok(len)
     }
+}
+
+/// Whether this is the reason for which a file is left out until it is whole.
+pub(crate) fn is_unfinished(why: &str) -> bool {
+    why == BEING_WRITTEN
 }

@@ -6,16 +6,14 @@ use std::io::{self, Read as _, Seek as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, Stat, fstat, futimens, openat, statat, unlinkat,
-};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, futimens, openat, statat};
 
 use super::{Destination, check_room, explain};
 use crate::content::fetch::{FetchError, receive_all, while_wanted};
 use crate::content::incoming::{Incoming, Target};
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
-use crate::fs::stamp::{Stamp, timestamps};
+use crate::fs::stamp::{Stamp, timestamps, unnamed_file};
 use crate::model::files::{Entry, Kind, Manifest, split};
 use crate::wire::stream::Ends;
 
@@ -99,11 +97,7 @@ impl Target for Shorter {
             let size = entry.kind.content().map_or(0, |(_, size)| size);
             let new_bytes = size.saturating_sub(self.about.st_size.cast_unsigned());
             check_room(new_bytes.saturating_mul(2), Space::of_open(&self.folder)?.room())?;
-            let name = self.destination.new_name();
-            let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let file = openat(&self.folder, name.as_slice(), flags, Mode::RUSR)?;
-            unlinkat(&self.folder, name.as_slice(), AtFlags::empty())?;
-            Ok((file.into(), ()))
+            Ok((unnamed_file(&self.folder)?, ()))
         };
         create().map_err(|error| explain(&entry.path, &error))
     }

@@ -3,12 +3,18 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, Stat, statat};
-use serde_bytes::ByteBuf;
+use rustix::fs::{AtFlags, FileType, Stat, readlinkat, statat};
+use serde::de::IgnoredAny;
+use serde_bytes::{ByteBuf, Bytes};
 
 use super::Destination;
+use crate::content::hash;
+use crate::content::sqlite::is_database;
+use crate::fs::below::open_file_below;
 use crate::fs::stamp::{FileTime, Stamp, is_special};
+use crate::model::cbor;
 use crate::model::files::{Entry, is_in_or_at, join, split};
+use crate::runtime::Replaced;
 
 /// Which files are protected, and what is added to the names of those that arrive for them.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +30,8 @@ pub(crate) struct Guard {
     pub(crate) is_early: bool,
     /// Whether the job has ended without success.
     pub(crate) has_failed: bool,
+    /// Databases that had a log at the submission, with the hashes that a checkpoint gives them.
+    pub(crate) checkpointed: Replaced,
 }
 
 /// Why a file here was not replaced.
@@ -40,6 +48,54 @@ pub(crate) enum Kept {
 impl Destination {
     /// Why the job may not change what has this path here, if so.
     pub(super) fn protection(&self, here: &[u8], found: &Stat) -> Option<Kept> {
+        self.protection_by_time(here, found).filter(|_| !self.is_known(here, found))
+    }
+
+    /// Whether a file that was sent to the job, or has come from it, was changed here since.
+    pub(crate) fn has_changed(&self, here: &[u8]) -> bool {
+        let (above, name) = split(here);
+        let folder = self.folder(above, false).ok();
+        let found = folder.and_then(|it| statat(it, name, AtFlags::SYMLINK_NOFOLLOW).ok());
+        found.is_some_and(|found| self.protection(here, &found).is_some())
+    }
+
+    /// Reads the list that follows a manifest.
+    pub(super) fn note_replaced(&self, mut bytes: &[u8]) {
+        if self.guard.is_some() && cbor::next::<IgnoredAny>(&mut bytes).is_ok() {
+            self.state.lock().replaced = cbor::decode(bytes).ok();
+        }
+    }
+
+    /// Whether the job has worked on what a file contains, as when the job before has written it.
+    fn is_known(&self, here: &[u8], found: &Stat) -> bool {
+        let state = self.state.lock();
+        let given = state.replaced.as_ref().and_then(|it| it.get(Bytes::new(here))).copied();
+        let own = state.own.get(here).and_then(|own| Some(own.kind.content()?.0));
+        let hashed = state.hashed.get(here).filter(|it| it.0 == Stamp::from(found)).map(|it| it.1);
+        drop(state);
+        if FileType::from_raw_mode(found.st_mode).is_symlink() {
+            let (above, name) = split(here);
+            let target =
+                self.folder(above, false).ok().and_then(|it| readlinkat(it, name, Vec::new()).ok());
+            return target.is_some_and(|it| given == Some(hash(it.as_bytes())));
+        }
+        let checkpointed = self.guard.as_ref().and_then(|it| it.checkpointed.get(Bytes::new(here)));
+        let open = || {
+            let (above, name) = split(here);
+            Some(open_file_below(&self.folder(above, false).ok()?, name, None).ok()?.0)
+        };
+        // SQLite changes the times of a database that it only reads in WAL mode.
+        let own = own.filter(|_| open().is_some_and(|file| is_database(&file)));
+        let known: Vec<_> = [given, own, checkpointed.copied()].into_iter().flatten().collect();
+        if known.is_empty() {
+            return false;
+        }
+        let content = hashed.unwrap_or_else(|| self.hash(open()?).ok());
+        self.state.lock().hashed.insert(here.to_vec(), (Stamp::from(found), content));
+        content.is_some_and(|content| known.contains(&content))
+    }
+
+    fn protection_by_time(&self, here: &[u8], found: &Stat) -> Option<Kept> {
         let guard = self.guard.as_ref()?;
         if self
             .state

@@ -11,9 +11,9 @@ use rustix::fs::{AtFlags, FileType, chownat, statat, unlinkat};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use super::{Destination, State, set_time};
+use super::{Destination, State, permissions, set_time};
 use crate::content::collect::{letters, may_be_needed};
-use crate::content::selection::SIDE_FILES;
+use crate::content::sqlite::database_of;
 use crate::fs::stamp::FileTime;
 use crate::model::cbor;
 use crate::model::files::{Entry, Kind, Manifest, join, split};
@@ -90,7 +90,9 @@ impl Destination {
             let found = statat(folder, *name, AtFlags::SYMLINK_NOFOLLOW);
             entry.modified.is_none() || found.ok().map(|found| modified(&found)) == entry.modified
         };
-        if let Some(name) = name.filter(|name| !has_time(name)) {
+        if let Some(name) =
+            name.filter(|name| permissions::update(folder, name, &entry.kind) || !has_time(name))
+        {
             set_time(folder, name, entry);
             if is_own {
                 return self.note(folder, name, path, &entry.kind);
@@ -146,9 +148,13 @@ impl Destination {
         let is_gone = |path: &[u8]| latest.find(path).is_none() && !may_be_needed(path, left_out);
         let mut deleted = self.created(|own| own.attempt == attempt && is_gone(&own.path));
         let series: BTreeSet<Vec<u8>> = latest.entries.iter().map(|it| letters(&it.path)).collect();
+        let removed: BTreeSet<&[u8]> = latest.removed.iter().map(|it| it.as_slice()).collect();
         let has_successor = |path: &[u8]| {
-            let database = SIDE_FILES.iter().find_map(|end| path.strip_suffix(end.as_bytes()));
-            series.contains(&letters(database.unwrap_or(path)))
+            // The files of a checkpoint may have random names, so its folder decides for them.
+            let folders = std::iter::successors(Some(split(path).0), |it| Some(split(it).0));
+            let mut gone = folders.take_while(|folder| removed.contains(folder));
+            series.contains(&letters(database_of(path).unwrap_or(path)))
+                || gone.any(|folder| series.contains(&letters(folder)))
         };
         let counts = |path: &[u8]| is_gone(path) && (has_succeeded || has_successor(path));
         for path in &latest.removed {
@@ -171,7 +177,7 @@ impl Destination {
         self.sync()?;
         self.remove_each(deleted, &latest);
         self.set_folder_times(&latest);
-        Ok(())
+        self.check_busy()
     }
 
     fn remove_each(&self, files: &BTreeSet<Vec<u8>>, manifest: &Manifest) {
@@ -188,6 +194,10 @@ impl Destination {
     fn remove(&self, path: &[u8], manifest: &Manifest) -> io::Result<()> {
         let (mut above, mut name) = split(path);
         let folder = self.folder(above, false)?;
+        // A log that is still there may have changes of the user, which this moves to its database.
+        if super::exists(&folder, name) && self.is_busy(&folder, path) {
+            return Ok(());
+        }
         let found = statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW)?;
         match FileType::from_raw_mode(found.st_mode) {
             FileType::Directory if manifest.has_folder(path) => {}
@@ -201,7 +211,10 @@ impl Destination {
                 state.deleted += usize::from(!state.own.contains_key(path));
             }
         }
-        while !manifest.has_folder(above) && !self.selection.names(above) {
+        // The job was given the folders of such a file, and names them if it has deleted them.
+        let was_given =
+            self.state.lock().replaced.as_ref().is_some_and(|it| it.contains_key(Bytes::new(path)));
+        while !was_given && !manifest.has_folder(above) && !self.selection.names(above) {
             (above, name) = split(above);
             unlinkat(self.folder(above, false)?, name, AtFlags::REMOVEDIR)?;
         }

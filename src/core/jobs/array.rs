@@ -338,6 +338,47 @@ impl JobRecord {
         progress.places.iter().filter_map(place).collect()
     }
 
+    /// Where the results of a job are. `None` until it has ended.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn whereabouts(&self) -> Option<crate::model::pipeline::Whereabouts> {
+        use crate::model::array::BATCH_MAX;
+        use crate::model::pipeline::{LOST, Ran};
+
+        self.state.ended_at()?;
+        let Some(progress) = &self.progress else {
+            let super::JobState::Ended { outcome, place: Some(place), .. } = &self.state else {
+                return Some(Ok(Vec::new()));
+            };
+            return Some(match outcome.is_lost() {
+                true => Err(LOST.into()),
+                false => Ok(vec![Ran { task: self.task(), node: place.node, elements: 0..0 }]),
+            });
+        };
+        let ran = |(first, count, number, attempt, node): &EndedBatch| {
+            Some(Ran {
+                task: AttemptId { job: batch_id(self.spec.id, *number), attempt: *attempt }.task(0),
+                node: *progress.nodes.get(usize::from(*node))?,
+                elements: *first..first.saturating_add(*count),
+            })
+        };
+        let mut tasks: Vec<Ran> = progress.places.iter().filter_map(ran).collect();
+
+        // The node of a task may be gone if all its elements were lost, or have run again.
+        let mut later = std::collections::BTreeSet::new();
+        tasks.reverse();
+        tasks.retain(|task| {
+            let last =
+                task.elements.clone().take(BATCH_MAX as usize).filter(|it| later.insert(*it));
+            last.filter(|it| progress.failure(*it) != Some(ExitStatus::Lost)).count() > 0
+        });
+        let succeeded = later.iter().filter(|it| progress.failure(**it).is_none());
+        if progress.places.len() >= PLACES_MAX && succeeded.count() < progress.succeeded as usize {
+            return Some(Err(format!("an array remembers only {PLACES_MAX} of its tasks")));
+        }
+        tasks.reverse();
+        Some(Ok(tasks))
+    }
+
     /// The batches of an array in the order in which they were cut, without the first `known` ones.
     pub fn batches_after(&self, known: u64) -> impl Iterator<Item = JobId> {
         let last = self.progress.as_ref().map_or(0, |progress| progress.batches);

@@ -104,6 +104,8 @@ struct Entry {
     awaits_home: bool,
     /// Whether its user has held or released it, if that may not be in the record of its home.
     hold_later: Option<bool>,
+    /// The last attempt that was refused because results were out of reach, or 0.
+    awaited_results: u64,
     /// Whether the record of its end is stored.
     recorded: bool,
     /// Why it may not start yet.
@@ -307,6 +309,11 @@ impl Jobs {
 }
 
 impl Entry {
+    /// The attempts that count towards a rejection: not those that have waited for results.
+    fn failed_starts(&self) -> u64 {
+        self.record.tries().min(self.record.attempt.attempt.0.saturating_sub(self.awaited_results))
+    }
+
     fn new(record: JobRecord) -> Self {
         Self {
             record,
@@ -320,6 +327,7 @@ impl Entry {
             unconfirmed: false,
             awaits_home: false,
             hold_later: None,
+            awaited_results: 0,
             recorded: false,
             blocked: None,
             refused: Vec::new(),

@@ -28,6 +28,7 @@ use crate::core::jobs::{JobRecord, JobState};
 use crate::core::mesh::directory::Entry;
 use crate::core::mesh::election::Claim;
 use crate::model::display_as_serialized;
+use crate::model::id::as_text;
 use crate::model::id::{JobId, NodeId};
 use crate::model::report::{Gpu, GpuHealth, LeaseState, NO_SENIORITY, NodeState, Report};
 use crate::model::signed::Signed;
@@ -69,26 +70,6 @@ pub struct NodeRef {
 impl NodeRef {
     fn of(report: &Report) -> Self {
         Self { id: report.node, name: report.name.clone() }
-    }
-}
-
-/// An id or a time as text: in JSON it is easier to use than bytes or a number.
-mod as_text {
-    use std::fmt::Display;
-    use std::str::FromStr;
-
-    use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(id: &impl Display, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(id)
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>, T>(from: D) -> Result<T, D::Error>
-    where
-        T: FromStr<Err: Display>,
-    {
-        String::deserialize(from)?.parse().map_err(D::Error::custom)
     }
 }
 

@@ -1,19 +1,25 @@
 //! Which files the jobs of this node need, and which nodes may get them.
 
 use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
 
 use tokio::sync::oneshot;
 
 use super::EventLoop;
+use crate::content;
 use crate::core::jobs::{JobRecord, JobState};
 use crate::core::policy::{Action, Principal, Rights};
+use crate::daemon::files::ToStage;
 use crate::daemon::home::carrying::{carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
 use crate::model::files::FileHash;
-use crate::model::id::{JobId, NodeId};
+use crate::model::grant::Grant;
+use crate::model::id::{Incarnation, JobId, NodeId, Term};
+use crate::model::pipeline::Whereabouts;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
-use crate::model::task::TaskId;
+use crate::model::task::{SharedSpec, TaskId};
+use crate::wire::stream::split;
 
 impl EventLoop {
     /// The manifests of all jobs that have not ended.
@@ -33,7 +39,7 @@ impl EventLoop {
     }
 
     /// The manifest of a job, if this node may get its files: it runs this task of the job, or
-    /// stores the job's record. It may get the data already while it is reserved for the task.
+    /// stores the job's record. It may get them already while it is reserved for the task.
     pub(super) fn files_of(
         &self,
         job: JobId,
@@ -43,11 +49,15 @@ impl EventLoop {
     ) -> Option<FileHash> {
         let (manifest, needed_by) = match task {
             Some(task) => {
-                let record = self.node.jobs().find(job).filter(|record| record.task() == task)?;
+                let is_meant =
+                    |record: &&JobRecord| record.task().attempt_id() == task.attempt_id();
+                let record = self.node.jobs().find(job).filter(is_meant)?;
                 let executor = match &record.state {
                     JobState::Starting { grant } => grant.node,
                     JobState::Running { place, .. } => place.node,
-                    _ if matches!(which, Which::Data(_)) => self.reserved_for(record)?,
+                    _ if matches!(which, Which::Data(_) | Which::Sent) => {
+                        self.reserved_for(record)?
+                    }
                     _ => return None,
                 };
                 let spec = record.spec.task.as_ref()?;
@@ -75,13 +85,25 @@ impl EventLoop {
         Principal::Peer(from, Rights::NONE).may(action).then_some(manifest)
     }
 
-    /// The other node that the controller keeps for a waiting job of this home, if it may run it.
+    pub(super) fn locate(&self, job: JobId) -> Option<Whereabouts> {
+        let own = self.node.jobs().find(job).and_then(JobRecord::whereabouts);
+        own.or_else(|| self.node.replicas().held_record(job)?.whereabouts())
+    }
+
+    pub(super) fn planned(&self) -> Vec<SharedSpec> {
+        let has_plan = |record: &&JobRecord| {
+            let line = record.spec.command_line.as_ref().filter(|_| record.copy_of.is_none());
+            line.is_some_and(|line| line.details.pipeline.is_some())
+        };
+        self.node.jobs().iter().filter(has_plan).filter_map(|it| it.spec.task.clone()).collect()
+    }
+
+    /// The node that the controller keeps for a waiting job of this home, if it may run it.
     fn reserved_for(&self, record: &JobRecord) -> Option<NodeId> {
         let JobState::Waiting { reason: WaitReason::Busy { reserved, .. } } = record.state else {
             return None;
         };
-        let is_other = |node: &NodeId| *node != self.node.id() && record.copy_of.is_none();
-        reserved.filter(is_other).filter(|node| self.node.may_run_tasks(*node))
+        reserved.filter(|node| record.copy_of.is_none() && self.node.may_run_tasks(*node))
     }
 
     /// Tells the node that is reserved for a job which data the job reads.
@@ -91,9 +113,52 @@ impl EventLoop {
         let data = record.spec.task.iter().flat_map(|task| &task.data);
         let data: Vec<_> = data.filter(|it| it.address.is_none()).map(|it| it.manifest).collect();
         let knows_how = self.node.directory().get(node).is_some_and(|it| it.report().unpacks_data);
-        if knows_how && !data.is_empty() {
+        if knows_how && node != self.node.id() && !data.is_empty() {
             self.streams.executor.launcher.job_files.announce(node, record.task(), data);
         }
+    }
+
+    /// Lets the node that is reserved for a job install its packages, once.
+    pub(super) fn announce_packages(&mut self, job: JobId) {
+        let whole = self.node.jobs().stored_with(job);
+        let Some(record) = self.node.jobs().find(job).filter(|it| !it.state.is_ended()) else {
+            self.installing.remove(&job);
+            return;
+        };
+        let Some(node) = self.reserved_for(record) else { return };
+        let Some(command) = record.spec.task.as_ref().filter(|it| it.packages.is_some()) else {
+            return;
+        };
+        let Entry::Vacant(place) = self.installing.entry(whole).or_default().entry(node) else {
+            return;
+        };
+        let (wanted, unwanted) = oneshot::channel();
+        place.insert(wanted);
+        let (streams, TaskId { attempt, .. }) = (self.streams.clone(), record.task());
+        // It only names the task: no ledger would accept it.
+        let grant = streams.executor.launcher.job_files.key.sign(Grant {
+            term: Term(0),
+            job,
+            attempt,
+            home: self.node.id(),
+            node,
+            node_name: String::new(),
+            incarnation: Incarnation(0),
+            gpus: Vec::new(),
+            share_bytes: None,
+            key: Default::default(),
+            ttl_ms: 0,
+        });
+        let asked = ToStage::Install(Box::new(self.offer_of(record, command, grant)));
+        tokio::spawn(async move {
+            let Ok(stream) = streams.open_files(node).await else { return };
+            let mut ends = split(content::stream(stream));
+            if ends.1.message(&asked).await.is_err() {
+                return;
+            }
+            tokio::select! { _ = ends.0.message::<()>() => {}, _ = unwanted => {} }
+            ends.1.close().await;
+        });
     }
 
     /// The results of a running task that the next attempt of its job gets.

@@ -1,8 +1,6 @@
 //! Performs the effects of this home's jobs: opens their streams with the first frame, stores their
 //! records, tells their watchers. Finds jobs for users.
 
-use std::ops::Deref as _;
-
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -81,7 +79,7 @@ impl EventLoop {
     /// Presents a grant to its node.
     fn offer(&mut self, task: TaskId, grant: Signed<Grant>) {
         let Some(record) = self.node.jobs().find(task.job) else { return };
-        let JobRecord { spec, epoch, .. } = record;
+        let spec = &record.spec;
         let Some(command) = &spec.task else { return };
         let node = grant.value().node;
         let report = self.node.directory().get(node).map(|entry| entry.report());
@@ -96,12 +94,25 @@ impl EventLoop {
             });
             return;
         }
-        let offer = Offer {
+        let offer = self.offer_of(record, command, grant);
+        // If this daemon ends now, the next start has to know which node to ask.
+        let stored = self.store.journaled();
+        self.connect(task, node, First::Open(Box::new(offer)), Some(stored));
+    }
+
+    pub(super) fn offer_of(
+        &self,
+        record: &JobRecord,
+        command: &TaskSpec,
+        grant: Signed<Grant>,
+    ) -> Offer {
+        let (JobRecord { spec, epoch, .. }, task) = (record, record.task());
+        Offer {
             grant,
             owner: spec.owner.clone(),
             name: spec.name.clone(),
             home_name: self.name.clone(),
-            command: command.deref().clone(),
+            command: command.clone(),
             // Decided when there is a stream.
             follow: false,
             epoch: *epoch,
@@ -114,10 +125,7 @@ impl EventLoop {
             team: self.team(task.job),
             machine: spec.need.machine,
             waited_ms: self.waited_ms(record),
-        };
-        // If this daemon ends now, the next start has to know which node to ask.
-        let stored = self.store.journaled();
-        self.connect(task, node, First::Open(Box::new(offer)), Some(stored));
+        }
     }
 
     /// How long a task has waited for GPUs: since its job was submitted, or its last attempt ended.
@@ -189,6 +197,7 @@ impl EventLoop {
         self.changed();
         self.carry(job);
         self.announce_data(job);
+        self.announce_packages(job);
         self.notifier.on_changed(job, &self.node);
         let Some(record) = self.node.jobs().find(job) else { return };
         if record.state.is_ended() && !self.node.is_stored(job) {

@@ -135,6 +135,13 @@ impl DiskGuard {
         Some(Refusal::CannotStart { why, elsewhere: true })
     }
 
+    /// Whether the disk has room for work that could also be done later.
+    pub(crate) async fn has_much_room(&self) -> bool {
+        let root = self.files.root.clone();
+        let space = self.files.disk.run(move || Space::of(&root)).await;
+        space.is_ok_and(|it| it.free >= 2 * it.margin())
+    }
+
     async fn look(&self) -> io::Result<u64> {
         let this = self.clone();
         self.lane.run(move || this.check()).await

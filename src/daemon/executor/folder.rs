@@ -2,7 +2,6 @@
 //! through the home of the job, which proves that it is.
 
 use std::io;
-use std::sync::Arc;
 
 use bytesize::ByteSize;
 use rustix::fs::{AtFlags, Dir, FileType, Stat, statat};
@@ -18,7 +17,7 @@ use crate::content::{
     while_wanted,
 };
 use crate::core::policy::files::speaks_for;
-use crate::daemon::files::FolderLanes;
+use crate::daemon::files::{FolderLanes, ToStage};
 use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
 use crate::model::files::{FileHash, split};
@@ -26,6 +25,7 @@ use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
 };
 use crate::model::id::NodeId;
+use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::task::Outcome;
@@ -44,6 +44,31 @@ const DAMAGED: &str = "it is damaged on the disk of its node";
 /// Why a request is refused, for the user.
 type Refused = String;
 
+/// The first message of a stream for files.
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum First {
+    Files(ToSource),
+    Stage(ToStage),
+}
+
+/// The folder of a task or of a shared path.
+struct Opened {
+    folder: Option<TaskFolder>,
+    owner: String,
+    ended: Option<Outcome>,
+}
+
+/// Who gets files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reader {
+    /// The user of a task, or its home.
+    OfTask,
+    /// The user of a shared path.
+    OfShared,
+    NextJob,
+}
+
 impl Executor {
     /// Serves one stream for files: those of a job, or those in the folder of a task.
     pub(crate) async fn serve_files(self, caller: Caller, stream: TaskStream) {
@@ -52,8 +77,11 @@ impl Executor {
         let served = async {
             let first = timeout(FIRST_MESSAGE_WITHIN, ends.0.message()).await;
             match first.map_err(|_| ProtocolError("no first message"))?? {
-                ToSource::InTask(folder) => self.serve_folder(&caller, &folder, &mut ends).await,
-                first => self.launcher.job_files.serve(from, first, &mut ends).await,
+                First::Stage(asked) => self.serve_stage(&caller, asked, &mut ends).await,
+                First::Files(ToSource::InTask(folder)) => {
+                    self.serve_folder(&caller, &folder, &mut ends).await
+                }
+                First::Files(first) => self.launcher.job_files.serve(from, first, &mut ends).await,
             }
         };
         if let Err(error) = served.await {
@@ -67,25 +95,32 @@ impl Executor {
         let request = timeout(FIRST_MESSAGE_WITHIN, ends.0.message()).await;
         let request = request.map_err(|_| ProtocolError("no request"))??;
         let answered = match self.folder((from, caller.user.as_deref()), of).await? {
-            Ok((task, folder)) => {
-                let lanes = self.launcher.job_files.folders.of(from, &task.owner);
+            Ok(Opened { folder, owner, ended }) => {
+                let lanes = self.launcher.job_files.folders.of(from, &owner);
                 match request {
                     ToFolder::List(path) => list_folder(folder, &path, &lanes.files).await?,
                     ToFolder::Get(wanted) => {
-                        let ended = task.progress.borrow().ended.clone().map(|(how, _)| how);
+                        let reader =
+                            SharedPath::id_in(of.task).map_or(Reader::OfTask, |_| Reader::OfShared);
                         if let Some(folder) = folder.as_ref().filter(|_| ended.is_some()) {
                             let store = self.launcher.job_files.store.of_node(from).await?;
                             // Without the note, the home sends them again if a job needs them.
                             let _ = store.add_results(folder.path.clone()).await;
                         }
-                        send_files((folder, ended), wanted, ends, &lanes).await?
+                        send_files((folder, ended), (wanted, reader), ends, &lanes).await?
                     }
                     ToFolder::Written => {
                         let written = move || Ok(folder.map(|it| it.written()).unwrap_or_default());
                         Ok(Some(FromFolder::Written(lanes.files.run(written).await?)))
                     }
                     ToFolder::Put { manifest, to } => {
-                        take_files(&task, &folder, (manifest, &to), ends, &lanes.files).await?
+                        take_files(
+                            &folder.filter(|_| ended.is_none()),
+                            (manifest, &to),
+                            ends,
+                            &lanes.files,
+                        )
+                        .await?
                     }
                 }
             }
@@ -103,7 +138,13 @@ impl Executor {
         &self,
         (from, user): (NodeId, Option<&str>),
         of: &FolderOf,
-    ) -> io::Result<Result<(Arc<LocalTask>, Option<TaskFolder>), Refused>> {
+    ) -> io::Result<Result<Opened, Refused>> {
+        if let Some(id) = SharedPath::id_in(of.task) {
+            let live = self.launcher.files.live_folder(id).await?;
+            let own = live.filter(|(live, _)| speaks_for(from, user, &live.user));
+            let opened = own.map(|(live, folder)| Opened { folder, owner: live.user, ended: None });
+            return Ok(opened.ok_or_else(|| "its node does not have this shared path".into()));
+        }
         // After a restart the supervisor may not have answered yet.
         let found = match self.launcher.table.wait(of.task).await {
             Some(running) => Some(running),
@@ -121,7 +162,8 @@ impl Executor {
             return Ok(Err(why));
         }
         let folder = self.launcher.files.started_in(of.task, of.element).await?;
-        Ok(Ok((task, folder)))
+        let ended = task.progress.borrow().ended.clone().map(|(how, _)| how);
+        Ok(Ok(Opened { folder, owner: task.owner.clone(), ended }))
     }
 }
 
@@ -145,9 +187,9 @@ async fn list_folder(
 }
 
 /// Sends files to a client.
-async fn send_files(
+pub(super) async fn send_files(
     folder: (Option<TaskFolder>, Option<Outcome>),
-    wanted: Wanted,
+    (wanted, to): (Wanted, Reader),
     ends: &mut Ends,
     lanes: &FolderLanes,
 ) -> Result<Result<Option<FromFolder>, Refused>, StreamError> {
@@ -163,7 +205,7 @@ async fn send_files(
             left.send_replace(now);
             !asked.is_closed()
         };
-        Ok(prepare(folder, &wanted, &selection, go_on, serving))
+        Ok(prepare(folder, (&wanted, to), &selection, go_on, serving))
     });
     let (reader, writer) = ends;
     match while_wanted(reader, telling(writer, &tell, prepare)).await?? {
@@ -179,13 +221,12 @@ async fn send_files(
 
 /// Takes files from a client for a task that is running.
 async fn take_files(
-    task: &LocalTask,
     folder: &Option<TaskFolder>,
     (manifest, to): (FileHash, &[u8]),
     ends: &mut Ends,
     disk: &Lane,
 ) -> Result<Result<Option<FromFolder>, Refused>, StreamError> {
-    let Some(folder) = folder.as_ref().filter(|_| task.progress.borrow().ended.is_none()) else {
+    let Some(folder) = folder else {
         return Ok(Err("the job has ended: nothing would read the file".into()));
     };
     let Some(path) = resolve(&folder.start, to) else { return Ok(Err(outside(to))) };
@@ -206,7 +247,7 @@ async fn take_files(
     let fetched = destination.fetch(manifest, ends, disk).await;
     if let Err(error) = fetched {
         // The client was told.
-        tracing::debug!(task = %task.task, %error, "files for a task did not arrive");
+        tracing::debug!(%error, "files for a task did not arrive");
     }
     Ok(Ok(None))
 }
@@ -226,13 +267,13 @@ fn writers(ended: Option<&Outcome>, folder: &TaskFolder, wanted: &Wanted) -> Wri
 /// Finds and reads the files that are wanted, if the task has `ended` like this. Blocks.
 fn prepare(
     (folder, ended): (Option<TaskFolder>, Option<Outcome>),
-    wanted: &Wanted,
+    (wanted, reader): (&Wanted, Reader),
     selection: &Selection,
     go_on: impl FnMut(u64) -> bool,
     disk: Lane,
 ) -> Result<(FromFolder, Option<Serve>), Refused> {
     let nothing = || Ok((FromFolder::Found { manifest: None, left_out: Vec::new() }, None));
-    let Some(folder) = folder else { return nothing() };
+    let Some(mut folder) = folder else { return nothing() };
     let path = resolve(&folder.start, &wanted.folder).ok_or_else(|| outside(&wanted.folder))?;
     let top = match folder.top.below(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return nothing(),
@@ -243,13 +284,20 @@ fn prepare(
     let tells_removed =
         wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
     let removed = tells_removed.then(|| folder.removed(|path| selection.takes(path)));
-    let removed = removed.transpose().map_err(|error| error.to_string())?;
-    let checksums = ended.map(|_| Checksums::of(&folder));
-    let source = Source {
+    let mut removed = removed.transpose().map_err(|error| error.to_string())?.unwrap_or_default();
+    if tells_removed && (reader != Reader::OfTask || ended == Some(Outcome::Exited { code: 0 })) {
+        removed.extend(folder.withdrawn().filter(|path| selection.takes(path)));
+    }
+    let checksums = ended.as_ref().map(|_| Checksums::of(&folder));
+    let mut source = Source {
         top,
         owner: folder.owner.map(|(user, _)| user),
         follows: true,
-        unchanged: folder.copies.filter(|_| wanted.changed).map(|copies| (copies, path.clone())),
+        unchanged: folder
+            .copies
+            .take()
+            .filter(|_| wanted.changed)
+            .map(|copies| (copies, path.clone())),
         writers,
     };
     let explain = |error: CollectError| error.to_string();
@@ -258,9 +306,13 @@ fn prepare(
         let [all, disk] = [found.bytes, wanted.bytes_max].map(|it| ByteSize(it).display().si());
         return Err(format!("the files have {all}, but the disk for them has only {disk}"));
     }
-    found.add_removed(removed.unwrap_or_default(), selection);
+    found.add_removed(removed, selection);
+    if let Some(checksums) = checksums.as_ref().filter(|_| reader == Reader::NextJob) {
+        // The node of that job compares what it gets with these.
+        found.known = checksums.known();
+    }
     let mut manifest = source.read(&mut found, go_on).map_err(explain)?;
-    let damaged = checksums.map(|it| it.damaged(&path, &manifest)).unwrap_or_default();
+    let damaged = checksums.map(|it| it.damaged(&path, &found.plain_files())).unwrap_or_default();
     if !damaged.is_empty() {
         damaged.iter().for_each(|path| found.leave_out(path, DAMAGED));
         manifest = found.manifest().map_err(|error| error.to_string())?;
@@ -268,6 +320,13 @@ fn prepare(
     let left_out = found.left_out();
     if manifest.entries.is_empty() && manifest.removed.is_empty() {
         return Ok((FromFolder::Found { manifest: None, left_out }, None));
+    }
+    if wanted.changed && path.is_empty() {
+        folder.copies = source.unchanged.take().map(|(copies, _)| copies);
+        found.replaced = Some(folder.replaced(&manifest));
+        if ended.is_none() {
+            folder.note_served(&manifest);
+        }
     }
     let (hash, serve) = source.serve(found, manifest, disk);
     Ok((FromFolder::Found { manifest: Some(hash), left_out }, Some(serve)))
@@ -380,7 +439,8 @@ mod tests {
         // The connection still takes what is sent, as that to another node may.
         let (_reader, writer) = near;
         writer.close().await;
-        let sent = send_files((Some(folder), None), wanted, &mut far, &lanes).await;
+        let sent =
+            send_files((Some(folder), None), (wanted, Reader::OfTask), &mut far, &lanes).await;
         assert!(matches!(sent, Err(StreamError::Closed)));
         // The thread is free again.
         lane.run(|| Ok(())).await.unwrap();

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -18,9 +18,12 @@ use crate::content::Selection;
 use crate::core::policy::files::FileUser;
 use crate::fs::space::Space;
 use crate::model::id::JobId;
+use crate::model::pipeline::SharedPath;
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
-use crate::runtime::{Keeping, Kept, Left, Notice, ResultsState, TaskFiles, bytes_in, task_of};
+use crate::runtime::{
+    Keeping, Kept, Left, LiveFolder, Notice, ResultsState, TaskFiles, TaskFolder, bytes_in, task_of,
+};
 
 /// Most items of one answer, and of a brief one.
 const ITEMS_MAX: usize = 10_000;
@@ -112,8 +115,15 @@ impl Launcher {
     }
 
     /// Whether an ended task belongs to a user.
-    pub(crate) fn has_left(&self, user: &FileUser, task: String) -> bool {
-        self.named(&[task]).iter().any(|it| user.owns(&it.kept.whose.1))
+    pub(crate) async fn has_left(&self, user: &FileUser, task: String) -> io::Result<bool> {
+        let is_shared = self.own_live(user, &task).await?.is_some();
+        Ok(is_shared || self.named(&[task]).iter().any(|it| user.owns(&it.kept.whose.1)))
+    }
+
+    /// The shared path that is named like this task, if it belongs to the user.
+    async fn own_live(&self, user: &FileUser, task: &str) -> io::Result<Option<LiveFolder>> {
+        let Some(id) = task_of(task).and_then(SharedPath::id_in) else { return Ok(None) };
+        Ok(self.files.live(id).await?.filter(|live| user.owns(&live.user)))
     }
 
     /// What takes room here. Blocks.
@@ -137,11 +147,13 @@ impl Launcher {
         }
         let items = jobs.values().filter_map(|tasks| Some((self.item(tasks, user)?, &tasks[..])));
         let mut items: Vec<_> = items.collect();
-        for (label, folder) in
-            self.files.user_folders().filter(|_| !query.brief && query.job.is_none())
-        {
-            if is_of(owner_of(&label.user), &label.user) {
-                let item = DiskItem {
+        for (label, folder) in self.files.user_folders().filter(|_| !query.brief) {
+            let live = LiveFolder::open(folder.clone()).ok().flatten();
+            let is_meant =
+                |job: &String| live.as_ref().is_some_and(|it| it.shared.id.is_meant_by(job));
+            if is_of(owner_of(&label.user), &label.user) && query.job.as_ref().is_none_or(is_meant)
+            {
+                let mut item = DiskItem {
                     kind: if label.is_home { DiskKind::Home } else { DiskKind::Cache },
                     id: id_of(&folder),
                     owner: owner_of(&label.user).to_owned(),
@@ -149,6 +161,7 @@ impl Launcher {
                     bytes: bytes_in(&folder),
                     ..DiskItem::default()
                 };
+                live.inspect(|live| describe_shared(live, &mut item));
                 items.extend((item.bytes > 0).then_some((item, &[][..])));
             }
         }
@@ -191,17 +204,32 @@ impl Launcher {
 
     /// Adds what only the records on the disk know. Blocks.
     fn complete(&self, mut item: DiskItem, tasks: &[Found], with_tasks: bool) -> DiskItem {
-        item.name = tasks.first().map(|it| it.keeping(&self.files).name).unwrap_or_default();
+        item.name = tasks.first().map_or(item.name, |it| it.keeping(&self.files).name);
         let ended = tasks.iter().filter(|it| it.kept.has_files && it.kind() != DiskKind::Running);
         for found in ended.filter(|_| with_tasks && item.is_yours) {
             let Keeping { wanted, is_batch, has_element_folders, .. } = found.keeping(&self.files);
             let (task, ended) = (found.task.to_string(), format!("{:.3}", found.kept.ended));
-            item.tasks.push(DiskTask { task, ended, wanted, is_batch, has_element_folders });
+            let (project, way_up) = project_of(self.files.folder(found.task));
+            item.tasks.push(DiskTask {
+                task,
+                ended,
+                wanted,
+                is_batch,
+                has_element_folders,
+                project,
+                way_up,
+            });
         }
         item
     }
 
     pub(crate) async fn on_delivered(&self, user: &FileUser, delivered: &Delivered) {
+        for id in &delivered.ids {
+            if let Ok(Some(live)) = self.own_live(user, id).await {
+                // If this fails, the node keeps its copy.
+                let _ = self.files.disk.run(move || live.deliver()).await;
+            }
+        }
         let mut found = self.named(&delivered.ids);
         found.retain(|it| user.owns(&it.kept.whose.1));
         let (files, Delivered { ids, output, .. }) = (self.files.clone(), delivered.clone());
@@ -235,7 +263,12 @@ impl Launcher {
             found.iter_mut().for_each(|it| it.measure(&files));
             found.retain(|it| only_copies || it.kind() >= DiskKind::Unread);
             let folders = files.user_folders().filter(|it| ids.contains(&id_of(&it.1)));
-            Ok((found, folders.filter(|it| only_copies || !it.0.is_home).collect::<Vec<_>>()))
+            Ok((
+                found,
+                folders
+                    .filter(|it| only_copies || !it.0.is_home || is_delivered(&it.1))
+                    .collect::<Vec<_>>(),
+            ))
         };
         let (found, folders) = self.files.surveys.run(look).await?;
         let of_folders = folders.iter().map(|(it, _)| (owner_of(&it.user), &it.user));
@@ -261,14 +294,45 @@ impl Launcher {
     }
 }
 
+/// See [`DiskTask::project`]. Blocks.
+fn project_of(task: PathBuf) -> (String, String) {
+    let Ok(Some(folder)) = TaskFolder::open(task, None) else { return Default::default() };
+    [&folder.top.seen_at[..], &folder.way_up()].map(|it| String::from_utf8_lossy(it).into()).into()
+}
+
+/// Blocks.
+fn describe_shared(live: &LiveFolder, item: &mut DiskItem) {
+    item.kind = match live.is_delivered() {
+        true => DiskKind::Delivered,
+        false if live.is_in_use() => DiskKind::Running,
+        false => DiskKind::Undelivered,
+    };
+    if item.is_yours {
+        item.name = format!("shared {}", live.shared.path);
+        let (project, _) = project_of(live.path.clone());
+        item.tasks.push(DiskTask {
+            task: live.shared.task().to_string(),
+            project,
+            ..DiskTask::default()
+        });
+    }
+}
+
 /// Returns the bytes that were freed. Blocks.
 fn remove(folder: &Path) -> io::Result<u64> {
     let bytes = bytes_in(folder);
     Ok(if TaskFiles::remove_user_folder(folder)? { bytes } else { 0 })
 }
 
+fn is_delivered(folder: &Path) -> bool {
+    matches!(LiveFolder::open(folder.into()), Ok(Some(live)) if live.is_delivered())
+}
+
 fn id_of(folder: &Path) -> String {
-    folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    match LiveFolder::open(folder.into()) {
+        Ok(Some(live)) => live.shared.id.to_string(),
+        _ => folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    }
 }
 
 /// The name of a user or of an account, without the node of that account.

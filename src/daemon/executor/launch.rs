@@ -2,6 +2,8 @@
 
 mod about;
 mod adoption;
+mod ahead;
+mod files;
 mod keys;
 mod recovery;
 mod spec;
@@ -25,10 +27,10 @@ use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
-use crate::content::CopyOwner;
+
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
-use crate::daemon::files::{Files, Wanted, places};
+use crate::daemon::files::{Files, Wanted};
 use crate::daemon::host::accounts::Accounts;
 use crate::daemon::host::accounts::TaskUser;
 use crate::daemon::host::gpus::Gpus;
@@ -45,7 +47,7 @@ use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
 use crate::runtime::{
-    Backend as _, Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved, spare_folder,
+    Backend as _, Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved,
 };
 use crate::wire::codec;
 
@@ -98,6 +100,7 @@ pub(crate) struct LocalOffer {
     pub(crate) gpu_facts: GpuFacts,
     /// Whose cache the task uses, if it needs one.
     pub(crate) user: String,
+    pub(crate) executor: super::Executor,
 }
 
 fn bytes(path: PathBuf) -> ByteBuf {
@@ -124,24 +127,25 @@ impl Launcher {
             About::new(LeaseRecord { port, team, ..record }, &accepted.offer, &accepted.user);
         let has_files = accepted.offer.command.files.is_some();
         let waited_ms = accepted.offer.waited_ms;
-        let error = match self.start(&about, accepted, &starting).await {
-            Ok(started) => {
-                self.history.begin(&about.lease, waited_ms);
-                let local = self.follow(about, started);
-                self.inbox.ledger(Input::Started { task }).await;
-                if has_files {
-                    let (files, mut progress) = (self.files.clone(), local.progress.clone());
-                    let job_files = self.job_files.clone();
-                    tokio::spawn(async move {
-                        let _ = progress.wait_for(|progress| progress.ended.is_some()).await;
-                        files.collect_copies(task).await;
-                        job_files.seal(task, &files).await;
-                    });
+        let error =
+            match self.start((&about.lease, codec::encode(&about)), accepted, &starting).await {
+                Ok(started) => {
+                    self.history.begin(&about.lease, waited_ms);
+                    let local = self.follow(about, started);
+                    self.inbox.ledger(Input::Started { task }).await;
+                    if has_files {
+                        let (files, mut progress) = (self.files.clone(), local.progress.clone());
+                        let job_files = self.job_files.clone();
+                        tokio::spawn(async move {
+                            let _ = progress.wait_for(|progress| progress.ended.is_some()).await;
+                            files.collect_copies(task).await;
+                            job_files.seal(task, &files).await;
+                        });
+                    }
+                    return Ok(local);
                 }
-                return Ok(local);
-            }
-            Err(error) => error,
-        };
+                Err(error) => error,
+            };
         self.ports.release(task);
         if has_files {
             self.job_files.store.remove_copy(task.to_string()).await;
@@ -178,15 +182,15 @@ impl Launcher {
 
     async fn start(
         &self,
-        about: &About,
+        (record, about): (&LeaseRecord, Vec<u8>),
         accepted: LocalOffer,
         starting: &Starting,
     ) -> Result<Task, StartError> {
-        let record = &about.lease;
-        let LocalOffer { mut offer, gpus, mut gpu_facts, user } = accepted;
+        let LocalOffer { mut offer, gpus, mut gpu_facts, user, executor } = accepted;
         let (user, cache_user) = self.runs_as(record, user).await.map_err(StartError::Refused)?;
         let wanted = Wanted {
             task: record.task,
+            job: record.array.unwrap_or(record.task.job),
             command: &offer.command,
             home: record.home.node,
             home_name: &offer.home_name,
@@ -194,37 +198,8 @@ impl Launcher {
             account: user.account.as_ref(),
             variables: &user.variables,
         };
-        if offer.command.files.is_none() && !offer.command.data.is_empty() {
-            // Their manifest says where it appears.
-            let why = "its data has no place without other files".to_owned();
-            return Err(StartError::Refused(Refusal::CannotStart { why, elsewhere: false }));
-        }
-        let account = user.account.clone();
-        // Before anything that may take hours: it has a time limit, in case the disk hangs.
-        let spare = match &offer.command.files {
-            Some(_) => {
-                let uid = account.as_ref().map(|account| account.uid);
-                let spare = self.files.copies(&cache_user, uid).await;
-                Some(spare_folder(&spare.map_err(StartError::Refused)?))
-            }
-            None => None,
-        };
-        let data = self.job_files.data(wanted, &self.files, starting).await;
-        let data = data.map_err(StartError::Refused)?;
-        let project = match &offer.command.files {
-            Some(files) => {
-                let home = (record.home.node, offer.home_name.as_str());
-                let files = (record.task, files, offer.command.carried.as_ref());
-                let owner = CopyOwner { account, spare };
-                self.files.copies_collected().await;
-                let places = places(&offer.command, &data, self.backend.supervisors.isolates());
-                let copied = self.job_files.prepare(files, &places, home, &owner, starting);
-                let mut project = copied.await.map_err(StartError::Refused)?;
-                project.seen_at = offer.command.project_path().cloned().unwrap_or_default();
-                Some(project)
-            }
-            None => None,
-        };
+        let given = self.give_files(&wanted, &executor, starting).await;
+        let files::Given { project, data, live, notices } = given.map_err(StartError::Refused)?;
         let cache = match offer.command.needs_installation() {
             true => {
                 let cache = self.files.cache(&cache_user, user.account.clone()).await;
@@ -247,10 +222,10 @@ impl Launcher {
             offer.team.is_some() && self.nccl_chooses(&offer, &user, home.as_ref()).await;
         let agreed = self.ask_home(record, &mut offer, nccl_chooses, starting).await;
         let (confirmed, team) = agreed.map_err(StartError::Refused)?;
-        let (task, about) = (record.task, codec::encode(about));
+        let task = record.task;
         gpu_facts.files.take_if(|_| !self.hides_gpus || !self.backend.supervisors.isolates());
         let spec = self.spec(record, (&gpus, gpu_facts), offer, &user, team.as_ref()).await;
-        let start = Start { cache, home, data, home_confirmed: confirmed, ..spec };
+        let start = Start { cache, home, data, live, notices, home_confirmed: confirmed, ..spec };
         self.ports.hand_over(task);
         self.backend.start(task, about, start, project).await
     }

@@ -13,7 +13,7 @@ use crate::daemon::inbox::Inbox;
 use crate::model::data::JobData;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
 use crate::model::grant::Refusal;
-use crate::model::id::NodeId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::task::{TaskId, TaskSpec};
 use crate::model::transfer::ToSource;
 use crate::runtime::environment::Variable;
@@ -23,6 +23,8 @@ use crate::runtime::{Account, DataFolder, INSTALLER, SharedData, TaskFiles, find
 /// What a task reads, and whose it is.
 pub(crate) struct Wanted<'a> {
     pub(crate) task: TaskId,
+    /// The job that users see.
+    pub(crate) job: JobId,
     pub(crate) command: &'a TaskSpec,
     pub(crate) home: NodeId,
     pub(crate) home_name: &'a str,
@@ -44,7 +46,7 @@ impl Files {
     /// The folders with what a task reads. Gets from its home what is not here.
     pub(crate) async fn data(
         &self,
-        wanted: Wanted<'_>,
+        wanted: &Wanted<'_>,
         tasks: &TaskFiles,
         starting: &Starting,
     ) -> Result<Vec<SharedData>, Refusal> {
@@ -54,11 +56,11 @@ impl Files {
         let prepare = async {
             let mut all = wanted.command.data.clone();
             all.retain(|data| data.node_folder().is_none());
-            all.extend(self.installer(&wanted).await);
+            all.extend(self.installer(wanted).await);
             let mut shared = Vec::new();
             for data in &all {
                 let folder = tasks.data_folder(wanted.user, wanted.account, data.manifest);
-                self.get_data(data, &folder, &wanted, tasks, starting).await?;
+                self.get_data(data, &folder, wanted, tasks, starting).await?;
                 self.early.forget(data.manifest);
                 shared.push(SharedData::new(folder.path, data.path.clone()));
             }
@@ -153,7 +155,7 @@ fn or_elsewhere(refusal: Refusal) -> Refusal {
 
 /// Where a task finds one folder with data among its files.
 pub(crate) struct Place {
-    at: ByteBuf,
+    pub(super) at: ByteBuf,
     /// Set if it is a link, and not a folder on which the data is mounted.
     link: Option<ByteBuf>,
 }

@@ -104,7 +104,7 @@ impl Files {
 }
 
 /// Only an offer proves whose task it is, so a node that is only for some users waits for that.
-fn takes_any_task(mesh: &Snapshot, node: NodeId) -> bool {
+pub(crate) fn takes_any_task(mesh: &Snapshot, node: NodeId) -> bool {
     mesh.nodes.get(&node).is_some_and(|node| {
         let report = node.report();
         node.may_run_tasks && report.state == NodeState::Serving && report.allow_users.is_none()

@@ -25,7 +25,7 @@ impl AsUser {
         uid.filter(|uid| own.is_root() || *uid == own.as_raw()).ok_or_else(|| {
             let message = "the results cannot be written to your files: the daemon runs as \
                            another user";
-            let hint = "leave out -d, or get them with `gpuvine cp` when the job has ended";
+            let hint = "leave out -d, or get them with `gpuvine pull` when the job has ended";
             Code::AnotherUser.error(message).hint(hint)
         })
     }

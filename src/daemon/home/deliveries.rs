@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use super::as_user::AsUser;
@@ -26,7 +26,9 @@ use crate::daemon::inbox::{Inbox, Request};
 use crate::fs::lane::Lane;
 use crate::fs::places::Places;
 use crate::model::backoff::Backoff;
+use crate::model::command_line::Details;
 use crate::model::id::JobId;
+use crate::model::pipeline::Pipeline;
 use crate::model::results::{Delivery, DeliveryState, Results, pause_after};
 use crate::model::time::Duration;
 use crate::store::atomic_file;
@@ -56,6 +58,9 @@ const JOURNALS: &str = "received";
 /// The extension of the file beside a journal that has the umask of the job's user.
 const UMASK: &str = "umask";
 
+/// The same for the job's [`Pipeline`], as JSON.
+const PIPELINE: &str = "pipeline";
+
 /// Most bytes that are read of what the program says.
 const TOLD_MAX: u64 = 4096;
 
@@ -78,6 +83,8 @@ struct Shared {
     places: Places,
     /// The same for jobs that are running, so that they do not delay the others.
     early: Places,
+    /// Wakes the deliveries that wait for others.
+    changed: Notify,
 }
 
 impl Deliveries {
@@ -97,8 +104,16 @@ impl Deliveries {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(paths.dir.join(JOURNALS))?;
         let as_user = AsUser { paths, program };
         let followers = Followers::new(as_user.clone());
-        let this =
-            Self(Arc::new(Shared { known, inbox, store, as_user, followers, places, early }));
+        let this = Self(Arc::new(Shared {
+            known,
+            inbox,
+            store,
+            as_user,
+            followers,
+            places,
+            early,
+            changed: Notify::new(),
+        }));
         for job in open {
             tokio::spawn(this.clone().follow(job));
         }
@@ -112,12 +127,14 @@ impl Deliveries {
         job: JobId,
         uid: Option<u32>,
         results: Results,
-        umask: Option<u32>,
+        Details { umask, pipeline, .. }: Details,
     ) -> Result<(), ApiError> {
         let uid = AsUser::check(uid)?;
-        if let Some(umask) = umask {
-            let file = self.journal(job).with_extension(UMASK);
-            let store = move || atomic_file::replace(&file, umask.to_string().as_bytes());
+        let umask = umask.map(|umask| (UMASK, umask.to_string()));
+        let pipeline = pipeline.map(|it| (PIPELINE, serde_json::json!(it).to_string()));
+        for (extension, text) in umask.into_iter().chain(pipeline) {
+            let file = self.journal(job).with_extension(extension);
+            let store = move || atomic_file::replace(&file, text.as_bytes());
             Lane::new(1).run(store).await.map_err(|it| Code::NotStored.error(it.to_string()))?;
         }
         let state = DeliveryState::Coming;
@@ -185,12 +202,13 @@ impl Deliveries {
         let Some(delivery) = known.get_mut(&job) else { return };
         delivery.state = state;
         delivery.at = clock::wall();
+        self.0.changed.notify_waiters();
         if delivery.state.is_final() {
             // Nobody needs to know any more what was wanted.
             delivery.results = Results::default();
             let delivery = delivery.clone();
             // Not earlier: the next daemon would need it.
-            let files = [self.journal(job), self.journal(job).with_extension(UMASK)];
+            let files = ["", UMASK, PIPELINE].map(|it| self.journal(job).with_extension(it));
             self.write(job, Some(delivery), Some(move || _ = files.map(std::fs::remove_file)));
         }
     }
@@ -201,8 +219,12 @@ impl Deliveries {
 
     /// Waits for the end of a job, and brings its results.
     async fn follow(self, job: JobId) {
+        let file = self.journal(job).with_extension(PIPELINE);
+        let stored = Lane::new(1).run(|| std::fs::read(file)).await.unwrap_or_default();
+        let pipeline: Pipeline = serde_json::from_slice(&stored).unwrap_or_default();
+        self.after_earlier(job, &pipeline).await;
         for tries in 0..TRIES {
-            self.ended(job).await;
+            self.ended(job, !pipeline.shared.is_empty()).await;
             let Some(uid) = self.find(job).map(|delivery| delivery.uid) else { return };
             // For each node, so that results on one that is off hold up no others.
             let found =
@@ -231,9 +253,55 @@ impl Deliveries {
         self.set(job, DeliveryState::Failed(why));
     }
 
+    /// Waits until the results of the jobs before this one have arrived: it may have changed or
+    /// deleted them. A job that ends without a start has none, and need not wait.
+    async fn after_earlier(&self, job: JobId, pipeline: &Pipeline) {
+        let state = |job| self.0.known.lock().get(&job).map(|it| it.state.clone());
+        let arrived = async {
+            for earlier in pipeline.jobs_with_results() {
+                loop {
+                    let changed = self.0.changed.notified();
+                    let (own, waits) = match state(earlier) {
+                        Some(DeliveryState::Late(why)) => (
+                            DeliveryState::Late(format!(
+                                "those of job {earlier} come first: {why}"
+                            )),
+                            true,
+                        ),
+                        other => (DeliveryState::Coming, other == Some(DeliveryState::Coming)),
+                    };
+                    if state(job).is_some_and(|before| before != own) {
+                        self.set(job, own);
+                    }
+                    if !waits {
+                        break;
+                    }
+                    changed.await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = arrived => {}
+            Some(()) = self.ended_unstarted(job) => {}
+        }
+    }
+
+    async fn ended_unstarted(&self, job: JobId) -> Option<()> {
+        loop {
+            let found = self.0.inbox.ask(|reply| Request::Job { prefix: job.to_string(), reply });
+            let mut changes = found.await?.ok()?.changes;
+            // Otherwise the job has another home.
+            if let Ok(job) = changes.wait_for(|job| job.state.is_ended()).await {
+                let elements = job.array.as_ref().map_or(0, |it| it.succeeded + it.failed);
+                return (job.place.is_none() && elements == 0).then_some(());
+            }
+        }
+    }
+
     /// Brings results until a job has ended, as far as this node knows. Another one may be its
     /// home.
-    async fn ended(&self, job: JobId) {
+    async fn ended(&self, job: JobId, shares: bool) {
         let mut pause = pause_after(0, Duration::ZERO);
         // The elements of an array that had ended when all their results were fetched.
         let mut fetched = 0;
@@ -246,7 +314,8 @@ impl Deliveries {
             let mut changes = found.changes.clone();
             let turn = async {
                 let runs = |job: &JobSnapshot| {
-                    elements(job).map_or(job.state == JobStatus::Running, |ended| ended > fetched)
+                    let runs = job.state == JobStatus::Running;
+                    elements(job).map_or(runs, |ended| ended > fetched || runs && shares)
                 };
                 changes.wait_for(runs).await.ok()?;
                 clock::sleep_until(Some(clock::now() + pause)).await;
@@ -281,6 +350,7 @@ impl Deliveries {
     ) -> io::Result<DeliveryState> {
         let mut program = self.0.as_user.command(job);
         program.arg("--journal").arg(self.journal(job)).args(is_early.then_some("--early"));
+        program.arg("--pipeline").arg(self.journal(job).with_extension(PIPELINE));
         program.stdout(Stdio::piped()).kill_on_drop(true);
         let file = self.journal(job).with_extension(UMASK);
         let umask = Lane::new(1).run(|| std::fs::read_to_string(file)).await;
@@ -322,7 +392,7 @@ mod tests {
         let known = vec![(job, arrived.clone())];
         let store = Arc::new(store);
         let deliveries = Deliveries::new(known, Inbox::new().0, &store, paths).unwrap();
-        deliveries.add(job, Some(uid), results, None).await.unwrap();
+        deliveries.add(job, Some(uid), results, Default::default()).await.unwrap();
         assert_eq!(deliveries.find(job), Some(arrived));
     }
 }

@@ -76,6 +76,8 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));
     let options = options.into_iter().flatten().chain(after).chain(results).chain(data).chain(env);
     let mut details = submit.details.clone().shortened();
+    details.brings_results = !submit.detached
+        && submit.env.iter().any(|(name, _)| text(name) == crate::runtime::RESULTS);
     details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
     CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
 }

@@ -70,7 +70,7 @@ impl Api {
             }
             Order::Clean(clean) => json!(launcher.clean(&user, &clean).await?),
             Order::Delivered(delivered) => json!(launcher.on_delivered(&user, &delivered).await),
-            Order::Owns(task) => json!(launcher.has_left(&user, task)),
+            Order::Owns(task) => json!(launcher.has_left(&user, task).await?),
         })
     }
 

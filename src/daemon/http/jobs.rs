@@ -329,18 +329,20 @@ pub(super) async fn submit(
         None => peer.account().await.unwrap_or_else(|| "unknown".into()),
     };
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
+    let plan = super::plan::sign(&api, &submit, &owner).await?;
     if submit.detached {
-        let (results, umask) = (submit.results.clone(), submit.details.umask);
+        let (results, details) = (submit.results.clone(), submit.details.clone());
         results.as_ref().map_or(Ok(()), check_results)?;
         let mut draft = Box::new(draft(submit, after, owner, None)?);
         draft.command.carried = carried(&draft, results.as_ref());
         let named = results.as_ref().and_then(|it| serde_json::to_vec(&it.wanted).ok());
         draft.command.env.extend(named.map(|it| (RESULTS.as_bytes().to_vec().into(), it.into())));
+        draft.command.env.extend(plan);
         api.check_files(&draft.command, &peer, true).await?;
         let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
         if let Some(results) = results {
             let job = submitted.changes.borrow().task.job;
-            api.deliveries.add(job, peer.uid(), results, umask).await?;
+            api.deliveries.add(job, peer.uid(), results, details).await?;
         }
         return accepted(&api, submitted).await.map(IntoResponse::into_response);
     }
@@ -354,7 +356,8 @@ pub(super) async fn submit(
         Some(_) => (None, None),
     };
     let attachment = Attachment { output, input: stdin };
-    let draft = Box::new(draft(submit, after, owner, Some(attachment))?);
+    let mut draft = Box::new(draft(submit, after, owner, Some(attachment))?);
+    draft.command.env.extend(plan);
     api.check_files(&draft.command, &peer, false).await?;
     let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
     let pieces = match queue {

@@ -13,6 +13,7 @@ use crate::core::policy::Action;
 use crate::core::scheduler::placement::{self, Choice, closeness};
 use crate::daemon::inbox::Request;
 use crate::daemon::views;
+use crate::model::report::NodeState;
 
 pub(super) async fn why(
     State(api): State<Api>,
@@ -30,6 +31,15 @@ pub(super) async fn why(
     if let Some(closeness) = mesh.and_then(|mesh| mesh.closeness(&job)) {
         why = format!("{why}; {}", messages::closeness(closeness));
     }
+    let pipeline = job.command_line.as_ref().and_then(|line| line.details.pipeline.as_ref());
+    if let Some(shared) =
+        pipeline.and_then(|it| it.shared.first()).filter(|_| !job.state.is_ended())
+    {
+        why = format!(
+            "{why}; it runs only on {}, which has the shared {}",
+            shared.node_name, shared.path
+        );
+    }
     Ok(Json(Why { why, job: views::job(&job), candidates }))
 }
 
@@ -39,13 +49,23 @@ pub(super) async fn explain(
     body: Bytes,
 ) -> Result<Json<Explained>, ApiError> {
     api.check(&peer.user, Action::Submit)?;
-    let draft = draft(parse(&body)?, Vec::new(), String::new(), None)?;
+    let mut draft = draft(parse(&body)?, Vec::new(), String::new(), None)?;
     let (need, node) = (draft.need, draft.node);
     let need = api.ask(|reply| Request::Need { need, node, reply }).await??;
     let mesh = api.ask(Request::Snapshot).await?;
     let living = mesh.nodes.values().filter(|node| node.state.is_alive() && node.may_run_tasks);
     let fleet: Vec<_> = living.map(|node| node.report()).collect();
     let all = placement::explain(&need, draft.gang.map_or(1, |gang| gang.nodes as usize), &fleet);
+    if let Some(pipeline) = &mut draft.command_line.details.pipeline {
+        let user = api.streams.own.user();
+        let account_on = user.is_none().then_some(mesh.me);
+        let owner = user.or(peer.account().await).unwrap_or_default();
+        let fitting = all.iter().filter(|it| !matches!(it.2, Choice::Never | Choice::NotAlwaysOn));
+        let open = fitting
+            .map(|it| it.0)
+            .filter(|it| it.state == NodeState::Serving && it.allows(account_on, &owner));
+        pipeline.nodes = open.map(|report| report.node.to_string()).collect();
+    }
     let nodes = all.into_iter().filter_map(|(report, gpus, choice)| {
         let mut why =
             messages::choice(choice, &need, mesh.nodes.get(&report.node)?.candidate(&need));

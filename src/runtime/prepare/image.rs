@@ -56,6 +56,9 @@ pub(super) struct Container {
     sent: Option<PathBuf>,
     /// The ids of the task's user and group.
     ids: (u32, u32),
+    /// The folders to which the links of shared files lead, and the user's paths of data.
+    #[serde(default)]
+    live: Vec<PathBuf>,
 }
 
 impl Container {
@@ -78,7 +81,10 @@ impl Container {
         let ids = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
         let sent = start.data.iter().find(|data| data.at == IMAGE_FOLDER.as_bytes());
         let sent = sent.map(|data| Path::new(os(&start.folder)).join(data.place()));
-        Ok(Self { engine, image: image.clone(), unset, gpus, memory_bytes, work, sent, ids })
+        let linked = start.live.iter().filter(|it| !it.is_mounted);
+        let data = start.data_paths().into_iter().map(|it| it.1).filter(|it| it.is_dir());
+        let live = linked.map(|it| it.project(start.tasks())).chain(data).collect();
+        Ok(Self { engine, image: image.clone(), unset, gpus, memory_bytes, work, sent, ids, live })
     }
 
     /// Reads an argument of this program.
@@ -106,6 +112,7 @@ impl Container {
         let project = std::env::var_os(PROJECT_DIR).map(PathBuf::from);
         let temporary = temporary_link().map(|(_, folder)| folder);
         let mut folders = vec![self.work.clone()];
+        folders.extend(self.live.iter().cloned());
         for folder in project.into_iter().chain([std::env::current_dir()?]).chain(temporary) {
             if !folders.iter().any(|above| folder.starts_with(above)) {
                 folders.push(folder);

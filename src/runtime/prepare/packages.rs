@@ -7,9 +7,12 @@
 mod conda;
 mod installers;
 mod kept;
+mod pipenv;
 mod poetry;
 mod pyproject;
 mod requirements;
+mod sharing;
+mod uv_lock;
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -44,6 +47,8 @@ enum Format {
     Pyproject,
     Conda,
     Pixi,
+    Pipenv,
+    Setup,
     Requirements,
 }
 
@@ -55,6 +60,8 @@ impl Format {
             ("poetry.lock", _) => Self::PoetryLock,
             ("pyproject.toml", _) => Self::Pyproject,
             ("pixi.toml" | "pixi.lock", _) => Self::Pixi,
+            ("Pipfile" | "Pipfile.lock", _) => Self::Pipenv,
+            ("setup.py", _) => Self::Setup,
             (_, Some("py")) => Self::Script,
             (_, Some("yml" | "yaml")) => Self::Conda,
             _ => Self::Requirements,
@@ -93,6 +100,13 @@ pub(super) fn installer(start: &Start, list: &[u8]) -> Result<OsString, Refusal>
     format.installer().candidates(start)
 }
 
+/// The variable that tells the installers of conda packages which CUDA the driver has.
+pub(crate) const CUDA_FOR_CONDA: &str = "CONDA_OVERRIDE_CUDA";
+
+pub(crate) fn is_for_conda(list: &[u8]) -> bool {
+    Format::of(os(list).as_ref()).installer() != Installer::Uv
+}
+
 /// The copies of uv that a task without a list could use, as a search path. It may be empty.
 pub(super) fn any_uv(start: &Start) -> OsString {
     Installer::Uv.candidates(start).unwrap_or_default()
@@ -119,7 +133,7 @@ pub(super) fn install(
 ) -> Result<(Command, Place), PrepareError> {
     let format = Format::of(list);
     let installer = format.installer().choose(candidates)?;
-    let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| can_share(list));
+    let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| sharing::suits_array(list, line));
     let is_shared = array.is_some();
     let key = Key::of(list, &installer).filter(|_| !is_shared);
     let mut installation =
@@ -136,29 +150,15 @@ pub(super) fn install(
     {
         return Err(PrepareError::Node { what: "use its GPUs for this job".into(), why });
     }
-    if is_shared {
-        // `uv run` would install the project of this element for all.
+    super::python::stand_in(&prefix, &place.folder.join("bin"))?;
+    if is_shared || place.folder.join(uv_lock::EXPORTED).exists() {
+        // `uv run` would install the project of this element for all, or lock it for the mirror.
         variables.push(("UV_NO_SYNC".into(), "1".into()));
     }
     let (program, arguments) = line.split_first().ok_or_else(|| io::Error::other("it is empty"))?;
     let mut command = Command::new(program);
     command.args(arguments).envs(variables);
     Ok((command, place))
-}
-
-/// Whether the tasks of an array can share an environment. One that points into the project needs
-/// the project at the same path in all of them.
-fn can_share(list: &Path) -> bool {
-    let points_into_project = match Format::of(list) {
-        Format::Script | Format::UvLock => false,
-        Format::Requirements => requirements::is_editable(list),
-        _ => true,
-    };
-    // Without a mount, the path leads through the task's own folder.
-    let is_of_task = |path: &Path| {
-        std::env::var_os(MARK).is_some_and(|task| path.iter().any(|part| part == task))
-    };
-    !points_into_project || std::env::current_dir().is_ok_and(|folder| !is_of_task(&folder))
 }
 
 impl Installation<'_> {
@@ -178,7 +178,16 @@ impl Installation<'_> {
         // The Python of the node may have been removed.
         let python = self.environment().join("bin/python");
         let kept = Inventory::checked(&place.folder, &noted)
-            .filter(|_| python.exists() || !python.is_symlink());
+            .filter(|_| (python.exists() || !python.is_symlink()) && !is_refresh());
+        if let Some(kept) =
+            kept.as_ref().filter(|_| self.list.extension().is_none_or(|it| it != "lock"))
+        {
+            super::tell(&format!(
+                "the packages of {} were installed {} ago; for newer ones: --refresh",
+                self.list.display(),
+                kept.age()
+            ));
+        }
         let is_ready = kept.is_some() && key.is_complete;
         match kept {
             None => place.clear()?,
@@ -205,7 +214,9 @@ impl Installation<'_> {
         if !is_ready {
             match format {
                 Format::Script => self.script(),
-                Format::UvLock => self.uv_lock(),
+                Format::UvLock => uv_lock::install(self),
+                Format::Pipenv => pipenv::install(self),
+                Format::Setup => self.setup(),
                 Format::PoetryLock | Format::Pyproject => pyproject::install(self),
                 Format::Conda | Format::Pixi => conda::install(self),
                 Format::Requirements => requirements::install(self),
@@ -217,6 +228,9 @@ impl Installation<'_> {
             if !is_ready {
                 self.equip(&self.prefix(&variables))?;
             }
+        }
+        if !is_ready {
+            sharing::leave_cache(&self.environment())?;
         }
         Ok(variables)
     }
@@ -289,6 +303,8 @@ impl Installation<'_> {
     fn call(&self, arguments: &[&str]) -> Command {
         let mut command = self.program(&self.installer);
         command.args(arguments);
+        let asks_index = arguments.contains(&"pip") || arguments.contains(&"sync");
+        command.args((asks_index && is_refresh()).then_some("--refresh"));
         command
     }
 
@@ -340,32 +356,7 @@ impl Installation<'_> {
     }
 
     fn script(&self) -> Result<(), PrepareError> {
-        self.run(self.call(&["--quiet", "sync", "--active", "--script"]).arg(self.list))?;
-        self.equip(&self.environment())
-    }
-
-    fn uv_lock(&self) -> Result<(), PrepareError> {
-        let mut sync = self.call(&["--quiet", "sync", "--locked"]);
-        if self.is_shared {
-            // An editable project would be the copy of the first task.
-            sync.arg("--no-editable");
-        }
-        // uv keeps what it has built from a folder while `pyproject.toml` is the same, so the job
-        // would get the code of an earlier job.
-        let kinds = ["directory", "editable"];
-        let copied = if self.is_shared { &kinds[..] } else { &kinds[..1] };
-        let lock = read_toml(self.list).unwrap_or_default();
-        for package in items(lock.get("package")) {
-            let is_copied = |source: &Value| copied.iter().any(|kind| source.get(kind).is_some());
-            if package.get("source").is_some_and(is_copied) {
-                sync.args(text(package, "name").map(|name| format!("--reinstall-package={name}")));
-            }
-        }
-        // Otherwise uv finds the project as `uv run` does: the command may start in a part of it.
-        if self.is_below() {
-            sync.arg("--project").arg(self.folder());
-        }
-        self.run(&mut sync)?;
+        self.run(self.call(&["--quiet", "sync", "--active"]).arg("--script").arg(self.list))?;
         self.equip(&self.environment())
     }
 
@@ -373,6 +364,15 @@ impl Installation<'_> {
     fn is_below(&self) -> bool {
         self.folder().components().any(|part| matches!(part, Component::Normal(_)))
     }
+
+    fn setup(&self) -> Result<(), PrepareError> {
+        self.create(&[])?;
+        self.run(self.pip_install().args(["-e", "."])).map(drop)
+    }
+}
+
+fn is_refresh() -> bool {
+    std::env::var_os(crate::model::files::claims::REFRESH).is_some()
 }
 
 /// Reads a TOML file. The error is one line for the user.

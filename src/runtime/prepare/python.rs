@@ -16,6 +16,8 @@ use std::process::Command;
 use serde_bytes::ByteBuf;
 
 use super::node;
+use crate::model::files::PROJECT_DIR;
+use crate::model::files::claims::VENV;
 use crate::model::text::printable;
 use crate::runtime::os::programs::{find_first, find_program};
 use crate::runtime::storage::folders::remove;
@@ -32,8 +34,11 @@ const OF_NODE: &str = ".gpuvine-python";
 /// What commands contain that may run Python, themselves or as a script.
 const SIGNS: [&str; 3] = ["python", ".py", ".sh"];
 
-/// Programs that install Python packages.
-const PROGRAMS: [&str; 3] = ["pip", "pip3", "uv"];
+/// Programs that install Python packages, or run the commands in a file.
+const PROGRAMS: [&str; 5] = ["just", "make", "pip", "pip3", "uv"];
+
+/// The script `activate` of an environment that has none. It is active from the start.
+const ACTIVATE: &str = "deactivate() { :; }\n";
 
 /// A virtual environment, or one of conda.
 pub(super) struct Python<'a> {
@@ -53,6 +58,10 @@ impl Python<'_> {
         let program = self.prefix.join("bin/python3").to_string_lossy().into_owned();
         let program = shlex::try_quote(&program).map_err(io::Error::other)?;
         fs::create_dir_all(self.tools)?;
+        let activate = self.prefix.join("bin/activate");
+        if !activate.exists() {
+            fs::write(activate, ACTIVATE)?;
+        }
         for name in ["pip", "pip3", &python.replace("python", "pip")] {
             let file = self.tools.join(name);
             fs::write(&file, format!("#!/bin/sh\nexec {program} -m pip \"$@\"\n"))?;
@@ -140,5 +149,39 @@ fn cover(prefix: &Path, path: &OsStr, uv: &OsStr) -> io::Result<Option<OsString>
         node()
     );
     Python { prefix, tools: &bin, cache: prefix }.equip(&advice)?;
+    stand_in(prefix, &bin)?;
     Ok(std::env::join_paths([bin].into_iter().chain(std::env::split_paths(path))).ok())
+}
+
+/// Shows an environment where the user has theirs, for scripts that activate or call it there. It
+/// is a folder of links, because `python -m venv` refuses a link.
+pub(super) fn stand_in(prefix: &Path, tools: &Path) -> io::Result<()> {
+    let Some((project, at)) = std::env::var_os(PROJECT_DIR).zip(std::env::var_os(VENV)) else {
+        return Ok(());
+    };
+    let place = Path::new(&project).join(at);
+    // An earlier element of the array may have had another environment.
+    if place.join("lib").is_symlink() {
+        remove(&place)?;
+    }
+    if fs::create_dir(&place).is_err() {
+        return Ok(());
+    }
+    fs::create_dir(place.join("bin"))?;
+    for program in
+        fs::read_dir(prefix.join("bin"))?.chain(fs::read_dir(tools).into_iter().flatten()).flatten()
+    {
+        let link = place.join("bin").join(program.file_name());
+        // The first program with a name counts. `python -m venv` would rewrite `activate`.
+        let is_script =
+            program.file_name().to_string_lossy().to_lowercase().starts_with("activate");
+        let _ = if is_script {
+            fs::copy(program.path(), link).map(drop)
+        } else {
+            symlink(program.path(), link)
+        };
+    }
+    // A conda environment has no such file.
+    let _ = fs::copy(prefix.join("pyvenv.cfg"), place.join("pyvenv.cfg"));
+    symlink(prefix.join("lib"), place.join("lib"))
 }

@@ -24,7 +24,7 @@ use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
-use self::labels::Label;
+pub(super) use self::labels::Label;
 pub(crate) use self::transfer::InUse;
 use super::archive::Limits;
 use super::folder::make_dir;
@@ -42,6 +42,11 @@ pub(crate) const CACHES: &str = "caches";
 
 /// How the names of folders with data begin.
 pub(crate) const DATA: &str = "data-";
+
+/// How the names of folders with a shared path begin (`live.rs`). They stay until they have the
+/// file [`DELIVERED`].
+pub(super) const LIVE: &str = "live-";
+pub(super) const DELIVERED: &str = "delivered";
 
 /// A cache that was used more recently is not removed to free space: its user may be about to
 /// submit the next job.
@@ -105,6 +110,10 @@ impl TaskFiles {
             move || open(&root, &name, account.as_ref()).inspect(|folder| label.save(folder));
         in_time(self.disk.run(open)).await.map_err(node_failure)
     }
+}
+
+pub(super) fn is_live(folder: &Path) -> bool {
+    folder.file_name().is_some_and(|name| name.as_bytes().starts_with(LIVE.as_bytes()))
 }
 
 fn home_of(user: &str) -> String {
@@ -203,6 +212,9 @@ pub(crate) fn sweep(
     let (mut unused, mut kept, mut is_replacing) = (Vec::new(), Vec::new(), false);
     for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
         let Some((name, number)) = entry.file_name().to_str().map(parse).map(own) else { continue };
+        if name.starts_with(LIVE) && !entry.path().join(DELIVERED).exists() {
+            continue;
+        }
         let Ok(folder) = File::open(entry.path()) else { continue };
         let is_replaced = latest.get(&name).is_some_and(|latest| number < *latest);
         let grace = if is_replaced { REPLACED_GRACE } else { GRACE };
@@ -214,7 +226,7 @@ pub(crate) fn sweep(
         match unused_for(&folder, now).ok().filter(|unused| !is_used && *unused >= grace) {
             Some(unused_for) => unused.push((is_replaced, unused_for, entry.path(), folder)),
             None if is_replaced => is_replacing = true,
-            None if name.starts_with(DATA) => {}
+            None if name.starts_with(DATA) || name.starts_with(LIVE) => {}
             None => kept.push((name, number, entry.path())),
         }
     }
@@ -252,7 +264,7 @@ fn is_too_full(root: &Path, free_min: u64) -> bool {
 /// file, so it goes only if it is what fills the disk.
 fn removable_bytes(folder: &Path) -> Option<u64> {
     // Version 0.1 wrote no labels.
-    let is_home = Label::of(folder).is_none_or(|label| label.is_home);
+    let is_home = !is_live(folder) && Label::of(folder).is_none_or(|label| label.is_home);
     let least = if is_home { Space::of(folder).ok()?.size / 4 } else { SMALL };
     Some(bytes(folder)).filter(|bytes| *bytes >= least)
 }

@@ -8,7 +8,7 @@
 //! If a task has changed a link or the file behind it, both stay: a link in the results of a job
 //! travels as its file.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -23,14 +23,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folder::{load, open_read, save};
+use super::folder::{open_read, save};
 use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
 use crate::clock;
 use crate::fs::below::{Top, open_below};
 use crate::fs::stamp::{SECOND, Stamp};
 use crate::model::cbor;
-use crate::model::files::{is_in_or_at, join, split};
+use crate::model::files::{FileHash, is_in_or_at, join, split};
 use crate::model::folder::resolve;
 
 /// Where the copies are, in the private folder of the task.
@@ -45,6 +45,14 @@ const COLLECTING: &str = "copies.collecting";
 
 /// The paths that an ended task was given and has deleted, in the folder of the task.
 const REMOVED: &str = "removed";
+
+/// The [`Replaced`] files of an ended task, in its folder.
+pub(super) const REPLACED: &str = "replaced";
+
+/// The contents that a task was given at some paths, or [`NO_FILE`]. The user's file with that
+/// content may be replaced, whenever it was written.
+pub(crate) type Replaced = BTreeMap<ByteBuf, FileHash>;
+pub(crate) const NO_FILE: FileHash = FileHash([0; 32]);
 
 /// What tells git about the project. Changes to it are no results.
 pub(crate) const GIT: &[u8] = b".git";
@@ -129,6 +137,17 @@ pub(crate) struct Copies {
     /// Copies are not flushed, so after another boot a missing one may not have been deleted.
     #[serde(default)]
     boot: String,
+    #[serde(default)]
+    pub(super) is_flushed: bool,
+    /// What the first attempt was given where earlier attempts have left something else.
+    #[serde(default)]
+    pub(crate) replaced_before: Replaced,
+    /// The places of shared paths. Those come home by themselves.
+    #[serde(default)]
+    pub(crate) shared: Vec<ByteBuf>,
+    /// The place that stands for the user's virtual environment. Nothing in it is a result.
+    #[serde(default)]
+    pub(crate) environment: Option<ByteBuf>,
 }
 
 impl Project {
@@ -165,12 +184,24 @@ impl Copies {
 
     /// Whether the task was given something with this path.
     pub(crate) fn has(&self, path: &[u8]) -> bool {
-        self.index(path).is_some()
+        self.index(path).is_some() || self.is_aside(path)
     }
 
     /// Whether a file or link is a copy that the task has not changed.
     pub(crate) fn has_unchanged(&self, path: &[u8], found: &Stat) -> bool {
-        self.index(path).is_some_and(|index| self.is_unchanged(index, found))
+        self.is_aside(path) || self.index(path).is_some_and(|index| self.is_unchanged(index, found))
+    }
+
+    fn is_aside(&self, path: &[u8]) -> bool {
+        self.shared.iter().chain(&self.environment).any(|place| is_in_or_at(path, place))
+    }
+
+    /// What the job was given at this path.
+    pub(super) fn content_at(&self, path: &ByteBuf) -> Option<FileHash> {
+        self.replaced_before.get(path).copied().or_else(|| {
+            let copied = self.spare.as_ref()?.copied.get(self.index(path)?)?;
+            Some(copied.map_or(NO_FILE, |(content, _)| content))
+        })
     }
 
     /// Whether the copy with this index was not changed.
@@ -201,10 +232,11 @@ impl Copies {
         };
         let mut removed: Vec<ByteBuf> = self.removed_before.clone();
         removed.retain(|path| !self.has(path) && is_gone(path, Given::Carried));
-        if self.boot == clock::boot() {
+        if self.is_flushed || self.boot == clock::boot() {
             let given = self.entries.iter().zip(&self.given).enumerate();
             let gone = given.filter(|(index, ((path, _), given))| {
-                !is_in_or_at(path, GIT) && asked(*index, path) && is_gone(path, **given)
+                let counts = !is_in_or_at(path, GIT) && !self.is_aside(path);
+                counts && asked(*index, path) && is_gone(path, **given)
             });
             removed.extend(gone.map(|(_, ((path, _), _))| path.clone()));
         }
@@ -228,6 +260,10 @@ impl Copies {
                 survey.present.insert(index);
             }
             if entry.file_type() == FileType::RegularFile {
+                // The log of SQLite is of no use without its database.
+                survey
+                    .linked
+                    .extend(path.strip_suffix(b"-wal").filter(|it| self.has(it)).map(Vec::from));
                 continue;
             }
             let about = statat(&open, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
@@ -267,7 +303,8 @@ impl Copies {
         top: &OwnedFd,
         linked: &BTreeSet<Vec<u8>>,
         spare: Option<&Collecting<'_>>,
-    ) {
+    ) -> Replaced {
+        let mut is_replaced: Vec<bool> = self.given.iter().map(|it| *it != Given::Folder).collect();
         let mut sizes: HashMap<&[u8], usize> = HashMap::new();
         for (path, _) in &self.entries {
             *sizes.entry(split(path).0).or_default() += 1;
@@ -310,10 +347,14 @@ impl Copies {
             };
             if is_unchanged {
                 unchanged.entry(parent).or_default().push(index);
+                is_replaced.get_mut(index).into_iter().for_each(|it| *it = false);
             }
         }
         let _ = remove_bytecode(top);
         self.clear(top, &unchanged.remove(&b""[..]).unwrap_or_default(), spare);
+        let changed = self.entries.iter().zip(is_replaced).filter(|it| it.1).map(|(it, _)| &it.0);
+        let paths = changed.filter(|it| !is_in_or_at(it, GIT)).chain(&self.removed_before);
+        paths.filter_map(|path| Some((path.clone(), self.content_at(path)?))).collect()
     }
 
     /// Removes these unchanged copies from their folder, or keeps them for the next task. What
@@ -348,7 +389,7 @@ pub(crate) const fn modified(found: &Stat) -> i64 {
     found.st_mtime.saturating_mul(SECOND).saturating_add(found.st_mtime_nsec as i64)
 }
 
-fn load_if_there<V: DeserializeOwned>(path: &Path) -> io::Result<Option<V>> {
+pub(super) fn load_if_there<V: DeserializeOwned>(path: &Path) -> io::Result<Option<V>> {
     let mut bytes = Vec::new();
     match open_read(path) {
         Err(error) if error.kind() == NotFound => return Ok(None),
@@ -369,7 +410,7 @@ pub(crate) fn removed(
     let mut removed = match found.filter(|_| folder.join(COPIES).exists()) {
         Some(found) => found,
         // After a loss of power it may be empty. Then nothing is deleted for the user.
-        None => load(&folder.join(REMOVED)).unwrap_or_default(),
+        None => load_if_there(&folder.join(REMOVED)).ok().flatten().unwrap_or_default(),
     };
     removed.retain(|path| asked(path));
     Ok(removed)
@@ -386,6 +427,9 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
         return fs::remove_file(folder.join(if is_first_try { COPIES } else { COLLECTING }));
     };
     let (_, seen_at) = Start::load(folder).unwrap_or_default().unwrap_or_default();
+    if let Some((above, name)) = copies.environment.as_ref().map(|path| split(path)) {
+        open_below(&top, above).iter().for_each(|above| remove_below(above, name));
+    }
     let project = Top { folder: top, seen_at };
     let mut survey = Survey::default();
     copies.survey(&project, b"", 0, &mut survey);
@@ -402,7 +446,11 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
     let task = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     // Without them, the next task gets new copies.
     let spare = copies.spare.as_ref().and_then(|spare| Collecting::begin(spare, task).ok());
-    copies.remove_from(&top, &survey.linked, spare.as_ref());
+    let replaced = copies.remove_from(&top, &survey.linked, spare.as_ref());
+    if !replaced.is_empty() {
+        // Without the list, results get other names where they would replace a newer file.
+        let _ = save(&folder.join(REPLACED), &replaced);
+    }
     spare.map_or(Ok(()), Collecting::finish)?;
     // `git status` rewrites the index.
     for (above, _) in copies.entries.iter().map(|it| split(&it.0)).filter(|it| it.1 == GIT) {
@@ -415,7 +463,7 @@ pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
 }
 
 /// Removes a file or folder with all that is in it. What cannot be removed stays.
-fn remove_below(folder: &OwnedFd, name: &[u8]) {
+pub(super) fn remove_below(folder: &OwnedFd, name: &[u8]) {
     if unlinkat(folder, name, AtFlags::empty()).is_err_and(|error| error != Errno::NOENT) {
         // Not by its own path, in which a task may have put a link meanwhile.
         let folder = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));

@@ -62,6 +62,8 @@ pub(crate) enum Left {
     /// The files that its job has named, if it has written others, too.
     NamedFiles,
     Output,
+    /// Nothing, but another job needs the files, so their time begins again.
+    Renewed,
 }
 
 impl Owed {
@@ -72,6 +74,7 @@ impl Owed {
             Left::Files => self.results = ResultsState::Delivered,
             Left::NamedFiles => self.results = ResultsState::Unnamed,
             Left::Output => self.output = false,
+            Left::Renewed => self.delivered = Some(now),
         }
         if *self != before {
             self.delivered = Some(now);

@@ -39,7 +39,11 @@ impl SharedData {
     /// Whether it is what prepares the task, such as an image, and not data that the user named.
     #[cfg(target_os = "linux")]
     pub(crate) fn is_tool(&self) -> bool {
-        self.at.starts_with(b".gpuvine-")
+        self.at.starts_with(b".gpuvine-") && !self.is_of_hub()
+    }
+
+    pub(crate) fn is_of_hub(&self) -> bool {
+        self.at.starts_with(crate::model::data::HUB.as_bytes())
     }
 
     /// Its folder, relative to that of a task. Supervisors cannot use its absolute path.

@@ -63,6 +63,12 @@ impl TaskFolder {
         removed(&self.path, &self.top.folder, asked)
     }
 
+    /// The path from where the task has started to the topmost folder.
+    pub(crate) fn way_up(&self) -> ByteBuf {
+        let names = self.start.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        ByteBuf::from(vec![".."; names.count()].join("/"))
+    }
+
     /// When the task last printed something, in seconds since 1970. 0 if that is not known.
     pub(crate) fn last_output(&self) -> i64 {
         let is_output = |entry: &fs::DirEntry| {

@@ -55,8 +55,10 @@ impl Search<'_> {
                 break;
             }
             // Git and installers write these.
-            let is_byproduct =
-                name == GIT || name == b"__pycache__" || name.ends_with(b".egg-info");
+            let is_byproduct = name == GIT
+                || name.starts_with(crate::fs::stamp::UNFINISHED)
+                || name == b"__pycache__"
+                || name.ends_with(b".egg-info");
             let about = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok();
             let Some(about) = about.filter(|_| !is_byproduct && !matches!(name, b"." | b".."))
             else {
@@ -93,13 +95,12 @@ pub(crate) fn tell_written(job: &str, paths: &[ByteBuf]) -> Option<String> {
     let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
     let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
     let quoted = |word: &str| shlex::try_quote(word).map(String::from).unwrap_or_default();
-    let from = |name: &String| quoted(&format!("{job}:{}", escape_glob(name)));
-    let first = quoted(names.first()?.trim_end_matches('/'));
+
+    let first = quoted(&escape_glob(names.first()?.trim_end_matches('/')));
     Some(format!(
-        "the job has written {}{more} on its node; to get that: gpuvine cp {} . (or next time: \
+        "the job has written {}{more} on its node; to get that: gpuvine pull {job} (or next time: \
          --out {first})",
         names.join(", "),
-        names.iter().map(from).collect::<Vec<_>>().join(" "),
     ))
 }
 

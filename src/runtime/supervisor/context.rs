@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::sandbox::{self, Sandbox};
 use super::temporary::Temporary;
+use crate::model::data::HUB;
 use crate::model::files::PROJECT_DIR;
 use crate::runtime::environment::team::HOST_FILE;
 use crate::runtime::os::abstract_sockets;
@@ -17,6 +18,7 @@ use crate::runtime::protocol::Start;
 use crate::runtime::storage::copies::Project;
 use crate::runtime::storage::folder::{append_trail, reserve, take_task};
 use crate::runtime::storage::folders::WORK;
+use crate::runtime::storage::shared_data::SharedData;
 
 /// The environment of a supervisor and its tasks.
 pub(super) struct SupervisorContext {
@@ -97,6 +99,9 @@ impl SupervisorContext {
         for data in &start.data {
             locks.push(data.lock(start.folder())?);
         }
+        for live in &start.live {
+            locks.push(live.lock()?);
+        }
         let mut temporary = Temporary::take(start)?;
         let is_private = self.sandbox.as_mut().map_or(Ok(false), |it| it.make_private(start))?;
         let notice = self.place_project(start, is_private)?;
@@ -125,7 +130,7 @@ impl SupervisorContext {
             && !start.folder().starts_with(&path)
             && let Some(sandbox) = &mut self.sandbox
         {
-            match sandbox.show_project(start, &path, has_private_tmp) {
+            match sandbox.show_at(start, (&project, &path), has_private_tmp) {
                 Ok(()) => project = path,
                 Err(why) => {
                     let (path, project) = (path.display(), project.display());
@@ -133,10 +138,27 @@ impl SupervisorContext {
                 }
             }
         }
+        for (data, path) in start.data_paths() {
+            let place = start.folder().join(data.place());
+            let shown =
+                self.sandbox.as_mut().map(|it| it.show_at(start, (&place, &path), has_private_tmp));
+            let path = path.to_string_lossy();
+            let is_named =
+                start.command.args.iter().any(|it| String::from_utf8_lossy(it).contains(&*path));
+            if is_named && !matches!(shown, Some(Ok(()))) {
+                let at = String::from_utf8_lossy(&data.at);
+                notice = notice
+                    .or_else(|| Some(format!("on this node, {path} is only {at}/ in the project")));
+            }
+        }
+
         // Without a slash at the end.
         let folder: PathBuf = project.join(OsStr::from_bytes(&files.folder)).components().collect();
         start.set(PROJECT_DIR, &project);
         start.set("PWD", &folder);
+        if start.data.iter().any(SharedData::is_of_hub) {
+            start.set("HF_HUB_CACHE", &project.join(HUB));
+        }
         // Scripts for Slurm go there.
         start.set_default("SLURM_SUBMIT_DIR", &folder);
         start.command.chdir = Some(folder.into_os_string().into_vec().into());

@@ -21,10 +21,16 @@ impl Supervisor<'_> {
         if let Some(Err(error)) = self.sandbox.as_mut().map(|it| it.finish(folder, account)) {
             outcome = failed_instead(outcome, &error.to_string());
         }
+        for live in &self.start.live {
+            let kept = live.follow_link(self.start.tasks());
+            if let Err(error) = kept.and_then(|()| flush::results(&live.folder("..".as_ref()))) {
+                outcome = failed_instead(outcome, &format!("cannot keep {}: {error}", live.path));
+            }
+        }
         for output in &mut self.outputs {
             output.read_rest();
         }
-        let has_results = flush::results();
+        let has_results = flush::results(".".as_ref());
         if matches!(has_results, Ok(true)) {
             self.tell_written();
         }

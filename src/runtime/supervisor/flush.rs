@@ -30,12 +30,12 @@ struct Written {
     open: Vec<OwnedFd>,
 }
 
-/// Flushes what the task of the current folder has written in its copy of the project, or else in
+/// Flushes what the task of this folder has written in its copy of the project, or else in
 /// its private folder. Returns whether there was anything.
-pub(super) fn results() -> io::Result<bool> {
-    let task: OwnedFd = File::open(".")?.into();
+pub(super) fn results(folder: &Path) -> io::Result<bool> {
+    let task: OwnedFd = File::open(folder)?.into();
     let mut written = Written { copies: None, open: Vec::new() };
-    if written.find(&task).is_err() {
+    if written.find(folder, &task).is_err() {
         // Also if the task has closed a folder to its own user, or has moved its project.
         return file_system(&task).map(|()| true);
     }
@@ -44,7 +44,7 @@ pub(super) fn results() -> io::Result<bool> {
     }
     written.open.iter().try_for_each(fsync)?;
     // A daemon needs the record of the task and its output to hand the results out.
-    for entry in fs::read_dir(".")? {
+    for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let kind = entry.file_type()?;
         if kind.is_file() || entry.file_name() == WORK {
@@ -52,7 +52,7 @@ pub(super) fn results() -> io::Result<bool> {
         }
     }
     fsync(task)?;
-    File::open("..")?.sync_all().map(|()| true)
+    File::open(folder.join(".."))?.sync_all().map(|()| true)
 }
 
 /// Flushes the ending that was just saved in the current folder.
@@ -62,8 +62,8 @@ pub(super) fn ending() -> io::Result<()> {
 }
 
 impl Written {
-    fn find(&mut self, task: &OwnedFd) -> io::Result<()> {
-        self.copies = Copies::load(Path::new("."))?;
+    fn find(&mut self, folder: &Path, task: &OwnedFd) -> io::Result<()> {
+        self.copies = Copies::load(folder)?;
         let mut top = open_below(task, WORK.as_bytes())?;
         if self.copies.is_some() {
             top = open_below(&top, PROJECT.as_bytes())?;

@@ -46,7 +46,7 @@ impl Sandbox {
         match *self {}
     }
 
-    pub(super) fn show_project(&mut self, _: &Start, _: &Path, _: bool) -> io::Result<()> {
+    pub(super) fn show_at(&mut self, _: &Start, _: (&Path, &Path), _: bool) -> io::Result<()> {
         match *self {}
     }
 

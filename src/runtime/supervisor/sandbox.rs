@@ -47,6 +47,7 @@ use crate::runtime::os::account::Account;
 use crate::runtime::os::control_groups::ControlGroups;
 use crate::runtime::os::programs::shown_program;
 use crate::runtime::protocol::Start;
+use crate::runtime::storage::copies::Project;
 use crate::runtime::storage::folder::make_dir;
 use crate::runtime::storage::folders::{SCRATCH, TEMPORARY, WORK, remove};
 
@@ -100,8 +101,8 @@ pub(super) struct Sandbox {
     state: PathBuf,
     /// The mount namespace without the mounts of a task.
     base: File,
-    /// The mirror in the namespace of the current task, if it has one.
-    mirror: Option<Mirror>,
+    /// The mirrors in the namespace of the current task.
+    mirrors: Vec<Mirror>,
     /// Folders to hide that did not exist at first. Checked again for each task.
     absent: Vec<PathBuf>,
     /// The resource limits of this process, which its tasks inherit.
@@ -154,7 +155,7 @@ impl Sandbox {
             mount_points: Vec::new(),
             state,
             base: File::open("/proc/self/ns/mnt")?,
-            mirror: None,
+            mirrors: Vec::new(),
             absent,
             limits: limits()?,
         };
@@ -189,6 +190,13 @@ impl Sandbox {
                 mount_read_only(&from, &place)?;
             }
         }
+        for live in &start.live {
+            let place = Project::place(&folder.join(WORK)).join(&live.path);
+            match live.is_mounted {
+                true => mounts::bind(&live.project("..".as_ref()).join(&live.path), &place)?,
+                false => self.mount(start, &live.project(start.tasks()))?,
+            }
+        }
         if let Some(own) = &start.gpu_files {
             hide_other_gpus(own)?;
         }
@@ -218,19 +226,18 @@ impl Sandbox {
         Ok(is_private)
     }
 
-    /// Shows the copy of the task's project at this path.
+    /// Shows the copy of the task's project, or its data, at another path.
     ///
     /// # Errors
     /// Why that is not possible. The task can run without it.
-    pub(super) fn show_project(
+    pub(super) fn show_at(
         &mut self,
         start: &Start,
-        path: &Path,
+        paths: (&Path, &Path),
         has_private_tmp: bool,
     ) -> io::Result<()> {
         let needed = private::named_paths(start);
-        self.mirror = project_path::show(start, path, &self.state, &needed, has_private_tmp)?;
-        Ok(())
+        project_path::show(start, paths, (&self.state, &needed), has_private_tmp, &mut self.mirrors)
     }
 
     /// Makes a folder visible that is below the one with all tasks. The task's folder must be the
@@ -259,7 +266,7 @@ impl Sandbox {
         setns(&self.base, CloneFlags::CLONE_NEWNS)?;
         fchdir(&self.tasks)?;
         std::env::set_current_dir(folder.file_name().unwrap_or_default())?;
-        let kept = self.mirror.take().map_or(Ok(()), |mirror| mirror.write_back(account));
+        let kept = self.mirrors.drain(..).try_for_each(|mirror| mirror.write_back(account));
         // The daemon tries again when it archives the task.
         let _ = remove(Path::new(SCRATCH));
         kept

@@ -115,6 +115,7 @@ impl Node {
         move |arguments| {
             let mut command = program.command();
             command.env("XDG_CACHE_HOME", dir.with_extension("cache"));
+            command.env("XDG_STATE_HOME", dir.with_extension("user"));
             // Otherwise each job would get the secrets of the person who runs the tests.
             command.env("XDG_CONFIG_HOME", dir.with_extension("config"));
             command.arg("--dir").arg(&dir).args(arguments);

@@ -180,9 +180,7 @@ async fn nobody_waits_for_a_log_whose_folder_was_renamed() {
     std::fs::rename(mesh.root().join("project"), mesh.root().join("renamed")).unwrap();
     mesh.nodes[1].start(None).await.unwrap();
     let waited = gpuvine(&mesh.nodes[1], &["wait", &job], b"").await;
-    // The log and the results both fail, and `wait` names the first failure.
-    let names_folder = text(&waited.stderr).contains("project is gone")
-        || text(&waited.stdout).contains("project: No such file");
+    let names_folder = text(&waited.stdout).contains("project is gone");
     assert!(code(&waited) == 1 && names_folder, "{waited:?}");
     mesh.stop().await.unwrap();
 }

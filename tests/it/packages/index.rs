@@ -81,13 +81,16 @@ async fn answer(stream: TcpStream, root: PathBuf) -> Option<()> {
     }
     let target = request.split(' ').nth(1)?.trim_start_matches("http://");
     let path = target.split_once('/')?.1.replace("%2B", "+");
-    let file = root.join(&path);
+    // `ada:secret` in base64.
+    let is_known = request.contains("YWRhOnNlY3JldA==");
+    let file = root.join(path.strip_prefix("private/").filter(|_| is_known).unwrap_or(&path));
     let listing = fs::read_dir(&file).map(|entries| {
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.map(|name| format!("<a href=\"{name}\">{name}</a>")).collect::<Vec<_>>().concat()
     });
     let (status, body) = match listing.map(String::into_bytes).or_else(|_| fs::read(&file)) {
         Ok(body) => ("200 OK", body),
+        Err(_) if path.starts_with("private") && !is_known => ("401 Unauthorized", Vec::new()),
         Err(_) if path.starts_with("busy") => ("429 Too Many Requests", Vec::new()),
         Err(_) if path.starts_with("silent") => {
             let start = "HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n\r\nPK";

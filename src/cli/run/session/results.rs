@@ -4,12 +4,13 @@ use crate::api::JobView;
 use crate::api::client::Client;
 use crate::cli::exit::Exit;
 use crate::cli::output::Printer;
+use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
-use crate::client::results::{Arriving, Received};
+use crate::client::results::Received;
 
 /// Gets the results of a job that has ended with this exit code, and tells the user.
 pub(super) async fn receive(
-    results: &Arriving,
+    results: &Returning,
     job: &JobView,
     exit: Exit,
     client: &Client,

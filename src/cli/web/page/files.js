@@ -125,7 +125,9 @@ function preview(dialog, task, path, bytes, most) {
     if (!file) await load();
     if (file) save(path.split("/").pop() ?? path, file);
   };
-  const command = h("code", {}, `gpuvine cp ${quoted(`${task}:${path}`)} .`);
+  // Under a name of its own, the copy replaces no file of the user.
+  const places = [`${task}:${path}`, `job-${task}-${path.split("/").pop()}`].map(quoted).join(" ");
+  const command = h("code", {}, `gpuvine cp ${places}`);
   if (bytes <= PREVIEW_MAX) void load();
   else show(h("p.empty", {}, "This file is too large to show. In a terminal: ", command));
   dialog.showModal();

@@ -1,7 +1,7 @@
 //! Writes the summary of a repository: a small git directory in which git gives the same answers
 //! about the current commit and the uncommitted changes.
 //!
-//! It has recent commits, the trees of `HEAD`, and the earlier contents of the changed files that
+//! It has recent commits, the trees of `HEAD`, and the committed contents of the files that
 //! are sent. Nothing is copied from the repository's folder that could name a program.
 
 mod history;

@@ -10,6 +10,7 @@ use crate::model::control::{EXCLUDED_MAX, Message, REFUSED_MAX};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
+use crate::model::pipeline::AWAITS_RESULTS;
 use crate::model::request::WaitReason;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime, earliest};
@@ -136,6 +137,8 @@ impl Jobs {
             self.attach(task.job, now, out);
             return;
         }
+        let awaits_results =
+            matches!(&refusal, Refusal::CannotStart { why, .. } if why.starts_with(AWAITS_RESULTS));
         let rejection = match &refusal {
             _ if entry.record.cancelled => {
                 out.push(Effect::Control(Message::Withdraw { attempt: task.attempt_id() }));
@@ -144,7 +147,11 @@ impl Jobs {
             Refusal::CannotStart { why, elsewhere: false } => {
                 Some(Rejection::Refused { why: why.clone() })
             }
-            Refusal::CannotStart { why, .. } if entry.record.tries() >= ATTEMPTS_MAX => {
+            _ if awaits_results => {
+                entry.awaited_results = task.attempt.0;
+                None
+            }
+            Refusal::CannotStart { why, .. } if entry.failed_starts() >= ATTEMPTS_MAX => {
                 Some(Rejection::TooManyAttempts { attempts: ATTEMPTS_MAX, why: Some(why.clone()) })
             }
             // Every other node would refuse it too.
@@ -159,7 +166,7 @@ impl Jobs {
             let start = (grant.node, grant.incarnation);
             entry.excluded.retain(|(node, _)| *node != start.0);
             entry.excluded.push(start);
-            if entry.excluded.len() >= EXCLUDED_MAX || entry.record.tries() >= ATTEMPTS_MAX {
+            if entry.excluded.len() >= EXCLUDED_MAX || entry.failed_starts() >= ATTEMPTS_MAX {
                 self.reject_excluded(task.job, at, out);
                 return;
             }
@@ -169,8 +176,8 @@ impl Jobs {
         }
         let mut avoided = REQUEST.longest();
         let cannot_start = matches!(refusal, Refusal::CannotStart { .. });
-        if cannot_start {
-            avoided = AVOIDED.wait(entry.record.tries() as u32);
+        if cannot_start && !awaits_results {
+            avoided = AVOIDED.wait(entry.failed_starts() as u32);
         }
         if cannot_start || entry.record.spec.gang.is_some() {
             // GPUs were leased and released again, so this attempt is over.
@@ -229,7 +236,10 @@ impl Jobs {
         entry.record.state = JobState::Waiting { reason: WaitReason::NoController };
         out.push(Effect::Store(Box::new(entry.record.clone())));
         out.push(Effect::Changed(job));
-        if tries == 0 {
+        if entry.record.held {
+            // A standby has held it while it ran, because its lost home may have started it again.
+            self.set_blocked(job, Some(crate::core::jobs::Blocked::Held));
+        } else if tries == 0 {
             self.request(job, now, out);
         } else {
             self.set_due(job, Some(now + REFUSED.wait(tries)));
@@ -324,7 +334,7 @@ impl Jobs {
                 self.reject(task.job, Rejection::Cancelled, at, out);
             }
             JobState::Starting { .. } if entry.recalled => self.end_unplaced(task.job, at, out),
-            JobState::Starting { .. } if entry.record.tries() >= ATTEMPTS_MAX => {
+            JobState::Starting { .. } if entry.failed_starts() >= ATTEMPTS_MAX => {
                 let why = Rejection::TooManyAttempts { attempts: ATTEMPTS_MAX, why: None };
                 self.reject(task.job, why, at, out);
             }

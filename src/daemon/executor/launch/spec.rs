@@ -15,10 +15,10 @@ use crate::daemon::host::accounts::TaskUser;
 use crate::gpu::MPS;
 use crate::model::id::GpuUuid;
 use crate::model::stream::Offer;
-use crate::runtime::Start;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::{TeamContext, nccl_knows_better};
 use crate::runtime::environment::{TaskContext, environment, short_path};
+use crate::runtime::{CUDA_FOR_CONDA, Start, is_for_conda};
 
 impl Launcher {
     /// Whether NCCL in a task is left to choose its network interface. `home` is the one that the
@@ -41,6 +41,13 @@ impl Launcher {
         let look =
             move || Ok(team.is_some_and(|it| has_infiniband(&it)) || nccl_knows_better(&settings));
         matches!(timeout(DIRECTORY_FOUND_WITHIN, self.directories.run(look)).await, Ok(Ok(true)))
+    }
+
+    /// The CUDA version of the driver, if a task has conda packages. Their installers ask
+    /// `nvidia-smi`, which fails in a task without GPUs, and then choose builds for CPUs.
+    async fn cuda_for_conda(&self, offer: &Offer) -> Option<String> {
+        offer.command.packages.as_ref().filter(|list| is_for_conda(list))?;
+        self.gpus.recent().await?.into_iter().find_map(|gpu| gpu.details.cuda_version)
     }
 
     /// What the supervisor of a task is told.
@@ -79,6 +86,10 @@ impl Launcher {
         let keys = self.key_variables(record, &offer.command).await;
         env.retain(|(name, _)| keys.iter().all(|(ours, _)| ours != name));
         env.extend(keys);
+        if env.iter().all(|(name, _)| name != CUDA_FOR_CONDA.as_bytes()) {
+            let version = self.cuda_for_conda(&offer).await;
+            env.extend(version.map(|it| (ByteBuf::from(CUDA_FOR_CONDA), ByteBuf::from(it))));
+        }
         Start {
             folder: bytes(self.files.folder(task)),
             env,

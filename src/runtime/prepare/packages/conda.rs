@@ -26,6 +26,7 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
         command = installation.call(&["create", "--yes", "--prefix"]);
         command.arg(installation.environment()).current_dir(installation.folder());
         command.arg("--file").arg(installation.list.file_name().unwrap_or_default());
+        command.args(super::is_refresh().then_some("--repodata-ttl=0"));
         // The pip of the environment would count what is in ~/.local as installed.
         command.env("PYTHONNOUSERSITE", "1");
         // micromamba fails if it cannot list the environment in `~/.conda`.

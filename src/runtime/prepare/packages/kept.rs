@@ -17,7 +17,7 @@ use serde_bytes::ByteBuf;
 
 use super::{Format, requirements};
 use crate::clock;
-use crate::fs::stamp::Stamp;
+
 use crate::model::cbor;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::prepare::places::KEPT_FOR;
@@ -59,7 +59,11 @@ impl Key {
         let (wanted, is_complete) = match Format::of(list) {
             // The rest of a script changes with each run.
             Format::Script => (metadata(&text()?), false),
-            Format::UvLock | Format::PoetryLock | Format::Pyproject => (text()?, false),
+            Format::UvLock
+            | Format::PoetryLock
+            | Format::Pyproject
+            | Format::Pipenv
+            | Format::Setup => (text()?, false),
             Format::Requirements => requirements::summary(list),
             Format::Conda => (text().filter(|text| !names_other_files(text))?, true),
             Format::Pixi => return None,
@@ -81,6 +85,13 @@ impl Key {
         let mut hasher = blake3::Hasher::new();
         let mut add = |part: &[u8]| _ = hasher.update(&part.len().to_le_bytes()).update(part);
         add(wanted.as_bytes());
+        // Where they see no GPU, these installers choose packages that are built for CPUs.
+        let probes = Format::of(list) == Format::Conda
+            && std::env::var_os(super::CUDA_FOR_CONDA).is_none()
+            || std::env::var_os("UV_TORCH_BACKEND").is_some();
+        add(&[u8::from(
+            probes && std::env::var_os("GPUVINE_GPUS").is_some_and(|it| !it.is_empty()),
+        )]);
         add(list.as_os_str().as_bytes());
         add(installer.as_os_str().as_bytes());
         settings.iter().for_each(|text| add(text));
@@ -123,8 +134,7 @@ fn metadata(script: &str) -> String {
     block.take_while(|line| line.contains('#')).collect()
 }
 
-/// What is in the folders of an environment. Installers add and remove files, and so do `sed -i`
-/// and `patch`, so it is enough to look at folders. Compiled modules do not count.
+/// What is in the folders of an environment. Compiled modules do not count.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Inventory {
     created: WallTime,
@@ -137,8 +147,6 @@ pub(super) struct Inventory {
 struct Folder(
     /// Its path in the environment.
     ByteBuf,
-    /// When it was changed last, in seconds and nanoseconds, unless that was just now.
-    Option<(i64, i64)>,
     /// A checksum of the names, the inodes and the times of the files in it.
     u64,
 );
@@ -150,11 +158,11 @@ impl Inventory {
     /// a new source with the same size that was written in the same second.
     pub(super) fn take(root: &Path, before: Option<&Self>) -> io::Result<Self> {
         let known = before.iter().flat_map(|it| &it.folders);
-        let known: HashMap<&[u8], u64> = known.map(|it| (it.0.as_slice(), it.2)).collect();
+        let known: HashMap<&[u8], u64> = known.map(|it| (it.0.as_slice(), it.1)).collect();
         let (mut folders, mut rest) = (Vec::new(), vec![b".".to_vec()]);
         while let Some(path) = rest.pop() {
             let at = root.join(OsStr::from_bytes(&path));
-            let time = changed(&at)?;
+
             let sum = checksum(&at, |name| rest.push([&path, name.as_bytes()].join(&b'/')))?;
             if known.get(path.as_slice()).is_some_and(|known| *known != sum) {
                 match fs::remove_dir_all(at.join(COMPILED)) {
@@ -162,35 +170,35 @@ impl Inventory {
                     _ => {}
                 }
             }
-            folders.push(Folder(path.into(), time, sum));
+            folders.push(Folder(path.into(), sum));
         }
         let created = before.map_or_else(clock::wall, |it| it.created);
         Ok(Self { created, boot: clock::boot(), folders })
     }
 
-    /// The stored inventory of an environment with the present times, if nothing else has changed
-    /// and it is not too old. Packages without a fixed version are updated by that.
+    /// The stored inventory of an environment if nothing has changed and it is not too old.
+    /// Packages without a fixed version are updated by that.
     pub(super) fn checked(root: &Path, stored: &[u8]) -> Option<Self> {
-        let mut inventory: Self = cbor::decode(stored).ok()?;
+        let inventory: Self = cbor::decode(stored).ok()?;
         let age = Duration::from_millis(clock::wall().0.checked_sub(inventory.created.0)?);
         if age >= KEPT_FOR || inventory.boot != clock::boot() {
             return None;
         }
-        for Folder(path, known, sum) in &mut inventory.folders {
-            let at = root.join(OsStr::from_bytes(path));
-            let time = changed(&at).ok()?;
-            if (time.is_none() || time != *known) && checksum(&at, |_| {}).ok()? != *sum {
-                return None;
-            }
-            *known = time;
-        }
-        Some(inventory)
+        let is_same = |Folder(path, sum): &Folder| {
+            checksum(&root.join(OsStr::from_bytes(path)), |_| {}).is_ok_and(|it| it == *sum)
+        };
+        inventory.folders.iter().all(is_same).then_some(inventory)
     }
-}
 
-fn changed(folder: &Path) -> io::Result<Option<(i64, i64)>> {
-    let stamp = Stamp::from(&fs::symlink_metadata(folder)?);
-    Ok(stamp.is_settled(clock::wall()).then(|| stamp.changed_at()))
+    /// How long ago its packages were chosen, for people.
+    pub(super) fn age(&self) -> humantime::FormattedDuration {
+        let secs = clock::wall().secs().saturating_sub(self.created.secs());
+        humantime::format_duration(Duration::from_secs(if secs < 60 {
+            secs
+        } else {
+            secs / 60 * 60
+        }))
+    }
 }
 
 /// See [`Folder`]. Calls `on_folder` with the name of each folder in it.

@@ -3,6 +3,7 @@
 //!
 //! The dependencies in `pyproject.toml` become requirements, and `poetry.lock` becomes constraints.
 
+mod sources;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,8 @@ struct Translation {
     /// Packages that are locked in several versions without saying which is for which machine, as
     /// Poetry 1 writes them. The latest is first.
     ambiguous: Vec<String>,
+    /// Requirements that name their source, each with it.
+    bound: Vec<(String, String)>,
 }
 
 pub(super) fn install(
@@ -52,17 +55,24 @@ pub(super) fn install(
     let requirements = write("requirements.txt", &translation.requirements)?;
     let constraints = write("constraints.txt", &translation.constraints)?;
     let overrides = write("overrides.txt", &translation.overrides())?;
+    let bound = sources::binding(project, &translation.bound)
+        .map(|it| write("pyproject.toml", &[it]))
+        .transpose()?;
     let resolve = |command: &mut Command| {
         command.arg("-c").arg(&constraints).arg("--override").arg(&overrides);
-        command.args(index_options(project)).current_dir(installation.folder());
+        command
+            .args(sources::options(project, locked.unwrap_or_default(), &translation.bound))
+            .envs(sources::passwords(project))
+            .current_dir(installation.folder());
     };
     let mut install = installation.pip_install();
     resolve(install.arg("-r").arg(&requirements));
+    bound.iter().for_each(|file| _ = install.arg("-r").arg(file));
     if !translation.ambiguous.is_empty() {
         // `uv pip compile` prefers the versions that its output file already has.
         let chosen = write("chosen.txt", &translation.ambiguous)?;
-        let mut compile = installation.call(&["--quiet", "pip", "compile", "-o"]);
-        resolve(compile.arg(&chosen).arg(&requirements));
+        let mut compile = installation.call(&["--quiet", "pip", "compile"]);
+        resolve(compile.arg("-o").arg(&chosen).arg(&requirements).args(&bound));
         installation.run(&mut compile)?;
         let pins = fs::read_to_string(&chosen)?;
         let pins = pins.lines().filter(|line| line.contains("==") && !line.starts_with('#'));
@@ -98,7 +108,7 @@ impl Translation {
         let groups = entries(project.get("dependency-groups")).filter(|it| is_wanted(it.0));
         translation.requirements.extend(groups.flat_map(|(_, group)| strings(Some(group))));
         if let Some(locked) = locked {
-            translation.add_lock(locked, !index_options(project).is_empty())?;
+            translation.add_lock(locked, sources::named(project).next().is_some())?;
         }
         Ok(translation)
     }
@@ -115,10 +125,23 @@ impl Translation {
                         self.add_direct(name, (kind, address, commit), variant, variant);
                     }
                 }
-                if is_required {
-                    let wrong = || format!("pyproject.toml: cannot understand {name} = {variant}");
-                    self.requirements.push(requirement(name, variant).ok_or_else(wrong)?);
+                let wrong = || format!("pyproject.toml: cannot understand {name} = {variant}");
+                let mut line = requirement(name, variant).ok_or_else(wrong)?;
+                // Each platform may have an address of its own.
+                if variants.len() > 1
+                    && let Some(from) = self.direct.remove(&normalized(name))
+                {
+                    line = with_address(name, &line, &from);
                 }
+                let is_needed = is_required
+                    || self.requirements.iter().any(|it| name_in(it) == normalized(name));
+                self.bound.extend(
+                    text(variant, "source")
+                        .filter(|_| is_needed)
+                        .map(|it| (line.clone(), it.to_owned())),
+                );
+                self.requirements
+                    .extend((is_required || is_needed && line.contains(" @ ")).then_some(line));
             }
         }
         Ok(())
@@ -192,17 +215,22 @@ impl Translation {
     /// Lines that replace every mention of a package that does not come from an index.
     fn overrides(&self) -> Vec<String> {
         let line = |(name, from): (&String, &String)| {
-            let required = self.requirements.iter().find(|line| name_in(line) == *name);
-            let required = required.map_or("", String::as_str);
-            let (wanted, marker) = required.split_once(';').unwrap_or((required, ""));
-            let extras = wanted.find('[').zip(wanted.find(']'));
-            let extras =
-                extras.and_then(|(start, end)| wanted.get(start..=end)).unwrap_or_default();
-            let separator = if marker.is_empty() { "" } else { " ;" };
-            format!("{name}{extras} @ {from}{separator}{marker}")
+            let required: Vec<_> =
+                self.requirements.iter().filter(|line| name_in(line) == *name).collect();
+            let has_own = required.len() > 1 && required.iter().any(|line| line.contains('@'));
+            (!has_own).then(|| with_address(name, required.first().map_or("", |it| it), from))
         };
-        self.direct.iter().map(line).collect()
+        self.direct.iter().filter_map(line).collect()
     }
+}
+
+/// A requirement with an address in the place of its version.
+fn with_address(name: &str, required: &str, from: &str) -> String {
+    let (wanted, marker) = required.split_once(';').unwrap_or((required, ""));
+    let extras = wanted.find('[').zip(wanted.find(']'));
+    let extras = extras.and_then(|(start, end)| wanted.get(start..=end)).unwrap_or_default();
+    let separator = if marker.is_empty() { "" } else { " ;" };
+    format!("{name}{extras} @ {from}{separator}{marker}")
 }
 
 /// A dependency in Poetry's notation as a requirement (PEP 508).
@@ -232,25 +260,6 @@ fn locked_marker(package: &Value) -> Option<String> {
 fn hashes(package: &Value) -> Option<String> {
     let hash = |file| text(file, "hash").filter(|hash| hash.starts_with("sha256:"));
     items(package.get("files")).iter().map(|it| Some(format!(" --hash={}", hash(it)?))).collect()
-}
-
-/// The options for the project's sources. As in Poetry, the first one with a fitting version
-/// counts, and a primary source takes the place of PyPI.
-fn index_options(project: &Value) -> Vec<String> {
-    let sources = items(settings(project).and_then(|it| it.get("source")));
-    let is_primary = |source: &Value| {
-        let priority = text(source, "priority").unwrap_or("primary");
-        ["primary", "default"].contains(&priority) && !is_set(source, "secondary")
-    };
-    let urls: Vec<&str> = sources.iter().filter_map(|source| text(source, "url")).collect();
-    let has_pypi = urls.len() < sources.len() || !sources.iter().any(is_primary);
-    let default = sources.iter().rfind(|it| is_primary(it)).and_then(|it| text(it, "url"));
-    let option = |url: &&str| match default.filter(|_| !has_pypi) == Some(url) {
-        true => format!("--index-url={url}"),
-        false => format!("--extra-index-url={url}"),
-    };
-    let strategy = (!urls.is_empty()).then(|| "--index-strategy=unsafe-first-match".to_owned());
-    urls.iter().map(option).chain(strategy).collect()
 }
 
 /// The versions of Python that the project accepts, if it limits them.

@@ -85,9 +85,13 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     Err(PrepareError::new(installation.what(), failed))
 }
 
-/// Whether the list installs a folder as editable.
-pub(super) fn is_editable(list: &Path) -> bool {
-    lines(list).iter().filter_map(|words| words.first()).any(|word| is_editable_option(word))
+/// The folders that the list may install as editable.
+pub(super) fn editable(list: &Path) -> Vec<std::path::PathBuf> {
+    let lines = lines(list);
+    let editable =
+        lines.iter().filter(|words| words.first().is_some_and(|it| is_editable_option(it)));
+    let paths = editable.filter_map(|words| words.get(1)?.split('[').next());
+    paths.flat_map(|path| [list.with_file_name(path), path.into()]).collect()
 }
 
 /// What a list and the files that it includes ask for, and whether all of that comes from an index.

@@ -21,12 +21,18 @@ pub(crate) struct Label {
 }
 
 impl Label {
+    /// The file with the label in the folder of a shared path, of which tasks get only a part.
+    pub(crate) const INSIDE: &str = "label";
+
     fn path(folder: &Path) -> Option<PathBuf> {
+        if super::is_live(folder) {
+            return Some(folder.join(Self::INSIDE));
+        }
         let (name, _) = parse(folder.file_name()?.to_str()?);
         Some(folder.parent()?.with_file_name(LABELS).join(name))
     }
 
-    pub(super) fn of(folder: &Path) -> Option<Self> {
+    pub(crate) fn of(folder: &Path) -> Option<Self> {
         load(&Self::path(folder)?).ok()
     }
 

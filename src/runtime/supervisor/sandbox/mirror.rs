@@ -20,7 +20,7 @@ use super::mounts::{bind, give, make_own, path_of, show_entry};
 use super::{open_folder, scratch};
 use crate::runtime::environment::PATH;
 use crate::runtime::os::account::Account;
-use crate::runtime::storage::folders::SCRATCH;
+
 use crate::runtime::supervisor::temporary::names;
 
 /// The name of the mirror among the task's scratch folders.
@@ -43,12 +43,15 @@ pub(super) struct Rights {
 /// A mirror that was mounted.
 #[derive(Debug)]
 pub(super) struct Mirror {
-    /// The real folder, if the task's user may create files in it.
-    writable: Option<PathBuf>,
+    /// The real folder, and whether the task's user may create files in it.
+    pub(super) place: PathBuf,
+    is_writable: bool,
+    /// The mirror without its mounts, among the task's scratch folders.
+    pub(super) folder: PathBuf,
     /// The entries of the real folder.
     shown: Vec<OsString>,
-    /// The path that was added.
-    added: PathBuf,
+    /// The paths that were added.
+    added: Vec<PathBuf>,
 }
 
 impl Mirror {
@@ -59,9 +62,10 @@ impl Mirror {
         rights: Rights,
         (content, added): (&Path, PathBuf),
         account: Option<&Account>,
+        number: usize,
     ) -> io::Result<Self> {
         let shown = if rights.enter { entries(real, &place)? } else { Vec::new() };
-        let mirror = scratch(MIRROR)?;
+        let mirror = scratch(&format!("{MIRROR}-{number}"))?;
         bind(&mirror, &mirror)?;
         make_way(&mirror, &added, account)?;
         bind(content, &mirror.join(&added))?;
@@ -80,15 +84,21 @@ impl Mirror {
             fchdir(task)?;
             changed?;
         }
-        Ok(Self { writable: Some(place).filter(|_| rights.create), shown, added })
+        Ok(Self { place, is_writable: rights.create, folder: mirror, shown, added: vec![added] })
+    }
+
+    /// Another path was added to it.
+    pub(super) fn note(&mut self, path: &Path) {
+        self.added.extend(path.strip_prefix(&self.place).map(Path::to_owned));
     }
 
     /// Copies what the task has created in the mirror to the real folder, as the task's user. This
     /// process must be in the task's folder, and must have left the task's mount namespace.
     pub(super) fn write_back(&self, account: Option<&Account>) -> io::Result<()> {
-        let Some(real) = &self.writable else { return Ok(()) };
-        let mirror = Path::new(SCRATCH).join(MIRROR);
-        fs::set_permissions(&mirror, Permissions::from_mode(0o700))?;
+        let Self { is_writable: true, place: real, folder: mirror, .. } = self else {
+            return Ok(());
+        };
+        fs::set_permissions(mirror, Permissions::from_mode(0o700))?;
         let task = open_folder(Path::new("."))?;
         std::env::set_current_dir(mirror)?;
         let copy = || self.copy_new(real);
@@ -102,7 +112,10 @@ impl Mirror {
     /// Copies the new entries of the current folder.
     fn copy_new(&self, real: &Path) -> io::Result<()> {
         // A folder on the way stays if the task has put something into it.
-        self.added.ancestors().for_each(|folder| _ = fs::remove_dir(folder));
+        self.added
+            .iter()
+            .flat_map(|it| it.ancestors())
+            .for_each(|folder| _ = fs::remove_dir(folder));
         let mut new = names(Path::new("."))?;
         new.retain(|name| self.shown.binary_search(name).is_err());
         if new.is_empty() {

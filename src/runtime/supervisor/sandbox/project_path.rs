@@ -14,8 +14,8 @@ use rustix::fs::{Access, AtFlags, CWD, FileType, accessat};
 use super::mirror::{Mirror, Rights, make_way};
 use super::mounts::{bind, open_entry, path_of, type_of};
 use crate::runtime::protocol::Start;
-use crate::runtime::storage::copies::Project;
-use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY, WORK};
+
+use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY};
 
 /// No project is in these folders. Supervisors and the programs of the node rely on what is there.
 const SYSTEM: [&str; 16] = [
@@ -42,41 +42,57 @@ struct Reached {
     rights: Rights,
 }
 
-/// Mounts the copy of the project at `wanted`. The task needs the paths in `needed`, and `state` is
-/// the state folder. Returns the mirror, if one was made.
+/// Mounts a folder of the task at `wanted`. The task needs the paths in `needed`, and `state` is
+/// the state folder.
 ///
 /// # Errors
 /// Why the task cannot get this path. It then sees the same files as before.
 pub(super) fn show(
     start: &Start,
-    wanted: &Path,
-    state: &Path,
-    needed: &[PathBuf],
+    (copy, wanted): (&Path, &Path),
+    (state, needed): (&Path, &[PathBuf]),
     has_private_tmp: bool,
-) -> io::Result<Option<Mirror>> {
+    mirrors: &mut Vec<Mirror>,
+) -> io::Result<()> {
     check(wanted)?;
-    let copy = Project::place(&start.folder().join(WORK));
+
     let look = || {
         let real = without_links(wanted);
         check(&real)?;
         if state.starts_with(&real) || real.starts_with(state) {
             return Err(io::Error::other("the state folder of the node is there"));
         }
-        check_needed(wanted, &copy, needed)?;
+        check_needed(wanted, copy, needed)?;
         reach(&real)
     };
     let account = start.account.as_ref();
     let reached = account.map_or_else(look, |account| account.call(look).flatten())?;
     let Reached { folder, path, missing, rights } = reached;
     if missing.as_os_str().is_empty() {
-        bind(&copy, &path_of(&folder))?;
-    } else if has_private_tmp && path == Path::new(SHORT_PATHS) {
-        make_way(TEMPORARY.as_ref(), &missing, account)?;
-        bind(&copy, &path.join(missing))?;
-    } else {
-        return Mirror::mount((&folder, path), rights, (&copy, missing), account).map(Some);
+        return bind(copy, &path_of(&folder));
     }
-    Ok(None)
+    // In a folder that ends with the task, the rest of the way can be created.
+    let found = rustix::fs::fstat(&folder)?;
+    let own = |place: &Path, real: &Path| {
+        let inside = real.join(path.strip_prefix(place).ok()?);
+        let other = rustix::fs::lstat(&inside).ok()?;
+
+        ((other.st_dev, other.st_ino) == (found.st_dev, found.st_ino)).then_some(inside)
+    };
+    let in_tmp = own(SHORT_PATHS.as_ref(), TEMPORARY.as_ref()).filter(|_| has_private_tmp);
+    let whole = path.join(&missing);
+    let in_mirror =
+        |mirror: &mut Mirror| own(&mirror.place, &mirror.folder).inspect(|_| mirror.note(&whole));
+    match in_tmp.or_else(|| mirrors.iter_mut().find_map(in_mirror)) {
+        Some(inside) => make_way(&inside, &missing, account)
+            .and_then(|()| bind(copy, &path_of(&folder).join(&missing))),
+        None => {
+            let mirror =
+                Mirror::mount((&folder, path), rights, (copy, missing), account, mirrors.len())?;
+            mirrors.push(mirror);
+            Ok(())
+        }
+    }
 }
 
 /// Refuses paths that no project has.

@@ -1,7 +1,7 @@
 //! The index of a summary, and the trees and file contents that git needs to compare with it.
 //!
-//! The contents of unchanged files are left out, so these files are marked "assume unchanged", and
-//! git never asks for them. A file that is not sent looks as it is in `HEAD`, and is marked too.
+//! Large unchanged files lack their contents, so unchanged files are marked "assume unchanged", and
+//! git never compares them. A file that is not sent looks as it is in `HEAD`, and is marked too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -13,7 +13,7 @@ use ignore::gitignore::Gitignore;
 use super::{Git, Sent};
 use crate::client::project::git::{GitError, ignore_file};
 
-/// Most bytes of the earlier contents of all changed files.
+/// Most bytes of the committed and staged contents of all files.
 pub(super) const CONTENTS_MAX: u64 = 16 * 1024 * 1024;
 
 /// The mode of a submodule.
@@ -87,7 +87,11 @@ impl Index {
         let mut contents = Vec::new();
         for (path, file) in &files {
             let needed = index.add(path, file, &mut visible);
-            contents.extend(needed.into_iter().map(|object| (object, *path)));
+            contents.extend(needed.into_iter().map(|object| (object, Some(*path))));
+            let committed = file.committed.filter(|it| {
+                it.mode != SUBMODULE && file.status.is_none() && visible.is_sent(path)
+            });
+            contents.extend(committed.map(|version| (version.object, None)));
         }
         index.add_contents(git, &contents).await?;
         Ok(index)
@@ -123,8 +127,13 @@ impl Index {
         compared.filter(|version| version.mode != SUBMODULE).map(|version| version.object).collect()
     }
 
-    /// Adds as many of these contents of these paths as fit, the smallest first.
-    async fn add_contents(&mut self, git: &Git<'_>, all: &[(&str, &[u8])]) -> Result<(), GitError> {
+    /// Adds as many of these contents of these paths as fit, the smallest first. Those without a
+    /// path are unchanged, and get the room that is left.
+    async fn add_contents(
+        &mut self,
+        git: &Git<'_>,
+        all: &[(&str, Option<&[u8]>)],
+    ) -> Result<(), GitError> {
         if all.is_empty() {
             return Ok(());
         }
@@ -134,13 +143,15 @@ impl Index {
         let sizes = String::from_utf8_lossy(&sizes);
         let sizes = sizes.lines().map(|size| size.parse().unwrap_or(u64::MAX));
         let mut room = CONTENTS_MAX;
-        for (size, (object, path)) in sizes.zip(all).collect::<BTreeSet<_>>() {
+        let ordered: BTreeSet<_> =
+            sizes.zip(all).map(|(size, it)| (it.1.is_none(), size, it)).collect();
+        for (_, size, (object, path)) in ordered {
             match room.checked_sub(size) {
                 Some(left) => {
                     room = left;
                     self.objects.insert((*object).to_owned());
                 }
-                None => _ = self.without_content.insert(path.to_vec()),
+                None => self.without_content.extend(path.map(Vec::from)),
             }
         }
         Ok(())

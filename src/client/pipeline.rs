@@ -1,0 +1,293 @@
+//! Connects a new job with others: finds the jobs whose results it starts with, and chooses the
+//! node for the paths that it shares.
+
+pub(crate) mod arrival;
+mod paths;
+pub(crate) mod registry;
+mod stages;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+
+use self::arrival::Homecoming;
+pub(super) use self::paths::{Wish, named};
+use self::registry::{Record, Registry};
+use self::stages::Stages;
+use super::Error;
+use super::progress::Notice;
+use super::project::Project;
+use super::project::upload::Upload;
+use crate::api::{ExpectedEnd, JobView, NodeView, Results, Submit, SubmitAfter};
+use crate::model::files::Manifest;
+use crate::model::id::JobId;
+use crate::model::pipeline::{Pipeline, SHARED_MAX, STAGES_MAX, SharedPath, overlap};
+use crate::model::text::printable;
+
+/// What the user has asked for.
+pub(super) struct Asked {
+    /// The jobs of `--after`, and whether another machine has submitted each.
+    pub(super) after: Vec<(JobView, bool)>,
+    pub(super) shared: Vec<Wish>,
+    pub(super) is_fresh: bool,
+}
+
+/// The state of the other jobs before the project is read. Results that arrive meanwhile may be
+/// missing among the files that are sent.
+pub(super) struct Planner<'a> {
+    upload: Upload<'a>,
+    project: &'a Project,
+    asked: Asked,
+    registry: Registry,
+    stages: Stages,
+    /// The ids of the stages directly before the job.
+    after: BTreeSet<String>,
+    /// See [`Registry::hold`].
+    held: Vec<File>,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) async fn begin(
+        project: &'a Project,
+        asked: Asked,
+        upload: Upload<'a>,
+    ) -> Result<Self, Error> {
+        let Upload { client, progress, quiet, .. } = upload;
+        let registry = Registry::of(&project.root, client);
+        let (mut stages, mut held) = (Stages::default(), Vec::new());
+        let uses_results = upload.earlier.is_some() || !asked.after.is_empty();
+        if uses_results && !registry.all()?.is_empty() {
+            let what = || "getting the shared files of earlier jobs".to_owned();
+            let homecoming = Homecoming { registry: &registry, client };
+            let _lock =
+                Notice::new(progress, quiet).during(what, homecoming.of_unused(progress)).await?;
+            for record in registry.all()? {
+                held.push(registry.hold(&record)?);
+                stages.add_shared(&record.shared, record.after);
+            }
+        }
+        let mut after = BTreeSet::new();
+        for (job, is_foreign) in &asked.after {
+            if stages::is_of(job, &project.root) {
+                after.extend(stages.add_job(job, *is_foreign, &project.root));
+            } else if stages::has_results(job) {
+                progress.message(&format!("the job starts without the results of job {}, which has another project directory", job.id));
+            }
+        }
+        stages.complete(client, &project.root).await?;
+        Ok(Self { upload, project, asked, registry, stages, after, held })
+    }
+
+    /// Adds the pipeline to a submission with these files. Returns locks, which have to stay until
+    /// the daemon knows the job.
+    pub(super) async fn finish(
+        mut self,
+        submit: &mut Submit,
+        results: Option<&Results>,
+        sent: &Manifest,
+    ) -> Result<Vec<File>, Error> {
+        let Upload { client, progress, quiet, command, places, .. } = self.upload;
+        let mut wishes = std::mem::take(&mut self.asked.shared);
+        if let Some(results) = results {
+            wishes.extend(paths::databases(results, sent, (self.project, command)));
+            wishes.extend(paths::in_use(results, &self.joinable()?));
+            wishes = paths::outermost(wishes, self.project, places)?;
+        }
+        if wishes.is_empty() && self.after.is_empty() {
+            return Ok(Vec::new());
+        }
+        let nodes = client.until_answered(async |it| it.nodes().await).await?;
+        let root = self.project.root.to_str();
+        if let Some(why) = obstacle(&nodes, root.is_some() && submit.files.is_some()) {
+            if self.stages.ordered(&self.after, &[]).iter().any(|it| it.is_named) {
+                progress.message(&format!(
+                    "the job starts without the results of the jobs that it waits for: {why}"
+                ));
+            }
+            return self.do_without(&wishes, &why).map(|_| Vec::new());
+        }
+        let shared = match results.filter(|_| !wishes.is_empty()) {
+            Some(results) => self.share(wishes, submit, (results, sent), &nodes).await?,
+            None => Vec::new(),
+        };
+        self.stages.complete(client, &self.project.root).await?;
+        let mut stages = self.stages.ordered(&self.after, &shared);
+        if stages.len() > STAGES_MAX {
+            progress.message(&format!("the job starts without the results of the jobs before it, which are more than {STAGES_MAX}; if it needs them, submit it after `gpuvine wait`"));
+            stages.clear();
+        }
+        if !quiet && stages.iter().any(|it| it.is_named) {
+            progress.message("the job starts with the results of the jobs that it waits for");
+        }
+        if !stages.is_empty() || !shared.is_empty() {
+            submit.details.pipeline = Some(Box::new(Pipeline {
+                root: root.unwrap_or_default().to_owned(),
+                after: self.after.into_iter().filter(|_| !stages.is_empty()).collect(),
+                registry: self.registry.folder.to_string_lossy().into_owned(),
+                shared,
+                stages,
+                nodes: Vec::new(),
+            }));
+        }
+        Ok(self.held)
+    }
+
+    /// The shared paths that new jobs use.
+    fn joinable(&self) -> Result<Vec<Record>, Error> {
+        let mut all = self.registry.all()?;
+        let moved: BTreeSet<String> = all.iter().flat_map(|it| it.after.clone()).collect();
+        all.retain(|it| {
+            !self.asked.is_fresh && !it.is_fresh && !moved.contains(&it.shared.id.to_string())
+        });
+        Ok(all)
+    }
+
+    /// Refuses `--out-shared`, and warns of each database.
+    fn do_without(&self, wishes: &[Wish], why: &str) -> Result<Vec<SharedPath>, Error> {
+        if let Some(named) = wishes.iter().find(|it| it.is_named) {
+            return Err(Error::usage(format!("--out-shared {}: {why}", printable(&named.path))));
+        }
+        if let Some(first) = wishes.first() {
+            let more = if wishes.len() > 1 { " and other databases" } else { "" };
+            self.upload.progress.message(&format!("the job gets its own copy of {}{more}, so run no other job on that meanwhile: {why}", printable(&first.path)));
+        }
+        Ok(Vec::new())
+    }
+
+    /// Binds the job to one node, and returns its shared paths there.
+    async fn share(
+        &mut self,
+        wishes: Vec<Wish>,
+        submit: &mut Submit,
+        files: (&Results, &Manifest),
+        nodes: &[NodeView],
+    ) -> Result<Vec<SharedPath>, Error> {
+        let Upload { client, progress, quiet, .. } = self.upload;
+        let _lock = match self.registry.lock().await {
+            Ok(lock) => lock,
+            Err(error) => return self.do_without(&wishes, &error.to_string()),
+        };
+        let open = self.joinable()?;
+        let joined = |wish: &Wish| {
+            let writers = self.stages.writers(&self.after, &wish.path);
+            open.iter().find(|it| it.shared.path == wish.path && writers.is_subset(&it.after))
+        };
+        let joined: Vec<Option<&Record>> = wishes.iter().map(joined).collect();
+        let has_company = submit.array.is_some()
+            || joined.iter().any(Option::is_some)
+            || wishes.iter().any(|it| it.is_named);
+        if let Some(why) = unsuited(submit, wishes.len(), has_company) {
+            return self.do_without(&wishes, &why);
+        }
+        submit.details.pipeline = Some(Box::default());
+        let notice = Notice::new(progress, quiet);
+        let explained =
+            super::progress::when_ready(notice, async || client.explain(submit).await).await?;
+        submit.details.pipeline = None;
+        let fitting =
+            explained.command_line.details.pipeline.map(|it| it.nodes).unwrap_or_default();
+        let used = joined.iter().flatten().map(|it| it.shared.node.to_string());
+        let find = |id: String| nodes.iter().find(|node| node.id == id);
+        let may_fit = |it: &&NodeView| {
+            fitting.contains(&it.id) || !it.state.is_alive() && submit.node.is_none()
+        };
+        let Some(node) = used.chain(fitting.first().cloned()).filter_map(find).find(may_fit) else {
+            return self.do_without(&wishes, "no node that is up could run the job; see --explain");
+        };
+        submit.node = Some(node.id.clone());
+        let jobs = client.jobs(false).await?;
+        let mut all = Vec::new();
+        for (wish, joined) in wishes.iter().zip(joined) {
+            let record = match joined.filter(|it| it.shared.node.to_string() == node.id) {
+                Some(record) => record.clone(),
+                None => self.found(wish, (node, &open, &jobs), files)?,
+            };
+            self.join(&record, submit, (&jobs, files.1))?;
+            all.push(record.shared);
+        }
+        if !quiet {
+            let paths: Vec<_> = all.iter().map(paths::shown).collect();
+            progress.message(&format!(
+                "your jobs share {} on {}, so this one runs there",
+                paths.join(", "),
+                printable(&node.name)
+            ));
+        }
+        Ok(all)
+    }
+
+    /// Begins to share a path on a node. If that is in use, it moves when those jobs have ended.
+    fn found(
+        &mut self,
+        wish: &Wish,
+        (node, open, jobs): (&NodeView, &[Record], &[JobView]),
+        (results, sent): (&Results, &Manifest),
+    ) -> Result<Record, Error> {
+        let shared = SharedPath {
+            id: JobId::from_bits(rand::random()),
+            node: node.id.parse().map_err(std::io::Error::other)?,
+            node_name: node.name.clone(),
+            path: wish.path.clone(),
+            is_folder: wish.is_folder,
+        };
+        let mut record = Record::new(shared, results, sent);
+        record.is_fresh = self.asked.is_fresh;
+        record.after = self.stages.writers(&self.after, &wish.path);
+        record.waits.clone_from(&record.after);
+        for before in
+            open.iter().filter(|it| overlap(it.shared.path.as_bytes(), wish.path.as_bytes()))
+        {
+            self.stages.add_shared(&before.shared, before.after.clone());
+            record.after.extend(before.after.iter().cloned().chain([before.shared.id.to_string()]));
+            record.waits.extend(before.waits.iter().cloned());
+            record.waits.extend(before.users(jobs).map(|job| job.id.clone()));
+        }
+        self.registry.add(&record)?;
+        Ok(record)
+    }
+
+    /// Lets the job wait for all that a shared path needs before its first task.
+    fn join(
+        &mut self,
+        record: &Record,
+        submit: &mut Submit,
+        (jobs, sent): (&[JobView], &Manifest),
+    ) -> Result<(), Error> {
+        self.held.push(self.registry.hold(record)?);
+        self.after.extend(record.after.iter().cloned());
+        self.stages.add_shared(&record.shared, record.after.clone());
+        let (progress, path) = (self.upload.progress, paths::shown(&record.shared));
+        let before = submit.after.len();
+        for job in jobs.iter().filter(|it| !it.state.is_ended() && record.waits.contains(&it.id)) {
+            if submit.after.iter().all(|after| after.job != job.id) {
+                submit.after.push(SubmitAfter { job: job.id.clone(), end: ExpectedEnd::Any });
+            }
+        }
+        if submit.after.len() > before && !self.upload.quiet {
+            progress.message(&format!("the job waits for those that write {path} elsewhere"));
+        }
+        if let Some(changed) = self.registry.changed_here(record, sent)? {
+            progress.message(&format!("the job will not see your change to {changed}: {path} is on {} until its jobs have ended", printable(&record.shared.node_name)));
+        }
+        Ok(())
+    }
+}
+
+/// Why no job of a project can get anything from others.
+fn obstacle(nodes: &[NodeView], is_sent: bool) -> Option<String> {
+    match nodes.iter().find(|node| node.holds_back_jobs()) {
+        Some(node) => Some(format!("{} has to be updated first", printable(&node.name))),
+        None => (!is_sent).then(|| "the project is empty, or its path is not UTF-8".into()),
+    }
+}
+
+/// Why a job cannot share so many paths. Without company, it would lose more than it gains.
+fn unsuited(submit: &Submit, paths: usize, has_company: bool) -> Option<String> {
+    if submit.nodes.is_some_and(|nodes| nodes > 1) {
+        Some("a job over several nodes cannot share a path; use a shared file system".into())
+    } else if paths > SHARED_MAX {
+        Some(format!("a job can share {SHARED_MAX} paths; name their directory with --out-shared"))
+    } else {
+        (submit.contact_limit.is_some() && !has_company)
+            .then(|| "with --out-shared, it could not leave a lost node".into())
+    }
+}

@@ -1,0 +1,212 @@
+//! Brings shared paths home, and the results of an attached job after those of earlier ones.
+
+use std::fs::File;
+use std::future::pending;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::paths::shown;
+use super::registry::{Record, Registry};
+use crate::api::client::Client;
+use crate::api::disk::Delivered;
+use crate::api::{Code, DeliveryState, JobStatus, JobView, NodeStatus};
+use crate::client::Error;
+use crate::client::progress::{Notice, Progress, TRY_AGAIN};
+use crate::client::results::{Arriving, Phase, Received};
+use crate::client::task_files::TaskFiles;
+use crate::clock;
+use crate::content::is_unfinished;
+use crate::model::pipeline::Pipeline;
+use crate::model::results::pause_after;
+use crate::model::text::printable;
+
+/// Gets what is new in the shared paths of a job, and in those that it has started with.
+pub(crate) async fn shared_paths(
+    pipeline: &Pipeline,
+    job: &JobView,
+    client: &Client,
+) -> Result<Option<Received>, Error> {
+    let mut sum = Received::nothing();
+    let earlier = pipeline.stages.iter().flat_map(|stage| &stage.shared);
+    let paths: Vec<_> = earlier.chain(&pipeline.shared).collect();
+    let has_run = job.array.as_ref().map_or_else(|| job.node.is_some(), |it| it.succeeded > 0);
+    if paths.is_empty() {
+        return Ok(None);
+    }
+    let registry = Registry { folder: pipeline.registry.clone().into() };
+    let _lock = registry.lock().await?;
+    let (homecoming, mut failure) = (Homecoming { registry: &registry, client }, None);
+    let jobs = client.until_answered(async |it| it.jobs(false).await).await?;
+    for record in registry.all()?.iter().filter(|record| paths.contains(&&record.shared)) {
+        let has_used = has_run && pipeline.shared.contains(&record.shared);
+        match homecoming.of(record, &jobs, has_used && job.state.is_ended()).await {
+            Ok(received) => sum.add(received),
+            Err(error) => {
+                let (path, node) = (shown(&record.shared), printable(&record.shared.node_name));
+                let told = format!("{path} waits on {node}: {}", error.error.message);
+                let hint = format!("to get it: gpuvine pull {}", job.id);
+                failure = Some(Error::from(Code::NoResults.error(told)).hint(hint));
+            }
+        }
+    }
+    failure.map_or(Ok(Some(sum)), Err)
+}
+
+pub(super) struct Homecoming<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) client: &'a Client,
+}
+
+impl Homecoming<'_> {
+    /// Brings home the paths that no job uses, as far as that works. Returns the registry's lock.
+    pub(super) async fn of_unused(&self, progress: &dyn Progress) -> Result<File, Error> {
+        let lock = self.registry.lock().await?;
+        let jobs = self.client.until_answered(async |it| it.jobs(false).await).await?;
+        for record in self.registry.all()?.iter().filter(|it| it.users(&jobs).next().is_none()) {
+            // Otherwise the next job uses it where it is.
+            if let Ok(received) = self.of(record, &jobs, false).await {
+                received.notes.iter().for_each(|note| progress.message(note));
+            }
+        }
+        Ok(lock)
+    }
+
+    /// Gets what is new in a path. After its last job, that ends the record.
+    async fn of(
+        &self,
+        record: &Record,
+        jobs: &[JobView],
+        must_exist: bool,
+    ) -> Result<Received, Error> {
+        let shared = &record.shared;
+        let is_due = |id: &String| {
+            let is_open = |job: &JobView| job.results.as_ref().is_some_and(|it| !it.is_final());
+            jobs.iter().any(|job| job.id == *id && is_open(job))
+                || id.parse().is_ok_and(|id| self.registry.is_away(id))
+        };
+        let (node, task) = (shared.node.to_string(), shared.task().to_string());
+        let is_early = record.users(jobs).next().is_some();
+        let gone = |why: &str, is_loss: bool| {
+            if !is_early {
+                self.registry.remove(record)?;
+            }
+            let note = format!("the last changes to {} are gone: {why}", shown(shared));
+            Ok(Received {
+                notes: is_loss.then_some(note).into_iter().collect(),
+                is_all: !is_loss,
+                ..Received::nothing()
+            })
+        };
+        match self.client.members().await?.iter().find(|it| it.id == node).map(|it| it.state) {
+            Some(NodeStatus::Expelled) => return gone("its node was expelled", true),
+            Some(state) if state.is_alive() => {}
+            _ => return Err(Code::NoAnswer.error("that node is not up").into()),
+        }
+        let files = TaskFiles::kept(self.client, &node, &task, None);
+        match files.list(b"").await {
+            Err(error) if error.error.is(Code::NoFiles) => {
+                return gone("its node has removed them", must_exist);
+            }
+            listed => _ = listed?,
+        }
+        if record.after.iter().any(is_due) {
+            return Err(Code::NoResults.error("the results of earlier jobs come first").into());
+        }
+        let has_used = |job: &&JobView| {
+            job.started.is_some()
+                && job.details.pipeline.as_ref().is_some_and(|it| it.shared.contains(shared))
+        };
+        let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);
+        let has_succeeded = !is_early && last.is_none_or(|job| job.state == JobStatus::Succeeded);
+        let phase = Phase {
+            suffix: format!("job-{}", shared.id),
+            attempt: 0,
+            is_early,
+            has_succeeded,
+            deletes: true,
+        };
+        let arriving = self.registry.arriving(record)?;
+        let (has_some, mut left_out) = Box::pin(arriving.fetch_from(&files, &phase, None)).await?;
+        left_out.retain(|(_, why)| !(is_early && is_unfinished(why)));
+        let received = arriving.report((has_some, left_out), &phase, None);
+        self.registry.set_home(record, !is_early)?;
+        if !is_early {
+            arriving.sync()?;
+            if received.is_all {
+                self.client
+                    .confirm(&Delivered { ids: vec![task], node: Some(node), output: false })
+                    .await;
+            }
+            self.registry.remove(record)?;
+        }
+        Ok(received)
+    }
+}
+
+/// All that comes back from an attached job.
+pub(crate) struct Returning {
+    pub(crate) own: Arriving,
+    pub(crate) pipeline: Pipeline,
+    /// See [`Registry::hold`].
+    pub(crate) held: Mutex<Vec<File>>,
+}
+
+impl Returning {
+    /// Waits until the daemon has brought the results that the job has started with, or cannot.
+    async fn after_earlier(&self, client: &Client) {
+        for earlier in self.pipeline.jobs_with_results().map(|id| id.to_string()) {
+            while client
+                .job(&earlier)
+                .await
+                .is_ok_and(|it| it.results == Some(DeliveryState::Coming))
+            {
+                tokio::time::sleep(TRY_AGAIN).await;
+            }
+        }
+    }
+
+    /// Gets results while their job runs, again and again.
+    pub(crate) async fn get_meanwhile(
+        &self,
+        client: &Client,
+        mut running: watch::Receiver<Option<JobView>>,
+    ) {
+        let job = match running.wait_for(Option::is_some).await {
+            Ok(job) => job.clone(),
+            Err(_closed) => None,
+        };
+        let Some(job) = job else { return pending().await };
+        self.held.lock().clear();
+        self.after_earlier(client).await;
+        for tries in 0.. {
+            let asked = clock::now();
+            // Whatever is missing comes after the end.
+            if let Ok(job) = client.job(&job.id).await {
+                if !job.state.is_ended() && tries > 0 {
+                    let _ = Box::pin(shared_paths(&self.pipeline, &job, client)).await;
+                }
+                let _ = Box::pin(self.own.fetch(&job, client)).await;
+            }
+            let now = clock::now();
+            clock::sleep_until(Some(now + pause_after(tries, now.since(asked)))).await;
+        }
+    }
+
+    /// Gets the results of a job that has ended.
+    pub(crate) async fn receive(
+        &self,
+        job: &JobView,
+        client: &Client,
+        notice: &mut Notice<'_>,
+    ) -> Result<Received, Error> {
+        self.held.lock().clear();
+        let shared = async {
+            self.after_earlier(client).await;
+            Box::pin(shared_paths(&self.pipeline, job, client)).await
+        };
+        let shared = notice.during(|| "getting the files of other jobs".into(), shared).await;
+        let own = self.own.receive(job, client, notice).await?;
+        Ok(self.own.with_shared(own, shared?))
+    }
+}

@@ -1,0 +1,218 @@
+//! The user's records of the paths of a project that are on nodes.
+//!
+//! A record lasts from the first job that shares a path until that has come home after the last.
+//! Only this machine decides where the path is meanwhile, so no nodes have to agree on that.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::client::Client;
+use crate::api::{JobView, Results};
+use crate::client::Error;
+use crate::client::results::Arriving;
+use crate::content::sqlite::{Database, database_of};
+use crate::content::{SIDE_FILES, hash};
+use crate::model::cbor;
+use crate::model::files::{Entry, Manifest, is_in_or_at};
+use crate::model::id::JobId;
+use crate::model::pipeline::SharedPath;
+use crate::model::results::Wanted;
+use crate::model::text::{escape_glob, printable_bytes};
+use crate::model::time::Duration;
+use crate::runtime::Replaced;
+
+/// The extensions of a record, and of the list of the files that have come home.
+const RECORD: &str = "record";
+const JOURNAL: &str = "journal";
+
+/// The extension of an empty file that says that they are all.
+const HOME: &str = "home";
+
+/// Time between two tries to take the lock. A thread that waited for it would block Ctrl-C.
+const LOCK_AGAIN: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) shared: SharedPath,
+    /// How it comes home.
+    pub(super) results: Results,
+    /// See [`Guard::checkpointed`](crate::content::Guard::checkpointed).
+    checkpointed: Replaced,
+    /// The stages with whose results it begins, and the jobs that have to end before that.
+    pub(super) after: BTreeSet<String>,
+    pub(super) waits: BTreeSet<String>,
+    /// Whether it began empty, for one job with `--fresh`.
+    pub(super) is_fresh: bool,
+}
+
+impl Record {
+    /// For the first job, which has these results and files.
+    pub(super) fn new(shared: SharedPath, results: &Results, sent: &Manifest) -> Self {
+        let path = escape_glob(&shared.path);
+        let patterns = vec![format!("{path}{{{}}}", SIDE_FILES.join(",")), path];
+        let root = File::open(&results.root).ok().map(Into::into);
+        let with_log = |entry: &Entry| {
+            let path =
+                database_of(&entry.path).filter(|it| is_in_or_at(it, shared.path.as_bytes()))?;
+            Some((
+                path.to_vec().into(),
+                Database::open(root.as_ref()?, path, None)?.hash_with_log()?,
+            ))
+        };
+        let wanted = Wanted { patterns, changed: true, ..Wanted::default() };
+        Self {
+            checkpointed: sent.entries.iter().filter_map(with_log).collect(),
+            results: Results { wanted, named: vec![shared.path.clone()], ..results.clone() },
+            shared,
+            after: BTreeSet::new(),
+            waits: BTreeSet::new(),
+            is_fresh: false,
+        }
+    }
+
+    /// Those of some jobs that use it, or will.
+    pub(super) fn users<'a>(&'a self, jobs: &'a [JobView]) -> impl Iterator<Item = &'a JobView> {
+        jobs.iter().filter(|job| {
+            let pipeline = job.details.pipeline.as_ref().filter(|_| !job.state.is_ended());
+            pipeline.is_some_and(|it| it.shared.contains(&self.shared))
+        })
+    }
+}
+
+/// The folder with the records of one project and one daemon.
+#[derive(Debug)]
+pub(crate) struct Registry {
+    pub(crate) folder: PathBuf,
+}
+
+impl Registry {
+    pub(crate) fn of(root: &Path, client: &Client) -> Self {
+        let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+        let home = || std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state");
+        let socket = client.socket().canonicalize().unwrap_or_else(|_| client.socket().into());
+        let name = hash(&[root.as_os_str().as_bytes(), socket.as_os_str().as_bytes()].join(&0));
+        let all = path("XDG_STATE_HOME").unwrap_or_else(home).join("gpuvine-shared");
+        Self { folder: all.join(&name.to_string()[..16]) }
+    }
+
+    fn path(&self, id: JobId, extension: &str) -> PathBuf {
+        self.folder.join(format!("{id}.{extension}"))
+    }
+
+    pub(crate) fn has(&self, id: JobId) -> bool {
+        self.path(id, RECORD).exists()
+    }
+
+    /// Whether a path has yet to come home. Its record may outlast that, while a process holds it.
+    pub(super) fn is_away(&self, id: JobId) -> bool {
+        self.has(id) && !self.path(id, HOME).exists()
+    }
+
+    pub(super) fn set_home(&self, record: &Record, is_home: bool) -> io::Result<()> {
+        let mark = self.path(record.shared.id, HOME);
+        match (is_home, mark.exists()) {
+            (true, false) => fs::write(mark, ""),
+            (false, true) => fs::remove_file(mark),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until no other process adds a record, or brings a path home.
+    pub(super) async fn lock(&self) -> io::Result<File> {
+        let open = || {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+            lockable().create(true).open(self.folder.join("lock"))
+        };
+        let lock = open().map_err(|error| {
+            io::Error::other(format!(
+                "cannot write {}: {error}; set XDG_STATE_HOME",
+                self.folder.display()
+            ))
+        })?;
+        while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            tokio::time::sleep(LOCK_AGAIN).await;
+        }
+        Ok(lock)
+    }
+
+    /// All records, each after those from which its path has moved.
+    pub(super) fn all(&self) -> io::Result<Vec<Record>> {
+        let files = fs::read_dir(&self.folder).into_iter().flatten().flatten().map(|it| it.path());
+        let mut all: Vec<Record> = Vec::new();
+        for file in files.filter(|file| file.extension().is_some_and(|it| it == RECORD)) {
+            let how = "remove it, and see `gpuvine disk` for what is still on nodes";
+            let damaged = |_| io::Error::other(format!("{} is damaged; {how}", file.display()));
+            match fs::read(&file) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                bytes => all.push(cbor::decode(&bytes?).map_err(damaged)?),
+            }
+        }
+        all.sort_by_key(|record| record.after.len());
+        Ok(all)
+    }
+
+    pub(super) fn add(&self, record: &Record) -> io::Result<()> {
+        let new = self.folder.join("new");
+        let mut file = File::create(&new)?;
+        file.write_all(&cbor::encode(record))?;
+        file.sync_all()?;
+        fs::rename(new, self.path(record.shared.id, RECORD))?;
+        File::open(&self.folder)?.sync_all()
+    }
+
+    /// Keeps a record for a job that is being submitted, for as long as the file is open.
+    pub(super) fn hold(&self, record: &Record) -> io::Result<File> {
+        let file = File::open(self.path(record.shared.id, RECORD))?;
+        file.lock_shared().map(|()| file)
+    }
+
+    /// Removes a record unless a process holds it.
+    pub(super) fn remove(&self, record: &Record) -> io::Result<()> {
+        let path = self.path(record.shared.id, RECORD);
+        if lockable().open(&path)?.try_lock().is_ok() {
+            fs::remove_file(path)?;
+            let _ = [JOURNAL, HOME].map(|it| fs::remove_file(self.path(record.shared.id, it)));
+        }
+        Ok(())
+    }
+
+    /// Continues to bring a path home.
+    pub(super) fn arriving(&self, record: &Record) -> Result<Arriving, Error> {
+        let mut arriving = Arriving::new(record.results.clone())?;
+        arriving.checkpointed.clone_from(&record.checkpointed);
+        arriving
+            .continue_with(lockable().create(true).open(self.path(record.shared.id, JOURNAL))?)?;
+        Ok(arriving)
+    }
+
+    /// One of these files that was changed here while its path is on a node.
+    pub(super) fn changed_here(
+        &self,
+        record: &Record,
+        sent: &Manifest,
+    ) -> Result<Option<String>, Error> {
+        // The results of earlier stages arrive here later, and are no changes of the user.
+        if !record.after.is_empty() {
+            return Ok(None);
+        }
+        let is_inside = |it: &&Entry| {
+            let is_file = it.kind.content().is_some() && database_of(&it.path).is_none();
+            is_file && is_in_or_at(&it.path, record.shared.path.as_bytes())
+        };
+        let paths = sent.entries.iter().filter(is_inside).map(|entry| entry.path.as_slice());
+        Ok(self.arriving(record)?.first_changed(paths).map(printable_bytes))
+    }
+}
+
+/// NFS grants an exclusive lock only on a file that is open for writing.
+fn lockable() -> fs::OpenOptions {
+    let mut options = File::options();
+    options.read(true).append(true);
+    options
+}

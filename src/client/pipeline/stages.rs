@@ -1,0 +1,162 @@
+//! The jobs and shared paths before a new job, and which of their results this machine lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use crate::api::client::{Client, ClientError};
+use crate::api::{Code, DeliveryState, JobView};
+use crate::client::Error;
+use crate::client::results::pattern;
+use crate::content::Selection;
+use crate::model::files::is_in_or_at;
+use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage};
+
+/// By their ids. `None` for a shared path that has come home, or a job that is long forgotten.
+#[derive(Default)]
+pub(super) struct Stages {
+    known: BTreeMap<String, Option<Known>>,
+    /// Whether another machine has submitted one of the jobs.
+    has_foreign: bool,
+}
+
+struct Known {
+    stage: Stage,
+    after: BTreeSet<String>,
+    /// Whether the user's folder has its results.
+    is_here: bool,
+    /// What `--out` names, and which of that is shared.
+    results: Option<Selection>,
+    shared: Vec<SharedPath>,
+}
+
+fn option<'a>(job: &'a JobView, start: &'a str) -> impl Iterator<Item = &'a str> {
+    let words = job.command_line.iter().flat_map(|line| &line.words);
+    words.take_while(|word| *word != "--").filter_map(move |word| word.strip_prefix(start))
+}
+
+fn directory(job: &JobView) -> Option<&Path> {
+    Some(job.command_line.as_ref()?.directory.as_deref()?.as_ref())
+}
+
+pub(super) fn has_results(job: &JobView) -> bool {
+    job.details.brings_results || job.results.is_some() || option(job, "--out=").next().is_some()
+}
+
+/// Whether a job seems to have this project. Its node knows for certain.
+pub(super) fn is_of(job: &JobView, root: &Path) -> bool {
+    let is_current = |it: &Path| std::env::current_dir().is_ok_and(|current| current == it);
+    directory(job).is_some_and(|it| it.starts_with(root) || is_current(it))
+        && option(job, "--chdir=").next().is_none()
+}
+
+impl Stages {
+    pub(super) fn add_shared(&mut self, shared: &SharedPath, after: BTreeSet<String>) {
+        let stage = Stage {
+            id: shared.id,
+            after: Vec::new(),
+            is_named: true,
+            ended: None,
+            shared: Some(shared.clone()),
+        };
+        let known = Known { stage, after, is_here: false, results: None, shared: Vec::new() };
+        self.known.insert(shared.id.to_string(), Some(known));
+    }
+
+    /// Returns the ids of the job and of its shared paths.
+    pub(super) fn add_job(&mut self, job: &JobView, is_foreign: bool, root: &Path) -> Vec<String> {
+        let Ok(id) = job.id.parse() else { return Vec::new() };
+        let pipeline = job.details.pipeline.clone().unwrap_or_default();
+        let after = BTreeSet::from_iter(pipeline.after);
+        let mut ids = vec![job.id.clone()];
+        for shared in &pipeline.shared {
+            ids.push(shared.id.to_string());
+            if is_foreign {
+                self.add_shared(shared, after.clone());
+            }
+        }
+        self.has_foreign |= is_foreign;
+        let has_run = job.node.is_some() || job.array.is_some();
+        let has_come = job.details.brings_results
+            || matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
+        let folder =
+            directory(job).and_then(|it| it.strip_prefix(root).ok()).unwrap_or_else(|| "".as_ref());
+        let patterns = option(job, "--out=").flat_map(|it| pattern(it, root, folder, &[]));
+        let ended = job.ended.as_ref().and_then(|at| at.parse().ok());
+        let known = Known {
+            stage: Stage { id, after: Vec::new(), is_named: has_results(job), ended, shared: None },
+            is_here: job.state.is_ended() && (!has_run || has_come && !is_foreign),
+            results: Selection::new(&patterns.collect::<Vec<_>>()).ok(),
+            shared: pipeline.shared,
+            after,
+        };
+        self.known.insert(job.id.clone(), Some(known));
+        ids
+    }
+
+    /// Adds all that comes before the known stages.
+    pub(super) async fn complete(&mut self, client: &Client, root: &Path) -> Result<(), Error> {
+        let mut open: Vec<String> =
+            self.known.values().flatten().flat_map(|it| it.after.clone()).collect();
+        while let Some(id) = open.pop().filter(|_| self.known.len() <= 2 * STAGES_MAX) {
+            if self.known.contains_key(&id) {
+                continue;
+            }
+            self.known.insert(id.clone(), None);
+            let find = async |client: &Client| match self.has_foreign {
+                true => client.find(&id).await,
+                false => client.job(&id).await.map(|job| (client.clone(), job)),
+            };
+            match client.until_answered(find).await {
+                Ok((home, job)) => {
+                    open.extend(job.details.pipeline.iter().flat_map(|it| it.after.clone()));
+                    self.add_job(&job, home.is_of_other_home(), root);
+                }
+                Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// These stages and all before them, each after its own.
+    fn up_to(&self, last: &BTreeSet<String>) -> Vec<(&String, &Known)> {
+        let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut open: Vec<(&String, bool)> = last.iter().map(|id| (id, false)).collect();
+        while let Some((id, is_complete)) = open.pop() {
+            let Some((id, Some(known))) = self.known.get_key_value(id) else { continue };
+            if is_complete {
+                all.push((id, known));
+            } else if seen.insert(id) {
+                open.push((id, true));
+                open.extend(known.after.iter().map(|before| (before, false)));
+            }
+        }
+        all
+    }
+
+    /// Those whose results a job with these shared paths gets from nodes. One that is here counts
+    /// if an earlier one does, because it may have replaced its files.
+    pub(super) fn ordered(&self, last: &BTreeSet<String>, own: &[SharedPath]) -> Vec<Stage> {
+        let (mut stages, mut positions) = (Vec::new(), BTreeMap::new());
+        for (id, Known { stage, after, is_here, .. }) in self.up_to(last) {
+            let after: Vec<usize> =
+                after.iter().filter_map(|it| positions.get(it).copied()).collect();
+            if (!is_here || !after.is_empty()) && own.iter().all(|shared| shared.id != stage.id) {
+                positions.insert(id, stages.len());
+                stages.push(Stage { after, ..stage.clone() });
+            }
+        }
+        stages
+    }
+
+    /// The jobs among them that may write their own copy of a path.
+    pub(super) fn writers(&self, last: &BTreeSet<String>, path: &str) -> BTreeSet<String> {
+        let path = path.as_bytes();
+        let writes = |(_, it): &(&String, &Known)| {
+            !it.is_here
+                && it.results.as_ref().is_some_and(|results| results.reaches(path))
+                && !it.shared.iter().any(|shared| is_in_or_at(path, shared.path.as_bytes()))
+        };
+        self.up_to(last).into_iter().filter(writes).map(|(id, _)| id.clone()).collect()
+    }
+}

@@ -1,0 +1,301 @@
+//! Gets the results of the jobs before a task, from the nodes on which those have run.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use tokio::time::timeout;
+
+use super::starting::Starting;
+use super::{Caller, Executor};
+use crate::content::{self, Clash, FetchError, Merge, found, is_link, is_unfinished};
+use crate::core::node::Input;
+use crate::core::node::snapshot::Snapshot;
+use crate::core::policy::Rights;
+use crate::daemon::files::{Inputs, ToStage, Wanted, plan_of};
+use crate::daemon::inbox::Request;
+use crate::model::files::{Kind, Manifest, is_in_or_at};
+use crate::model::grant::Refusal;
+use crate::model::id::{JobId, NodeId};
+use crate::model::pipeline::{AWAITS_RESULTS, LOST, Plan, Ran, Stage, Whereabouts};
+use crate::model::signed::Signed;
+use crate::model::text::{printable, printable_bytes, shorten};
+use crate::model::time::Duration;
+use crate::model::transfer::ToSource;
+use crate::wire::stream::{Ends, pipe, split};
+
+/// How long a node may take to say where a job has run, and how many are asked at once.
+const LOCATED_WITHIN: Duration = Duration::from_secs(5);
+const ASKED_AT_ONCE: usize = 32;
+
+/// Most messages before the output of a task.
+const NOTICES_MAX: usize = 5;
+
+/// Why the results of a stage are missing.
+enum Missing {
+    /// They may come later.
+    Away(String),
+    Gone(String),
+    /// The stage has ended in a way that leaves none.
+    None(String),
+}
+
+/// The results for one job, while they are collected.
+struct Inheriting<'a> {
+    executor: &'a Executor,
+    plan: &'a Signed<Plan>,
+    wanted: &'a Wanted<'a>,
+    starting: &'a Starting,
+    mesh: Snapshot,
+    /// The files that the job was submitted with.
+    given: Arc<Manifest>,
+    ancestors: Vec<BTreeSet<usize>>,
+    /// The position of the stage, and the task, for each source of `merge`.
+    sources: Vec<(usize, Ran)>,
+    merge: Merge,
+    notices: Vec<String>,
+}
+
+fn refuse(why: &str, elsewhere: bool) -> Refusal {
+    Refusal::CannotStart { why: shorten(printable(why), 500), elsewhere }
+}
+
+impl Executor {
+    /// What a task gets from other jobs. The tasks of an array share that work.
+    pub(super) async fn inputs(
+        &self,
+        wanted: &Wanted<'_>,
+        starting: &Starting,
+    ) -> Result<Inputs, Refusal> {
+        let Some((plan, sent)) = plan_of(wanted.command).zip(wanted.command.files.as_ref()) else {
+            return Ok(Inputs::default());
+        };
+        if self.user_of(&plan).map_err(|why| refuse(&why, false))? != wanted.user {
+            return Err(refuse(
+                "the earlier jobs or shared paths are those of another user",
+                false,
+            ));
+        }
+        let (files, pipeline) = (&self.launcher.job_files, &plan.value().pipeline);
+        let collect = async {
+            let first = ToSource::ForTask(wanted.task);
+            let given = files
+                .manifest(first, sent.manifest, wanted.home, wanted.home_name, starting)
+                .await?;
+            let mesh = self.launcher.inbox.ask(Request::Snapshot).await;
+            let inheriting = Inheriting {
+                executor: self,
+                plan: &plan,
+                wanted,
+                starting,
+                given,
+                mesh: mesh.ok_or(Refusal::NotServing)?,
+                ancestors: pipeline.ancestors(),
+                sources: Vec::new(),
+                merge: Merge::default(),
+                notices: Vec::new(),
+            };
+            inheriting.run().await
+        };
+        let key = content::hash(
+            &[plan.bytes(), &sent.manifest.0, &wanted.job.bits().to_le_bytes()].concat(),
+        );
+        tokio::select! {
+            inputs = files.inputs_once(key, Box::pin(collect)) => inputs,
+            () = starting.stopped() => Err(refuse("it was cancelled", false)),
+        }
+    }
+
+    /// Opens a stream for files to a node, which may be this one.
+    pub(crate) async fn ask_stage(
+        &self,
+        node: NodeId,
+        asked: &ToStage,
+    ) -> Result<Ends, FetchError> {
+        if node != self.launcher.me {
+            // In a large mesh there may be no link yet; the stream waits for one.
+            self.launcher.inbox.input(Input::RequestLink(node)).await;
+            return self.launcher.job_files.connect(node, asked).await;
+        }
+        let mut ends = self.stream_to_itself();
+        ends.1.message(asked).await?;
+        Ok(ends)
+    }
+
+    /// This is not async: the server may ask in turn, and a future cannot depend on its own type.
+    fn stream_to_itself(&self) -> Ends {
+        let (near, far) = pipe();
+        let caller = Caller { node: self.launcher.me, rights: Rights::ALL, user: None };
+        tokio::spawn(self.clone().serve_files(caller, far));
+        split(content::stream(near))
+    }
+}
+
+impl<'a> Inheriting<'a> {
+    fn stages(&self) -> &'a [Stage] {
+        &self.plan.value().pipeline.stages
+    }
+
+    async fn run(mut self) -> Result<Inputs, Refusal> {
+        for (position, stage) in self.stages().iter().enumerate().rev() {
+            let name = name_of(stage);
+            match self.add_stage(position, stage).await {
+                Ok(()) => {}
+                Err(Missing::Away(why)) if stage.is_named => {
+                    return Err(refuse(&format!("{AWAITS_RESULTS}{name}: {why}"), true));
+                }
+                Err(Missing::Gone(why)) if stage.is_named => {
+                    let how = "submit this job again when they are in your directory";
+                    return Err(refuse(
+                        &format!("cannot get the results of {name}: {why}; {how}"),
+                        false,
+                    ));
+                }
+                Err(Missing::Away(why) | Missing::Gone(why) | Missing::None(why)) => {
+                    self.notices.push(format!("starting without what {name} has written: {why}"));
+                }
+            }
+        }
+        for clash in std::mem::take(&mut self.merge.clashes) {
+            self.on_clash(clash)?;
+        }
+        self.notices.truncate(NOTICES_MAX);
+        let shared = self.plan.value().pipeline.shared.clone();
+        Ok(Inputs { inherited: self.merge.finish().into(), notices: self.notices, shared })
+    }
+
+    /// Refuses the job, unless nobody has named the file: most jobs also write logs and caches.
+    fn on_clash(&mut self, Clash { path, sources }: Clash) -> Result<(), Refusal> {
+        let [one, other] = sources.map(|source| &self.stages()[self.sources[source].0]);
+        let writers = match one.id == other.id {
+            true => format!("two elements of {}", name_of(one)),
+            false => format!("{} and {}", name_of(one), name_of(other)),
+        };
+        let told = format!("{writers} have left different versions of {}", printable_bytes(&path));
+        if one.is_named || other.is_named {
+            let how = "let them write different files, or share that one with --out-shared";
+            return Err(refuse(&format!("{told}; {how}"), false));
+        }
+        let notice = format!("{told}, so this job gets neither");
+        if self.notices.len() < NOTICES_MAX && !self.notices.contains(&notice) {
+            self.notices.push(notice);
+        }
+        self.merge.leave_out(path);
+        Ok(())
+    }
+
+    async fn add_stage(&mut self, position: usize, stage: &Stage) -> Result<(), Missing> {
+        let tasks = match &stage.shared {
+            Some(shared) => vec![Ran { task: shared.task(), node: shared.node, elements: 0..0 }],
+            None => self
+                .locate(stage.id)
+                .await?
+                .map_err(|why| if why == LOST { Missing::None(why) } else { Missing::Gone(why) })?,
+        };
+        for ran in tasks.into_iter().rev() {
+            let node = self.mesh.name(ran.node);
+            if self.executor.members.all_expelled().contains(&ran.node) {
+                return Err(Missing::Gone(format!("{node} was expelled from the mesh")));
+            }
+            if !self.mesh.nodes.get(&ran.node).is_some_and(|it| it.state.is_alive()) {
+                return Err(Missing::Away(format!("{node} is not up")));
+            }
+            self.starting.tell(format!("getting the results of {} from {node}", name_of(stage)));
+            self.add_task(position, ran).await.map_err(|error| match error {
+                FetchError::Changed(_, path) if stage.shared.is_none() => {
+                    Missing::Gone(format!("{path} is damaged on {node}"))
+                }
+                FetchError::Refused(_) | FetchError::Manifest(_) | FetchError::Unwanted(_) => {
+                    Missing::Gone(format!("{node}: {error}"))
+                }
+                _ => Missing::Away(error.to_string()),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Asks the nodes that may have a job's record. Other members could name any files.
+    async fn locate(&self, job: JobId) -> Result<Whereabouts, Missing> {
+        let executor = self.executor;
+        let ask = move |node| async move {
+            let answer = async {
+                let mut ends = executor.ask_stage(node, &ToStage::Locate(job)).await.ok()?;
+                ends.0.message::<Option<Whereabouts>>().await.ok()?
+            };
+            timeout(LOCATED_WITHIN, answer).await.ok().flatten()
+        };
+        if let Some(known) = ask(self.wanted.home).await {
+            return Ok(known);
+        }
+        let mut others = Vec::new();
+        for (id, node) in &self.mesh.nodes {
+            let holds_jobs = node.may_run_tasks && node.report().stays_on();
+            others.extend(
+                (node.state.is_alive() && (holds_jobs || *id == self.plan.signer())).then_some(*id),
+            );
+        }
+        let mut answers = stream::iter(others).map(ask).buffer_unordered(ASKED_AT_ONCE);
+        while let Some(answer) = answers.next().await {
+            if let Some(known) = answer {
+                return Ok(known);
+            }
+        }
+        Err(Missing::Away("no node that is up knows where it has run".into()))
+    }
+
+    async fn add_task(&mut self, position: usize, ran: Ran) -> Result<(), FetchError> {
+        let (launcher, stages) = (&self.executor.launcher, self.stages());
+        let stage = &stages[position];
+        let asked = ToStage::Results(self.plan.clone(), ran.task);
+        let mut ends = self.executor.ask_stage(ran.node, &asked).await?;
+        let (manifest, left_out) = found(&mut ends.0).await?;
+        for (path, why) in left_out.iter().filter(|(_, why)| !is_link(why)) {
+            let told = format!("{} of {}: {why}", printable_bytes(path), name_of(stage));
+            // In a shared folder, the writer may be a job that runs for weeks.
+            if is_unfinished(why) && stage.shared.as_ref().is_none_or(|it| !it.is_folder) {
+                return Err(FetchError::Unreadable(told));
+            }
+            self.notices.push(format!("starting without {told}"));
+        }
+        let Some(manifest) = manifest else { return Ok(()) };
+        let store = launcher.job_files.store.of_results(self.wanted.user, ran.node).await?;
+        let results = self.merge.list(manifest, &store, &mut ends).await?;
+        let counts = |path: &[u8]| {
+            let own = self.given.find(path).filter(|it| it.kind != Kind::Folder);
+            let edited = own.and_then(|it| u64::try_from(it.modified? / 1_000_000).ok());
+            stage.ended.is_none_or(|ended| edited <= Some(ended.0))
+                && !self.wanted.command.data.iter().any(|data| is_in_or_at(path, &data.path))
+        };
+        let gives_way = |source: usize| {
+            let (later, task) = &self.sources[source];
+            let has_run_again =
+                task.elements.start < ran.elements.end && ran.elements.start < task.elements.end;
+            self.ancestors[*later].contains(&position)
+                || *later == position && has_run_again
+                || stages[*later].is_named && !stage.is_named
+        };
+        let needed = self.merge.add(self.sources.len(), &results, counts, |source| {
+            source == self.sources.len() || gives_way(source)
+        });
+        let is_here = ran.node == launcher.me && stage.shared.is_none();
+        let here = is_here.then(|| launcher.files.folder(ran.task));
+        self.sources.push((position, ran));
+        let fetched =
+            self.merge.fetch((Arc::clone(&results), needed.clone()), here, &store, &mut ends).await;
+        if fetched.is_err() {
+            // The job may start without this stage, but not with contents that are missing.
+            let lacks = |kind: &Kind| kind.content().is_some_and(|it| needed.contains(&it.0));
+            for entry in results.entries.iter().filter(|entry| lacks(&entry.kind)) {
+                self.merge.leave_out(entry.path.clone());
+            }
+        }
+        fetched
+    }
+}
+
+fn name_of(stage: &Stage) -> String {
+    match &stage.shared {
+        Some(shared) => format!("the jobs in {}", shared.path),
+        None => format!("job {}", stage.id),
+    }
+}

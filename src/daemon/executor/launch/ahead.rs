@@ -1,0 +1,150 @@
+//! Installs the packages of a waiting job on the node that is reserved for it, so that no GPU waits
+//! for a download.
+//!
+//! That is a task of the job's user without a lease, GPUs or a command, and only its cache outlasts
+//! it. If it fails or is lost, the job installs its packages at its start, and reports what fails.
+
+use std::sync::Arc;
+
+use tokio::time::{sleep, timeout};
+
+use super::{Launcher, LocalOffer};
+use crate::clock;
+use crate::core::executor::ledger::LeaseRecord;
+use crate::daemon::executor::owner::Owner;
+use crate::daemon::executor::starting::Starting;
+use crate::daemon::executor::{Caller, Executor};
+use crate::daemon::files::takes_any_task;
+use crate::daemon::inbox::Request;
+use crate::model::pipeline::PLAN;
+use crate::model::replica::TaskHome;
+use crate::model::stream::Offer;
+use crate::model::task::{TaskSpec, TimeLimit};
+use crate::model::time::Duration;
+use crate::runtime::StartError;
+use crate::runtime::environment::USES_STEPS;
+use crate::wire::stream::Ends;
+
+const INSTALLED_WITHIN: Duration = Duration::from_mins(30);
+
+/// Time between two checks that the node still has room, and is not drained.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Most installations of one home that wait for their turn. A node does one at a time.
+const WAITING_MAX: usize = 4;
+
+impl Executor {
+    /// Serves a home's offer without a grant of the controller, until the home closes the stream.
+    pub(in crate::daemon::executor) async fn install_ahead(
+        &self,
+        caller: &Caller,
+        offer: Offer,
+        ends: &mut Ends,
+    ) {
+        let owner = Owner::of(&offer, caller, |node, proof| self.members.recognize(node, proof));
+        let is_allowed =
+            owner.may_submit && owner.submitter.is_some() && offer.command.packages.is_some();
+        let turns = &self.launcher.job_files.preparing;
+        let place = turns.part(&format!("packages of {}", caller.node), WAITING_MAX).try_take();
+        let Some(_place) = place.filter(|_| is_allowed) else { return };
+        let _turn = turns.part("packages", 1).take().await;
+        if !self.launcher.may_install_ahead().await {
+            return;
+        }
+        let record = LeaseRecord {
+            // No task with a lease has this rank, so its folder is that of no other.
+            task: offer.grant.value().attempt_id().task(1),
+            gpus: Vec::new(),
+            home: TaskHome { node: caller.node, epoch: 0, secret: 0 },
+            owner: owner.name.clone(),
+            submitter: owner.submitter,
+            name: offer.name.clone(),
+            since: clock::wall(),
+            max_secs: None,
+            array: offer.part_of(),
+            port: None,
+            team: Vec::new(),
+            machine: Default::default(),
+            share_bytes: None,
+        };
+        let accepted = LocalOffer {
+            offer: Offer { owner: owner.name, ..only_installing(offer) },
+            gpus: Vec::new(),
+            gpu_facts: self.launcher.gpus.facts(&[]),
+            user: owner.cache_user,
+            executor: self.clone(),
+        };
+        let starting = Arc::new(Starting::default());
+        // In a tokio task of its own, it cleans up whatever becomes of this stream.
+        let mut installing = tokio::spawn(Arc::clone(&self.launcher).install(
+            record,
+            accepted,
+            Arc::clone(&starting),
+        ));
+        let is_wanted = async {
+            while self.launcher.may_install_ahead().await {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        tokio::select! {
+            _ = &mut installing => return,
+            _ = timeout(INSTALLED_WITHIN, is_wanted) => {}
+            _ = ends.0.message::<()>() => {}
+        }
+        starting.stop();
+        let _ = installing.await;
+    }
+}
+
+/// An offer that prepares the same packages, and runs nothing.
+fn only_installing(offer: Offer) -> Offer {
+    let TaskSpec { mut env, chdir, files, data, packages, installer, .. } = offer.command;
+    env.retain(|(name, _)| name != PLAN.as_bytes() && name != USES_STEPS.as_bytes());
+    let command = TaskSpec {
+        args: vec![b"true".to_vec().into()],
+        time_limit: Some(TimeLimit { secs: INSTALLED_WITHIN.as_secs(), warning: None }),
+        env,
+        chdir,
+        files,
+        data,
+        packages,
+        installer,
+        ..TaskSpec::default()
+    };
+    Offer { command, asks: false, batch: None, team: None, machine: Default::default(), ..offer }
+}
+
+impl Launcher {
+    async fn may_install_ahead(&self) -> bool {
+        let Some(mesh) = self.inbox.ask(Request::Snapshot).await else { return false };
+        let has_gpus = mesh.nodes.get(&self.me).is_some_and(|it| !it.report().gpus.is_empty());
+        has_gpus && takes_any_task(&mesh, self.me) && self.disk_guard.has_much_room().await
+    }
+
+    async fn install(
+        self: Arc<Self>,
+        record: LeaseRecord,
+        accepted: LocalOffer,
+        starting: Arc<Starting>,
+    ) {
+        let task = record.task;
+        // Without a record beside it, the next daemon ends the task and removes its folder.
+        match self.start((&record, Vec::new()), accepted, &starting).await {
+            Ok(mut started) | Err(StartError::Late(mut started)) => {
+                let ended = async { while started.events.next().await.is_some() {} };
+                let stop = async {
+                    starting.stopped().await;
+                    let _ = started.control.stop(Duration::ZERO).await;
+                    std::future::pending::<()>().await;
+                };
+                tokio::select! { () = ended => {}, () = stop => {} }
+            }
+            Err(StartError::Refused(refusal)) => {
+                tracing::debug!(%task, ?refusal, "cannot install packages ahead");
+            }
+        }
+        self.ports.release(task);
+        self.job_files.store.remove_copy(task.to_string()).await;
+        self.files.forget(task).await;
+    }
+}

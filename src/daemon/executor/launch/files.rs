@@ -1,0 +1,59 @@
+//! Gives a task that is about to start its project, its data, and what other jobs have written.
+
+use super::Launcher;
+use crate::content::CopyOwner;
+use crate::daemon::executor::Executor;
+use crate::daemon::executor::starting::Starting;
+use crate::daemon::files::{Inputs, Sharing, Wanted, places};
+use crate::model::files::claims::VENV;
+use crate::model::files::is_path;
+use crate::model::grant::Refusal;
+use crate::runtime::{Live, Project, SharedData, spare_folder};
+
+#[derive(Default)]
+pub(super) struct Given {
+    pub(super) project: Option<Project>,
+    pub(super) data: Vec<SharedData>,
+    pub(super) live: Vec<Live>,
+    pub(super) notices: Vec<String>,
+}
+
+impl Launcher {
+    pub(super) async fn give_files(
+        &self,
+        wanted: &Wanted<'_>,
+        executor: &Executor,
+        starting: &Starting,
+    ) -> Result<Given, Refusal> {
+        let Wanted { task, command, user, account, .. } = *wanted;
+        let Some(files) = &command.files else {
+            if !command.data.is_empty() {
+                // Their manifest says where it appears.
+                let why = "its data has no place without other files".to_owned();
+                return Err(Refusal::CannotStart { why, elsewhere: false });
+            }
+            return Ok(Given::default());
+        };
+        // Before anything that may take hours: it has a time limit, in case the disk hangs.
+        let spare = spare_folder(&self.files.copies(user, account.map(|it| it.uid)).await?);
+        let Inputs { inherited, notices, shared } = executor.inputs(wanted, starting).await?;
+        let data = self.job_files.data(wanted, &self.files, starting).await?;
+        let owner = CopyOwner { account: account.cloned(), spare: Some(spare), inherited };
+        self.files.copies_collected().await;
+        let is_isolated = self.backend.supervisors.isolates();
+        let places = places(command, &data, is_isolated);
+        let root = &command.project_path().cloned().unwrap_or_default();
+        let sharing = Sharing { paths: &shared, user, root, tasks: &self.files, is_isolated };
+        let files = (task, files, command.carried.as_ref());
+        let home = (wanted.home, wanted.home_name);
+        let copied = self.job_files.prepare(files, (&places, &sharing), home, &owner, starting);
+        let mut project = Box::pin(copied).await?;
+        project.seen_at.clone_from(root);
+        project.copies.shared =
+            shared.iter().map(|it| it.path.clone().into_bytes().into()).collect();
+        let environment = command.env.iter().rfind(|it| it.0 == VENV.as_bytes()).map(|it| &it.1);
+        project.copies.environment =
+            environment.filter(|it| is_path(it) && !project.copies.has(it)).cloned();
+        Ok(Given { project: Some(project), data, live: sharing.live(), notices })
+    }
+}

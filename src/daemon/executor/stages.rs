@@ -1,0 +1,150 @@
+//! Answers the nodes of later jobs: where a job has run, and what its tasks have left here.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::folder::{Reader, send_files};
+use super::{Caller, Executor, Served};
+use crate::core::policy::Action;
+use crate::core::policy::files::user_of_files;
+use crate::daemon::files::ToStage;
+use crate::daemon::inbox::Request;
+use crate::model::folder::FromFolder;
+use crate::model::id::JobId;
+use crate::model::pipeline::{Plan, SharedPath};
+use crate::model::results::Wanted;
+use crate::model::signed::Signed;
+use crate::model::task::{Outcome, TaskId};
+use crate::model::text::printable_bytes;
+use crate::runtime::{Left, LiveFolder, TaskFolder};
+use crate::wire::stream::Ends;
+
+/// The folder of a task or of a shared path, and which files in it are results.
+struct Results {
+    folder: Option<TaskFolder>,
+    ended: Option<Outcome>,
+    patterns: Option<Vec<String>>,
+}
+
+impl Executor {
+    /// The user for whom a member has signed a plan.
+    pub(super) fn user_of(&self, plan: &Signed<Plan>) -> Result<String, String> {
+        let Plan { account, proof, pipeline } = plan.value();
+        let member = self.members.recognize(plan.signer(), proof);
+        let (_, user) = member.map_err(|why| format!("its submitter is not a member: {why}"))?;
+        match pipeline.is_valid() {
+            true => Ok(user_of_files(user, account, plan.signer())),
+            false => Err("its list of earlier jobs and shared paths is invalid".into()),
+        }
+    }
+
+    pub(super) async fn serve_stage(
+        &self,
+        caller: &Caller,
+        asked: ToStage,
+        ends: &mut Ends,
+    ) -> Served {
+        match asked {
+            ToStage::Locate(job) => {
+                let known = self.launcher.inbox.ask(|reply| Request::Locate(job, reply)).await;
+                ends.1.message(&known.flatten().filter(|_| caller.may(Action::RunTasks))).await
+            }
+            ToStage::Install(offer) => {
+                Box::pin(self.install_ahead(caller, *offer, ends)).await;
+                Ok(())
+            }
+            ToStage::Renew(stages) => Ok(self.renew(stages).await?),
+            // The nodes that hold a job have its plan, too.
+            ToStage::Results(..) if !caller.may(Action::RunTasks) => {
+                ends.1
+                    .message(&FromFolder::Refused {
+                        why: "only nodes that run tasks get results".into(),
+                    })
+                    .await
+            }
+            ToStage::Results(plan, task) => {
+                let answer = match self.results(&plan, task).await? {
+                    Ok(Results { folder, ended, patterns }) => {
+                        let wanted = Wanted {
+                            folder: folder.as_ref().map(TaskFolder::way_up).unwrap_or_default(),
+                            patterns: patterns.unwrap_or_else(|| vec![String::new()]),
+                            changed: true,
+                            bytes_max: u64::MAX,
+                        };
+                        let lanes = self
+                            .launcher
+                            .job_files
+                            .folders
+                            .of(plan.signer(), &plan.value().account);
+                        send_files((folder, ended), (wanted, Reader::NextJob), ends, &lanes).await?
+                    }
+                    Err(why) => Err(why),
+                };
+                match answer.unwrap_or_else(|why| Some(FromFolder::Refused { why })) {
+                    Some(answer) => ends.1.message(&answer).await,
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+
+    /// The results of a task, if the plan names its job and is signed for its user.
+    async fn results(
+        &self,
+        plan: &Signed<Plan>,
+        task: TaskId,
+    ) -> io::Result<Result<Results, String>> {
+        let user = match self.user_of(plan) {
+            Ok(user) => user,
+            Err(why) => return Ok(Err(why)),
+        };
+        let pipeline = &plan.value().pipeline;
+        let allows =
+            |id: JobId, whose: &str| whose == user && pipeline.stages.iter().any(|it| it.id == id);
+        let unknown = || Ok(Err("that node has no such files of this user".into()));
+        if let Some(id) = SharedPath::id_in(task) {
+            let Some((live, folder)) = self.launcher.files.live_folder(id).await? else {
+                if self.launcher.files.has_shared(id).await? {
+                    return Ok(Err("it has removed them".into()));
+                }
+                // None of its jobs has started.
+                return Ok(Ok(Results { folder: None, ended: None, patterns: None }));
+            };
+            let results = Results { folder, ended: None, patterns: None };
+            return if allows(id, &live.user) { Ok(Ok(results)) } else { unknown() };
+        }
+        // After a restart the supervisor may not have answered yet.
+        self.launcher.table.wait(task).await;
+        let Some(local) = self.find(task).await? else { return unknown() };
+        let keeping = local.keeping();
+        let ended = local.progress.borrow().ended.clone().map(|(how, _)| how);
+        if ended.is_none() || !allows(local.job, &keeping.user) {
+            return unknown();
+        }
+        if let Some(why) = local.removed().map(str::to_owned).or(keeping.files_removed) {
+            return Ok(Err(why));
+        }
+        let folder = self.launcher.files.started_in(task, None).await?;
+        let project = folder.as_ref().map_or(&[][..], |it| &it.top.seen_at);
+        if !project.is_empty() && project != pipeline.root.as_bytes() {
+            let project = printable_bytes(project);
+            return Ok(Err(format!("its project is {project}; give both jobs the same --project")));
+        }
+        let folder = folder.filter(|_| !keeping.has_element_folders);
+        Ok(Ok(Results { folder, ended, patterns: keeping.wanted.map(|it| it.patterns) }))
+    }
+
+    /// Any member may ask for this: a full disk gives up delivered files all the same.
+    async fn renew(&self, stages: BTreeSet<JobId>) -> io::Result<()> {
+        let files = self.launcher.files.clone();
+        let kept = files.kept(|_, it| it.has_files && stages.contains(&it.job));
+        if !kept.is_empty() {
+            files.deliver(kept.into_iter().map(|(task, _)| task).collect(), Left::Renewed).await;
+        }
+        let renew = move || {
+            let all = files.user_folders().filter_map(|(_, path)| LiveFolder::open(path).ok()?);
+            all.filter(|live| stages.contains(&live.shared.id)).try_for_each(|live| live.renew())
+        };
+        self.launcher.files.surveys.run(renew).await
+    }
+}

@@ -1,0 +1,183 @@
+//! What a task gets from other jobs: their results, and the paths that it shares with them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::{Files, refuse};
+use crate::content::sqlite::database_of;
+use crate::content::{CopyOwner, Inherited, with_results};
+use crate::model::cbor;
+use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, is_in_or_at, split};
+use crate::model::grant::Refusal;
+use crate::model::id::JobId;
+use crate::model::pipeline::{PLAN, Plan, SharedPath, overlap};
+use crate::model::signed::Signed;
+use crate::model::stream::Offer;
+use crate::model::task::{TaskId, TaskSpec};
+use crate::model::time::Duration;
+use crate::runtime::environment::Variable;
+use crate::runtime::{Live, LiveFolder, TaskFiles};
+
+/// How long the inputs of a job are remembered for its next task.
+const REMEMBERED_FOR: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Inputs {
+    pub(crate) inherited: Arc<Inherited>,
+    /// What the user has to know about them.
+    pub(crate) notices: Vec<String>,
+    pub(crate) shared: Vec<SharedPath>,
+}
+
+pub(super) type Remembered = Arc<Mutex<HashMap<FileHash, Inputs>>>;
+
+/// The first message of a stream for files, from the executor or the home of a job with a plan.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ToStage {
+    /// Answered by the job's `Whereabouts`, if the node has the record of its end.
+    Locate(JobId),
+    /// Answered like a request for the task's results.
+    Results(Signed<Plan>, TaskId),
+    /// A job still needs these stages, so their time on the node begins again. Nothing answers.
+    Renew(BTreeSet<JobId>),
+    /// The node is reserved for this task, and may install its packages until the stream is closed.
+    Install(Box<Offer>),
+}
+
+/// The shared paths of one task.
+pub(crate) struct Sharing<'a> {
+    pub(crate) paths: &'a [SharedPath],
+    pub(crate) user: &'a str,
+    /// The path of the project on the user's machine.
+    pub(crate) root: &'a [u8],
+    pub(crate) tasks: &'a TaskFiles,
+    pub(crate) is_isolated: bool,
+}
+
+impl Sharing<'_> {
+    pub(crate) fn live(&self) -> Vec<Live> {
+        let live = |it: &SharedPath| Live {
+            id: it.id,
+            path: it.path.clone(),
+            is_mounted: it.is_folder && self.is_isolated,
+        };
+        self.paths.iter().map(live).collect()
+    }
+}
+
+/// The plan of a task, if it has one with a valid signature.
+pub(crate) fn plan_of(task: &TaskSpec) -> Option<Signed<Plan>> {
+    let (_, value) = task.env.iter().rfind(|it| it.0 == PLAN.as_bytes())?;
+    cbor::decode(&BASE64.decode(value).ok()?).ok()
+}
+
+impl Files {
+    /// Signs a plan, as the variable for [`plan_of`].
+    pub(crate) fn sign(&self, plan: Plan) -> Variable {
+        let value = BASE64.encode(&cbor::encode(&self.key.sign(plan)));
+        (PLAN.as_bytes().to_vec().into(), value.into_bytes().into())
+    }
+
+    /// Collects the inputs with this key, unless another task has just done that.
+    pub(crate) async fn inputs_once(
+        &self,
+        key: FileHash,
+        collect: impl Future<Output = Result<Inputs, Refusal>>,
+    ) -> Result<Inputs, Refusal> {
+        let _place = self.preparing.part(&format!("inputs {key}"), 1).take().await;
+        if let Some(known) = self.inputs.lock().get(&key) {
+            return Ok(known.clone());
+        }
+        let inputs = collect.await?;
+        self.inputs.lock().insert(key, inputs.clone());
+        let remembered = Arc::clone(&self.inputs);
+        tokio::spawn(async move {
+            tokio::time::sleep(REMEMBERED_FOR).await;
+            remembered.lock().remove(&key);
+        });
+        Ok(inputs)
+    }
+
+    /// The files of a job with the results of earlier ones, and with a place for each shared path.
+    pub(super) async fn with_inputs(
+        &self,
+        (files, mut manifest): (&JobFiles, Arc<Manifest>),
+        (places, sharing): (&[super::Place], &Sharing<'_>),
+        owner: &CopyOwner,
+    ) -> Result<Arc<Manifest>, Refusal> {
+        if owner.inherited.changes != Manifest::default() {
+            manifest = with_results(&manifest, &owner.inherited.changes).into();
+        }
+        for (shared, live) in sharing.paths.iter().zip(sharing.live()) {
+            let SharedPath { path, node_name, .. } = shared;
+            if shared.node != self.me {
+                return Err(refuse(format!("{path} is on another node, named {node_name}"), false));
+            }
+            if places.iter().any(|data| overlap(&data.at, path.as_bytes())) {
+                return Err(refuse(format!("{path} cannot be both data and shared"), false));
+            }
+            let link = live.project(&sharing.tasks.root).join(path).into_os_string().into_vec();
+            let place = if live.is_mounted { Kind::Folder } else { Kind::Link(link.into()) };
+            let [inside, outside] = divide(&manifest, shared, place);
+            let begun = self.begin_shared((files, inside), shared, sharing, owner).await;
+            begun.map_err(|error| refuse(format!("cannot keep {path}: {error}"), true))?;
+            manifest = outside.into();
+        }
+        Ok(manifest)
+    }
+
+    /// Creates the folder of a shared path with these files, unless an earlier task has.
+    async fn begin_shared(
+        &self,
+        (files, first): (&JobFiles, Manifest),
+        shared: &SharedPath,
+        Sharing { user, tasks, root, .. }: &Sharing<'_>,
+        owner: &CopyOwner,
+    ) -> anyhow::Result<()> {
+        let name = shared.task().to_string();
+        let _place = self.preparing.part(&name, 1).take().await;
+        if let Some(live) = tasks.live(shared.id).await? {
+            anyhow::ensure!(live.user == *user && live.shared == *shared, "its id is taken");
+            return Ok(tasks.disk.run(move || live.renew()).await?);
+        }
+        // No spare copies are in an empty path, but the list of the copies gets their hashes.
+        let owner = CopyOwner { spare: Some(PathBuf::new()), ..owner.clone() };
+        let account = owner.account.clone();
+        let top = JobFiles { manifest: files.manifest, folder: Default::default() };
+        let mut copies = self.store.copy(&top, first.into(), None, name, owner).await?;
+        copies.seen_at = root.to_vec().into();
+        let live = LiveFolder {
+            path: tasks.live_path(shared.id),
+            user: (*user).into(),
+            shared: shared.clone(),
+        };
+        tasks.disk.run(move || live.create(copies, account.as_ref())).await?;
+        Ok(tasks.note_shared(shared.id).await?)
+    }
+}
+
+/// The files of a shared path, and the others with this `place` for it. In both, the way to it
+/// has only folders, so that no link redirects a mount.
+fn divide(all: &Manifest, shared: &SharedPath, place: Kind) -> [Manifest; 2] {
+    let path = shared.path.as_bytes();
+    let is_inside =
+        |it: &[u8]| is_in_or_at(it, path) || !shared.is_folder && database_of(it) == Some(path);
+    let entries = all.entries.iter().map(|entry| (entry.path.as_slice(), entry.clone()));
+    let (mut inside, mut outside): (BTreeMap<_, _>, _) = entries.partition(|it| is_inside(it.0));
+    let first = if shared.is_folder { path } else { split(path).0 };
+    let way = std::iter::successors(Some(first), |it| Some(split(it).0));
+    for at in way.take_while(|it| !it.is_empty()) {
+        let known = all.find(at).filter(|it| it.kind == Kind::Folder).cloned();
+        let folder = known.unwrap_or_else(|| Entry::new(at, Kind::Folder));
+        inside.insert(at, folder.clone());
+        outside.insert(at, folder);
+    }
+    outside.insert(path, Entry::new(path, place));
+    [inside, outside].map(|entries| entries.into_values().collect::<Vec<_>>().into())
+}

@@ -1,0 +1,63 @@
+//! Installs what `uv.lock` names, also on a node whose index is a mirror.
+
+use std::collections::BTreeSet;
+
+use std::process::Command;
+
+use toml::Value;
+
+use super::{Installation, items, read_toml, text};
+use crate::runtime::prepare::{PrepareError, output};
+
+/// The locked versions and hashes as requirements, in the place of an environment from a mirror.
+pub(super) const EXPORTED: &str = "exported.txt";
+
+pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
+    let lock = read_toml(installation.list).unwrap_or_default();
+    let packages = items(lock.get("package"));
+    // An editable project would be the copy of the first task.
+    let no_editable = installation.is_shared.then_some("--no-editable");
+    // uv keeps what it has built from a folder while `pyproject.toml` is the same, so the job
+    // would get the code of an earlier job.
+    let is_copied = |source: &Value| {
+        source.get("directory").is_some()
+            || installation.is_shared && source.get("editable").is_some()
+    };
+    let copied = packages.iter().filter(|package| package.get("source").is_some_and(is_copied));
+    let again: Vec<_> = copied
+        .filter_map(|it| Some(format!("--reinstall-package={}", text(it, "name")?)))
+        .collect();
+    let synced = output(uv(installation, &["sync", "--locked"]).args(no_editable).args(&again))?;
+    if !synced.status.success() {
+        let mut indexes: BTreeSet<&str> =
+            packages.iter().filter_map(|it| text(it.get("source")?, "registry")).collect();
+        let is_current = |index: Option<&str>| {
+            let mut check = uv(installation, &["lock", "--check", "--offline"]);
+            check.args(index.map(|index| format!("--default-index={index}")));
+            output(&mut check).is_ok_and(|it| it.status.success())
+        };
+        let replaced = indexes.iter().copied().find(|it| is_current(Some(it)) && !is_current(None));
+        let replaced = replaced.ok_or_else(|| PrepareError::new(installation.what(), &synced))?;
+        indexes.remove(replaced);
+        let exported = installation.place.join(EXPORTED);
+        installation.run(
+            uv(installation, &["export", "--frozen"]).args(no_editable).arg("-o").arg(&exported),
+        )?;
+        installation.create(&[])?;
+        let mut install = installation.pip_install();
+        // The hashes decide which file is the right one.
+        install.args(["--no-deps", "--index-strategy=unsafe-first-match", "-r"]).arg(exported);
+        installation
+            .run(install.args(again).args(indexes.iter().map(|it| format!("--index={it}"))))?;
+    }
+    installation.equip(&installation.environment())
+}
+
+fn uv(installation: &Installation<'_>, arguments: &[&str]) -> Command {
+    let mut command = installation.call(&[&["--quiet"], arguments].concat());
+    // Otherwise uv finds the project as `uv run` does: the command may start in a part of it.
+    if installation.is_below() {
+        command.arg("--project").arg(installation.folder());
+    }
+    command
+}
