@@ -253,6 +253,7 @@ impl<'a> Planner<'a> {
         (jobs, sent): (&[JobView], &Manifest),
     ) -> Result<(), Error> {
         self.held.push(self.registry.hold(record)?);
+        self.registry.set_home(record, false)?;
         self.after.extend(record.after.iter().cloned());
         self.stages.add_shared(&record.shared, record.after.clone());
         let (progress, path) = (self.upload.progress, paths::shown(&record.shared));

@@ -50,7 +50,8 @@ fn project(mesh: &Mesh, files: &[(&str, &str)]) -> Option<PathBuf> {
 
 /// Runs a command in a project. Returns its exit code and outputs.
 async fn run(node: &Node, folder: &Path, line: &[&str]) -> (i32, String, String) {
-    let line = [&["run", "-G0"], line].concat();
+    let has_gpus = line.iter().any(|word| word.starts_with("-G"));
+    let line = [if has_gpus { &["run"][..] } else { &["run", "-G0"] }, line].concat();
     let output = call(node.gpuvine(&line).current_dir(folder), b"").await.unwrap();
     (code(&output), text(&output.stdout), text(&output.stderr))
 }

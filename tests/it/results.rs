@@ -352,7 +352,8 @@ async fn a_job_starts_with_older_results_if_the_latest_are_damaged() {
         [&line[..], &["--name", "llama", "--out", "runs", "--", "sh", "-c", script]].concat();
     let line = [&line[..], &[go_on.path.to_str().unwrap()]].concat();
     assert_eq!(code(&gpuvine(alpha, &root, &line).await), 0);
-    for known in [2, 3] {
+    // Each version has two manifests: as the task has sent it, and merged with the one before.
+    for known in [3, 5] {
         while manifests(alpha) < known {
             gpuvine(alpha, &root, &["status"]).await;
         }

@@ -245,11 +245,9 @@ async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     for told in [&waited, &told] {
         assert!(told.contains("the job has written ../logs/, a b, runs/ on its node"), "{told}");
     }
-    let command = told.split_once("gpuvine cp ").unwrap().1.split_once(" (").unwrap().0;
-    let words = shlex::split(command).unwrap();
-    let line: Vec<&str> = ["cp"].into_iter().chain(words.iter().map(String::as_str)).collect();
-    assert_eq!(code(&gpuvine(laptop, &start, &line).await), 0);
-    assert_eq!(["runs/1/model", "a b"].map(|it| read(start.join(it))), ["1\n"; 2]);
+    let job = told.split_once("gpuvine pull ").unwrap().1.split_once(" (").unwrap().0;
+    assert_eq!(code(&gpuvine(laptop, &start, &["pull", job]).await), 0);
+    assert_eq!(["runs/1/model", "a b", "../logs/a"].map(|it| read(start.join(it))), ["1\n"; 3]);
     mesh.stop().await.unwrap();
 }
 

@@ -1,5 +1,6 @@
 //! Brings shared paths home, and the results of an attached job after those of earlier ones.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::future::pending;
 
@@ -10,7 +11,7 @@ use super::paths::shown;
 use super::registry::{Record, Registry};
 use crate::api::client::Client;
 use crate::api::disk::Delivered;
-use crate::api::{Code, DeliveryState, JobStatus, JobView, NodeStatus};
+use crate::api::{Code, DeliveryState, JobStatus, JobView, NodeStatus, NodeView};
 use crate::client::Error;
 use crate::client::progress::{Notice, Progress, TRY_AGAIN};
 use crate::client::results::{Arriving, Phase, Received};
@@ -20,6 +21,10 @@ use crate::content::is_unfinished;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
 use crate::model::text::printable;
+use crate::model::time::Duration;
+
+/// How long a machine that has just woken up may take to find a node.
+const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 /// Gets what is new in the shared paths of a job, and in those that it has started with.
 pub(crate) async fn shared_paths(
@@ -35,6 +40,15 @@ pub(crate) async fn shared_paths(
         return Ok(None);
     }
     let registry = Registry { folder: pipeline.registry.clone().into() };
+    let until = clock::now() + FOUND_WITHIN;
+    let is_awaited = |node: &NodeView| {
+        !node.state.is_alive()
+            && paths.iter().any(|it| it.node.to_string() == node.id && registry.has(it.id))
+    };
+    while clock::now() < until && client.members().await.is_ok_and(|all| all.iter().any(is_awaited))
+    {
+        tokio::time::sleep(TRY_AGAIN).await;
+    }
     let _lock = registry.lock().await?;
     let (homecoming, mut failure) = (Homecoming { registry: &registry, client }, None);
     let jobs = client.until_answered(async |it| it.jobs(false).await).await?;
@@ -87,9 +101,9 @@ impl Homecoming<'_> {
         };
         let (node, task) = (shared.node.to_string(), shared.task().to_string());
         let is_early = record.users(jobs).next().is_some();
-        let gone = |why: &str, is_loss: bool| {
+        let gone = async |why: &str, is_loss: bool| {
             if !is_early {
-                self.registry.remove(record)?;
+                self.close(record, jobs).await?;
             }
             let note = format!("the last changes to {} are gone: {why}", shown(shared));
             Ok(Received {
@@ -99,24 +113,21 @@ impl Homecoming<'_> {
             })
         };
         match self.client.members().await?.iter().find(|it| it.id == node).map(|it| it.state) {
-            Some(NodeStatus::Expelled) => return gone("its node was expelled", true),
+            Some(NodeStatus::Expelled) => return gone("its node was expelled", true).await,
             Some(state) if state.is_alive() => {}
             _ => return Err(Code::NoAnswer.error("that node is not up").into()),
         }
         let files = TaskFiles::kept(self.client, &node, &task, None);
         match files.list(b"").await {
             Err(error) if error.error.is(Code::NoFiles) => {
-                return gone("its node has removed them", must_exist);
+                return gone("its node has removed them", must_exist).await;
             }
             listed => _ = listed?,
         }
         if record.after.iter().any(is_due) {
             return Err(Code::NoResults.error("the results of earlier jobs come first").into());
         }
-        let has_used = |job: &&JobView| {
-            job.started.is_some()
-                && job.details.pipeline.as_ref().is_some_and(|it| it.shared.contains(shared))
-        };
+        let has_used = |job: &&JobView| job.started.is_some() && record.is_of(job);
         let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);
         let has_succeeded = !is_early && last.is_none_or(|job| job.state == JobStatus::Succeeded);
         let phase = Phase {
@@ -130,17 +141,34 @@ impl Homecoming<'_> {
         let (has_some, mut left_out) = Box::pin(arriving.fetch_from(&files, &phase, None)).await?;
         left_out.retain(|(_, why)| !(is_early && is_unfinished(why)));
         let received = arriving.report((has_some, left_out), &phase, None);
-        self.registry.set_home(record, !is_early)?;
         if !is_early {
+            if shared.is_folder {
+                // Its jobs have found it there, so it is no result if they have left it empty.
+                let _ = std::fs::create_dir_all(record.results.root.join(&shared.path));
+            }
             arriving.sync()?;
-            if received.is_all {
+            if self.close(record, jobs).await? && received.is_all {
                 self.client
                     .confirm(&Delivered { ids: vec![task], node: Some(node), output: false })
                     .await;
             }
-            self.registry.remove(record)?;
         }
         Ok(received)
+    }
+
+    /// Ends the record of a path that none of these jobs uses any more. Returns false if another
+    /// job has joined since they were listed.
+    async fn close(&self, record: &Record, listed: &[JobView]) -> Result<bool, Error> {
+        // In this order: a submission holds the record until the daemon lists its job.
+        let is_held = self.registry.is_held(record)?;
+        let jobs = self.client.until_answered(async |it| it.jobs(false).await).await?;
+        let listed: BTreeSet<&String> = listed.iter().map(|job| &job.id).collect();
+        let is_home = jobs.iter().all(|job| !record.is_of(job) || listed.contains(&job.id));
+        match is_home && !is_held {
+            true => self.registry.remove(record)?,
+            false => self.registry.set_home(record, is_home)?,
+        }
+        Ok(is_home)
     }
 }
 

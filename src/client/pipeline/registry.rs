@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::AtFlags;
 use serde::{Deserialize, Serialize};
 
 use crate::api::client::Client;
@@ -18,6 +19,7 @@ use crate::client::Error;
 use crate::client::results::Arriving;
 use crate::content::sqlite::{Database, database_of};
 use crate::content::{SIDE_FILES, hash};
+use crate::fs::stamp::Stamp;
 use crate::model::cbor;
 use crate::model::files::{Entry, Manifest, is_in_or_at};
 use crate::model::id::JobId;
@@ -65,9 +67,21 @@ impl Record {
                 Database::open(root.as_ref()?, path, None)?.hash_with_log()?,
             ))
         };
+        // Results that have arrived during the submission are no changes of the user.
+        let just_arrived = |entry: &Entry| {
+            let (content, _) = entry
+                .kind
+                .content()
+                .filter(|_| is_in_or_at(&entry.path, shared.path.as_bytes()))?;
+            let found =
+                rustix::fs::statat(root.as_ref()?, &entry.path[..], AtFlags::empty()).ok()?;
+            (Stamp::from(&found).changed_at() >= results.since)
+                .then(|| (entry.path.clone(), content))
+        };
+        let known = sent.entries.iter().filter_map(just_arrived);
         let wanted = Wanted { patterns, changed: true, ..Wanted::default() };
         Self {
-            checkpointed: sent.entries.iter().filter_map(with_log).collect(),
+            checkpointed: known.chain(sent.entries.iter().filter_map(with_log)).collect(),
             results: Results { wanted, named: vec![shared.path.clone()], ..results.clone() },
             shared,
             after: BTreeSet::new(),
@@ -76,12 +90,13 @@ impl Record {
         }
     }
 
+    pub(super) fn is_of(&self, job: &JobView) -> bool {
+        job.details.pipeline.as_ref().is_some_and(|it| it.shared.contains(&self.shared))
+    }
+
     /// Those of some jobs that use it, or will.
     pub(super) fn users<'a>(&'a self, jobs: &'a [JobView]) -> impl Iterator<Item = &'a JobView> {
-        jobs.iter().filter(|job| {
-            let pipeline = job.details.pipeline.as_ref().filter(|_| !job.state.is_ended());
-            pipeline.is_some_and(|it| it.shared.contains(&self.shared))
-        })
+        jobs.iter().filter(|job| !job.state.is_ended() && self.is_of(job))
     }
 }
 
@@ -172,13 +187,14 @@ impl Registry {
         file.lock_shared().map(|()| file)
     }
 
-    /// Removes a record unless a process holds it.
+    /// Whether a process holds a record. None begins to while this one has the lock.
+    pub(super) fn is_held(&self, record: &Record) -> io::Result<bool> {
+        Ok(lockable().open(self.path(record.shared.id, RECORD))?.try_lock().is_err())
+    }
+
     pub(super) fn remove(&self, record: &Record) -> io::Result<()> {
-        let path = self.path(record.shared.id, RECORD);
-        if lockable().open(&path)?.try_lock().is_ok() {
-            fs::remove_file(path)?;
-            let _ = [JOURNAL, HOME].map(|it| fs::remove_file(self.path(record.shared.id, it)));
-        }
+        fs::remove_file(self.path(record.shared.id, RECORD))?;
+        let _ = [JOURNAL, HOME].map(|it| fs::remove_file(self.path(record.shared.id, it)));
         Ok(())
     }
 

@@ -118,7 +118,7 @@ impl Executor {
         let Some(local) = self.find(task).await? else { return unknown() };
         let keeping = local.keeping();
         let ended = local.progress.borrow().ended.clone().map(|(how, _)| how);
-        if ended.is_none() || !allows(local.job, &keeping.user) {
+        if ended.is_none() || !allows(keeping.job.unwrap_or(task.job), &keeping.user) {
             return unknown();
         }
         if let Some(why) = local.removed().map(str::to_owned).or(keeping.files_removed) {

@@ -137,8 +137,9 @@ async fn packages_are_installed_while_their_job_waits_for_a_gpu() {
     lab.mesh.add(&crate::support::program(), "beta", &["--gpus", "sim:1xA100-80G"]).await.unwrap();
     lab.mesh.settle().await.unwrap();
     let root = lab.project("early", &[("requirements.txt", "tiny==1.5")]);
-    let (_, first, _) = lab.run(&root, &["-dG1", "--deps=none", "tail", "-f", "/dev/null"]).await;
-    let (_, job, _) = lab.run(&root, &["-dG1", "python", "-c", VERSION]).await;
+    let (_, first, _) =
+        lab.run(&root, &["-d", "-G1", "--deps=none", "tail", "-f", "/dev/null"]).await;
+    let (_, job, _) = lab.run(&root, &["-d", "-G1", "python", "-c", VERSION]).await;
     // The lock of an environment has its inventory, and is free when nothing installs or runs.
     let installed = "until find . -name 'kept-*.lock' -size +0 -exec flock {} echo 1 \\; | grep 1
         do sleep 0.1; done";
