@@ -25,6 +25,8 @@ pub(crate) use self::host::gpus::{inventory, probe};
 pub(crate) use self::host::isolation::{NOT_ISOLATED, explain as explain_isolation};
 
 #[cfg(any(test, fuzzing))]
+pub(crate) use self::files::ToStage;
+#[cfg(any(test, fuzzing))]
 pub(crate) use self::host::accounts::{has_all_ids, subordinate_ranges};
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::mesh::administration::describe as describe_deed;

@@ -256,9 +256,9 @@ impl Collected {
     }
 
     /// Tells the other end that the task has deleted these paths. The folders that they were in
-    /// travel, so that they are not taken for deleted, too.
+    /// travel, so that they are not taken for deleted, too. So does one in the place of a file.
     pub(crate) fn add_removed(&mut self, removed: Vec<ByteBuf>, selection: &Selection) {
-        for above in removed.iter().map(|path| split(path).0) {
+        for above in removed.iter().flat_map(|path| [split(path).0, path]) {
             if let Some(modified) = self.folders.get(above).filter(|_| selection.has(above)) {
                 self.add(above.to_vec(), Kind::Folder, *modified);
             }

@@ -20,6 +20,7 @@ use crate::model::cbor;
 use crate::model::control::Relayed;
 use crate::model::grant::Grant;
 use crate::model::mandate::{Bearer, Mandate};
+use crate::model::pipeline::Plan;
 use crate::model::report::Report;
 use crate::model::signed::Signable;
 use crate::model::transfer::Permit;
@@ -40,6 +41,7 @@ pub(super) const SIGNED: &[ContextOf] = &[
     context::<BesideAct>,
     context::<Expulsion>,
     context::<Mandate>,
+    context::<Plan>,
     context::<Bearer>,
 ];
 

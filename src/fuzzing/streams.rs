@@ -21,12 +21,14 @@ use crate::core::jobs::input::Limits;
 use crate::core::jobs::stream::{First, HomeStream};
 use crate::core::mesh::duplicate::Presence;
 use crate::core::mesh::message::Message;
+use crate::daemon::ToStage;
 use crate::model::access::{ToTask, ToUser};
 use crate::model::cbor;
 use crate::model::folder::{FromFolder, ToFolder};
 use crate::model::grant::Grant;
 use crate::model::limits::{LINK_FRAME_MAX, PRESENCE_MAX};
 use crate::model::mandate::{Mandate, Presented};
+use crate::model::pipeline::Plan;
 use crate::model::signed::Signed;
 use crate::model::stream::{Frame, ToExecutor, ToHome};
 use crate::model::task::TaskId;
@@ -91,6 +93,7 @@ enum Reader {
     Observed,
     Presence,
     Source,
+    Stage,
     Task,
     User,
 }
@@ -190,6 +193,16 @@ pub(super) fn run(input: &[u8]) -> bool {
                 read_plain(&parts, PRESENCE_MAX, accepts).await
             }
             Reader::Source => read::<ToSource>(&parts, drop).await,
+            Reader::Stage => {
+                read(&parts, |asked| {
+                    if let Frame::Control(ToStage::Results(plan, _)) = asked
+                        && plan.value().pipeline.is_valid()
+                    {
+                        plan.value().pipeline.ancestors();
+                    }
+                })
+                .await
+            }
             Reader::Task => read::<ToTask>(&parts, drop).await,
             Reader::User => read::<ToUser>(&parts, drop).await,
         }
@@ -277,6 +290,11 @@ fn file_seeds() -> Vec<Vec<u8>> {
     let node = key(2).id();
     let hash = node.0;
     let permit = key(1).sign::<Permit>(example(&json!({"manifest": hash, "node": node})));
+    let stages =
+        [vec![], vec![0]].map(|after| json!({"id": task.job, "after": after, "is_named": true}));
+    let plan = json!({"account": "ada", "proof": [], "pipeline": {"stages": stages}});
+    let plan = key(1).sign::<Plan>(example(&plan));
+    let to_stage = json!([{"Locate": task.job}, {"Renew": [task.job]}, {"Results": [plan, task]}]);
     let to_source = json!([
         {"ForJob": 7}, {"ForTask": task}, {"DataForTask": [task, hash]}, {"Permitted": permit},
         {"Carry": {"job": 7, "manifest": hash}}, {"InTask": {"task": task, "secret": 5}},
@@ -295,6 +313,7 @@ fn file_seeds() -> Vec<Vec<u8>> {
     ]);
     [
         streams::<ToSource>(Reader::Source, &to_source),
+        streams::<ToStage>(Reader::Stage, &to_stage),
         streams::<ToFetcher>(Reader::Fetcher, &to_fetcher),
         streams::<ToFolder>(Reader::Folder, &to_folder),
         streams::<FromFolder>(Reader::FolderClient, &from_folder),

@@ -139,7 +139,7 @@ impl DiskGuard {
     pub(crate) async fn has_much_room(&self) -> bool {
         let root = self.files.root.clone();
         let space = self.files.disk.run(move || Space::of(&root)).await;
-        space.is_ok_and(|it| it.free >= 2 * it.margin())
+        space.is_ok_and(|it| !it.is_short_of(0))
     }
 
     async fn look(&self) -> io::Result<u64> {

@@ -38,7 +38,7 @@ pub(crate) struct Inputs {
 pub(super) type Remembered = Arc<Mutex<HashMap<FileHash, Inputs>>>;
 
 /// The first message of a stream for files, from the executor or the home of a job with a plan.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ToStage {
     /// Answered by the job's `Whereabouts`, if the node has the record of its end.
     Locate(JobId),
