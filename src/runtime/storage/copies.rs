@@ -323,6 +323,7 @@ impl Copies {
             let Some((_, above)) = &open else { continue };
             let Ok(found) = statat(above, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             let is_unchanged = match FileType::from_raw_mode(found.st_mode) {
+                FileType::Directory if self.given.get(index) != Some(&Given::Folder) => false,
                 FileType::Directory => {
                     let inside = unchanged.remove(path.as_slice()).unwrap_or_default();
                     let Ok(folder) = open_below(above, name) else { continue };
