@@ -211,6 +211,9 @@ impl<'a> Planner<'a> {
                 paths.join(", "),
                 printable(&node.name)
             ));
+            if let Some(file) = all.iter().find(|it| !it.is_folder).map(paths::shown) {
+                progress.message(&format!("in the job, {file} is a link; copy it with `cp -L`"));
+            }
         }
         Ok(all)
     }

@@ -10,6 +10,7 @@ use crate::api::Results;
 use crate::client::Error;
 use crate::client::job::JobOptions;
 use crate::client::project::Project;
+use crate::client::project::packages::read;
 use crate::client::results::DATABASES;
 use crate::content::sqlite::is_database;
 use crate::content::{Selection, literal};
@@ -66,20 +67,31 @@ fn in_project(named: &str, project: &Project) -> Option<String> {
     String::from_utf8(path?).ok()
 }
 
-/// The SQLite databases among the results: those that exist, and those that `--out` or the command
-/// names like one. Hidden ones are the caches of tools.
+/// The SQLite databases among the results: those that exist, and those that `--out`, the command
+/// or its script names like one. Hidden ones are the caches of tools.
 pub(super) fn databases(
     results: &Results,
     sent: &Manifest,
     (project, command): (&Project, &[OsString]),
 ) -> Vec<Wish> {
     let Ok(selection) = Selection::new(&results.wanted.patterns) else { return Vec::new() };
+    let is_like_one = |it: &str| literal(it) == it && DATABASES.iter().any(|end| it.ends_with(end));
     let words = command.iter().filter_map(|word| word.to_str());
-    let words = words.flat_map(|word| word.split([' ', '=', '\'', '"', '?']));
-    let addresses = words.filter_map(|word| in_project(word.strip_prefix("sqlite:///")?, project));
-    let is_like_one =
-        |it: &&String| literal(it) == *it && DATABASES.iter().any(|end| it.ends_with(end));
-    let named = results.wanted.patterns.iter().filter(is_like_one).cloned();
+    let words = words.flat_map(|word| word.split([' ', '=', ';', '\'', '"', '?']));
+    let is_script = |it: &String| {
+        [".py", ".sh"].iter().any(|end| it.ends_with(end)) && sent.find(it.as_bytes()).is_some()
+    };
+    let scripts = words.clone().filter_map(|it| in_project(it, project)).filter(is_script);
+    let scripts: Vec<String> = scripts.map(|it| read(&project.root.join(it))).collect();
+    let quoted = scripts
+        .iter()
+        .flat_map(|text| text.lines())
+        .flat_map(|line| line.split(['\'', '"']).skip(1).step_by(2));
+    let addresses = words.chain(quoted.filter(|it| !it.contains(' '))).filter_map(|word| {
+        let path = word.strip_prefix("sqlite:///").or_else(|| is_like_one(word).then_some(word));
+        in_project(path?.split('?').next()?, project).filter(|it| !DATABASES.contains(&it.as_str()))
+    });
+    let named = results.wanted.patterns.iter().filter(|it| is_like_one(it)).cloned();
     let has_pages = |(_, size)| size > 0 && size % 512 == 0;
     let files = sent.entries.iter().filter(|entry| entry.kind.content().is_some_and(has_pages));
     let files = files.filter_map(|entry| String::from_utf8(entry.path.to_vec()).ok());
@@ -93,7 +105,7 @@ pub(super) fn databases(
     };
     // The name of an element's own database has a variable.
     let all = named
-        .chain(addresses.filter(|it| !it.contains(['$', '{'])))
+        .chain(addresses.filter(|it| !it.contains(['$', '{', '%', ':'])))
         .chain(files.filter(is_visible));
     let found = all.filter(|it| selection.takes(it.as_bytes()) && is_one(it));
     found.map(|path| Wish { path, is_folder: false, is_named: false }).collect()

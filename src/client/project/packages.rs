@@ -2,6 +2,7 @@
 
 mod installer;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
@@ -108,8 +109,6 @@ pub(in crate::client) fn of_project(
     let has_script = words.iter().enumerate().any(|(index, word)| {
         let is_run = index == 0 || index == 1 && words[0].ends_with("sh");
         (is_run || word.ends_with(".sh")) && is_sent(word.as_ref())
-            || RUNNERS.contains(word)
-                && RECIPES.iter().any(|it| is_python(&[read(&start.join(it)).into()]))
     });
     // From the folder of the command up to that of the project.
     let up = |levels| (0..levels).map(|_| "..").collect::<PathBuf>();
@@ -125,7 +124,8 @@ pub(in crate::client) fn of_project(
     if !is_python(command)
         && !has_script
         && !is_own_program(command, projects)
-        && !is_listed(command, sent_lists)
+        && !is_listed(command, sent_lists.clone())
+        && !(words.iter().any(|word| RUNNERS.contains(word)) && has_recipe(&start, &sent_lists))
     {
         return Ok(None);
     }
@@ -213,6 +213,19 @@ fn is_listed(command: &[OsString], mut lists: impl Iterator<Item = PathBuf>) -> 
         && lists.any(|list| read(&list).to_lowercase().split(is_end).any(|word| word == program))
 }
 
+/// Whether a Makefile in this folder, or the like, runs Python or a program of these lists.
+fn has_recipe(folder: &Path, lists: &(impl Iterator<Item = PathBuf> + Clone)) -> bool {
+    let text = RECIPES.map(|name| read(&folder.join(name))).concat();
+    let lines = text.lines().filter(|line| line.starts_with([' ', '\t']));
+    let programs = lines
+        .filter_map(|line| line.split_whitespace().next())
+        .map(|it| it.trim_start_matches(['@', '-']));
+    let programs: BTreeSet<&str> = programs.filter(|it| !it.is_empty()).collect();
+    text.to_lowercase().contains("venv")
+        || is_python(&[text.as_str().into()])
+        || programs.iter().any(|it| is_listed(&[it.into()], lists.clone()))
+}
+
 /// Whether a command seems to run Python, also in a line for a shell.
 fn is_python(command: &[OsString]) -> bool {
     let is_sign = |word: &OsString| {
@@ -282,7 +295,7 @@ pub(in crate::client) fn tell_neighbours(
         .flat_map(|it| file.with_file_name(it).canonicalize());
     let folders = paths.filter_map(|it| Some(it.ancestors().find(|it| it.is_dir())?.to_owned()));
     let sent: Vec<_> = data.iter().flat_map(|it| &it.outside).chain([&project.root]).collect();
-    for folder in folders.collect::<std::collections::BTreeSet<_>>() {
+    for folder in folders.collect::<BTreeSet<_>>() {
         if !sent.iter().any(|sent| folder.starts_with(sent)) && has_packages(&folder) {
             let option = if project.root.starts_with(&folder) { "--project" } else { "--data" };
             let folder = folder.to_string_lossy();

@@ -222,7 +222,7 @@ impl Writer {
 
     /// What the present phase has led to, if it has just got its last answer.
     fn progress(&mut self, was_busy: bool) -> Option<Progress> {
-        if !was_busy || self.is_busy() && !self.finds_change_complete() {
+        if !was_busy || self.is_busy() {
             return None;
         }
         let Phase::Prepare { answers } = &self.phase else { return Some(Progress::Written) };
@@ -235,15 +235,6 @@ impl Writer {
             return Some(Progress::Conflict);
         }
         Some(Progress::Read(latest))
-    }
-
-    /// Whether a holder knows that the change of the holders is complete. The earlier ones may be
-    /// gone by then, and would be waited for in vain.
-    fn finds_change_complete(&self) -> bool {
-        let Phase::Prepare { answers } = &self.phase else { return false };
-        let latest = answers.values().flatten().chain(&self.read).max_by_key(|(ballot, _)| *ballot);
-        let is_complete = |it: &Holders| it.before.is_empty() && it.nodes == self.holders.nodes;
-        !self.holders.before.is_empty() && latest.is_some_and(|(_, it)| is_complete(&it.holders))
     }
 
     fn has_answered(&self, holder: &NodeId) -> bool {

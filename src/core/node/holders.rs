@@ -157,7 +157,13 @@ impl Node {
             spec: Some(&record.spec),
             has_mandate: record.mandate.is_some(),
         };
-        let holders = self.choose(what, kept.to_vec());
+        // A submitter whose report has not arrived may be a laptop, which would never take over.
+        let is_known = |node: &NodeId| {
+            self.directory.get(*node).is_some()
+                || *node == self.me
+                || record.holders.nodes.contains(node)
+        };
+        let holders = self.choose(what, kept.iter().copied().filter(is_known).collect());
         let is_new = |node: &NodeId| !kept.contains(node);
         let unlinked = holders.iter().copied().filter(is_new);
         let unlinked: Vec<NodeId> =

@@ -193,7 +193,11 @@ impl Copies {
     }
 
     fn is_aside(&self, path: &[u8]) -> bool {
+        let is_log = |of: &ByteBuf| {
+            matches!(path.strip_prefix(&of[..]), Some(b"-journal" | b"-shm" | b"-wal"))
+        };
         self.shared.iter().chain(&self.environment).any(|place| is_in_or_at(path, place))
+            || self.shared.iter().any(is_log)
     }
 
     /// What the job was given at this path.
@@ -323,7 +327,11 @@ impl Copies {
             let Some((_, above)) = &open else { continue };
             let Ok(found) = statat(above, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             let is_unchanged = match FileType::from_raw_mode(found.st_mode) {
-                FileType::Directory if self.given.get(index) != Some(&Given::Folder) => false,
+                FileType::Directory
+                    if self.given.get(index).is_some_and(|it| *it != Given::Folder) =>
+                {
+                    false
+                }
                 FileType::Directory => {
                     let inside = unchanged.remove(path.as_slice()).unwrap_or_default();
                     let Ok(folder) = open_below(above, name) else { continue };

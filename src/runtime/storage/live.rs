@@ -187,10 +187,12 @@ impl Live {
             return Ok(());
         }
         if fs::read(self.folder("..".as_ref()).join(LAST_TASK))? != own_mark()? {
-            // What a later task has written must stay. This one's version becomes a plain result.
-            let Some(own) = own else { return Ok(()) };
-            let task = std::env::current_dir()?.file_name().unwrap_or_default().to_owned();
-            return move_all((&own, name), (&own, &[name, b".job-", task.as_bytes()].concat()));
+            // What a later task has written must stay.
+            if own.is_none_or(|own| statat(own, name, AtFlags::SYMLINK_NOFOLLOW).is_err()) {
+                return Ok(());
+            }
+            let why = "the job has replaced it while another one used it; share its directory";
+            return Err(io::Error::other(why));
         }
         let live = open_below(&open(&self.folder("..".as_ref()))?, above)?;
         if let Some((folder, renamed)) = find_link(project, &target, 0) {

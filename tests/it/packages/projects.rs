@@ -153,3 +153,16 @@ async fn packages_are_installed_while_their_job_waits_for_a_gpu() {
     assert_eq!(laptop.output(&["logs", "--stdout", job.trim()]).await.unwrap().trim(), "1.5");
     lab.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_makefile_that_names_only_the_environment_gets_the_packages() {
+    let Some(lab) = Lab::new(&["make"]).await else { return };
+    let files = [
+        ("requirements.txt", "tiny"),
+        (".venv/pyvenv.cfg", ""),
+        ("Makefile", "all:\n\tls .venv/lib/*/*/tiny*"),
+    ];
+    let (code, _, told) = lab.run(&lab.project("make", &files), &["make"]).await;
+    assert_eq!(code, 0, "{told}");
+    lab.mesh.stop().await.unwrap();
+}

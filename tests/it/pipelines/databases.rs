@@ -179,3 +179,26 @@ async fn a_program_sees_the_tables_of_a_database_that_was_created_anew() {
     assert_eq!(ask(&mut viewer, "select a from u").await, "[(2,)]\n");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_new_database_that_only_the_script_names_is_shared() {
+    let Some(desk) = Desk::with_python(&SQL).await else { return };
+    desk.run(&format!("gpuvine submit -J a --array 0-3 --out . sql.py {ADD}; gpuvine wait a"))
+        .await;
+    assert_eq!(desk.run(COUNT).await, "4 ok\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_replaced_shared_file_arrives_only_at_the_end_and_never_silently_over_another() {
+    let desk = Desk::new(&[("n.json", "0")]).await;
+    let run = "gpuvine run --out-shared n.json";
+    let mut first = start(&desk, &format!("{run} -J a -- sh -c 'printf 1 >t; mv t n.json; cat'"));
+    assert_eq!(ask(&mut first, "replaced").await, "replaced\n");
+    desk.run(&format!("gpuvine pull a; {run} -- sh -c 'printf 2 >>n.json'")).await;
+    assert_eq!(desk.run("cat n.json*").await, "02");
+    assert!(!first.wait().await.unwrap().success());
+    has(&desk.run("gpuvine why a").await, "replaced it while another one used it");
+    assert_eq!(desk.run("cat n.json").await, "02");
+    desk.mesh.stop().await.unwrap();
+}
