@@ -249,8 +249,12 @@ impl Folders {
             (Kind::File { size, .. }, Some(copied)) if !is_taken(copied) => {
                 let mut options = File::options();
                 let new = options.write(true).create_new(true).mode(copied.1).open(&at)?;
-                let direct = owner.inherited.open(copied.0);
-                if !self.copy_content((copied.0, *size), direct, &new, buffer)? {
+                let direct = || owner.inherited.open(copied.0);
+                let is_whole = match direct().zip(direct()) {
+                    Some(opened) => copy_result(opened, &new)? == (copied.0, *size),
+                    None => self.copy_content((copied.0, *size), &new, buffer)?,
+                };
+                if !is_whole {
                     let is_inherited = owner.inherited.changes.find(path).is_some();
                     let path = String::from_utf8_lossy(path).into_owned();
                     if is_inherited {
@@ -269,13 +273,13 @@ impl Folders {
     fn copy_content(
         &self,
         (content, size): (FileHash, u64),
-        direct: Option<File>,
+
         mut to: &File,
         buffer: &mut [u8],
     ) -> io::Result<bool> {
         let path = self.content(content);
-        let is_stored = direct.is_none();
-        let mut from = match direct.map_or_else(|| File::open(&path), Ok) {
+
+        let mut from = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             file => file?,
         };
@@ -293,12 +297,23 @@ impl Folders {
             }
         }
         let is_whole = FileHash(hasher.finalize().into()) == content;
-        if !is_whole && is_stored {
+        if !is_whole {
             tracing::warn!(%content, "a stored file is damaged");
             fs::remove_file(path)?;
         }
         Ok(is_whole)
     }
+}
+
+/// Copies a large file of an ended task, which was opened twice. Returns its hash and size. The
+/// kernel copies or clones it while another thread takes the hash.
+fn copy_result((mut copied, hashed): (File, File), mut to: &File) -> io::Result<(FileHash, u64)> {
+    std::thread::scope(|scope| {
+        let hashing = scope.spawn(|| super::hash_file(hashed));
+        let size = io::copy(&mut copied, &mut to)?;
+        let (content, _) = hashing.join().map_err(|_| io::Error::other("cannot read it"))??;
+        Ok((content, size))
+    })
 }
 
 /// The files of a job as an attempt with these results has left them.

@@ -29,6 +29,9 @@ pub const BATCH_MAX: u32 = 1_000;
 /// tasks.
 pub const BATCH_TIME: Duration = Duration::from_secs(1);
 
+/// A batch of so many elements takes four times as long, if its task allows that.
+pub(crate) const LONG_BATCH_MIN: u32 = 32;
+
 /// The elements of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Array {

@@ -70,6 +70,12 @@ pub struct TaskSpec {
 }
 
 impl TaskSpec {
+    /// Whether its batches may be long. Each walks the whole project several times, but with a time
+    /// limit, the controller counts on their early end.
+    pub(crate) const fn has_long_batches(&self) -> bool {
+        self.files.is_some() && self.time_limit.is_none()
+    }
+
     /// About how many bytes it takes.
     pub fn size(&self) -> usize {
         let variables = self.env.iter().map(|(name, value)| name.len() + value.len());

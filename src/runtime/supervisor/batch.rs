@@ -10,7 +10,7 @@ use super::output_pipes::Drain;
 use super::running::Running;
 use super::{Signals, Supervisor};
 use crate::clock;
-use crate::model::array::{BATCH_TIME, Batch, ElementEnd};
+use crate::model::array::{BATCH_TIME, Batch, ElementEnd, LONG_BATCH_MIN};
 use crate::model::stream::{LastElement, Offsets};
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant};
@@ -46,7 +46,8 @@ impl Supervisor<'_> {
     /// Follows the first element, which was started together with the task, and then runs the
     /// others.
     pub(super) fn run_batch(&mut self, batch: &Batch, signals: &Signals) -> io::Result<Outcome> {
-        let until = clock::now() + BATCH_TIME;
+        let is_long = batch.count >= LONG_BATCH_MIN && self.start.command.has_long_batches();
+        let until = clock::now() + BATCH_TIME * if is_long { 4 } else { 1 };
         self.elements.until = Some(until).filter(|_| batch.count > 1);
         for index in batch.iter() {
             if !self.elements.ended.is_empty() && !self.start_element(index, until) {

@@ -25,7 +25,9 @@ CAUSES = {
 
 def repeated(files: list[str]) -> list[str]:
     """Patterns for the weights of a model that are also there as safetensors."""
-    twins = [re.fullmatch(r"(.*/|)(diffusion_pytorch_)?model([-_].*)?\.safetensors", it) for it in files]
+    twins = [
+        re.fullmatch(r"(.*/|)(diffusion_pytorch_)?model([-_].*)?\.safetensors", it) for it in files
+    ]
     bins = [f"{it[1]}{it[2] or 'pytorch_'}model*.bin*" for it in twins if it]
     return bins + OTHER_FORMATS if bins else []
 
@@ -40,7 +42,9 @@ def fetch(name: str, kind: str, revision: str, is_public: bool) -> str:
             raise
         try:
             skipped = [*OTHER_FORMATS, "*pytorch_model*.bin*"] if kind == "model" else None
-            return str(hub.snapshot_download(**place, local_files_only=True, ignore_patterns=skipped))
+            return str(
+                hub.snapshot_download(**place, local_files_only=True, ignore_patterns=skipped)
+            )
         except OSError:
             raise error from None
     if is_public and about.gated:

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Effect, Entry, Jobs};
 use crate::core::jobs::{Blocked, JobRecord, JobState, Rejection};
-use crate::model::array::{BATCH_MAX, BATCH_TIME, Batch};
+use crate::model::array::{BATCH_MAX, BATCH_TIME, Batch, LONG_BATCH_MIN};
 use crate::model::control::Message;
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
@@ -175,6 +175,8 @@ impl Jobs {
             let (spec, is_cancelled) = (&entry.record.spec, entry.record.cancelled);
             let may_restart = spec.may_restart();
             let elements = spec.array.as_ref().map_or(0, |array| array.indexes.len());
+            let are_long = elements >= FEWEST_BATCHES * LONG_BATCH_MIN
+                && spec.task.as_ref().is_some_and(|task| task.has_long_batches());
             let at_once = spec.array.as_ref().and_then(|array| array.at_once);
             let most = at_once.map_or(BATCHES_MAX, |at_once| BATCHES_MAX.min(at_once as usize));
             if !entry.may_start()
@@ -188,7 +190,11 @@ impl Jobs {
             // Enough for all to be busy until the end.
             let share = progress.open() / (2 * live.max(WAITING_MIN) as u32);
             let room = if may_restart { progress.room_to_retry(taken) } else { BATCH_MAX };
-            let most = batch_size(pace);
+            let most = match batch_size(pace) {
+                // The pace of a small batch is mostly that of its files. A task returns the rest.
+                size @ 2.. if are_long => (size * LONG_BATCH_MIN / 2).min(BATCH_MAX),
+                size => size,
+            };
             let least = (most / LEAST_PART).min(elements / FEWEST_BATCHES);
             let size = share.clamp(least, most).min(room).max(1);
             let Some(elements) = progress.take(size) else { return };
