@@ -21,9 +21,9 @@ async fn scripts_find_the_environment_where_their_user_has_it() {
         assert!(!told.contains("has written") && !told.contains("not copied"), "{told}");
     }
     assert_eq!(std::fs::read_dir(root.join(".venv")).unwrap().count(), 1);
-    let kernels =
-        lab.python(&root, "import os; print(os.environ['TORCHINDUCTOR_CACHE_DIR'])").await;
-    assert!(kernels.ends_with("/.cache/torchinductor"), "{kernels}");
+    let line =
+        ["-eHOME=/tmp", "python", "-c", "import os; os.system('echo $TORCHINDUCTOR_CACHE_DIR')"];
+    assert_eq!(lab.run(&root, &line).await.1, "/tmp/.cache/torchinductor\n");
     lab.mesh.stop().await.unwrap();
 }
 

@@ -131,7 +131,7 @@ impl Entry {
     fn ends_without_node(&self) -> bool {
         let is_cut_off = matches!(self.record.state, JobState::Running { connected: false, .. });
         let is_part = self.record.spec.gang.is_some();
-        is_part && is_cut_off && self.is_stopped() && self.node_is_down
+        is_part && is_cut_off && self.is_stopped() && self.node_is_down && !self.unconfirmed
     }
 
     /// Whether the job, or a batch's elements, start again if their task has ended like this.

@@ -368,7 +368,10 @@ impl Replicas {
             || followed.without_record.contains(&replica.home);
         // Before an answer, the home has sent the batches that this node lacks.
         let is_complete = is_answer || record.spec.array.is_none();
-        if ballot > known {
+        // A standby that has replaced a lost home may get an old disk, and then return the job.
+        let is_returned = from == known.node && ballot.node != from && replica.ended && is_answer;
+        let is_news = ballot > known || is_returned;
+        if is_news {
             followed.known = Some(ballot);
             followed.holders.clone_from(&replica.holders);
         }
@@ -377,7 +380,7 @@ impl Replicas {
             // Later writes say what has become of the notification.
             true if is_final && is_complete && replica.owes_notification => {}
             true if is_final && is_complete => self.following.remove(job),
-            true if ballot > known => {
+            true if is_news => {
                 self.following.timers.set(job, Some(now));
                 return;
             }
