@@ -121,12 +121,13 @@ pub(in crate::client) fn of_project(
     };
     let lists = among(&LISTS[..KNOWN_TO_ALL]).chain(among(&LISTS[KNOWN_TO_ALL..]));
     let sent_lists = lists.clone().filter(|list| is_sent(list)).map(|list| start.join(list));
-    if !is_python(command)
-        && !has_script
-        && !is_own_program(command, projects)
-        && !is_listed(command, sent_lists.clone())
-        && !(words.iter().any(|word| RUNNERS.contains(word)) && has_recipe(&start, &sent_lists))
-    {
+    let has_runner = words.iter().any(|word| RUNNERS.contains(word));
+    let needs_packages = is_python(command)
+        || has_script
+        || is_own_program(command, projects)
+        || is_listed(command, sent_lists.clone())
+        || has_runner && has_recipe(&start, &sent_lists);
+    if !needs_packages {
         return Ok(None);
     }
     let mut lists = lists.filter(|list| is_sent(list) && is_list(&start.join(list)));
