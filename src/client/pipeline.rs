@@ -106,7 +106,7 @@ impl<'a> Planner<'a> {
             return self.do_without(&wishes, &why).map(|_| Vec::new());
         }
         let shared = match results.filter(|_| !wishes.is_empty()) {
-            Some(results) => self.share(wishes, submit, (results, sent), &nodes).await?,
+            Some(results) => self.share(wishes, submit, (results, sent)).await?,
             None => Vec::new(),
         };
         self.stages.complete(client, &self.project.root).await?;
@@ -159,7 +159,6 @@ impl<'a> Planner<'a> {
         wishes: Vec<Wish>,
         submit: &mut Submit,
         files: (&Results, &Manifest),
-        nodes: &[NodeView],
     ) -> Result<Vec<SharedPath>, Error> {
         let Upload { client, progress, quiet, .. } = self.upload;
         let _lock = match self.registry.lock().await {
@@ -186,11 +185,20 @@ impl<'a> Planner<'a> {
         let fitting =
             explained.command_line.details.pipeline.map(|it| it.nodes).unwrap_or_default();
         let used = joined.iter().flatten().map(|it| it.shared.node.to_string());
+        // A laptop that has just woken up may not have seen the node that its user has named.
+        let nodes = client.members().await?;
+        let is_named = |it: &&NodeView| {
+            submit.node.as_ref().is_some_and(|name| [&it.name, &it.id].contains(&name))
+        };
+        let mut named = nodes.iter().filter(is_named);
+        let named = named.next().filter(|_| named.next().is_none());
         let find = |id: String| nodes.iter().find(|node| node.id == id);
         let may_fit = |it: &&NodeView| {
             fitting.contains(&it.id) || !it.state.is_alive() && submit.node.is_none()
         };
-        let Some(node) = used.chain(fitting.first().cloned()).filter_map(find).find(may_fit) else {
+        let Some(node) =
+            used.chain(fitting.first().cloned()).filter_map(find).find(may_fit).or(named)
+        else {
             return self.do_without(&wishes, "no node that is up could run the job; see --explain");
         };
         submit.node = Some(node.id.clone());

@@ -212,8 +212,14 @@ impl Destination {
             }
         }
         // The job was given the folders of such a file, and names them if it has deleted them.
-        let was_given =
-            self.state.lock().replaced.as_ref().is_some_and(|it| it.contains_key(Bytes::new(path)));
+        let is_given_folder = FileType::from_raw_mode(found.st_mode).is_dir() && !self.is_own(path);
+        let was_given = is_given_folder
+            || self
+                .state
+                .lock()
+                .replaced
+                .as_ref()
+                .is_some_and(|it| it.contains_key(Bytes::new(path)));
         while !was_given && !manifest.has_folder(above) && !self.selection.names(above) {
             (above, name) = split(above);
             unlinkat(self.folder(above, false)?, name, AtFlags::REMOVEDIR)?;

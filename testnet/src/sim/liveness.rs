@@ -109,7 +109,12 @@ impl World {
                     let mut orphans = node.replicas().orphans().map(|(_, record)| *record);
                     known.cloned().or_else(|| orphans.find(|record| record.spec.id == stored))
                 });
-                records.any(|record| self.is_stranded(&record)) || self.waits_for_a_person(job)
+                // A former holder cannot read a register whose later holders were removed.
+                let is_present = |id: &NodeId| self.present().any(|(_, it)| it.id == *id);
+                let is_gone = node.replicas().holders(job).is_some_and(|it| !it.agree(is_present));
+                records.any(|record| self.is_stranded(&record))
+                    || is_gone
+                    || self.waits_for_a_person(job)
             };
             // With an old disk, a home does not know whether another one needs the outcome.
             let can_answer = |home| {
