@@ -363,6 +363,10 @@ impl Replicas {
             }
             return;
         };
+        if from == known.node && replica.home != from && ballot < known && !replica.ended {
+            // The home has an old disk, from the time when it was only a holder.
+            followed.without_record.insert(from);
+        }
         let is_final = from == replica.home
             || !self.up.contains(&replica.home)
             || followed.without_record.contains(&replica.home);
