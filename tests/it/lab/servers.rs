@@ -1,6 +1,6 @@
 //! Servers stop, crash and lose files while jobs wait.
 
-use gpuvine::api::{JobStatus, JobView};
+use gpuvine::api::{JobStatus, JobView, NodeStatus};
 use rustix::process::{Pid, Signal, kill_process};
 use testnet::live::leftovers::belonging;
 use testnet::live::mesh::{Mesh, View};
@@ -13,12 +13,18 @@ async fn with_queue() -> (Mesh, Gate, Vec<String>) {
     let mesh = mesh(&[("laptop", "none"), ("alpha", "cpu"), ("beta", GPU)]).await;
     let (gate, folder, laptop) = (Gate::new(&mesh), project(&mesh, "project"), &mesh.nodes[0]);
     mesh.nodes[2].output(&["drain"]).await.unwrap();
+    // The laptop chooses the home by what it knows.
+    let is_drained =
+        |view: &View| view.nodes.iter().find(|it| it.state == NodeStatus::Draining).map(drop);
+    laptop.until("beta is drained", is_drained).await.unwrap();
     let mut jobs = Vec::new();
     for index in 0..4 {
         let witness = format!("echo run >> {}/runs", mesh.root().display());
         let script = gate.then(&format!("{witness}; cp input model{index}"));
         jobs.push(submit(laptop, &folder, &format!("--out model{index}"), &script).await);
     }
+    let has_all = |view: &View| view.jobs.iter().filter(|it| it.home == "alpha").nth(3).map(drop);
+    laptop.until("alpha is the home", has_all).await.unwrap();
     mesh.nodes[2].output(&["undrain"]).await.unwrap();
     assert_eq!(reaches(laptop, &jobs[0], JobStatus::Running).await, "beta");
     (mesh, gate, jobs)
