@@ -24,6 +24,7 @@ mod init;
 mod invite;
 mod jobs;
 mod leave;
+mod lend;
 mod limits;
 mod logs;
 mod lost;
@@ -33,6 +34,7 @@ mod output;
 mod pull;
 mod ranks;
 mod remove;
+mod reserve;
 mod revoke;
 mod run;
 mod secret;
@@ -141,7 +143,13 @@ enum Command {
     Jobs(jobs::Args),
     /// Leave the mesh and stop the daemon; running tasks continue
     Leave(leave::Args),
-    /// List how many GPUs each user may have, and their priorities; admins can set them
+    /// Lend this workstation to preemptible jobs of others
+    Lend(lend::Args),
+    /// Take this workstation back from the jobs of others
+    Reclaim(lend::ReclaimArgs),
+    /// List the GPUs that are reserved between two dates; admins can reserve some
+    Reserve(reserve::Args),
+    /// List the limits and shares of users and groups; admins can set them
     Limits(limits::Args),
     /// Print the output of a job
     Logs(logs::Args),
@@ -323,6 +331,9 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Invite(args) => wait(invite::run(args, globals, &globals.client()?, printer)),
         Command::Jobs(args) => wait(jobs::run(args, &globals.client()?, printer)),
         Command::Leave(args) => wait(leave::run(args, &globals.client()?, printer)),
+        Command::Lend(args) => wait(lend::lend(args, &globals.client()?, printer)),
+        Command::Reclaim(args) => wait(lend::reclaim(args, &globals.client()?, printer)),
+        Command::Reserve(args) => wait(reserve::run(args, &globals.client()?, printer)),
         Command::Limits(args) => wait(limits::run(args, &globals.client()?, printer)),
         Command::Logs(args) => wait(logs::run(args, &globals.client()?, printer)),
         Command::Lost(args) => wait(lost::run(args, &globals.client()?, printer)),

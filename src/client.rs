@@ -17,7 +17,6 @@ pub(crate) mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod project;
 pub(crate) mod results;
-pub(crate) mod saved_text;
 pub(crate) mod slurm;
 pub(crate) mod sources;
 pub(crate) mod submit;

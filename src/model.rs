@@ -38,11 +38,15 @@ pub mod replica;
 pub mod report;
 pub mod request;
 pub mod results;
+#[doc(hidden)]
+pub mod saved_text;
 #[cfg(feature = "daemon")]
 pub(crate) mod secret;
 pub mod signed;
 pub mod stream;
 pub mod task;
+#[doc(hidden)]
+pub mod terms;
 pub mod text;
 pub mod time;
 pub mod timers;

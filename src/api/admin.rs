@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::history::ReservationView;
+use crate::model::cbor::is_default;
+
 /// `POST /v1/tickets`: a new ticket.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -85,6 +88,16 @@ pub(crate) struct LimitChange {
     pub(crate) gpus: Option<u32>,
     #[serde(default)]
     pub(crate) priority: Option<i32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) share: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) max_priority: Option<i8>,
+    /// 0 for any time.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) max_time_secs: Option<u64>,
+    /// All users of a group, whose name begins with `@`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) members: Option<Vec<String>>,
     /// Whether the present rule is removed first.
     #[serde(default)]
     pub(crate) unset: bool,
@@ -110,6 +123,14 @@ pub(crate) struct LimitView {
     pub(crate) gpus_from: LimitSource,
     pub(crate) priority: i32,
     pub(crate) priority_from: LimitSource,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) share: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) max_priority: Option<i8>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) max_time_secs: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) members: Vec<String>,
 }
 
 /// Where a value of a [`LimitView`] comes from.
@@ -173,4 +194,31 @@ pub(crate) struct Lost {
 pub(crate) struct Continued {
     /// The unfinished jobs that the two nodes held together.
     pub(crate) jobs: usize,
+}
+
+/// `POST /v1/reservations`.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum ReservationChange {
+    Add(NewReservation),
+    Remove { id: String },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewReservation {
+    /// A user, or `@` and the name of a group.
+    pub(crate) user: String,
+    /// As for `gpuvine run --gpus`, but on any number of nodes.
+    pub(crate) gpus: String,
+    pub(crate) node: Option<String>,
+    pub(crate) from: Option<String>,
+    pub(crate) until: String,
+}
+
+/// `GET /v1/reservations`, and the answer to [`ReservationChange`].
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Reservations {
+    pub(crate) reservations: Vec<ReservationView>,
+    pub(crate) warnings: Vec<String>,
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use super::history::ReservationView;
 use super::{GpuStatus, JobStatus, NodeStatus};
 
 /// Error code for a cursor whose events are gone. The client lists the jobs again, and continues
@@ -86,6 +87,23 @@ pub enum What {
         /// The job.
         job: EventJob,
     },
+    /// A preemptible job, or an element of it, has given way.
+    JobInterrupted {
+        /// The job.
+        job: EventJob,
+    },
+    /// GPUs are kept for a waiting job.
+    JobReserved {
+        /// The job.
+        job: EventJob,
+    },
+    /// An admin has reserved GPUs, or has removed that reservation.
+    Reservation {
+        /// The reservation.
+        reservation: ReservationView,
+        /// Whether it was removed.
+        removed: bool,
+    },
     /// An attempt of a job has started.
     JobStarted {
         /// The job.
@@ -112,9 +130,11 @@ impl What {
     /// The job that it is about.
     pub fn job(&self) -> Option<&EventJob> {
         match self {
-            Self::JobEnded { job } | Self::JobStarted { job } | Self::JobSubmitted { job } => {
-                Some(job)
-            }
+            Self::JobEnded { job }
+            | Self::JobInterrupted { job }
+            | Self::JobReserved { job }
+            | Self::JobStarted { job }
+            | Self::JobSubmitted { job } => Some(job),
             _ => None,
         }
     }

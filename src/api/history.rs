@@ -138,6 +138,9 @@ pub struct Usage {
     pub rows: Vec<UsageRow>,
     /// The nodes whose share is missing or incomplete.
     pub silent: Vec<SilentNode>,
+    /// What admins have reserved in the period.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reservations: Vec<ReservationView>,
 }
 
 /// The use of GPUs by one user, job, node, model or day. All figures are sums or maxima, so the
@@ -164,6 +167,9 @@ pub struct UsageRow {
     pub memory_bytes: Option<u64>,
     /// Tasks that got their GPUs in the period.
     pub starts: u64,
+    /// Tasks that have given way in the period.
+    #[serde(default)]
+    pub interruptions: u64,
     /// Those of them whose waiting time is known.
     pub waits: u64,
     /// The sum of their waiting times, in seconds.
@@ -199,8 +205,26 @@ impl UsageRow {
             self.memory_bytes = other.memory_bytes;
         }
         self.starts = self.starts.saturating_add(other.starts);
+        self.interruptions = self.interruptions.saturating_add(other.interruptions);
         self.waits = self.waits.saturating_add(other.waits);
         self.wait_secs += other.wait_secs;
         self.wait_max_secs = self.wait_max_secs.max(other.wait_max_secs);
     }
+}
+
+/// GPUs that an admin has reserved.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReservationView {
+    /// Its id.
+    pub id: String,
+    /// The user, or `@` and the name of the group.
+    pub user: String,
+    /// The number of GPUs.
+    pub gpus: usize,
+    /// The names of their nodes.
+    pub nodes: String,
+    /// Its start.
+    pub from: String,
+    /// Its end.
+    pub until: String,
 }

@@ -94,6 +94,16 @@ pub struct MeshGpu {
     pub temperature: Option<u32>,
     /// The jobs that have it. There are several only if they share it.
     pub jobs: Vec<GpuJob>,
+    /// The waiting job, the user or the group for which it is kept, for people.
+    #[serde(default)]
+    pub reserved_for: Option<String>,
+}
+
+impl MeshGpu {
+    /// Whether it is free, and not kept for anybody.
+    pub(crate) fn is_open(&self) -> bool {
+        self.state == GpuStatus::Free && self.reserved_for.is_none()
+    }
 }
 
 /// A job that has a GPU.
@@ -109,6 +119,12 @@ pub struct GpuJob {
     pub since: String,
     /// When it gives the GPU back at the latest, if it has a time limit.
     pub ends_by: Option<String>,
+    /// Whether it has agreed to give way.
+    #[serde(default)]
+    pub preemptible: bool,
+    /// Whether it has been told to.
+    #[serde(default)]
+    pub gives_way: bool,
 }
 
 /// The parameters of `GET /v1/mesh/jobs`. A job has to fulfil all conditions.

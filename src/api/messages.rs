@@ -9,6 +9,7 @@ mod gang;
 mod gpus;
 mod mesh;
 mod notify;
+mod queue;
 mod why;
 
 pub(crate) use self::admin::{old_nodes, undone, unreached};
@@ -19,10 +20,11 @@ pub use self::gpus::{excess, gpu_reason, lost_gpu, share, shared_gpus};
 use self::mesh::not_allowed;
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
 pub(crate) use self::notify::{failed_notification, notifications};
+use self::queue::{queue_notes, reservation};
 pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;
 use super::{DeliveryState, JobView};
-use crate::core::node::snapshot::{JobReason, JobSnapshot, JobStatus, NodeRef, NodeRefusal};
+use crate::core::node::snapshot::{JobReason, JobSnapshot, JobStatus, NodeRefusal};
 use crate::core::policy::Denied;
 use crate::model::exit_status::ExitStatus;
 use crate::model::grant::Refusal;
@@ -129,7 +131,8 @@ pub fn job_reason(job: &JobSnapshot) -> Option<String> {
         false => array::progress(array, "cancelled"),
     });
     let present = (!is_told).then(|| present_reason(job)).flatten();
-    let parts: Vec<String> = array.into_iter().chain(present).chain(earlier(job)).collect();
+    let parts: Vec<String> =
+        array.into_iter().chain(present).chain(queue_notes(job)).chain(earlier(job)).collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
@@ -146,6 +149,7 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
     let reason = match job.reason.as_ref()? {
         JobReason::After { job, name } => after(*job, name),
         JobReason::AtOnce { limit } => at_once(*limit),
+        JobReason::Behind { ahead: 0 } => "what is free is not for this job".into(),
         JobReason::Behind { ahead } => {
             format!("GPUs are free, but {} ahead in the queue", count(*ahead, "job is"))
         }
@@ -301,17 +305,6 @@ fn queue(ahead: u32) -> String {
     }
 }
 
-fn reservation(job: &JobSnapshot, reserved: Option<&NodeRef>) -> String {
-    match reserved {
-        // For one GPU the reservation tells nothing: the job gets the next free one.
-        Some(node) if job.need.exclusive => format!("; {} is reserved for this job", node.name),
-        Some(node) if job.need.gpus > 1 => {
-            format!("; reserved for this job: {} on {}", job.need.gpus, node.name)
-        }
-        _ => String::new(),
-    }
-}
-
 /// Says that a node is drained, and why if that is known.
 fn drained(why: &str) -> String {
     if why.is_empty() { "drained".into() } else { format!("drained: {why}") }
@@ -321,7 +314,7 @@ fn drained(why: &str) -> String {
 pub fn node_problems(report: &Report) -> impl Iterator<Item = String> {
     let drained = report.drained.as_deref().map(drained);
     let problems = report.gpus_note.iter().chain(&report.disk_full).chain(&report.isolation);
-    drained.into_iter().chain(problems.cloned())
+    drained.into_iter().chain(queue::loan(report)).chain(problems.cloned())
 }
 
 /// These nodes lack a job's working directory, or if it has none, one with its data.

@@ -163,7 +163,7 @@ impl Acts {
         for act in self.counting() {
             match &act.deed {
                 Deed::Invite { ticket, .. } => _ = decisions.invited.insert(*ticket),
-                Deed::Limit { user, rule } => limits.push((act.at, act.id, user, *rule)),
+                Deed::Limit { user, rule } => limits.push((act.at, act.id, user, rule.clone())),
                 _ => {}
             }
         }

@@ -39,6 +39,12 @@ pub(crate) struct Args {
     quiet: bool,
 }
 
+impl Args {
+    pub(super) const fn from_start(job: String, files: OutputOptions, quiet: bool) -> Self {
+        Self { job, tail: u32::MAX as u64, files, background: false, quiet }
+    }
+}
+
 pub(crate) async fn run(
     args: Args,
     globals: &Globals,

@@ -53,6 +53,9 @@ enum Kind {
     JobSubmitted,
     JobStarted,
     JobEnded,
+    JobInterrupted,
+    JobReserved,
+    Reservation,
     NodeState,
     GpuHealth,
     Controller,
@@ -67,6 +70,9 @@ fn kind(what: &What) -> Option<Kind> {
         What::NodeState { .. } => Kind::NodeState,
         What::GpuHealth { .. } => Kind::GpuHealth,
         What::Controller { .. } => Kind::Controller,
+        What::JobInterrupted { .. } => Kind::JobInterrupted,
+        What::JobReserved { .. } => Kind::JobReserved,
+        What::Reservation { .. } => Kind::Reservation,
         What::Unknown => return None,
     })
 }
@@ -219,6 +225,19 @@ fn describe(what: &What) -> String {
             (state.to_string(), format!("GPU {index} of {node}{why}"))
         }
         What::Controller { node } => ("controller".into(), format!("node {node}")),
+        What::JobInterrupted { job } => ("interrupted".into(), named(job)),
+        What::JobReserved { job } => ("reserved".into(), format!("GPUs for {}", named(job))),
+        What::Reservation { reservation: it, removed } => {
+            let (from, until) = (local_time(&it.from), local_time(&it.until));
+            let word = if *removed { "released" } else { "reserved" };
+            (
+                word.into(),
+                format!(
+                    "{} of the GPUs of {} for {}, {from} to {until}",
+                    it.gpus, it.nodes, it.user
+                ),
+            )
+        }
         What::Unknown => ("unknown".into(), String::new()),
     };
     format!("{word:<11} {rest}")

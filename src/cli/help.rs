@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::exit::{Exit, Failure};
 
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
-pub(super) const GROUPS: [(&str, &[&str]); 9] = [
+pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Run jobs", &["run", "submit", "shell", "gpus"]),
     ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
     ("Watch the mesh", &["top", "web", "usage", "events"]),
@@ -17,7 +17,11 @@ pub(super) const GROUPS: [(&str, &[&str]); 9] = [
     ("Look after results", &["pull", "disk", "clean"]),
     ("Set up", &["start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"]),
     ("Look after nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave", "lost"]),
-    ("Administer the mesh", &["limits", "upgrade", "revoke", "expel", "remove", "audit"]),
+    ("Share your workstation", &["lend", "reclaim"]),
+    (
+        "Administer the mesh",
+        &["limits", "reserve", "upgrade", "revoke", "expel", "remove", "audit"],
+    ),
     ("Run the daemon by hand", &["init", "up", "service"]),
 ];
 

@@ -8,35 +8,53 @@ use super::output::Printer;
 use crate::api::admin::{LimitChange, LimitSource, LimitView};
 use crate::api::client::Client;
 use crate::api::messages;
+use crate::client::job::time_limit::duration;
+use crate::model::time::Duration;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine limits\n  gpuvine limits set ada --gpus 8 --priority 5\n  gpuvine limits set '*' --gpus 4\n  gpuvine limits unset ada"
+    after_help = "Examples:\n  gpuvine limits\n  gpuvine limits set ada --gpus 8 --priority 5\n  gpuvine limits set '*' --gpus 4 --max-priority 0 --max-time 3d\n  gpuvine limits set @vision --members ada,bob --share 3 --gpus 16\n  gpuvine limits unset ada"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
 }
 
+/// The options of `set` besides `--gpus`.
+const OTHERS: [&str; 5] = ["priority", "share", "max_priority", "max_time", "members"];
+
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// Print the limits that apply; the same as `gpuvine limits`
     #[command(alias = "ls", after_help = "Example:\n  gpuvine limits list")]
     List,
-    /// Set the limit or the priority of a user; what you leave out stays as it is
+    /// Set the limits of a user or a group; what you leave out stays as it is
     #[command(after_help = "Example:\n  gpuvine limits set ada --gpus 8 --priority 5")]
     Set {
-        /// The owner of jobs, or * for all users without a value of their own
+        /// The owner of jobs, @ and the name of a group, or * for all users without a value of their own
         #[arg(value_parser = user)]
         user: String,
-        /// Most GPUs that the user may have at once, or `any`
-        #[arg(long, value_name = "N", value_parser = gpus, required_unless_present = "priority")]
+        /// Most GPUs that the user, or the whole group, may have at once, or `any`
+        #[arg(long, value_name = "N", value_parser = gpus)]
+        #[arg(required_unless_present_any = OTHERS)]
         gpus: Option<u32>,
         /// Waiting jobs of users with a higher priority start first; the default is 0
         #[arg(long, value_name = "N", allow_negative_numbers = true)]
         priority: Option<i32>,
+        /// Get as much GPU time as N users, when all want more than there is
+        #[arg(long, value_name = "N")]
+        share: Option<u32>,
+        /// The highest --priority of jobs; 20 allows all
+        #[arg(long, value_name = "N", allow_negative_numbers = true)]
+        max_priority: Option<i8>,
+        /// The longest --time of jobs, which is also their default; 0 for any
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        max_time: Option<u64>,
+        /// All users of the group, separated by commas
+        #[arg(long, value_name = "USERS", value_delimiter = ',', value_parser = user)]
+        members: Option<Vec<String>>,
     },
-    /// Remove the limit and the priority of a user
+    /// Remove the limits of a user, or a group with its reservations
     #[command(after_help = "Example:\n  gpuvine limits unset ada")]
     Unset {
         /// The owner of jobs, or *
@@ -55,14 +73,19 @@ fn gpus(text: &str) -> Result<u32, String> {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let limits = match args.action {
         None | Some(Action::List) => client.limits().await?,
-        Some(Action::Set { user, gpus, priority }) => {
-            let nodes = client.nodes().await?;
-            let users: BTreeSet<&String> = nodes.iter().filter_map(|it| it.user.as_ref()).collect();
-            if user != "*" && !users.is_empty() && !users.contains(&user) {
-                let users = messages::list(users);
-                printer.message(&format!("no known machine has the user {user}, only: {users}"));
-            }
-            client.change_limit(&LimitChange { user, gpus, priority, unset: false }).await?
+        Some(Action::Set { user, gpus, priority, share, max_priority, max_time, members }) => {
+            tell_unknown(members.iter().flatten().chain([&user]), client, printer).await?;
+            let change = LimitChange {
+                user,
+                gpus,
+                priority,
+                share,
+                max_priority,
+                max_time_secs: max_time,
+                members,
+                unset: false,
+            };
+            client.change_limit(&change).await?
         }
         Some(Action::Unset { user }) => {
             client
@@ -78,6 +101,23 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     })
 }
 
+/// Warns of names that are probably typing errors.
+pub(super) async fn tell_unknown(
+    names: impl IntoIterator<Item = &String>,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let nodes = client.nodes().await?;
+    let users: BTreeSet<&String> = nodes.iter().filter_map(|it| it.user.as_ref()).collect();
+    for user in names.into_iter().filter(|it| !it.starts_with(['*', '@'])) {
+        if !users.is_empty() && !users.contains(user) {
+            let users = messages::list(users.clone());
+            printer.message(&format!("no known machine has the user {user}, only: {users}"));
+        }
+    }
+    Ok(())
+}
+
 fn row(limit: &LimitView) -> Vec<String> {
     let sources = [("GPUs", limit.gpus_from), ("priority", limit.priority_from)];
     let notes = sources.into_iter().filter_map(|(what, source)| match source {
@@ -85,6 +125,15 @@ fn row(limit: &LimitView) -> Vec<String> {
         LimitSource::Founder => Some(format!("{what} from the founder's gpus_per_user")),
         LimitSource::Default | LimitSource::Rule => None,
     });
+    let time =
+        limit.max_time_secs.map(|secs| humantime::format_duration(Duration::from_secs(secs)));
+    let more = [
+        limit.share.map(|share| format!("share {share}")),
+        limit.max_priority.map(|cap| format!("--priority up to {cap}")),
+        time.map(|time| format!("--time up to {time}")),
+        (!limit.members.is_empty()).then(|| format!("members: {}", limit.members.join(","))),
+    ];
+    let notes = notes.chain(more.into_iter().flatten());
     vec![
         limit.user.clone(),
         limit.gpus.map_or_else(|| "any".into(), |gpus| gpus.to_string()),

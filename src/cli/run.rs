@@ -22,7 +22,7 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
 use super::output::Printer;
-use super::{secret, terminal};
+use super::{attach, secret, terminal};
 use crate::api::client::Client;
 use crate::client::job::{Job, JobOptions, Merge as _, merge_fields};
 use crate::client::sources::{self, job_file};
@@ -112,7 +112,7 @@ pub(super) fn are_typed(matches: &ArgMatches) -> bool {
 }
 
 pub(super) async fn run(
-    job: Job,
+    mut job: Job,
     mut view: View,
     globals: &Globals,
     client: &Client,
@@ -124,6 +124,9 @@ pub(super) async fn run(
     let (quiet, ports) = (view.quiet, take(&mut view.port));
     let files = job.options.files.clone();
     let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));
+    // Only a detached job can start again, so `run` submits it and then attaches to it.
+    let attaches = job.options.preemptible && !job.options.detach && first.is_none();
+    job.options.detach |= attaches;
     let sender = Sender { client, progress: printer, quiet };
     let draft = sender.draft(job).await?;
     if view.explain {
@@ -132,6 +135,11 @@ pub(super) async fn run(
     let ready = sender.send_files(draft).await?;
     if ready.submit.detached {
         let job = sender.detach(&ready).await?;
+        if attaches {
+            follow(&job.id, &Default::default(), &ports, globals, client, printer).await?;
+            let args = attach::Args::from_start(job.id, files, quiet);
+            return Box::pin(attach::run(args, globals, client, printer)).await;
+        }
         if !quiet {
             tell_accepted(&ready.submit, &job, first, printer);
         }

@@ -17,7 +17,7 @@ use super::output::Printer;
 use super::terminal::RawMode;
 use crate::api::Code;
 use crate::client::job::notify;
-use crate::client::saved_text::decoded;
+use crate::model::saved_text::decoded;
 use crate::model::secret::is_ours;
 
 /// Most bytes of all secrets, with their names. The record of a detached job may take 128 KiB.

@@ -16,7 +16,7 @@ use std::str::FromStr;
 
 use super::exit::Failure;
 use crate::auth::{TICKET_TEXT_MAX, Ticket, TicketError};
-use crate::client::saved_text::decoded;
+use crate::model::saved_text::decoded;
 
 /// Most bytes of a text with a ticket in it, such as a mail.
 const TEXT_MAX: usize = 4 * TICKET_TEXT_MAX;

@@ -114,12 +114,15 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     if args.csv {
         return printer.line(&to_csv(&usage, args.by).map_err(io::Error::other)?);
     }
-    printer.value(&usage, |usage| match (usage.rows.is_empty(), &args.user) {
-        (false, _) => table(usage, args.by, printer),
+    let reserved = (!usage.reservations.is_empty())
+        .then(|| super::reserve::table(&usage.reservations, printer));
+    let used = match (usage.rows.is_empty(), &args.user) {
+        (false, _) => table(&usage, args.by, printer),
         (true, _) if !usage.silent.is_empty() => format!("no record is known from {from} to {to}"),
         (true, None) => format!("no job had GPUs from {from} to {to}"),
         (true, Some(user)) => format!("no job of `{user}` had GPUs from {from} to {to}"),
-    })
+    };
+    printer.value(&usage, |_| [used].into_iter().chain(reserved).collect::<Vec<_>>().join("\n\n"))
 }
 
 /// Asks once for each part of the period between two changes of daylight saving time: the nodes
@@ -142,7 +145,7 @@ async fn by_day(
             utc_offset_secs: offset(next.map_or(end.0, |next| next - 1)),
             ..query.clone()
         };
-        let Usage { until, rows, mut silent, .. } = client.usage(&part).await?;
+        let Usage { until, rows, mut silent, mut reservations, .. } = client.usage(&part).await?;
         for row in rows {
             match all.rows.last_mut().filter(|last| last.key == row.key) {
                 Some(last) => last.add(&row),
@@ -151,6 +154,8 @@ async fn by_day(
         }
         silent.retain(|node| !all.silent.contains(node));
         all.silent.extend(silent);
+        reservations.retain(|it| !all.reservations.contains(it));
+        all.reservations.extend(reservations);
         all.until = until;
     }
     Ok(all)
@@ -180,7 +185,9 @@ fn starts_of_offsets(since: u64, end: u64, offset: impl Fn(u64) -> i32) -> Vec<u
 fn table(usage: &Usage, by: By, printer: &Printer) -> String {
     let keys: Vec<String> = by.columns().iter().map(|name| name.to_uppercase()).collect();
     let figures = ["GPU-HOURS", "IDLE", "UTIL", "STARTS", "MEAN-WAIT", "MAX-WAIT"];
-    let header: Vec<&str> = keys.iter().map(String::as_str).chain(figures).collect();
+    let gave_way = usage.rows.iter().any(|row| row.interruptions > 0).then_some("GAVE-WAY");
+    let header: Vec<&str> =
+        keys.iter().map(String::as_str).chain(figures).chain(gave_way).collect();
     let mut total = UsageRow { key: "(total)".into(), ..UsageRow::default() };
     usage.rows.iter().for_each(|row| total.add(row));
     let hours = |row: &UsageRow| format!("{:.2}", row.gpu_secs / HOUR_SECS);
@@ -197,7 +204,10 @@ fn table(usage: &Usage, by: By, printer: &Printer) -> String {
             format!("{:>9}", wait(row.mean_wait_secs())),
             format!("{:>8}", wait(longest_wait_secs(row))),
         ];
-        by.cells(row).chain(figures).collect::<Vec<_>>()
+        by.cells(row)
+            .chain(figures)
+            .chain(gave_way.map(|_| format!("{:>8}", row.interruptions)))
+            .collect::<Vec<_>>()
     };
     let total = (usage.rows.len() > 1).then_some(&total);
     printer.table(&header, usage.rows.iter().chain(total).map(cells).collect())

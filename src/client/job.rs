@@ -138,6 +138,13 @@ pub(crate) struct JobOptions {
     /// time without contact [default: 5m]
     #[arg(long, value_parser = restart_on, value_name = "node-loss[:TIME]")]
     pub(crate) restart_on: Option<ContactLimit>,
+    /// Let other jobs interrupt this one: it gets SIGTERM, and continues later with what it has
+    /// saved in --out. It may then use lent and reserved GPUs, and more than your limit
+    #[arg(long)]
+    pub(crate) preemptible: bool,
+    /// Time that a preemptible job has to save after the signal, e.g. 90s or 5m [default: 1m]
+    #[arg(long, value_parser = time_limit::grace, value_name = "TIME")]
+    pub(crate) grace: Option<u32>,
     /// Jobs with a higher priority come first, as in Slurm; from -20 to 20 [default: 0]
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(i8).range(PRIORITIES))]
@@ -217,6 +224,7 @@ pub(crate) struct JobOptions {
 merge_fields!(JobOptions:
     gpus nodes ntasks_per_node shares keep_going gpu_model gpu_mem share gpu_cap filter node
     exclude exclusive cpus mem time signal begin hold after array retries restart_on priority
+    preemptible grace
     name chdir project no_upload data out out_shared named_by_project
     fresh upload_max deps refresh image shm_size env files
     notifications detach tty only_in_slurm;
@@ -242,12 +250,14 @@ impl JobOptions {
             (tty, ("--ntasks", self.shares.ntasks.is_some())),
             (tty, ("--ntasks-per-node", self.ntasks_per_node.is_some())),
             (tty, ("--output", self.files.output.is_some())),
+            (tty, ("--preemptible", self.preemptible)),
             (tty, ("--signal", self.signal.is_some())),
         ];
         if let Some(((one, _), (other, _))) = conflicts.iter().find(|(a, b)| a.1 && b.1) {
             return Err(Error::usage(format!("{one} cannot be used with {other}: leave out one")));
         }
         let needs = [
+            (("--grace", self.grace.is_some()), ("--preemptible", self.preemptible)),
             (("--keep-going", self.keep_going), ("--nodes", self.nodes.is_some())),
             (("--fresh", self.fresh), ("--out", self.out.len() + self.out_shared.len() > 0)),
             (("--shm-size", self.shm_size.is_some()), image),

@@ -162,6 +162,7 @@ pub(super) fn tell_unseen(args: &JobOptions, has_project: bool, progress: &dyn P
         progress.message("the job starts without the results of the jobs that it waits for, as no project is sent");
     }
     if args.array.is_some()
+        && !args.preemptible
         && args.out_shared.is_empty()
         && (args.retries.is_some() || args.restart_on.is_some())
     {

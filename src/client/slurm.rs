@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use self::getopt::Given;
 use super::job::output::{OpenMode, pattern};
-use super::job::time_limit::{duration, warning};
+use super::job::time_limit::{duration, grace, warning};
 use super::job::{JobOptions, awaited, merge_fields};
 use super::when;
 use crate::model::filter::{Comparison, Filter, Text};
@@ -42,7 +42,7 @@ const COMMON: &str = "account:A= acctg-freq= bb= bbf= begin:b= chdir:D= cluster-
 pub(crate) const SBATCH: [&str; 2] = [
     COMMON,
     "array:a= batch= export-file= get-user-env? ignore-pbs kill-on-invalid-dep= no-requeue \
-     parsable requeue stepmgr wait:W wait-all-nodes= wrap=",
+     parsable requeue stepmgr wait:W wait-all-nodes= wrap= preemptible grace=",
 ];
 pub(crate) const SRUN: [&str; 2] = [
     COMMON,
@@ -127,6 +127,8 @@ impl SlurmOptions {
                 job.env.extend(named.map(OsString::from));
             }
             "hold" => job.hold = true,
+            "grace" => job.grace = Some(grace(value)?),
+            "preemptible" => job.preemptible = true,
             "job-name" => job.name = Some(value.into()),
             // A higher value means a lower priority.
             "nice" => job.priority = Some(priority(-i64::from(nice(value)?))),

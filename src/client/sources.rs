@@ -202,9 +202,8 @@ fn misplaced(options: &JobOptions) -> Option<String> {
     let is_meant = |name: &&str| match *name {
         "--gpus" | "-G" | "--gres" => options.gpus.is_none(),
         "--nodes" => options.nodes.is_none(),
-        "--array" | "--detach" | "--gpu-mem" | "--gpu-model" | "--out-shared" | "--restart-on" => {
-            true
-        }
+        "--array" | "--detach" | "--gpu-mem" | "--gpu-model" | "--out-shared" | "--preemptible"
+        | "--restart-on" => true,
         _ => false,
     };
     let name = options

@@ -104,6 +104,17 @@ impl Sender<'_> {
         let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
         let results = results::wanted(options, project.as_ref(), &places)?;
         results::tell_unseen(options, project.is_some(), self.progress);
+        if options.preemptible
+            && options.chdir.is_none()
+            && (project.is_none()
+                || options.out.len() + options.out_shared.len() + shared.len() == 0)
+            && !self.quiet
+        {
+            let lacks = if project.is_none() { "a project" } else { "--out" };
+            self.progress.message(&format!(
+                "without {lacks}, the job begins from the start after each interruption"
+            ));
+        }
         let has_folder = project.is_some() || options.chdir.is_some();
         let mut draft = Draft {
             earlier: results::earlier(options, project.as_ref(), results.as_ref())?,

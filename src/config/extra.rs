@@ -7,10 +7,11 @@ use serde::de::{Deserializer, Error as _};
 use crate::model::time::Duration;
 
 /// The names of the fields of [`Extra`].
-pub(super) const KEYS: [&str; 6] = [
+pub(super) const KEYS: [&str; 7] = [
     "closed_accounts",
     "hide_sessions",
     "keep_undelivered_for",
+    "least_run_time",
     "mps",
     "task_group",
     "trust_accounts_of",
@@ -26,6 +27,9 @@ pub(crate) struct Extra {
     /// When results and output are removed although their user has not got them.
     #[serde(deserialize_with = "some_duration")]
     pub(crate) keep_undelivered_for: Option<Duration>,
+    /// How long a preemptible task runs before it gives way to another job.
+    #[serde(deserialize_with = "some_duration")]
+    pub(crate) least_run_time: Option<Duration>,
     /// Whether tasks with GPUs use NVIDIA's Multi-Process Service.
     pub(crate) mps: bool,
     /// The first group of tasks with an id of their own. NFS servers often ignore the others.

@@ -12,7 +12,9 @@
 //! notifications; an outcome is acknowledged only after its record is stored.
 
 mod array;
+mod directory;
 mod gang;
+mod giving_way;
 pub mod input;
 mod machine;
 mod notify;
@@ -107,17 +109,17 @@ pub struct JobSpec {
 impl JobSpec {
     /// Whether its user allows that it runs more than once.
     pub fn may_restart(&self) -> bool {
-        self.start.retries > 0 || self.leaves_lost_nodes()
+        self.start.retries > 0 || self.leaves_lost_nodes() || self.is_preemptible()
     }
 
     /// Where it was submitted, if it can get another home.
     pub(crate) fn submitter(&self) -> Option<Submitter> {
-        self.origin.map(|node| Submitter { node, in_mesh: self.in_mesh })
+        self.origin.map(|node| Submitter::new(node, self.in_mesh))
     }
 
     /// See [`Submitter::account_on`]. A job without an origin was submitted on its `home`.
     pub(crate) fn account_on(&self, home: NodeId) -> Option<NodeId> {
-        Submitter { node: self.origin.unwrap_or(home), in_mesh: self.in_mesh }.account_on()
+        Submitter::new(self.origin.unwrap_or(home), self.in_mesh).account_on()
     }
 
     /// Whether it starts again after its node, or one of them, was lost.
@@ -136,6 +138,7 @@ impl JobSpec {
             ExitStatus::SUCCESS | ExitStatus::TimeLimit => 0,
             ExitStatus::Lost if self.leaves_lost_nodes() => LOSSES_MAX,
             ExitStatus::Lost => 0,
+            ExitStatus::Requeued if self.is_preemptible() => usize::MAX,
             ExitStatus::Requeued if self.detached => REQUEUES_MAX,
             ExitStatus::Requeued => 0,
             ExitStatus::Code(_) | ExitStatus::Signal(_) => self.start.retries as usize,
@@ -345,28 +348,6 @@ impl JobRecord {
             }
             _ => false,
         }
-    }
-}
-
-/// Stores a directory as earlier versions do: in a spec that has nothing else after the job has
-/// ended.
-mod directory {
-    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
-    use serde_bytes::ByteBuf;
-
-    use crate::model::task::TaskSpec;
-
-    pub(super) fn serialize<S: Serializer>(
-        chdir: &Option<ByteBuf>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        TaskSpec { chdir: chdir.clone(), ..TaskSpec::default() }.serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<ByteBuf>, D::Error> {
-        Ok(TaskSpec::deserialize(from)?.chdir)
     }
 }
 

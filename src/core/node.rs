@@ -6,6 +6,7 @@
 mod config;
 mod events;
 mod following;
+pub(crate) mod giving_way;
 mod holders;
 mod home;
 mod mesh_snapshot;
@@ -74,6 +75,7 @@ pub struct Node {
     ledger: Ledger,
     jobs: Jobs,
     replicas: Replicas,
+    giving_way: giving_way::GivingWay,
 }
 
 impl Node {
@@ -117,6 +119,7 @@ impl Node {
             vacant: true,
             peer_rights,
             user_rules: UserRules::new(),
+            giving_way: Default::default(),
             remembered: Remembered::new(config.reports, now),
             membership: Membership::new(me, start, fork()),
             repair: Repair::new(fork()),
@@ -214,6 +217,7 @@ impl Node {
             self.controller.deadline(),
             self.jobs.deadline(),
             self.replicas.deadline(),
+            self.giving_way.deadline(),
         ])
     }
 
@@ -233,6 +237,7 @@ impl Node {
         let mut turn = Turn::new(now, at, out);
         first(self, &mut turn);
         self.relieve_controller(&mut turn);
+        self.watch_terms(&mut turn);
         while let Some(message) = turn.to_self.pop_front() {
             self.control(self.me, message, &mut turn);
         }

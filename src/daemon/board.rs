@@ -22,10 +22,12 @@ use crate::api::events::{Event, Events, EventsQuery};
 use crate::api::mesh::{GpuJob, MeshGpu, MeshNode, MeshView, SilentNode};
 use crate::api::{ApiError, GpuStatus, JobStatus, messages};
 use crate::core::node::snapshot::{NodeSnapshot, NodeStatus, Snapshot};
-use crate::model::id::NodeId;
+use crate::daemon::views;
+use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::{Gpu, LeaseView};
 use crate::model::stream::GpuFigures;
 use crate::model::time::WallTime;
+use crate::model::user_rule::UserRules;
 
 /// Why the part of a node is missing in an answer.
 pub(crate) const SILENT: &str = "does not answer";
@@ -49,6 +51,7 @@ pub struct Board {
     /// The jobs in the order of pages; `None` after a change, until somebody asks.
     rows: Option<Vec<Row>>,
     events: EventLog,
+    rules: UserRules,
 }
 
 /// What one node has answered.
@@ -79,6 +82,7 @@ impl Board {
             jobs_version: at.0,
             contacts: BTreeMap::new(),
             jobs: JobTable::default(),
+            rules: UserRules::new(),
             rows: None,
             events: EventLog::new(at.0),
         };
@@ -118,6 +122,15 @@ impl Board {
             }
         }
         self.list_leases();
+    }
+
+    /// Takes what admins have set.
+    pub(crate) fn on_rules(&mut self, rules: &UserRules, at: WallTime) {
+        if self.rules != *rules {
+            self.events.extend(events::of_rules(&self.rules, rules, at));
+            self.rules.clone_from(rules);
+            self.version += 1;
+        }
     }
 
     /// Lists the jobs that have leases, so that they show even if their homes do not answer.
@@ -206,19 +219,39 @@ impl Board {
         let count = |is_meant: fn(JobStatus) -> bool| {
             self.jobs.shown().filter(|job| is_meant(job.view.state)).count()
         };
+        let mut kept = BTreeMap::new();
+        for job in self.jobs.shown().map(|job| &job.view) {
+            let gpus = job.details.standing.iter().flat_map(|it| &it.reserved);
+            kept.extend(
+                gpus.map(|gpu| (gpu, format!("job {} ({}) of {}", job.id, job.name, job.owner))),
+            );
+        }
         MeshView {
             version: self.version,
             jobs_version: self.jobs_version,
             at: format!("{at:.3}"),
             mesh: self.mesh.clone(),
-            nodes: nodes.into_iter().map(|node| self.node(node, at)).collect(),
+            nodes: nodes.into_iter().map(|node| self.node(node, &kept, at)).collect(),
             jobs_waiting: count(|state| state == JobStatus::Waiting),
             jobs_running: count(|state| matches!(state, JobStatus::Starting | JobStatus::Running)),
         }
     }
 
-    fn node(&self, node: &NodeSnapshot, at: WallTime) -> MeshNode {
+    fn node(
+        &self,
+        node: &NodeSnapshot,
+        kept: &BTreeMap<&GpuUuid, String>,
+        at: WallTime,
+    ) -> MeshNode {
         let report = node.report();
+        let owner =
+            report.loan().filter(|it| !it.is_open).map(|it| format!("its owner {}", it.owner));
+        let reserved_for = |gpu| {
+            kept.get(gpu)
+                .cloned()
+                .or_else(|| views::booked_for(&self.rules, gpu, at))
+                .or_else(|| owner.clone())
+        };
         let contact = self.contacts.get(&report.node);
         let load = contact.map_or(&[][..], |contact| &contact.load);
         let controller = self.snapshot.controller.as_ref().map(|claim| claim.signer());
@@ -236,7 +269,11 @@ impl Board {
             labels: report.labels.clone(),
             version: report.software.clone(),
             always_on: report.always_on,
-            gpus: node.gpus().iter().map(|it| gpu(node, it, load)).collect(),
+            gpus: node
+                .gpus()
+                .iter()
+                .map(|it| gpu(node, it, load, reserved_for(&it.uuid)))
+                .collect(),
         }
     }
 
@@ -284,7 +321,12 @@ fn age(then: Option<WallTime>, now: WallTime) -> Option<u64> {
     then.map(|then| now.0.saturating_sub(then.0) / 1_000)
 }
 
-fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &[GpuFigures]) -> MeshGpu {
+fn gpu(
+    node: &NodeSnapshot,
+    gpu: &Gpu,
+    load: &[GpuFigures],
+    reserved_for: Option<String>,
+) -> MeshGpu {
     let load = load.iter().find(|load| load.uuid == gpu.uuid);
     let free = load.and_then(|load| load.memory_free_bytes);
     let state = node.gpu_state(gpu);
@@ -293,6 +335,8 @@ fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &[GpuFigures]) -> MeshGpu {
         name: lease.name.clone(),
         owner: lease.owner.clone(),
         since: format!("{:.3}", lease.since),
+        preemptible: lease.terms().is_preemptible(),
+        gives_way: lease.terms().gives_way,
         ends_by: lease.ends_by().map(|at| format!("{at:.3}")),
     };
     MeshGpu {
@@ -306,6 +350,7 @@ fn gpu(node: &NodeSnapshot, gpu: &Gpu, load: &[GpuFigures]) -> MeshGpu {
         memory_used_bytes: free.map(|free| gpu.memory_bytes.saturating_sub(free)),
         power_watts: load.and_then(|load| load.details.power_watts),
         temperature: load.and_then(|load| load.details.temperature),
+        reserved_for,
         jobs: gpu.leases().map(job).collect(),
     }
 }

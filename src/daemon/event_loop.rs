@@ -138,6 +138,7 @@ impl EventLoop {
         tokio::spawn(self.streams.executor.clone().remind());
         tokio::spawn(super::home::renewal::run(self.streams.clone(), self.inbox.clone()));
         self.prove();
+        self.send_loan();
         self.send_rules();
         known.into_iter().for_each(|input| self.input(input));
         let held: Vec<JobId> = self.node.replicas().all_files().map(|(job, _)| job).collect();
@@ -179,6 +180,21 @@ impl EventLoop {
             tracing::trace!(effect = %trace::without_bytes(&effect), "out");
             self.perform(effect);
         }
+        self.interrupt();
+    }
+
+    fn interrupt(&mut self) {
+        for (task, why) in self.node.take_interruptions() {
+            tokio::spawn(Arc::clone(&self.streams.executor.launcher).give_way(task, why));
+        }
+    }
+
+    /// Tells the core whether this node is lent at present.
+    fn send_loan(&mut self) {
+        let (loan, mut out) = (self.streams.executor.launcher.lender.loan(), Outbox::new());
+        self.node.set_loan(loan, clock::now(), clock::wall(), &mut out);
+        out.drain().for_each(|effect| self.perform(effect));
+        self.interrupt();
     }
 
     fn perform(&mut self, effect: Effect) {
@@ -308,6 +324,7 @@ impl EventLoop {
             Request::Locate(job, reply) => drop(reply.send(self.locate(job))),
             Request::Planned(reply) => drop(reply.send(self.planned())),
             Request::ChangedJobs { all, reply } => drop(reply.send(self.changed_jobs(all))),
+            Request::Lent => self.send_loan(),
             Request::Decided => self.on_decided(),
             Request::Drain(why) => self.on_drain(why),
             Request::Expel { expulsion, reply } => drop(reply.send(self.expel(expulsion))),

@@ -14,6 +14,7 @@ mod in_place;
 mod inheriting;
 mod kept;
 pub(super) mod launch;
+pub(super) mod lending;
 pub(super) mod local_tasks;
 mod owner;
 mod stages;
@@ -41,11 +42,13 @@ use crate::model::control::UNACKNOWLEDGED_MAX;
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
 use crate::model::limits::ENDED_MAX;
+use crate::model::mandate::Submitter;
 use crate::model::replica::TaskHome;
 use crate::model::stream::{
     Frame, Latest, Offer, Offsets, Output, Progress, ProtocolError, ToExecutor, ToHome,
 };
 use crate::model::task::{Outcome, TaskId};
+use crate::model::terms::{LEAST_RUN, Terms};
 use crate::model::time::Duration;
 use crate::wire::stream::{Ends, StreamError, TaskStream, split};
 
@@ -166,14 +169,16 @@ impl Executor {
     fn for_ledger(&self, offer: &Offer, owner: &Owner, home: TaskHome) -> ledger::Offer {
         // Each element of a batch has the whole time limit, but none starts after `BATCH_TIME`.
         let before = if offer.batch.is_some() { BATCH_TIME } else { Duration::ZERO };
-        let rest = (before + self.launcher.grace).as_secs();
+        let least_run = self.launcher.extra.least_run_time.unwrap_or(LEAST_RUN);
+        let terms = Terms::of_lease(offer.command.grace_secs(), least_run, offer.restarts);
+        let rest = (before + self.launcher.grace_of(terms.grace_secs)).as_secs();
         let max_secs = offer.command.time_limit.map(|limit| limit.secs.saturating_add(rest));
         ledger::Offer {
             // Each offer is answered before the next one, so their numbers do not matter.
             offer: 0,
             home,
             may_submit: owner.may_submit,
-            submitter: owner.submitter,
+            submitter: owner.submitter.map(|it| Submitter { terms, ..it }),
             forbidden: owner.refusal.clone(),
             grant: offer.grant.clone(),
             owner: offer.owner.clone(),
@@ -334,7 +339,8 @@ impl Executor {
                 }
                 Order::InputEnd => task.input.send_modify(TaskInput::end),
                 Order::Stop { now } => {
-                    let grace = if now { Duration::ZERO } else { self.launcher.grace };
+                    let grace =
+                        if now { Duration::ZERO } else { self.launcher.grace_of(task.grace_secs) };
                     task.stop(grace).await;
                 }
                 Order::Acknowledge => {

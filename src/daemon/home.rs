@@ -18,7 +18,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use self::attachment::{Attachment, UserInput};
-use self::carrying::carry_last;
+use self::carrying::{carry_last, is_carried};
 use super::inbox::Inbox;
 use super::streams::Streams;
 use crate::api::attach;
@@ -110,7 +110,11 @@ pub(crate) async fn run(
                     order = orders.recv() => match order {
                         None => return,
                         // A job that is cancelled does not start again.
-                        Some(Order::Stop { .. }) => break,
+                        Some(Order::Stop { .. }) => {
+                            if !is_carried(&inbox, *task).await {
+                                break;
+                            }
+                        }
                         Some(order) => job.obey(order),
                     },
                 }

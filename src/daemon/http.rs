@@ -20,6 +20,7 @@ mod hangup;
 mod history;
 mod in_place;
 mod jobs;
+mod lending;
 mod logs;
 mod maintenance;
 mod member_routes;
@@ -30,6 +31,7 @@ mod openapi;
 mod plan;
 mod remote;
 mod revision;
+mod rules;
 mod tasks;
 mod viewer;
 mod why;
@@ -93,6 +95,8 @@ pub(super) struct Api {
     administration: Arc<Administration>,
     /// Limits the number of pages of acts that wait for each node.
     pages: Places,
+    /// Held while a rule or the lending is changed, because each change starts from the last.
+    changing: Arc<tokio::sync::Mutex<()>>,
     maintenance: Maintenance,
     observer: Observer,
     /// Limits the number of requests of each node about jobs and history.
@@ -112,6 +116,7 @@ impl Api {
         Self {
             observer: Observer::new(streams.clone(), inbox.clone(), changes.clone(), mesh),
             viewers: Places::default(),
+            changing: Arc::default(),
             inbox,
             streams,
             changes,
@@ -337,7 +342,9 @@ fn router(api: Api) -> Router {
         .route("/v1/tasks/{job}/end", post(tasks::end))
         .route("/v1/jobs/{job}/revision", put(revision::put))
         .route("/v1/leave", post(mesh::leave))
-        .route("/v1/limits", get(admin::limits).post(admin::change_limit))
+        .route("/v1/limits", get(rules::limits).post(rules::change_limit))
+        .route("/v1/reservations", get(rules::reservations).post(rules::change_reservation))
+        .route("/v1/lending", get(lending::show).post(lending::change))
         .route("/v1/lost", post(members::lost))
         .route("/v1/mesh", get(board::mesh))
         .route("/v1/mesh/all-jobs", get(board::all_jobs))

@@ -67,6 +67,8 @@ pub(crate) enum Request {
     },
     /// The acts of admins have changed.
     Decided,
+    /// The owner has lent this node, or taken it back.
+    Lent,
     /// The operator drains this node, with a reason that may be empty; `None` ends that.
     Drain(Option<String>),
     /// The founder expels a machine from the mesh.
@@ -214,6 +216,9 @@ pub(crate) struct Carrying {
     pub(crate) files: FileHash,
     /// Whether the job may start again after a failure of its command or of another of its tasks.
     pub(crate) has_retries: bool,
+    /// Whether the job may give way, and whether it runs on several nodes.
+    pub(crate) is_preemptible: bool,
+    pub(crate) has_others: bool,
     /// The other nodes that store the record of the job.
     pub(crate) holders: Vec<NodeId>,
 }

@@ -51,6 +51,7 @@ use crate::config::Config;
 use crate::core::executor::ledger;
 use crate::core::jobs;
 use crate::core::node::Input;
+use crate::core::node::giving_way::ON_TRIAL;
 use crate::core::policy::{Action, Principal};
 use crate::gpu::MPS;
 use crate::gpu::{Inventory, Reading};
@@ -122,6 +123,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (launcher, isolation) =
         launcher(&config, &member, &name, &inbox, (job_files, gpus)).await?;
     tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
+    tokio::spawn(Arc::clone(&launcher).follow_lending());
     let executor = Executor { launcher: Arc::clone(&launcher), members: Arc::clone(&policy) };
 
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
@@ -190,7 +192,7 @@ async fn left_by_previous(
     // must be known before a home asks for them.
     let leases = launcher.recover().await.into_iter();
     let leases = leases.map(|lease| Input::Ledger(ledger::Input::Adopt(lease)));
-    let trial = config.is_trial.then(|| "it tries a new version".to_owned());
+    let trial = config.is_trial.then(|| ON_TRIAL.to_owned());
     let drained = loaded.drained.take().or(trial).map(|why| Input::Drain(Some(why)));
     let known = founder.into_iter().chain(drained).chain(leases);
     known.chain(stored_jobs(loaded)).collect()

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::api::history::ReservationView;
 use crate::api::{
     ApiError, ArrayView, AttemptView, Code, ControllerView, FailureView, GangView, GpuView,
     JobView, NodeView, RankView, ShareView, Status, messages,
@@ -19,6 +20,7 @@ use crate::model::report::{Gpu, LeaseView, NO_SENIORITY};
 use crate::model::request::Need;
 use crate::model::stream::GpuFigures;
 use crate::model::time::{Duration, WallTime};
+use crate::model::user_rule::{Booking, LEAD, UserRules, bookings};
 
 /// The current load of the GPUs of each node that has answered. It changes all the time, so it is
 /// not part of the nodes' reports.
@@ -351,4 +353,28 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         array: job.array.as_ref().map(array),
         gang: job.gang.as_ref().filter(|_| job.element.is_none()).map(|it| gang(it, &job.need)),
     }
+}
+
+pub(super) fn reservation((user, booking): (&str, &Booking)) -> ReservationView {
+    let Booking { id, from, until, gpus, nodes } = booking;
+    ReservationView {
+        id: id.clone(),
+        user: user.into(),
+        gpus: gpus.len(),
+        nodes: nodes.clone(),
+        from: utc(*from),
+        until: utc(*until),
+    }
+}
+
+/// For whom an admin has reserved a GPU, if that keeps other jobs from it at a time.
+pub(super) fn booked_for(rules: &UserRules, gpu: &GpuUuid, at: WallTime) -> Option<String> {
+    let near = bookings(rules)
+        .filter(|(_, it)| it.until > at && it.from.secs() <= at.secs() + LEAD.as_secs());
+    let (user, booking) =
+        near.filter(|(_, it)| it.gpus.contains(gpu)).min_by_key(|it| it.1.from)?;
+    Some(match booking.is_active(at) {
+        true => format!("{user} until {}", booking.until),
+        false => format!("{user} from {}", booking.from),
+    })
 }

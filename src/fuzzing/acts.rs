@@ -111,7 +111,10 @@ fn deeds(ticket: TicketId) -> [Deed; 6] {
         Deed::Cancel { job: "3f9k00000000".into(), owner: "ada".into() },
         Deed::Drain { node: "alpha".into(), reason: Some("new disk".into()) },
         Deed::Drain { node: "alpha".into(), reason: None },
-        Deed::Limit { user: "ada".into(), rule: UserRule { gpus: Some(8), priority: Some(5) } },
+        Deed::Limit {
+            user: "ada".into(),
+            rule: UserRule { gpus: Some(8), priority: Some(5), ..UserRule::default() },
+        },
         Deed::Unknown,
     ]
 }

@@ -309,7 +309,7 @@ pub(super) fn message_seeds() -> Vec<Vec<u8>> {
     let node = key(3).id();
     let (_, request) = golden.iter().find(|(name, _)| name == "request.cbor").unwrap();
     if let Ok(Message::Control(control::Message::Request(mut request))) = codec::decode(request) {
-        request.submitter = Some(Submitter { node, in_mesh: true });
+        request.submitter = Some(Submitter::new(node, true));
         let message = Message::Control(control::Message::Request(request));
         seeds.push(story(true, vec![Step::Link(2, encoded(&message))]));
     }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::cbor::is_default;
 use super::exit_status::ExitStatus;
 use super::pipeline::Pipeline;
+use super::terms::{Interruptions, Standing};
 use super::text::shorten;
 use super::time::WallTime;
 
@@ -105,6 +106,14 @@ pub struct Details {
     /// The jobs whose results it gets, and the paths that it shares.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pipeline: Option<Box<Pipeline>>,
+    /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
+    /// and the following ones.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grace_secs: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) interruptions: Option<Interruptions>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) standing: Option<Box<Standing>>,
 }
 
 /// What one `srun` has started in a job.
@@ -132,9 +141,19 @@ pub struct StepView {
 impl Details {
     /// The fields that all users see.
     pub(crate) fn public(&self) -> Self {
-        let Self { time_limit_secs, tasks, .. } = *self;
+        let Self { time_limit_secs, tasks, grace_secs, interruptions, .. } = *self;
+        let standing = self.standing.clone();
         let (partition, account) = (self.partition.clone(), self.account.clone());
-        Self { time_limit_secs, tasks, partition, account, ..Self::default() }
+        Self {
+            time_limit_secs,
+            tasks,
+            partition,
+            account,
+            grace_secs,
+            interruptions,
+            standing,
+            ..Self::default()
+        }
     }
 
     /// The same with texts that are cut to a length that a record has room for.
@@ -146,6 +165,7 @@ impl Details {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
         self.steps.clear();
+        (self.interruptions, self.standing) = (None, None);
         self.pipeline = self.pipeline.map(|whole| {
             let Pipeline { root, after, shared, .. } = *whole;
             Box::new(Pipeline { root, after, shared, ..Pipeline::default() })

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::cbor::is_default;
+use super::id::Attempt;
 use super::replica::{Ballot, Replica};
+use super::terms::Notice;
 
 /// Most wishes in one message. Later ones follow when these are fulfilled.
 pub const WISHES_MAX: usize = 256;
@@ -66,6 +68,9 @@ pub enum Message {
     /// Home to submitter: why the job waits, or what else users should know. Encoded, so that a
     /// reason of a later version does not make the message unreadable.
     Remark(ByteBuf),
+    /// Controller to any node. It is here because the released messages of controllers cannot get
+    /// a variant.
+    Notice(Attempt, Notice),
     /// Holder to submitter: it has no record of the job.
     Unknown {
         /// As in the question.

@@ -8,6 +8,7 @@ use super::id::{JobId, NodeId};
 use super::notify::NotifyUrl;
 use super::signed::{Key, Signable, Signed};
 use super::task::TaskSpec;
+use super::terms::Terms;
 
 /// The node on which a job was submitted. It says whose job it is, whichever node is the home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,9 +18,22 @@ pub struct Submitter {
     /// Whether its membership names the job's owner. Otherwise that is an account of this node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub in_mesh: bool,
+    /// The terms of the job. They are here because released requests and leases cannot get fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub terms: Terms,
 }
 
 impl Submitter {
+    /// The submitter of a job without special terms.
+    pub fn new(node: NodeId, in_mesh: bool) -> Self {
+        Self { node, in_mesh, terms: Terms::default() }
+    }
+
+    /// Whether others need it in order to understand a request or a lease of this home.
+    pub(crate) fn adds_to(&self, home: NodeId) -> bool {
+        self.node != home || !is_default(&self.terms)
+    }
+
     /// The node on which the job's owner is an account. `None` if a membership names the owner.
     pub(crate) fn account_on(self) -> Option<NodeId> {
         (!self.in_mesh).then_some(self.node)

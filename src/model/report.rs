@@ -3,6 +3,7 @@
 //! A report is signed by its node and versioned by (incarnation, version); the newest wins. It is
 //! sent when something changes, not as a heartbeat. Its wall-clock times are only for display.
 
+mod lending;
 mod process;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 
+#[doc(hidden)]
+pub use self::lending::Loan;
 pub use self::process::GpuProcess;
 use crate::model::card::card_memory;
 use crate::model::cbor::is_default;

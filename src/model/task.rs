@@ -328,7 +328,28 @@ impl Outcome {
     /// The outcome of a task that was ended so that its job starts again.
     #[doc(hidden)]
     pub fn requeued() -> Self {
-        let mut outcome = Self::failed("requeued".into());
+        Self::gave_way("requeued".into())
+    }
+
+    /// Whether its job starts again without using a retry.
+    pub(crate) const fn is_requeued(&self) -> bool {
+        matches!(self, Self::Failed { requeued: true, .. })
+    }
+
+    /// The same for the task, or the last element of its batch.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn has_requeue(&self) -> bool {
+        match self {
+            Self::Batch { ended } => {
+                ended.last().is_some_and(|it| it.status == ExitStatus::Requeued)
+            }
+            _ => self.is_requeued(),
+        }
+    }
+
+    /// The outcome of a preemptible task that was ended for this reason.
+    pub(crate) fn gave_way(why: String) -> Self {
+        let mut outcome = Self::failed(why);
         if let Self::Failed { requeued, .. } = &mut outcome {
             *requeued = true;
         }

@@ -67,6 +67,9 @@ pub(super) enum ToSupervisor {
     HideGpus,
     /// Only for supervisors that [can do it](ToDaemon::Hello).
     Change(TaskChange),
+    /// End the task so that its job starts again, for this reason. Only for preemptible tasks, which
+    /// no earlier version has started.
+    GiveWay(String),
 }
 
 /// The task that a supervisor starts.

@@ -16,6 +16,7 @@ mod control;
 mod directory;
 mod end;
 mod flush;
+mod giving_way;
 #[cfg_attr(not(target_os = "linux"), path = "supervisor/no_login.rs")]
 mod login;
 mod output_pipes;
@@ -296,7 +297,10 @@ impl<'a> Supervisor<'a> {
         }
         let is_recent = |at: Instant| clock::now().since(at) < SHUT_DOWN_WITHIN;
         if signals.terminated.load(Ordering::Relaxed) || self.terminated_at.is_some_and(is_recent) {
-            return Outcome::Lost { why: "its machine was shut down".into() };
+            return match self.start.command.grace_secs() {
+                Some(_) => Outcome::gave_way("gave way to a shutdown".into()),
+                None => Outcome::Lost { why: "its machine was shut down".into() },
+            };
         }
         outcome
     }
@@ -422,6 +426,12 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    fn tell(&mut self, text: &str) {
+        // In a terminal, or after a progress bar, the last line has not ended.
+        let line = if self.start.command.terminal { "\r\n" } else { "\n" };
+        self.outputs[1].append(&format!("{line}gpuvine: {text}{line}"));
+    }
+
     fn on_control(&mut self) {
         self.control.write();
         while let Some(message) = self.control.receive() {
@@ -442,11 +452,8 @@ impl<'a> Supervisor<'a> {
                 ToSupervisor::Unread => {
                     self.outputs.iter_mut().for_each(|output| output.unsaved.unread());
                 }
-                ToSupervisor::Tell(text) => {
-                    // In a terminal, or after a progress bar, the last line has not ended.
-                    let line = if self.start.command.terminal { "\r\n" } else { "\n" };
-                    self.outputs[1].append(&format!("{line}gpuvine: {text}{line}"));
-                }
+                ToSupervisor::Tell(text) => self.tell(&text),
+                ToSupervisor::GiveWay(why) => self.give_way(why),
                 ToSupervisor::HideGpus => {
                     // If this fails, the next message tries again.
                     let _ = self.start.gpu_files.as_deref().map(sandbox::hide_other_gpus);

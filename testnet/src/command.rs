@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::{exhaustive, scale, sim};
+use crate::{exhaustive, replay, scale, sim};
 #[cfg(feature = "live")]
 use crate::{live, watch};
 
@@ -34,6 +34,9 @@ enum Command {
     /// Measure how long the controller of a large mesh needs to choose GPUs for a job.
     #[command(after_help = "Example: testnet placement --nodes 10000")]
     Placement(scale::placement::Placement),
+    /// Run the jobs of a real cluster through the scheduler in virtual time, and print their waits.
+    #[command(after_help = replay::EXAMPLES)]
+    Replay(replay::Replay),
     /// Check every state that the core can reach within small limits.
     #[command(after_help = "Example: testnet exhaust")]
     Exhaust(exhaustive::command::Exhaust),
@@ -54,6 +57,7 @@ pub fn main() -> ExitCode {
         Command::Scenarios(arguments) => arguments.run(),
         Command::Scale(arguments) => arguments.run(),
         Command::Placement(arguments) => arguments.run(),
+        Command::Replay(arguments) => arguments.run(),
         Command::Exhaust(arguments) => arguments.run(),
         #[cfg(feature = "live")]
         Command::Watch(arguments) => arguments.run(),

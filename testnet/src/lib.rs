@@ -7,6 +7,7 @@ pub mod command;
 mod console;
 mod exhaustive;
 mod figures;
+mod replay;
 mod scale;
 mod sim;
 pub mod stopwatch;

@@ -9,6 +9,7 @@ use testnet::live::mesh::{Mesh, Node, View};
 use crate::support::{call, text};
 
 mod accounts;
+mod giving_way;
 mod members;
 mod neighbours;
 mod results;

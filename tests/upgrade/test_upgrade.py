@@ -119,3 +119,22 @@ def test_an_array_ends_under_the_account_with_which_it_has_begun(lab):
     lab.run("server1", "wait", job)
     ids = (lab.witness / "ids").read_text().split()
     assert ids == ids[:1] * 4
+
+def test_a_job_leaves_a_workstation_for_a_node_of_the_last_release(lab):
+    lab.add("server1", user=None)
+    lab.updated.add("server2")
+    lab.add("server2", user=None)
+    lab.run("server1", "drain")
+    lab.run("server2", "lend", "--owner", "bob")
+    project = lab.root / "project"
+    project.mkdir()
+    (project / "input").touch()
+    script = """[ ! -e saved ] || exec cat saved
+        trap 'echo halfway > saved; exit' TERM; sleep 1000 & touch "$0/ready"; wait"""
+    words = ["--preemptible", "--out", "saved", "--", "sh", "-c", script, lab.witness]
+    job = lab.run("server2", "submit", *words, folder=project).strip()
+    until("the job runs", (lab.witness / "ready").exists)
+    lab.run("server1", "undrain")
+    lab.run("server2", "reclaim")
+    lab.run("server2", "wait", job)
+    assert lab.run("server2", "logs", job) == "halfway\n"

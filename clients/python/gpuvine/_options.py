@@ -27,6 +27,7 @@ class Options(TypedDict, total=False):
     gpu_mem: str
     gpu_model: str
     gpus: int | str
+    grace: str | int | timedelta
     hold: bool
     image: str
     keep_going: bool
@@ -40,6 +41,7 @@ class Options(TypedDict, total=False):
     ntasks_per_node: int | str
     out: Path | Sequence[Path]
     out_shared: Path | Sequence[Path]
+    preemptible: bool
     priority: int
     project: Path
     refresh: bool

@@ -11,6 +11,8 @@ use super::versions::name_old_daemon;
 use super::{Client, ClientError, Method, lost};
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
 use crate::api::admin::{Continued, Lost};
+use crate::api::admin::{ReservationChange, Reservations};
+use crate::api::lending::{LendingChange, LendingView};
 use crate::api::{Code, Drain, JobView, NodeView, messages};
 use crate::model::id::JobId;
 use crate::model::time::{Duration, WallTime};
@@ -71,6 +73,31 @@ impl Client {
 
     pub(crate) async fn change_limit(&self, change: &LimitChange) -> Result<Limits, ClientError> {
         self.post("/v1/limits", change).await
+    }
+
+    pub(crate) async fn reservations(
+        &self,
+        change: Option<&ReservationChange>,
+    ) -> Result<Reservations, ClientError> {
+        self.get_or_post("/v1/reservations", change).await
+    }
+
+    pub(crate) async fn lending(
+        &self,
+        change: Option<&LendingChange>,
+    ) -> Result<LendingView, ClientError> {
+        self.get_or_post("/v1/lending", change).await
+    }
+
+    async fn get_or_post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        change: Option<&impl Serialize>,
+    ) -> Result<T, ClientError> {
+        match change {
+            Some(change) => self.post(path, change).await,
+            None => self.get(path).await.map_err(name_old_daemon),
+        }
     }
 
     pub(crate) async fn audit(&self, since: WallTime) -> Result<Vec<ActView>, ClientError> {

@@ -11,7 +11,8 @@ use crate::model::id::{MeshId, NodeId};
 pub(super) fn not_allowed(user: &str) -> String {
     format!(
         "the nodes that could run it do not allow jobs of {user}: ask an owner to add that name to \
-         `allow_users`; it counts only if your ticket names it (`gpuvine invite --user`)"
+         `allow_users`; it counts only if your ticket names it (`gpuvine invite --user`); a lent \
+         workstation needs --preemptible"
     )
 }
 

@@ -1,8 +1,8 @@
 //! Text for `gpuvine why`.
 
 use super::{
-    NO_WHOLE_NODE, array, count, drained, earlier, gang, gib, job_reason, need, refusals,
-    reservation,
+    NO_WHOLE_NODE, array, count, drained, earlier, gang, gib, job_reason, need, queue_notes,
+    refusals, reservation,
 };
 use crate::core::node::snapshot::{
     Candidate, Candidates, Holder, JobReason, JobSnapshot, JobStatus, NodeStatus,
@@ -53,6 +53,7 @@ pub fn explanation(job: &JobSnapshot, candidates: Option<&Candidates>) -> String
         parts.push(format!("{} could run it too{but}", number(*others, "other node")));
     }
     parts.extend(refusals(job));
+    parts.extend(queue_notes(job));
     parts.extend(earlier(job));
     parts.extend(job.array.as_ref().map(|array| array::progress(array, "cancelled")));
     let is_kept = matches!(job.reason, Some(JobReason::Behind { .. })) && is_open(nearest);

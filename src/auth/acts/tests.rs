@@ -26,7 +26,10 @@ fn actor() -> Actor {
 }
 
 fn limit(user: &str, gpus: u32) -> Deed {
-    Deed::Limit { user: user.into(), rule: UserRule { gpus: Some(gpus), priority: None } }
+    Deed::Limit {
+        user: user.into(),
+        rule: UserRule { gpus: Some(gpus), priority: None, ..UserRule::default() },
+    }
 }
 
 fn grantee(roles: Roles, user: Option<&str>) -> Grantee {

@@ -46,7 +46,11 @@ pub(in crate::cli) fn tell_accepted(
     first: Option<u32>,
     printer: &Printer,
 ) {
-    let limit = submit.time_limit.map(|limit| Duration::from_secs(limit.secs));
+    let limit = job
+        .details
+        .time_limit_secs
+        .or_else(|| Some(submit.time_limit?.secs))
+        .map(Duration::from_secs);
     let limit = limit.map(|limit| format!("; time limit {}", format_duration(limit)));
     let begin = submit.begin.as_ref().map(|begin| format!("; not before {begin}"));
     let held = submit.held.then(|| format!("; held until `gpuvine release {}`", job.id));

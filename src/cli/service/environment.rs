@@ -21,7 +21,7 @@ pub(in crate::cli) fn file(paths: &Paths) -> PathBuf {
 
 pub(in crate::cli) fn read(paths: &Paths) -> BTreeMap<String, String> {
     let text = fs::read(file(paths)).unwrap_or_default();
-    let text = String::from_utf8_lossy(&crate::client::saved_text::plain(&text)).into_owned();
+    let text = String::from_utf8_lossy(&crate::model::saved_text::plain(&text)).into_owned();
     let variable = |line: &str| {
         let (name, value) =
             line.trim().split_once('=').filter(|_| !line.trim().starts_with('#'))?;

@@ -96,6 +96,11 @@ async fn describe(
     context: &Context,
 ) -> Result<Job, Failure> {
     let mut details = allocation::apply(&mut slurm, context).await?;
+    if slurm.job.preemptible && slurm.get("no-requeue").is_some() {
+        return Err(Failure::usage(
+            "--preemptible cannot be used with --no-requeue: leave out one",
+        ));
+    }
     if slurm.get("requeue").is_some() && slurm.get("no-requeue").is_none() {
         slurm.job.restart_on = Some(ContactLimit::DEFAULT);
     }

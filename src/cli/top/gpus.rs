@@ -193,7 +193,7 @@ fn node_line(pen: &mut Pen<'_>, state: &State, node: &MeshNode, is_selected: boo
             means(pen, state, node);
         }
     }
-    let free = node.gpus.iter().filter(|gpu| gpu.state == GpuStatus::Free).count();
+    let free = node.gpus.iter().filter(|gpu| gpu.is_open()).count();
     match silence(state, node) {
         Some(why) => _ = pen.text(&why, BAD).skip(2),
         None if node.state != NodeStatus::Serving => {
@@ -234,7 +234,8 @@ fn strip(pen: &mut Pen<'_>, state: &State, node: &MeshNode) {
             _ if is_broken(gpu) => ("×", BAD),
             _ if node.is_silent && gpu.state != GpuStatus::Free => ("?", FAINT),
             Some(job) => (level, state.color(&job.owner)),
-            None if gpu.state == GpuStatus::Free => ("○", GOOD),
+            None if gpu.is_open() => ("○", GOOD),
+            None if gpu.state == GpuStatus::Free => ("r", WARNING),
             None if gpu.state == GpuStatus::Busy => (level, FAINT),
             None => ("-", FAINT),
         };
@@ -325,6 +326,8 @@ impl GpuLine<'_> {
         let (columns, now) = (self.columns, Some(clock::wall().secs()));
         let (name, style) = match self.gpu.state {
             state if is_broken(self.gpu) => (format!("{state}: {}", job.name), BAD),
+            _ if job.gives_way => (format!("gives way: {}", job.name), self.style(WARNING)),
+            _ if job.preemptible => (format!("{} (preemptible)", job.name), self.style(PLAIN)),
             _ => (job.name.clone(), self.style(PLAIN)),
         };
         pen.left(&name, columns.job, if self.is_selected { SELECTED } else { style }).skip(2);
@@ -335,6 +338,15 @@ impl GpuLine<'_> {
     }
 
     fn without_job(&self, pen: &mut Pen<'_>) {
+        if let Some(whom) =
+            self.gpu.reserved_for.as_ref().filter(|_| self.gpu.state == GpuStatus::Free)
+        {
+            pen.text(
+                &format!("reserved for {whom}"),
+                if self.is_selected { SELECTED } else { self.style(WARNING) },
+            );
+            return;
+        }
         let style = match self.gpu.state {
             _ if self.is_selected => SELECTED,
             _ if is_broken(self.gpu) => BAD,

@@ -124,7 +124,7 @@ impl Totals {
             let mut cards = BTreeSet::new();
             for gpu in &node.gpus {
                 totals.gpus += 1;
-                totals.free += usize::from(gpu.state == GpuStatus::Free);
+                totals.free += usize::from(gpu.is_open());
                 totals.broken += usize::from(is_broken(gpu));
                 totals.has_sensors |= gpu.power_watts.or(gpu.temperature).is_some();
                 if !node.is_silent {

@@ -12,13 +12,15 @@ use crate::model::command_line::Details;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
 use crate::model::machine_need::MachineNeed;
 use crate::model::task::Image;
+use crate::model::terms::GRACE_SECS;
 use crate::model::text::printable;
 
 impl Job {
     /// The request to the daemon, without files.
     pub(crate) fn request(self) -> Result<Submit, Error> {
         let Self { options: mut args, script_name, typed, is_for_slurm, starts_steps, .. } = self;
-        let details = Details { in_place: self.setup.is_in_place, ..self.details };
+        let grace_secs = args.preemptible.then(|| args.grace.unwrap_or(GRACE_SECS));
+        let details = Details { grace_secs, in_place: self.setup.is_in_place, ..self.details };
         processes::add_up(&mut args, starts_steps)?;
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());

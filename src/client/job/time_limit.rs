@@ -3,6 +3,7 @@
 use crate::client::Error;
 use crate::model::contact::ContactLimit;
 use crate::model::task::{TimeLimit, Warning};
+use crate::model::terms::GRACE_SECS_MAX;
 
 /// Seconds between the signal and the time limit if the user does not say how many, as in Slurm.
 const BEFORE_SECS: u64 = 60;
@@ -100,6 +101,14 @@ pub(crate) fn restart_on(text: &str) -> Result<ContactLimit, String> {
         Some(rest) if rest.starts_with(':') => duration(&rest[1..]).map(ContactLimit),
         _ => Err(format!("`{text}` is not node-loss or node-loss:TIME")),
     }
+}
+
+/// Parses the value of `--grace`. A number is in seconds, as for `--signal`.
+pub(crate) fn grace(text: &str) -> Result<u32, String> {
+    let secs = number(text).map_or_else(|| duration(text), Ok)?;
+    let too_long =
+        || format!("another job waits for so long: take {}m or less", GRACE_SECS_MAX / 60);
+    u32::try_from(secs).ok().filter(|secs| *secs <= GRACE_SECS_MAX).ok_or_else(too_long)
 }
 
 #[cfg(test)]

@@ -128,6 +128,8 @@ fn find(table: &[Known], name: &str) -> Result<Known, String> {
         return Ok(*known);
     }
     let fitting = table.iter().filter(|known| !name.is_empty() && known.name.starts_with(name));
+    // Options that only gpuvine has must not make an abbreviation ambiguous that Slurm accepts.
+    let fitting = fitting.filter(|known| !["grace", "preemptible"].contains(&known.name));
     match fitting.collect::<Vec<_>>()[..] {
         [] => Err(format!("gpuvine knows no option --{name}")),
         [known] => Ok(*known),

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use crate::client::Error;
-use crate::client::saved_text::{flaw, is_utf16, plain};
+use crate::model::saved_text::{flaw, is_utf16, plain};
 use crate::model::text::printable;
 
 /// The system reads no more of the first line of a script.

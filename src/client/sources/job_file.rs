@@ -9,9 +9,9 @@ use clap::{Arg, ArgAction, Command};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::client::saved_text::plain;
 use crate::client::{Error, explain_numbers};
 use crate::config;
+use crate::model::saved_text::plain;
 use crate::model::text::{printable, shorten};
 
 type Value<'a> = Spanned<DeValue<'a>>;

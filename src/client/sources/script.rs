@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use crate::client::Error;
 use crate::client::job::Merge as _;
-use crate::client::saved_text::plain;
 use crate::client::slurm::{SBATCH, SlurmOptions, getopt};
+use crate::model::saved_text::plain;
 use crate::model::text::printable;
 
 /// The command of a job whose script comes from standard input.

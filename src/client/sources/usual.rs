@@ -64,6 +64,8 @@ pub(super) fn find(project: &Project) -> Result<Option<(JobOptions, String)>, Er
 pub(super) fn give_way(usual: &mut JobOptions, typed: &JobOptions, is_detached: bool) {
     if !is_detached && !typed.detach && typed.array.is_none() && usual.array.is_none() {
         (usual.retries, usual.restart_on) = (None, None);
+        usual.preemptible = false;
+        usual.grace.take_if(|_| !typed.preemptible);
     }
     if typed.tty {
         (usual.files, usual.signal, usual.ntasks_per_node, usual.array) = Default::default();

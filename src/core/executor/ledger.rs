@@ -26,6 +26,7 @@ mod machine;
 mod record;
 mod shares;
 mod slots;
+mod terms;
 #[cfg(test)]
 mod tests;
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use self::batch::BatchRecord;
+use super::giving_way::Resumed;
 use super::{JobRecord, Rejection};
 use crate::model::array::PLACES_MAX;
 use crate::model::array::Tries;
@@ -47,6 +48,9 @@ pub struct ArrayProgress {
     /// Those of them that have run before, by their position.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retried: BTreeMap<u32, Tries>,
+    /// By position.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) resumed: BTreeMap<u32, Resumed>,
     /// Elements that their user cancelled while a batch had them. They are not started again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unwanted: Vec<u32>,
@@ -218,6 +222,7 @@ impl ArrayProgress {
 
     fn record_cancelled(&mut self, first: u32, count: u32) {
         self.cancelled += count;
+        self.resumed.retain(|position, _| !(first..first + count).contains(position));
         insert(&mut self.cancelled_runs, first, count);
         self.cancelled_runs.truncate(FAILURES_MAX);
     }
@@ -248,6 +253,7 @@ impl ArrayProgress {
 
     /// The element at this position has ended and does not start again.
     fn record_end(&mut self, position: u32, status: ExitStatus) {
+        self.resumed.remove(&position);
         if status == ExitStatus::SUCCESS {
             self.succeeded += 1;
             return;

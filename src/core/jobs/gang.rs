@@ -140,7 +140,8 @@ impl JobRecord {
 
     /// Whether its task has to end because another one of the same job failed.
     pub fn ends_with_others(&self) -> bool {
-        let gang = self.spec.gang.as_ref().filter(|gang| !gang.keep_going);
-        gang.is_some() && self.gang.as_ref().is_some_and(|gang| gang.failure.is_some())
+        let keeps_going = self.spec.gang.as_ref().is_none_or(|gang| gang.keep_going);
+        let failure = self.gang.as_ref().and_then(|gang| gang.failure.as_ref());
+        failure.is_some_and(|(_, outcome)| !keeps_going || outcome.is_requeued())
     }
 }

@@ -17,6 +17,7 @@ mod rendezvous;
 mod request;
 mod restart;
 mod room;
+mod standing;
 mod unprepared;
 mod update;
 
@@ -38,6 +39,7 @@ use crate::model::outbox::Outbox;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
 use crate::model::task::{AttemptId, TaskId};
+use crate::model::terms::Standing;
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::model::timers::Timers;
 
@@ -125,6 +127,10 @@ struct Entry {
     /// When its node last asked whether this is its home, by the clock of the node; and where the
     /// tasks of the job can meet, as far as the node knows.
     asked: Option<(Instant, Rendezvous)>,
+    /// When it first asked for GPUs after it was last held.
+    first_request: Option<Instant>,
+    /// What the controller has last said besides the reason to wait, and when.
+    standing: Option<(Box<Standing>, Instant)>,
 }
 
 impl Jobs {
@@ -337,6 +343,8 @@ impl Entry {
             unreached: BTreeMap::new(),
             unprepared_since: None,
             asked: None,
+            first_request: None,
+            standing: None,
         }
     }
 

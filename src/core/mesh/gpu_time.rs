@@ -45,7 +45,7 @@ impl GpuTimes {
                     None => lease.home,
                 };
                 let sum = self.users.entry((node, lease.owner.clone())).or_default();
-                *sum = sum.saturating_add(gpu.part_of(lease, millis));
+                *sum = sum.saturating_add(lease.terms().cost(gpu.part_of(lease, millis)));
             }
         }
         while self.users.len() > GPU_TIME_MAX {

@@ -19,7 +19,7 @@ use crate::model::data::{DATA_REPORTED_MAX, DataId};
 use crate::model::enforced::Enforced;
 use crate::model::id::{Incarnation, Version};
 use crate::model::outbox::Outbox;
-use crate::model::report::{Gpu, LeaseState, LeaseView, NodeState, Report, clip};
+use crate::model::report::{Gpu, LeaseState, LeaseView, Loan, NodeState, Report, clip};
 use crate::model::signed::{Key, Signed};
 use crate::model::time::{Duration, Instant, earliest};
 
@@ -117,6 +117,8 @@ pub struct Reporting {
     /// Whether the mesh has had other GPUs than AMD's since this start. It stays set, so that jobs
     /// for CUDA wait while their nodes are away.
     has_seen_nvidia: bool,
+    /// Part of the next report.
+    pub(crate) loan: Option<Loan>,
 }
 
 impl Reporting {
@@ -184,6 +186,7 @@ impl Reporting {
             news: true,
             is_on_with_gpus: facts.always_on.is_none(),
             has_seen_nvidia: false,
+            loan: None,
         }
     }
 
@@ -266,6 +269,7 @@ impl Reporting {
             next.gpuless_tasks = gpuless;
         }
         self.mark_on_request(&mut next.gpus);
+        next.set_loan(self.loan.as_ref());
         if self.is_on_with_gpus && !next.gpus.is_empty() {
             next.always_on = Some(true);
         }

@@ -13,6 +13,7 @@ use crate::model::cbor::encode;
 use crate::model::control;
 use crate::model::following::{Message, Wish};
 use crate::model::id::{JobId, NodeId};
+use crate::model::terms::Standing;
 use crate::model::time::Instant;
 
 /// About how many bytes of batches are sent in one message.
@@ -25,6 +26,8 @@ struct Remark {
     state: JobStatus,
     reason: Option<JobReason>,
     refusals: Vec<NodeRefusal>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    standing: Option<Box<Standing>>,
 }
 
 impl Node {
@@ -141,7 +144,8 @@ impl Node {
             None => {
                 let JobSnapshot { state, reason, refusals, .. } =
                     self.job_snapshot(record, turn.now);
-                let remark = serde_json::to_vec(&Remark { state, reason, refusals });
+                let standing = self.jobs.standing(job);
+                let remark = serde_json::to_vec(&Remark { state, reason, refusals, standing });
                 Message::Remark(remark.unwrap_or_default().into())
             }
         };
@@ -161,6 +165,9 @@ impl Node {
         if let Some(remark) = remark.filter(|remark| remark.state == job.state) {
             job.reason = remark.reason;
             job.refusals = remark.refusals;
+            if let Some(line) = &mut job.command_line {
+                line.details.standing = remark.standing;
+            }
         }
         if record.held && matches!(record.state, JobState::Waiting { .. }) {
             job.reason = Some(JobReason::Held);

@@ -8,7 +8,9 @@ use crate::core::policy::Action;
 use crate::model::control::Message;
 use crate::model::grant::Refusal;
 use crate::model::id::{Leadership, NodeId};
+use crate::model::mandate::Submitter;
 use crate::model::text::printable;
+use crate::model::user_rule::{bookings, includes};
 
 impl Node {
     pub(super) fn on_offer(&mut self, mut offer: Box<Offer>, turn: &mut Turn<'_>) {
@@ -25,8 +27,28 @@ impl Node {
         } else if !self.allows(&offer) {
             let why = format!("its owner does not allow jobs of {}", printable(&offer.owner));
             offer.forbidden = Some(Refusal::CannotStart { why, elsewhere: true });
+        } else if offer.forbidden.is_none() {
+            offer.forbidden = self.claim_of_others(&offer);
         }
         self.tell_ledger(ledger::Input::Offer(offer), turn);
+    }
+
+    /// Refuses a job on a workstation or on booked GPUs. An older controller knows neither.
+    fn claim_of_others(&self, offer: &Offer) -> Option<Refusal> {
+        let (report, rules, user) = (self.report(), &self.user_rules, &offer.owner);
+        let submitter = offer.submitter.unwrap_or_else(|| Submitter::new(NodeId([0; 32]), false));
+        let (account_on, is_preemptible) =
+            (submitter.account_on(), submitter.terms.is_preemptible());
+        if report.is_closed_to(account_on, user) || !report.admits(account_on, user, is_preemptible)
+        {
+            return Some(Refusal::NotServing);
+        }
+        let active = bookings(rules).filter(|(_, it)| !is_preemptible && it.is_active(offer.at));
+        active.filter(|(holder, _)| !includes(rules, holder, user)).find_map(|(holder, booking)| {
+            let (gpu, _) =
+                offer.grant.value().gpus.iter().find(|it| booking.gpus.contains(&it.0))?;
+            Some(Refusal::Unusable { gpu: gpu.clone(), why: format!("reserved for {holder}") })
+        })
     }
 
     fn allows(&self, offer: &Offer) -> bool {
@@ -44,6 +66,7 @@ impl Node {
             _ => &[],
         };
         self.peer_rights.may(home, Action::Submit)
-            || self.may_run_tasks(home) && requests.iter().all(|it| it.submitter.is_some())
+            || self.may_run_tasks(home)
+                && requests.iter().all(|it| it.submitter.is_some_and(|it| it.node != home))
     }
 }

@@ -20,6 +20,7 @@ use crate::model::id::{Incarnation, Leadership, NodeId, Version};
 use crate::model::outbox::Outbox;
 use crate::model::report::{NO_SENIORITY, NodeState};
 use crate::model::signed::Signed;
+use crate::model::terms::Notice;
 
 impl Node {
     pub(super) fn tell_membership(&mut self, input: membership::Input, turn: &mut Turn<'_>) {
@@ -344,7 +345,7 @@ impl Node {
         }
     }
 
-    fn on_leases_changed(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn on_leases_changed(&mut self, turn: &mut Turn<'_>) {
         let before = self.report().age();
         let leases = reporting::Input::Leases(self.ledger.gpus(), self.ledger.gpuless());
         self.tell_reporting(leases, turn);
@@ -390,6 +391,11 @@ impl Node {
     }
 
     pub(super) fn control(&mut self, from: NodeId, message: control::Message, turn: &mut Turn<'_>) {
+        match Notice::find(&message) {
+            Some((task, Notice::GiveWay(user))) => return self.on_give_way(from, task, user, turn),
+            Some(_) => return self.tell_jobs(jobs::Input::Received(from, Box::new(message)), turn),
+            None => {}
+        }
         match message {
             control::Message::AskEnd { job } => self.answer_end(from, job, turn),
             control::Message::Acknowledged { tasks, via } => {

@@ -33,6 +33,7 @@ impl Node {
             }
             fleet.absent.extend(self.remembered.reports(turn.now));
         }
+        self.controller.set_wall(turn.at);
         self.controller.handle(input, &fleet, turn.now, &mut effects);
         for controller::Send(to, message) in effects.drain() {
             self.say(to, message, turn);

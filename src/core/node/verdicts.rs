@@ -72,7 +72,7 @@ impl Node {
         let could = self.directory.alive().filter(|report| {
             !excluded.contains(&report.node)
                 && self.peer_rights.may(report.node, Action::RunTasks)
-                && report.allows(account_on, &record.spec.owner)
+                && report.admits(account_on, &record.spec.owner, record.spec.is_preemptible())
                 && could_fill(&record.spec.need, report)
         });
         could.count() > record.spec.other_tasks().count()

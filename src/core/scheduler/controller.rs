@@ -8,9 +8,8 @@
 //! A new controller waits before its first grant until every living member has presented its
 //! requests, at most `SETTLE`. This way it knows the old queue first.
 //!
-//! A request that has to wait gets a reservation on one node (`reservations.rs`), so that smaller
-//! later requests cannot overtake it forever, yet can use all other nodes. Requests with a short
-//! time limit may use the reserved GPUs until the large one can start.
+//! `search.rs` walks the queue. A request that has to wait may make preemptible tasks give way
+//! (`preemption.rs`), or get GPUs reserved (`reservations.rs`, `overdue.rs`).
 //!
 //! In: the term, messages from homes, changed reports. Out: grants and reasons to wait.
 //!
@@ -18,12 +17,18 @@
 //! the same need and time limit, the one that is first in the queue is served first; of equal
 //! priorities, every request that can be served is served eventually.
 
+mod bookings;
 mod current;
 mod eligible_nodes;
 mod fleet;
 mod gpus_left;
 mod machines;
+mod notes;
+mod overdue;
+mod preemption;
 mod reservations;
+mod running;
+mod search;
 #[cfg(test)]
 mod tests;
 mod unused;
@@ -33,26 +38,26 @@ mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::current::answer;
-use self::eligible_nodes::EligibleNodes;
 pub use self::fleet::Fleet;
 use self::fleet::is_settled;
-use self::gpus_left::GpusLeft;
+use self::overdue::Overdue;
+use self::running::Running;
+use self::search::Search;
+
 use self::reservations::Reservations;
 use self::unused::Unused;
-use self::user_limits::UserLimits;
-use self::wait_reasons::WaitReasonCache;
-use crate::core::scheduler::placement::{ALL, GpuMap, TakenGpus};
-use crate::core::scheduler::queue::{Full, Queue, User, Waiting};
+
+use crate::core::scheduler::placement::{ALL, TakenGpus};
+use crate::core::scheduler::queue::{Favoured, Full, Queue, User, Waiting};
 use crate::model::control::{Message, ResourceRequest};
 use crate::model::grant::Grant;
-use crate::model::id::{Attempt, Incarnation, LeaseSeq, NodeId, Term};
+use crate::model::id::{Attempt, Incarnation, NodeId, Term};
 use crate::model::machine_need::MachineNeed;
 use crate::model::outbox::Outbox;
-use crate::model::request::WaitReason;
 use crate::model::signed::{Key, Signed};
 use crate::model::task::AttemptId;
-use crate::model::time::{Duration, Instant, earliest};
+use crate::model::terms::{Standing, Terms};
+use crate::model::time::{Duration, Instant, WallTime, earliest};
 
 /// How long a new controller waits at most for members to present their requests. Longer than
 /// members take to answer its claim.
@@ -119,6 +124,8 @@ pub struct Controller {
     /// Nodes whose link was lost. SWIM may still consider them alive, but nothing is placed on them
     /// until they are reachable again.
     lost: BTreeSet<NodeId>,
+    /// For the dates of bookings, and the age of tasks that earlier controllers have placed.
+    wall: WallTime,
 }
 
 /// State that lasts for one term.
@@ -129,8 +136,11 @@ struct Current {
     granted: BTreeMap<AttemptId, Granted>,
     unused: Unused,
     reservations: Reservations,
-    /// When this controller last granted each GPU, and the lease number in that grant.
-    granted_at: GpuMap<(LeaseSeq, Instant)>,
+    favoured: Favoured,
+    overdue: Overdue,
+    running: Running,
+    /// What homes were last told besides the reason to wait, and when.
+    standings: BTreeMap<AttemptId, (Standing, Instant)>,
     /// How many requests the last search has gone through.
     walked: usize,
     /// When the queue was last searched, and when to do that for requests that arrived since.
@@ -152,6 +162,7 @@ struct Granted {
     user: User,
     /// The CPUs and the memory that are kept for the task.
     machine: MachineNeed,
+    terms: Terms,
     until: Instant,
     /// The incarnation of the home that asked for it: a restarted home does not know the grant.
     home: Option<Incarnation>,
@@ -160,7 +171,17 @@ struct Granted {
 impl Controller {
     /// Creates an idle controller.
     pub fn new(key: Key) -> Self {
-        Self { key, leadership: None, lost: BTreeSet::new() }
+        Self { key, leadership: None, lost: BTreeSet::new(), wall: WallTime(0) }
+    }
+
+    pub(crate) const fn set_wall(&mut self, at: WallTime) {
+        self.wall = at;
+    }
+
+    /// The requests that may pass their equals, because they have reservations or are overdue.
+    #[doc(hidden)]
+    pub fn favoured(&self) -> impl Iterator<Item = AttemptId> {
+        self.leadership.iter().flat_map(|leadership| leadership.favoured.iter())
     }
 
     /// When it next needs [`Input::Deadline`].
@@ -243,7 +264,10 @@ impl Controller {
             granted: BTreeMap::new(),
             unused: Unused::new(now),
             reservations: Reservations::default(),
-            granted_at: GpuMap::default(),
+            favoured: Favoured::default(),
+            overdue: Overdue::default(),
+            running: Running::default(),
+            standings: BTreeMap::new(),
             walked: 0,
             searched: now,
             search_at: None,
@@ -279,12 +303,17 @@ impl Controller {
             let settled = grant.node == node && is_settled(*attempt, grant, report);
             !(settled || grant.home == node && restarted)
         });
+        let is_alive = |attempt| {
+            leadership.granted.contains_key(&attempt)
+                || report.leases().any(|it| it.attempt_id() == attempt)
+        };
+        leadership.running.retain_on(node, is_alive);
     }
 
     fn on_member_down(&mut self, node: NodeId) {
         self.lost.remove(&node);
         let Some(leadership) = &mut self.leadership else { return };
-        leadership.granted_at.forget(node);
+        leadership.running.retain_on(node, |_| false);
         leadership.queue.remove_if(|waiting| waiting.home == node);
         leadership.granted.retain(|_, granted| {
             granted.grant.value().node != node && granted.grant.value().home != node
@@ -367,7 +396,9 @@ impl Controller {
             leadership.withdraw(AttemptId { attempt: Attempt(0), ..attempt }..attempt, from);
         }
         // Only a node that runs tasks can be the home of another node's job.
-        request.submitter.take_if(|_| !fleet.runs_tasks(from));
+        if let Some(submitter) = request.submitter.as_mut().filter(|_| !fleet.runs_tasks(from)) {
+            (submitter.node, submitter.in_mesh) = (from, false);
+        }
         let (home, name) = fleet.user(from, request.submitter, &request.owner);
         let user = (home, name.to_owned());
         if let Err(Full) = leadership.queue.insert(leadership.term, from, user, request, now) {
@@ -392,70 +423,17 @@ impl Controller {
     /// Walks the queue in order: grants what fits and tells the other homes why they wait.
     fn serve(&mut self, fleet: &Fleet<'_>, now: Instant, out: &mut Outbox<Send>) {
         let Some(leadership) = &mut self.leadership else { return };
-        let Some(mut left) = leadership.start_search(now) else { return };
-        let mut done: Vec<(AttemptId, Send)> = Vec::new();
-        let mut granted: Vec<(AttemptId, Granted)> = Vec::new();
-        let mut reasons: Vec<(AttemptId, WaitReason)> = Vec::new();
-        let mut waits = WaitReasonCache::default();
-        let mut users = UserLimits::new(fleet, leadership.granted.values());
-        // Requests that wait only because of their users' limits. No others wait behind them.
-        let mut limited = 0;
-        let has_guest_lists = fleet.alive.iter().any(|report| report.allow_users.is_some());
-        // Its reason to wait is that of others with the same need.
-        let is_usual = |waiting: &Waiting| waiting.is_usual() && !has_guest_lists;
-        let is_plain = |waiting: &Waiting, left: &GpusLeft| {
-            is_usual(waiting) && !left.reservations.is_open_to(waiting)
-        };
-        let mut walk = leadership.walk(fleet);
-        while let Some((ahead, waiting)) = walk.next(|it| {
-            left.exhausted && it.request.need.takes_whole_gpus()
-                || is_plain(it, &left) && waits.know(&it.request)
-        }) {
-            let (request, home) = (&waiting.request, waiting.home);
-            let attempt = request.attempt;
-            // Only new requests can be infeasible: for those that already wait, a node existed.
-            let is_new = waiting.told.is_none() && request.key.is_none();
-            let ahead =
-                u32::try_from(ahead.saturating_sub(done.len() + limited)).unwrap_or(u32::MAX);
-            let user_limit = users.reached(waiting);
-            let known = waits.reason(waiting, is_plain(waiting, &left), ahead, done.len());
-            if let Some(reason) = known.filter(|_| !is_new && user_limit.is_none()) {
-                reasons.push((attempt, reason));
-                continue;
-            }
-            let nodes = fleet.open_to(waiting, &users.open(waiting, &fleet.alive));
-            let untried = EligibleNodes::new(request, &nodes, &self.lost);
-            if let Some(places) = left.place(&users.within_limit(waiting), &untried) {
-                users.granted(waiting, places.iter().map(|(_, _, gpus)| gpus.len()).sum());
-                let grants = fleet.grants(&self.key, leadership.term, waiting, places, now);
-                done.push((attempt, Send(home, answer(&grants.iter().collect::<Vec<_>>()))));
-                granted.extend(request.attempts().zip(grants));
-                continue;
-            }
-            if let Err(answer) = fleet.check(waiting, users.limit(waiting), is_new) {
-                done.extend(answer.map(|answer| (attempt, Send(home, *answer))));
-                continue;
-            }
-            if user_limit.is_some() {
-                limited += 1;
-                reasons.push((attempt, WaitReason::Behind { ahead: 0, user_limit }));
-                continue;
-            }
-            waits.looked_at(waiting);
-            let granted_at = &leadership.granted_at;
-            let (wait, node) = left.wait(waiting, &untried, &fleet.alive, granted_at);
-            if is_usual(waiting) {
-                waits.note(request, done.len(), wait);
-            }
-            reasons.push((attempt, wait.reason(ahead, node)));
+        if let Some(reservations) = leadership.start_search(now) {
+            let search = Search::new(
+                leadership,
+                fleet,
+                (&self.key, &self.lost),
+                reservations,
+                (now, self.wall),
+            );
+            let decisions = search.run();
+            leadership.apply(decisions, now, out);
         }
-        (leadership.walked, leadership.reservations) = (walk.length, left.reservations);
-        leadership.record(granted, now);
-        for (attempt, answer) in done {
-            leadership.queue.remove(attempt);
-            out.push(answer);
-        }
-        leadership.tell(reasons, now, out);
     }
 
     /// Checks that no two open grants are for the same GPU, unless both share it.

@@ -1,8 +1,9 @@
 //! Chooses the GPUs for a need. A pure function over the reports of the living nodes.
 //!
-//! It packs tasks tightly, so that nodes with many free GPUs stay available for large needs: it
-//! picks the node with the fewest matching GPUs left over, and there the smallest GPUs that
-//! suffice and are close to each other (`closeness.rs`). Ties go to the smaller node id, so that
+//! It packs tasks tightly, so that nodes with many free GPUs stay available for large needs: of
+//! the nodes with the smallest cards that suffice, it picks the one with the fewest GPUs left over,
+//! and there GPUs that are close to each other (`closeness.rs`).
+//! Ties go to the smaller node id, so that
 //! equal directories give equal results. A node that has the data of the task comes before all
 //! others: to get it may take hours.
 //!
@@ -197,7 +198,15 @@ fn fit<'a>(
     let lacks = need.data.iter().filter(|data| !has(data)).count();
     if need.shared {
         let (crowd, memory, gpus) = choose_shared(need, gpus, wanted, taken)?;
-        let rank = Rank { lacks, short: 0, misses_nvlink: false, crowd, memory, node: report.node };
+        let rank = Rank {
+            lacks,
+            short: 0,
+            misses_nvlink: false,
+            card: 0,
+            crowd,
+            memory,
+            node: report.node,
+        };
         return Some((rank, report, gpus));
     }
     gpus.retain(|gpu| gpu.is_free() && taken(gpu) == 0);
@@ -209,6 +218,7 @@ fn fit<'a>(
         lacks,
         short: most.saturating_sub(wanted),
         misses_nvlink: misses_nvlink(&gpus, &report.gpus),
+        card: gpus.iter().map(|gpu| card_memory(gpu.memory_bytes)).max().unwrap_or(0),
         // Tasks without GPUs go to the node with the fewest of them, other tasks to the node with
         // the fewest GPUs left over.
         crowd: if need.gpus == 0 { report.gpuless_tasks.len() } else { left },
@@ -278,6 +288,8 @@ struct Rank {
     short: usize,
     /// Whether NVLink does not join the GPUs, although it joins others there.
     misses_nvlink: bool,
+    /// Memory of the largest of the GPUs, unless tasks share them.
+    card: u64,
     /// For tasks that share GPUs: how many of these were free.
     crowd: usize,
     /// Memory of the GPUs, or what is left of it if tasks share them.
@@ -289,7 +301,7 @@ struct Rank {
 /// to later requests.
 ///
 /// The reservation stays on `before`, the node of the last reservation, as long as that node can
-/// fill the need. Otherwise it goes to the node where the fewest GPUs have to become free. Nothing
+/// fill the need. Otherwise it goes to the node whose GPUs are expected to be free first. Nothing
 /// new starts on reserved GPUs unless it ends before the last of them becomes free, so the need is
 /// filled at the latest when everything that now runs on the node has ended. Moving the reservation
 /// to a better node each time would lose that bound.
@@ -305,7 +317,7 @@ pub fn reserve<'a>(
     if need.gpus == 0 && !need.machine.is_some() {
         return None;
     }
-    let mut best: Option<((bool, Rank), Reserved<'a>)> = None;
+    let mut best: Option<(_, Reserved<'a>)> = None;
     for report in fleet {
         if !is_wanted_node(need, report) || report.state != NodeState::Serving {
             continue;
@@ -325,12 +337,9 @@ pub fn reserve<'a>(
         gpus.truncate(wanted);
         let missing = gpus.iter().filter(|(free_at, _)| *free_at != FreeAt::Now).count();
         let memory = gpus.iter().map(|(_, gpu)| gpu.memory_bytes).fold(0, u64::saturating_add);
-        let rank = (
-            before != Some(node),
-            Rank { lacks: 0, short: 0, misses_nvlink: false, crowd: missing, memory, node },
-        );
+        let free_at = gpus.last().map_or(FreeAt::Now, |(free_at, _)| *free_at);
+        let rank = (before != Some(node), free_at, missing, memory, node);
         if best.as_ref().is_none_or(|(other, _)| rank < *other) {
-            let free_at = gpus.last().map_or(FreeAt::Now, |(free_at, _)| *free_at);
             let gpus = gpus.into_iter().map(|(_, gpu)| gpu).collect();
             best = Some((rank, Reserved { node, gpus, free_at }));
         }

@@ -1,8 +1,4 @@
-//! The order of waiting requests: by the priority that admins have given their users, then by
-//! their own, then by how much GPU time their users have had, then first come, first served.
-//!
-//! Each GPU that a user holds, or has requested earlier, counts as an hour of GPU time. So GPUs are
-//! shared at once, and the requests of two users who have had the same alternate.
+//! The waiting requests. `order.rs` has their order.
 //!
 //! The first controller that receives a request stamps a key on it, and the home keeps the key. The
 //! order of arrival therefore does not depend on wall clocks and survives a change of controller,
@@ -12,18 +8,21 @@
 //! Always true: an attempt is in the queue at most once; the limits hold in total and for each
 //! home.
 
+mod order;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
-use std::iter::Peekable;
+
 use std::ops::RangeBounds;
 
+use self::order::Tier;
+pub(super) use self::order::{Favoured, InOrder};
 use crate::model::control::ResourceRequest;
 use crate::model::id::{NodeId, OrderKey, Term};
-use crate::model::report::ALL_USERS;
 use crate::model::request::{Need, WaitReason};
 use crate::model::task::AttemptId;
-use crate::model::time::Instant;
-use crate::model::user_rule::UserRules;
+use crate::model::time::{Duration, Instant};
+use crate::model::user_rule::{UserRules, groups_of, value_for};
 
 /// Most waiting requests, over all homes.
 pub const REQUESTS_MAX: usize = 131_072;
@@ -70,40 +69,34 @@ impl Waiting {
     }
 
     /// `None` until its home was told why it waits.
-    fn class(&self) -> Option<Class> {
+    pub(super) fn class(&self) -> Option<Class> {
         self.told.as_ref().map(|_| Class {
             user: self.user.clone(),
             need: self.request.need.clone(),
             other_nodes: self.request.others.len(),
             time_limit_secs: self.request.time_limit_secs,
             is_usual: self.is_usual(),
+            is_preemptible: self.request.terms().is_preemptible(),
         })
     }
 }
 
 /// What waiting requests have in common that the controller passes over together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Class {
+pub(super) struct Class {
     user: User,
     need: Need,
     other_nodes: usize,
     time_limit_secs: Option<u64>,
     is_usual: bool,
+    is_preemptible: bool,
 }
 
-/// A request's position: the lowest is served first.
-type Place = (Reverse<i8>, u64, OrderKey, AttemptId);
+/// The priority that admins have given a user, and that of the job within the user's cap.
+pub(super) type Priority = (i32, i8);
 
-/// The place of a request whose user has had, or will have had by then, this much GPU time, among
-/// the requests of users with the same priority.
-fn place(waiting: &Waiting, gpu_secs: u64) -> Place {
-    let ResourceRequest { priority, attempt, .. } = waiting.request;
-    // The attempt makes places unique if a faulty home reuses a key.
-    (Reverse(priority), gpu_secs, waiting.key, attempt)
-}
-
-/// The requests of one user with the same priority.
-type Line = (Reverse<(i32, i8)>, User);
+/// The requests of one user with the same priority and tier.
+type Line = (Reverse<Priority>, Tier, User);
 type Requests = BTreeMap<(OrderKey, AttemptId), Waiting>;
 
 /// Waiting requests.
@@ -117,8 +110,9 @@ pub struct Queue {
     classes: BTreeMap<Option<Class>, BTreeSet<AttemptId>>,
     /// The next sequence number of this term.
     next: u64,
-    /// The priorities of users.
-    priorities: BTreeMap<String, i32>,
+    rules: UserRules,
+    /// When each request has arrived, and how long it had waited before.
+    arrivals: BTreeMap<AttemptId, (Instant, Duration)>,
 }
 
 /// The queue has no room for another request from this home.
@@ -138,6 +132,8 @@ impl Queue {
         request: ResourceRequest,
         now: Instant,
     ) -> Result<&Waiting, Full> {
+        let before = Duration::from_mins(request.terms().waited_mins.into());
+        let arrival = self.arrivals.get(&request.attempt).copied().unwrap_or((now, before));
         let known = self.remove(request.attempt);
         let of_home = self.homes.get(&home).copied().unwrap_or(0);
         if known.is_none() && (self.len() >= REQUESTS_MAX || of_home >= REQUESTS_PER_HOME_MAX) {
@@ -154,23 +150,51 @@ impl Queue {
         let waiting = Waiting { request, home, user, key, told, asked: now };
         let (attempt, line) = (waiting.request.attempt, self.line(&waiting));
         self.places.insert(attempt, (line.clone(), key));
+        self.arrivals.insert(attempt, arrival);
         self.classes.entry(waiting.class()).or_default().insert(attempt);
         Ok(self.lines.entry(line).or_default().entry((key, attempt)).or_insert(waiting))
     }
 
     fn line(&self, waiting: &Waiting) -> Line {
-        let of_user =
-            self.priorities.get(&waiting.user.1).or_else(|| self.priorities.get(ALL_USERS));
-        (Reverse((of_user.copied().unwrap_or(0), waiting.request.priority)), waiting.user.clone())
+        let priority = self.priority(&waiting.user.1, waiting.request.priority);
+        (Reverse(priority), Tier::of(&waiting.request), waiting.user.clone())
     }
 
-    /// Orders the requests by the priorities in these rules.
+    pub(super) fn priority(&self, user: &str, of_job: i8) -> Priority {
+        let of_user = value_for(&self.rules, user, |rule| rule.priority);
+        let cap = value_for(&self.rules, user, |rule| rule.max_priority);
+        (of_user.unwrap_or(0), of_job.min(cap.unwrap_or(i8::MAX)))
+    }
+
+    /// Who pays for a user's GPUs in the fair share, and for how many users that one counts: a group
+    /// with a share, unless the user has an own one.
+    pub(super) fn account<'a>(&'a self, user: User<&'a str>) -> (User<&'a str>, u64) {
+        let has_own = self.rules.get(user.1).is_some_and(|rule| rule.share.is_some());
+        let group =
+            groups_of(&self.rules, user.1).find(|(_, rule)| !has_own && rule.share.is_some());
+        let share = value_for(&self.rules, user.1, |rule| rule.share).unwrap_or(1).max(1);
+        (group.map_or(user, |(name, _)| (None, name.as_str())), share.into())
+    }
+
+    pub(super) fn waited(&self, waiting: &Waiting, now: Instant) -> Duration {
+        let arrival = self.arrivals.get(&waiting.request.attempt);
+        arrival.map(|(at, before)| now.since(*at) + *before).unwrap_or_default()
+    }
+
+    pub(super) fn has_only_short(&self) -> bool {
+        self.lines.keys().all(|(_, tier, _)| *tier == Tier::Short)
+    }
+
+    pub(super) const fn rules(&self) -> &UserRules {
+        &self.rules
+    }
+
+    /// Orders the requests by these rules.
     pub(super) fn obey(&mut self, rules: &UserRules) {
-        let priorities = || rules.iter().filter_map(|(user, rule)| Some((user, rule.priority?)));
-        if priorities().eq(self.priorities.iter().map(|(user, priority)| (user, *priority))) {
+        if self.rules == *rules {
             return;
         }
-        self.priorities = priorities().map(|(user, priority)| (user.clone(), priority)).collect();
+        self.rules.clone_from(rules);
         for (place, waiting) in std::mem::take(&mut self.lines).into_values().flatten() {
             let line = self.line(&waiting);
             self.places.insert(place.1, (line.clone(), place.0));
@@ -187,6 +211,7 @@ impl Queue {
     /// Removes a request.
     pub fn remove(&mut self, attempt: AttemptId) -> Option<Waiting> {
         let (line, key) = self.places.remove(&attempt)?;
+        self.arrivals.remove(&attempt);
         let btree_map::Entry::Occupied(mut line) = self.lines.entry(line) else { return None };
         let waiting = line.get_mut().remove(&(key, attempt))?;
         if line.get().is_empty() {
@@ -261,22 +286,19 @@ impl Queue {
     pub(super) fn ahead_of_last(&self, last: &Waiting) -> usize {
         let line = self.line(last);
         let own = self.lines.get(&line).map_or(0, BTreeMap::len);
-        let ahead = self.lines.iter().take_while(|((priority, _), _)| *priority <= line.0);
-        let count = |((priority, _), requests): (&Line, &Requests)| match *priority == line.0 {
-            true => requests.len().min(own),
-            false => requests.len(),
-        };
+        let ahead =
+            self.lines.iter().take_while(|(other, _)| (other.0, other.1) <= (line.0, line.1));
+        let count =
+            |(other, requests): (&Line, &Requests)| match (other.0, other.1) == (line.0, line.1) {
+                true => requests.len().min(own),
+                false => requests.len(),
+            };
         ahead.map(count).sum::<usize>().saturating_sub(1)
     }
 
     /// All requests, in any order.
     pub fn iter(&self) -> impl Iterator<Item = &Waiting> {
         self.lines.values().flat_map(BTreeMap::values)
-    }
-
-    /// All requests, first in line first. `used` is the GPU time that their users have had.
-    pub(super) fn in_order<'a>(&'a self, used: GpuTime<'a>) -> InOrder<'a> {
-        InOrder { lines: self.lines.iter().peekable(), first: BTreeMap::new(), used }
     }
 
     /// The number of requests.
@@ -292,45 +314,6 @@ impl Queue {
     /// Whether there is more than one line, so that the GPU time of users matters.
     pub(super) fn is_shared(&self) -> bool {
         self.lines.len() > 1
-    }
-}
-
-type Rest<'a> = btree_map::Values<'a, (OrderKey, AttemptId), Waiting>;
-
-/// All requests, first in line first.
-pub(super) struct InOrder<'a> {
-    /// The lines with lower priorities.
-    lines: Peekable<btree_map::Iter<'a, Line, Requests>>,
-    /// The first request of each line with the present priority, and the rest of the line.
-    first: BTreeMap<Place, (&'a Waiting, Rest<'a>)>,
-    /// GPU time of the users, including that for requests which came first.
-    used: GpuTime<'a>,
-}
-
-impl<'a> InOrder<'a> {
-    fn enter(&mut self, mut line: Rest<'a>) {
-        let Some(waiting) = line.next() else { return };
-        let used = self.used.get(&waiting.user()).copied().unwrap_or(0);
-        self.first.insert(place(waiting, used), (waiting, line));
-    }
-}
-
-impl<'a> Iterator for InOrder<'a> {
-    type Item = &'a Waiting;
-
-    fn next(&mut self) -> Option<&'a Waiting> {
-        if self.first.is_empty() {
-            let ((priority, _), _) = self.lines.peek()?;
-            while let Some((_, line)) = self.lines.next_if(|((other, _), _)| other == priority) {
-                self.enter(line.values());
-            }
-        }
-        let (_, (waiting, line)) = self.first.pop_first()?;
-        let gpu_secs = u64::from(waiting.request.gpus()) * GPU_SECS;
-        let used = self.used.entry(waiting.user()).or_default();
-        *used = used.saturating_add(gpu_secs);
-        self.enter(line);
-        Some(waiting)
     }
 }
 
@@ -381,7 +364,8 @@ mod tests {
     /// The order if these users have had this much GPU time.
     fn order_after(queue: &Queue, used: &[(&str, u64)]) -> Vec<u64> {
         let used = used.iter().map(|(name, secs)| ((None, *name), *secs)).collect();
-        queue.in_order(used).map(|waiting| waiting.request.attempt.job.bits()).collect()
+        let favoured = Favoured::default();
+        queue.in_order(used, &favoured).map(|waiting| waiting.request.attempt.job.bits()).collect()
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::daemon::views;
 use crate::model::report::GpuHealth;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
+use crate::model::user_rule::{Booking, UserRules, bookings};
 
 /// Events that are kept, and most in one answer.
 const KEPT_MAX: usize = 30_000;
@@ -101,6 +102,8 @@ pub(super) struct EmittedEvents {
     /// The last attempt that has started.
     started: Option<u64>,
     is_ended: bool,
+    interruptions: u32,
+    reserved_at: Option<WallTime>,
 }
 
 impl EmittedEvents {
@@ -126,6 +129,18 @@ impl EmittedEvents {
             self.is_submitted = true;
             let what = What::JobSubmitted { job: in_state(JobStatus::Waiting) };
             events.push(Event { at, what });
+        }
+        let mut add = |at: WallTime, what: fn(EventJob) -> What| {
+            events.push(Event { at: format!("{at:.3}"), what: what(in_state(JobStatus::Waiting)) })
+        };
+        if let Some(all) = job.details.interruptions.filter(|it| it.count > self.interruptions) {
+            self.interruptions = all.count;
+            add(all.last_at, |job| What::JobInterrupted { job });
+        }
+        let reserved_at = job.details.standing.as_ref().and_then(|it| it.reserved_at);
+        if let Some(at) = reserved_at.filter(|_| reserved_at > self.reserved_at) {
+            self.reserved_at = reserved_at;
+            add(at, |job| What::JobReserved { job });
         }
         let is_new = !self.is_ended && self.started < Some(job.attempt);
         if let Some(at) = time(&job.started).filter(|_| is_new) {
@@ -169,4 +184,20 @@ fn of_gpus<'a>(old: &'a NodeSnapshot, new: &'a NodeSnapshot) -> impl Iterator<It
             why: messages::gpu_reason(new, gpu, &[]).filter(|_| !works),
         })
     })
+}
+
+/// The reservations that admins have added or removed.
+pub(super) fn of_rules(old: &UserRules, new: &UserRules, at: WallTime) -> Vec<Event> {
+    let only_in = |(one, other, removed)| {
+        let is_missing =
+            move |it: &(_, &Booking)| it.1.until > at && bookings(other).all(|known| known != *it);
+        bookings(one)
+            .filter(is_missing)
+            .map(move |it| What::Reservation { reservation: views::reservation(it), removed })
+    };
+    [(old, new, true), (new, old, false)]
+        .into_iter()
+        .flat_map(only_in)
+        .map(|what| Event { at: format!("{at:.3}"), what })
+        .collect()
 }

@@ -35,7 +35,8 @@ impl EventLoop {
         let held = held.flat_map(|(_, files)| {
             [files.manifest].into_iter().chain(files.carried).chain(files.data)
         });
-        own.chain(held).collect()
+        let of_elements = self.node.jobs().iter().flat_map(JobRecord::results_of_elements);
+        own.chain(of_elements).chain(held).collect()
     }
 
     /// The manifest of a job, if this node may get its files: it runs this task of the job, or
@@ -181,7 +182,11 @@ impl EventLoop {
         // Of several tasks, only those of the first.
         let is_first = record.spec.member().is_none_or(|(_, rank)| rank == 0);
         let carried = spec.carried.clone().filter(|_| is_first && !record.cancelled)?;
-        let failures = record.earlier.iter().filter(|it| !it.outcome.is_fault_of_node()).count();
+        let failures = record
+            .earlier
+            .iter()
+            .filter(|it| !it.outcome.is_fault_of_node() && !it.outcome.is_requeued())
+            .count();
         let holders = self.node.replicas().holders(task.job).into_iter().flat_map(Holders::all);
         let holders = holders.filter(|node| *node != self.node.id()).collect();
         Some(Carrying {
@@ -189,6 +194,8 @@ impl EventLoop {
             secret: record.spec.task_secret(),
             carried,
             files: spec.files.as_ref()?.manifest,
+            is_preemptible: record.spec.is_preemptible(),
+            has_others: record.spec.gang.is_some(),
             has_retries: failures < record.spec.start.retries as usize
                 || record.spec.gang.is_some() && record.spec.leaves_lost_nodes(),
             holders,

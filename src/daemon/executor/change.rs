@@ -30,7 +30,8 @@ impl Executor {
             return ToHome::NoAccess(NoAccess::Other(error.to_string()));
         }
         if let TaskChange::TimeLimit(secs) = change {
-            let max_secs = secs.map(|secs| secs + self.launcher.grace.as_secs());
+            let grace = self.launcher.grace_of(found.and_then(|it| it.grace_secs));
+            let max_secs = secs.map(|secs| secs + grace.as_secs());
             self.launcher.inbox.ledger(Input::MaxSecs(task, max_secs)).await;
         }
         ToHome::Changed

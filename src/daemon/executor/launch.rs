@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use self::about::About;
 pub(crate) use self::keys::TaskKeys;
 use super::disk_watch::DiskGuard;
+use super::lending::Lender;
 use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
@@ -69,6 +70,7 @@ pub(crate) struct Launcher {
     pub(crate) ports: Ports,
     pub(crate) disk_guard: DiskGuard,
     pub(crate) extra: Extra,
+    pub(crate) lender: Lender,
     /// How long files stay that no `--out` has named.
     pub(crate) keep_for: Duration,
     /// Looks for directories.
@@ -176,8 +178,22 @@ impl Launcher {
         }
     }
 
-    fn grace_ms(&self) -> u64 {
-        u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX)
+    /// Time between SIGTERM and SIGKILL for a task with this `--grace`.
+    pub(crate) fn grace_of(&self, secs: Option<u32>) -> Duration {
+        secs.map_or(self.grace, |secs| Duration::from_secs(secs.into()))
+    }
+
+    fn grace_ms(&self, secs: Option<u32>) -> u64 {
+        u64::try_from(self.grace_of(secs).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Ends a preemptible task so that its job starts again. The core repeats this until it is gone.
+    pub(crate) async fn give_way(self: Arc<Self>, task: TaskId, why: String) {
+        let Some(local) = self.table.wait(task).await else { return };
+        let Some(control) = &local.control else { return };
+        if control.give_way(why).await.is_ok() && self.lender.is_urgent() {
+            local.stop(Duration::ZERO).await;
+        }
     }
 
     async fn start(
@@ -336,6 +352,9 @@ impl Launcher {
                     Event::CommandEnded => inbox.ledger(Input::CommandEnded { task }).await,
                     Event::Stuck(why) => inbox.ledger(Input::Stuck { task, why }).await,
                     Event::Gone(outcome, at) => {
+                        if local_task.grace_secs.is_some() && outcome.has_requeue() {
+                            launcher.history.interrupt(task);
+                        }
                         match outcome.is_lost() {
                             true => launcher.history.lose(task, at),
                             false => launcher.history.end(task, at),
@@ -388,6 +407,7 @@ impl Launcher {
             gpus: record.gpus.iter().map(|(uuid, _)| uuid.clone()).collect(),
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
+            grace_secs: record.submitter.and_then(|it| it.terms.grace_secs),
             keeping: Mutex::new(about.keeping.clone()),
         }
     }

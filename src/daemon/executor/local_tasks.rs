@@ -54,6 +54,8 @@ pub(crate) struct LocalTask {
     pub(crate) ended_because: OnceLock<Outcome>,
     /// Its outcome in the place of a success, if somebody else than its user has asked it to stop.
     pub(crate) interrupted: OnceLock<Outcome>,
+    /// Set if it is preemptible.
+    pub(crate) grace_secs: Option<u32>,
     pub(crate) keeping: Mutex<Keeping>,
 }
 
@@ -121,6 +123,7 @@ impl LocalTask {
             gpus: Vec::new(),
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
+            grace_secs: None,
             keeping: Mutex::new(record.keeping),
         }
     }
@@ -374,6 +377,7 @@ mod tests {
             gpus: Vec::new(),
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
+            grace_secs: None,
             keeping: Mutex::default(),
         })
     }

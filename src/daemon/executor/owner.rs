@@ -60,7 +60,7 @@ impl Owner {
     fn proven(node: NodeId, (rights, user): (Rights, Option<String>), account: &str) -> Self {
         Self {
             name: user.clone().unwrap_or_else(|| account.to_owned()),
-            submitter: Some(Submitter { node, in_mesh: user.is_some() }),
+            submitter: Some(Submitter::new(node, user.is_some())),
             cache_user: user_of_files(user, account, node),
             may_submit: Principal::Peer(node, rights).may(Action::Submit),
             refusal: None,

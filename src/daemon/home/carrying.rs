@@ -39,6 +39,9 @@ const ALONE_MAX: u32 = 3;
 /// older ones.
 const LAST_TRIES: u32 = 3;
 
+/// The same, with pauses, for a job that has given way: long enough for a reboot of its node.
+const PATIENT_TRIES: u32 = 15;
+
 /// Gets the results of a task until it has ended, or this node is not its home any more.
 pub(crate) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
     let mut alone = 0;
@@ -59,17 +62,26 @@ pub(crate) async fn carry(streams: Streams, inbox: Inbox, task: TaskId) {
 /// called before the core hears of the end: if this daemon stops meanwhile, the next one hears of
 /// it again.
 pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, outcome: &Outcome) {
-    if *outcome == (Outcome::Exited { code: 0 }) {
-        return;
-    }
     let now = inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten();
-    if !now.is_some_and(|now| now.has_retries || outcome.is_fault_of_node()) {
+    let Some(now) = now else { return };
+    // Of several tasks, another one may have given way, and this one then saves and exits with 0.
+    let continues = outcome.has_requeue() || now.is_preemptible && now.has_others;
+    let is_retried = outcome.exit_code() != 0 && (now.has_retries || outcome.is_fault_of_node());
+    if !continues && !is_retried {
         return;
     }
-    for _ in 0..LAST_TRIES {
+    for tries in 0..if continues { PATIENT_TRIES } else { LAST_TRIES } {
         let Err(error) = carry_once(streams, inbox, task, true).await else { return };
         tracing::warn!(%task, %error, "cannot get the last results of a task");
+        if continues {
+            clock::sleep_until(Some(clock::now() + GET_AGAIN.wait(tries))).await;
+        }
     }
+}
+
+/// Whether the results of a task are still wanted for another attempt.
+pub(super) async fn is_carried(inbox: &Inbox, task: TaskId) -> bool {
+    inbox.ask(|reply| Request::Carrying { task, reply }).await.flatten().is_some()
 }
 
 /// What has come of asking for the results of a task.

@@ -109,6 +109,8 @@ struct Facts {
     without_cuda: BTreeMap<GpuUuid, String>,
     /// See [`Reading::has_gap`].
     has_gap: bool,
+    /// Whether a program that belongs to no task makes a GPU busy.
+    has_other_programs: bool,
 }
 
 /// What is known of each GPU.
@@ -207,6 +209,12 @@ impl Gpus {
         }
         let wanted = timeout(patience, latest.wait_for(|latest| is_wanted(latest))).await;
         Some(wanted.ok()?.ok()?.clone())
+    }
+
+    /// Whether a program that belongs to no task uses a GPU now.
+    pub(crate) async fn has_other_programs(&self) -> bool {
+        self.look(false).await;
+        self.latest.borrow().facts.has_other_programs
     }
 
     /// The GPUs of the latest reading.
@@ -397,6 +405,7 @@ fn see(reading: Reading, ignored: &Ignored) -> Seen {
         let Device { uuid, index, model, capability, memory_bytes, .. } = device;
         let processes = programs::examine(&device.processes, ignored);
         seen.facts.files.extend(device.files.map(|files| (uuid.clone(), files)));
+        seen.facts.has_other_programs |= processes.iter().any(programs::is_foreign);
         seen.facts.capabilities.insert(uuid.clone(), capability);
         seen.facts.amd.extend(is_amd(&model).then(|| uuid.clone()));
         if let (GpuHealth::Broken(why), true) = (&device.health, device.lacks_cuda) {

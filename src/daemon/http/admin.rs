@@ -11,14 +11,14 @@ use tokio::time::timeout;
 
 use super::{Api, Parameters, Peer, User, no_such_path};
 use crate::api::NodeStatus;
-use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
+use crate::api::admin::{ActView, Ban, Banned, Invite, Invited};
 use crate::api::{ApiError, Code};
 use crate::auth::{Deed, Grantee, Roles, Subject, TICKET_USES_MAX, Ticket};
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, LocalUser};
 use crate::daemon::inbox::Request;
 use crate::daemon::mesh::administration::Admin;
-use crate::daemon::mesh::user_limits;
+
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::text::{self, printable};
@@ -35,7 +35,7 @@ const RECORDED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Api {
     /// The client as an admin.
-    async fn admin(&self, peer: &Peer) -> Result<Admin, ApiError> {
+    pub(super) async fn admin(&self, peer: &Peer) -> Result<Admin, ApiError> {
         // The disk is not read for a user who may not use the key.
         self.check(&peer.user, Action::Administer { has_mesh_key: true })?;
         let mesh_key = self.administration.mesh_key().await?;
@@ -89,7 +89,7 @@ impl Api {
     }
 
     /// The names of the members that lack the latest act: those that are away or slow.
-    async fn unreached(&self) -> Result<Vec<String>, ApiError> {
+    pub(super) async fn unreached(&self) -> Result<Vec<String>, ApiError> {
         let nodes = self
             .all_members(false)
             .await?
@@ -102,7 +102,7 @@ impl Api {
     }
 
     /// The names of the members whose version does not know the acts of admins.
-    fn old_nodes(&self, snapshot: &Snapshot) -> Vec<String> {
+    pub(super) fn old_nodes(&self, snapshot: &Snapshot) -> Vec<String> {
         let mut old = self.administration.policy.members(|known| !known.has_acts);
         old.retain(|node| is_listed(snapshot, *node));
         old.into_iter().map(|node| snapshot.name(node)).collect()
@@ -122,7 +122,7 @@ pub(super) fn invalid(why: impl std::fmt::Display) -> ApiError {
     Code::BadRequest.error(format!("invalid request: {}", printable(&why.to_string())))
 }
 
-fn check_user(user: &str) -> Result<(), ApiError> {
+pub(super) fn check_user(user: &str) -> Result<(), ApiError> {
     match text::is_name(user) {
         true => Ok(()),
         false => Err(invalid(format!("user `{user}`: {}", text::NAME_RULE))),
@@ -216,30 +216,6 @@ async fn is_known_user(api: &Api, user: &str) -> Result<bool, ApiError> {
     Ok(api.streams.own.user().as_deref() == Some(user)
         || !api.administration.policy.members(|known| known.user() == Some(user)).is_empty()
         || api.administration.has_invited(user.to_owned()).await?)
-}
-
-pub(super) async fn limits(State(api): State<Api>) -> Result<Json<Limits>, ApiError> {
-    let founders = api.ask(Request::FoundersLimits).await?;
-    let decisions = api.administration.policy.with(|membership| membership.decisions());
-    let old_nodes = api.old_nodes(&api.ask(Request::Snapshot).await?);
-    Ok(Json(Limits {
-        users: user_limits::views(&decisions.rules, &founders),
-        old_nodes,
-        unreached: Vec::new(),
-    }))
-}
-
-pub(super) async fn change_limit(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    body: Bytes,
-) -> Result<Json<Limits>, ApiError> {
-    let admin = api.admin(&peer).await?;
-    let change: LimitChange = parse(&body)?;
-    check_user(&change.user)?;
-    admin.limit(change).await?;
-    let unreached = api.unreached().await?;
-    Ok(Json(Limits { unreached, ..limits(State(api)).await?.0 }))
 }
 
 pub(super) async fn audit(

@@ -35,6 +35,7 @@ pub(super) async fn update(
         .map_err(|error| Code::BadRequest.error(format!("invalid change: {error}")))?;
     let job = find_whole(&api, &peer, job).await?.job;
     check(&change, &job)?;
+    api.check_caps(&job.owner, change.priority, change.time_limit_secs)?;
     let id = job.task.job;
     if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(id, reply)).await? {
         let request = Request::post(format!("/v1/jobs/{id}/update")).header("host", "gpuvine");

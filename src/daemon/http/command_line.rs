@@ -20,7 +20,7 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     let contact = submit.contact_limit.map(|limit| format!("node-loss:{}", time(limit.0)));
     let image = submit.image.as_ref();
     let priority = (submit.priority != 0).then(|| submit.priority.to_string());
-    let machine = submit.machine;
+    let (machine, grace) = (submit.machine, submit.details.grace_secs);
     let options = [
         flag("detach", submit.detached && submit.array.is_none()),
         option("name", (!submit.name.is_empty()).then(|| submit.name.clone())),
@@ -47,6 +47,8 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
         option("array", submit.array.clone()),
         option("retries", submit.retries.map(|retries| retries.to_string())),
         option("restart-on", contact),
+        flag("preemptible", grace.is_some()),
+        option("grace", grace.map(|secs| time(secs.into()))),
         option("priority", priority),
         option("chdir", submit.chdir.as_ref().map(text)),
         flag("tty", submit.terminal),

@@ -22,6 +22,7 @@ use crate::model::notify::{Notify, NotifyEvent};
 use crate::model::request::{Need, PRIORITY_MAX};
 use crate::model::results::Carried;
 use crate::model::task::{Image, TaskSpec, TimeLimit};
+use crate::model::terms::GRACE_SECS_MAX;
 use crate::model::text::{is_printable, printable};
 use crate::model::time::WallTime;
 use crate::wire::task::CONTROL_MAX;
@@ -98,7 +99,8 @@ pub(super) fn draft(
             packages: submit.packages.as_deref().map(decoded).transpose()?,
             installer: submit.installer.as_deref().map(parse_hash).transpose()?,
             image: submit.image.map(image).transpose()?,
-        },
+        }
+        .with_grace(submit.details.grace_secs),
         command_line,
         start,
         priority: submit.priority,
@@ -211,7 +213,9 @@ pub(super) fn carried(draft: &Draft, results: Option<&Results>) -> Option<Carrie
         Some(gang) => gang.leaves_lost_nodes,
         None => draft.command.contact_limit.is_some() && draft.array.is_none(),
     };
-    let starts_again = may_leave || draft.start.retries > 0 && draft.array.is_none();
+    let starts_again = may_leave
+        || draft.command.grace_secs().is_some()
+        || draft.start.retries > 0 && draft.array.is_none();
     let results = results.filter(|_| starts_again && draft.command.files.is_some())?;
     Some(Carried { wanted: results.wanted.clone(), latest: None, before: None })
 }
@@ -299,7 +303,15 @@ pub(super) fn check_name(name: &str) -> Result<(), ApiError> {
 
 /// Checks when a job may start, and how often.
 fn start_options(submit: &Submit, after: Vec<After>) -> Result<StartOptions, ApiError> {
-    if !submit.detached && (submit.retries.is_some() || submit.contact_limit.is_some()) {
+    let grace = submit.details.grace_secs;
+    if let Some(secs) = grace.filter(|secs| *secs > GRACE_SECS_MAX) {
+        let message =
+            format!("--grace can be {} minutes at most, not {secs} s", GRACE_SECS_MAX / 60);
+        return Err(Code::BadRequest.error(message));
+    }
+    if !submit.detached
+        && (submit.retries.is_some() || grace.is_some() || submit.contact_limit.is_some())
+    {
         let message = "only a detached job can start again";
         return Err(Code::NotDetached.error(message).hint("add `-d`"));
     }

@@ -12,6 +12,7 @@ use crate::api::{ApiError, GpuView};
 use crate::clock;
 use crate::daemon::inbox::Request;
 use crate::daemon::views::{self, GpuLoad};
+use crate::model::id::GpuUuid;
 use crate::model::stream::{ToExecutor, ToHome};
 use crate::model::time::{Duration, Instant};
 
@@ -55,8 +56,14 @@ pub(super) async fn gpus(
     let snapshot = api.ask(Request::Snapshot).await?;
     let mut last = api.last_load.0.lock();
     last.load.retain(|node, _| snapshot.nodes.contains_key(node));
-    Ok(Json(match live {
+    let mut gpus = match live {
         Some(true) => views::gpus(&snapshot, &load),
         _ => views::gpus_as_last_known(&snapshot, &last.load),
-    }))
+    };
+    let rules = api.rules();
+    for gpu in gpus.iter_mut().filter(|gpu| gpu.why.is_none()) {
+        let booked = views::booked_for(&rules, &GpuUuid(gpu.uuid.clone()), clock::wall());
+        gpu.why = booked.map(|whom| format!("reserved for {whom}"));
+    }
+    Ok(Json(gpus))
 }

@@ -330,8 +330,9 @@ pub(super) async fn usage(
         rows.sort_by(|one, other| other.gpu_secs.total_cmp(&one.gpu_secs));
     }
     let until = if query.until.is_some() { question.until } else { clock::wall() };
+    let reservations = api.reservations(question.since..until);
     let (since, until) = (format!("{:.3}", question.since), format!("{until:.3}"));
-    Ok(Json(Usage { since, until, rows, silent }))
+    Ok(Json(Usage { since, until, rows, silent, reservations }))
 }
 
 pub(super) async fn history_for_member(

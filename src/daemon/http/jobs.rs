@@ -328,6 +328,7 @@ pub(super) async fn submit(
         Some(user) => user,
         None => peer.account().await.unwrap_or_else(|| "unknown".into()),
     };
+    api.apply_caps(&mut submit, &owner)?;
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
     let plan = super::plan::sign(&api, &submit, &owner).await?;
     if submit.detached {

@@ -54,12 +54,16 @@ pub(super) async fn explain(
     let need = api.ask(|reply| Request::Need { need, node, reply }).await??;
     let mesh = api.ask(Request::Snapshot).await?;
     let living = mesh.nodes.values().filter(|node| node.state.is_alive() && node.may_run_tasks);
-    let fleet: Vec<_> = living.map(|node| node.report()).collect();
+    let user = api.streams.own.user();
+    let account_on = user.is_none().then_some(mesh.me);
+    let owner = user.or(peer.account().await).unwrap_or_default();
+    let is_preemptible = draft.command.grace_secs().is_some();
+    let (kept, fleet): (Vec<_>, Vec<_>) = living.map(|node| node.report()).partition(|it| {
+        it.is_closed_to(account_on, &owner)
+            || !is_preemptible && it.is_borrowed_by(account_on, &owner)
+    });
     let all = placement::explain(&need, draft.gang.map_or(1, |gang| gang.nodes as usize), &fleet);
     if let Some(pipeline) = &mut draft.command_line.details.pipeline {
-        let user = api.streams.own.user();
-        let account_on = user.is_none().then_some(mesh.me);
-        let owner = user.or(peer.account().await).unwrap_or_default();
         let fitting = all.iter().filter(|it| !matches!(it.2, Choice::Never | Choice::NotAlwaysOn));
         let open = fitting
             .map(|it| it.0)
@@ -78,5 +82,11 @@ pub(super) async fn explain(
             why,
         })
     });
+    let nodes = nodes.chain(kept.into_iter().map(|it| ExplainedNode {
+        name: it.name.clone(),
+        chosen: false,
+        gpus: Vec::new(),
+        why: messages::list(messages::node_problems(it)),
+    }));
     Ok(Json(Explained { command_line: draft.command_line, nodes: nodes.collect() }))
 }

@@ -14,7 +14,7 @@ use crate::core::policy::{Action, Principal, Rights};
 use crate::model::id::NodeId;
 use crate::model::report::{ALL_USERS, USER_LIMITS_MAX};
 use crate::model::text;
-use crate::model::user_rule::{UserRule, UserRules};
+use crate::model::user_rule::{UserRule, UserRules, max_time_secs, value_for};
 use crate::store::Peer;
 
 /// Checks the limits in the configuration.
@@ -86,7 +86,23 @@ pub(crate) fn views(rules: &UserRules, founders: &BTreeMap<String, u32>) -> Vec<
         let priority = set.iter().find_map(|(rule, from)| Some((rule.priority?, *from)));
         let (priority, priority_from) = priority.unwrap_or((0, LimitSource::Default));
         let gpus = Some(gpus).filter(|gpus| *gpus != u32::MAX);
-        LimitView { user: user.to_owned(), gpus, gpus_from, priority, priority_from }
+        let own = rules.get(user).cloned().unwrap_or_default();
+        // The limit for all users applies to each member, and not to the group.
+        let is_open = user.starts_with('@') && own.gpus.is_none();
+        let (gpus, gpus_from) =
+            if is_open { (None, LimitSource::Default) } else { (gpus, gpus_from) };
+        let priority = value_for(rules, user, |rule| rule.priority).unwrap_or(priority);
+        LimitView {
+            user: user.to_owned(),
+            gpus,
+            gpus_from,
+            priority,
+            priority_from,
+            share: own.share,
+            max_priority: value_for(rules, user, |rule| rule.max_priority),
+            max_time_secs: max_time_secs(rules, user),
+            members: own.members.into_iter().collect(),
+        }
     };
     users.into_iter().map(view).collect()
 }

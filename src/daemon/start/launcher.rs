@@ -6,6 +6,7 @@ use crate::core::executor::ledger;
 use crate::core::node::Input;
 use crate::daemon::executor::disk_watch::DiskGuard;
 use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
+use crate::daemon::executor::lending::Lender;
 use crate::daemon::executor::local_tasks::Table;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::host::accounts::Accounts;
@@ -47,6 +48,7 @@ pub(super) async fn launcher(
         backend,
         disk_guard: DiskGuard::new(name, files.clone(), table.clone(), wanted_in),
         extra,
+        lender: Lender::open(config.paths.dir.join("lending")),
         keep_for: config.keep_for,
         files,
         job_files,

@@ -122,6 +122,11 @@ impl History {
         }
     }
 
+    /// A task has given way. Call this before [`Self::end`].
+    pub(crate) fn interrupt(&self, task: TaskId) {
+        self.0.recorder.lock().interrupt(task);
+    }
+
     /// A task is gone without an outcome.
     pub(crate) fn lose(&self, task: TaskId, at: WallTime) {
         if self.0.recorder.lock().lose(task, at) {

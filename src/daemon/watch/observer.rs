@@ -195,8 +195,10 @@ impl Observer {
             let Some(snapshot) = self.inbox.ask(Request::Snapshot).await else { return };
             let (wanted, others) = followed(&snapshot);
             followers.retain(|follower, _| wanted.contains(follower));
+            let decisions = self.streams.executor.members.with(|membership| membership.decisions());
             let update = move |board: &mut Board| {
                 board.on_snapshot(snapshot, clock::wall());
+                board.on_rules(&decisions.rules, clock::wall());
                 for node in others {
                     board.on_jobs_failed(node, "is not asked: the mesh has too many nodes");
                 }

@@ -226,6 +226,11 @@ impl TaskControl {
         self.write(&ToSupervisor::Change(change)).await
     }
 
+    /// See [`ToSupervisor::GiveWay`].
+    pub(crate) async fn give_way(&self, why: String) -> io::Result<()> {
+        self.write(&ToSupervisor::GiveWay(why)).await
+    }
+
     /// Hides the files of GPUs that have appeared since the task started.
     pub(crate) async fn hide_gpus(&self) {
         if self.can_hide {

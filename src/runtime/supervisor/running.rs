@@ -7,7 +7,7 @@ use super::child::Child;
 use super::stopping::Stopping;
 use crate::clock;
 use crate::model::exit_status::ExitStatus;
-use crate::model::task::Outcome;
+use crate::model::task::{Outcome, Warning};
 use crate::model::time::{Duration, Instant, earliest};
 use crate::runtime::os::processes::{descendants, kill_descendants, stuck};
 use crate::runtime::{JOB_ENDS, TIME_IS_OVER};
@@ -29,6 +29,8 @@ pub(super) struct Running {
     alive: bool,
     /// Set once its processes are asked to end.
     stopping: Option<Stopping>,
+    /// When to ask them, if they have got the signal of `--signal` first.
+    ask_at: Option<Instant>,
     /// When to send SIGKILL.
     kill_at: Option<Instant>,
     /// When SIGKILL was first sent, and whether processes have survived it.
@@ -45,6 +47,7 @@ impl Running {
             outcome: None,
             alive: true,
             stopping: None,
+            ask_at: None,
             kill_at: None,
             killed_at: None,
             stuck: false,
@@ -64,11 +67,14 @@ impl Running {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let stuck_at = self.killed_at.filter(|_| !self.stuck).map(|at| at + STUCK_AFTER);
         let stopping = self.stopping.as_ref().filter(|_| self.child.adopted.is_none());
-        earliest([stopping.and_then(|it| it.look_at), self.kill_at, stuck_at])
+        earliest([stopping.and_then(|it| it.look_at), self.ask_at, self.kill_at, stuck_at])
     }
 
     /// Sends the signals that are due. Returns a message, once, if processes survive SIGKILL.
     pub(super) fn on_time(&mut self, now: Instant) -> Option<String> {
+        if self.ask_at.take_if(|at| *at <= now).is_some() {
+            self.end(self.grace, false);
+        }
         if let (Some(stopping), Some(kill_at), None) =
             (&mut self.stopping, self.kill_at, &self.child.adopted)
             && stopping.look_at.is_some_and(|at| at <= now)
@@ -137,9 +143,23 @@ impl Running {
     /// told to end.
     pub(super) fn end_as(&mut self, outcome: Outcome) {
         if !self.has_ended() && self.stopping.is_none() {
-            self.over_time = Some(outcome);
+            self.over_time.get_or_insert(outcome);
         }
         self.end(self.grace, false);
+    }
+
+    /// The same, but with `--signal` that comes first, and SIGTERM after half of the grace period.
+    /// Under Slurm, Lightning and submitit save only on that signal.
+    pub(super) fn give_way(&mut self, outcome: Outcome, warning: Option<Warning>) {
+        let Some(warning) =
+            warning.filter(|it| self.stopping.is_none() && it.signal != Signal::TERM.as_raw())
+        else {
+            return self.end_as(outcome);
+        };
+        let now = clock::now();
+        (self.over_time, self.ask_at) = (Some(outcome), Some(now + self.grace / 2));
+        super::timer::warn(self.child.pid, warning);
+        self.kill_by(now + self.grace);
     }
 
     /// Ends everything: asks the processes, and sends SIGKILL after `grace`. With `interrupts`,

@@ -74,7 +74,7 @@ fn needs() -> [(&'static str, Need); 5] {
 }
 
 /// A node of which so many GPUs are in use, in tasks of 1 to 8 GPUs.
-fn node(number: u64, percent: u64) -> Report {
+pub(crate) fn node(number: u64, percent: u64) -> Report {
     let mut seed = [0; 32];
     seed[..8].copy_from_slice(&number.to_le_bytes());
     let labels = BTreeMap::from([("rack".to_owned(), format!("r{}", number % 40))]);
@@ -104,7 +104,7 @@ fn node(number: u64, percent: u64) -> Report {
     Report { gpus, ..new.signed().value().clone() }
 }
 
-fn lease(number: u64) -> LeaseView {
+pub(crate) fn lease(number: u64) -> LeaseView {
     LeaseView {
         submitter: None,
         job: JobId::from_bits(number),

@@ -87,6 +87,8 @@ pub(crate) enum Fact<'a> {
     Released { job: JobId },
     /// A task's process has started.
     Started { machine: usize, task: TaskId, gpus: &'a [&'a Gpu], share_bytes: Option<u64> },
+    /// A task is told to give way.
+    GivesWay { task: TaskId },
     /// A task is told to stop.
     Stopping { task: TaskId },
     /// A user submits a job. `homes`: the machines that can be its home, the submitter last.

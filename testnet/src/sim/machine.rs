@@ -177,6 +177,8 @@ pub(crate) struct Temper {
     pub(crate) keep_going: bool,
     /// Whether all of them start again after a node was lost.
     pub(crate) leaves_lost_nodes: bool,
+    /// Set if it is preemptible.
+    pub(crate) grace_secs: Option<u32>,
     /// The events of which its user wants notifications.
     pub(crate) notify_on: &'static [NotifyEvent],
 }

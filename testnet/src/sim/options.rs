@@ -72,6 +72,9 @@ pub(crate) enum Fault {
     Drain,
     /// One of two servers loses power for long, and a person calls it lost.
     Lost,
+    /// Half of the jobs are preemptible. Owners lend their machines and take them back, and
+    /// controllers also ask jobs to give way that have not agreed.
+    Preempt,
 }
 
 impl Fault {
@@ -227,6 +230,7 @@ impl Options {
             drawn.insert(Fault::Sleep);
         }
         drawn.extend((!seed.is_multiple_of(4)).then_some(Fault::Notify));
+        drawn.extend((seed % 3 == 2).then_some(Fault::Preempt));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
         let mesh = wishes.mesh.or_else(|| draw_mesh(&mut rng).filter(|_| is_open));

@@ -24,6 +24,8 @@ pub(crate) enum Sabotage {
     ReviveJobs,
     /// A node stops its tasks when it follows a new controller.
     ControllersKill,
+    /// Executors take all jobs for preemptible.
+    InventAgreements,
     /// Homes forget their jobs' places in the queue and claim other ones.
     ForgetPlaces,
     /// Homes request GPUs without the priorities of their jobs.
@@ -174,6 +176,11 @@ mod tests {
     #[test]
     fn a_controller_that_ends_tasks_is_seen() {
         caught(Sabotage::ControllersKill, "no_belief_kills", "freeze,isolate");
+    }
+
+    #[test]
+    fn an_interruption_without_agreement_is_seen() {
+        caught(Sabotage::InventAgreements, "no_belief_kills", "preempt");
     }
 
     #[test]

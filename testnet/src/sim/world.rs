@@ -9,6 +9,7 @@ mod effects;
 mod executor;
 mod faults;
 pub(super) mod folders;
+mod giving_way;
 mod home;
 mod links;
 mod night;
@@ -252,6 +253,7 @@ impl World {
         while let Some(effect) = out.pop() {
             self.perform(machine, effect);
         }
+        self.interrupt(machine);
         if let Some(node) = &self.machines[machine].node {
             let is_full = self.sabotage == Some(Sabotage::NoRoom);
             self.checks.see(&Fact::Turn { machine, node, is_full, now: self.now });

@@ -174,6 +174,7 @@ function allocation(gpus, { filter }) {
     },
     { name: "broken", gpus: ofKind("broken"), kind: "broken", word: "" },
     { name: "unavailable", gpus: ofKind("closed"), kind: "closed", word: "" },
+    { name: "reserved", gpus: ofKind("reserved"), kind: "reserved", word: "" },
     { name: "free", gpus: ofKind("free"), kind: "free", word: "free" },
   ].filter((part) => part.gpus > 0);
   const bar = parts.map(({ kind, gpus }) => h("span", { class: kind, vars: { gpus } }));

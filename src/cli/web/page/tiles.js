@@ -20,8 +20,13 @@ const WORDS = { busy: "other use", leased: "in use", unreachable: "no answer" };
 /** @param {Gpu} gpu */
 export function kindOf(gpu) {
   if (gpu.jobs.length > 0) return "taken";
-  if (gpu.state === "free") return "free";
+  if (gpu.state === "free") return gpu.reserved_for ? "reserved" : "free";
   return ["broken", "quarantined"].includes(gpu.state) ? "broken" : "closed";
+}
+
+/** @param {Gpu} gpu */
+function reservation(gpu) {
+  return kindOf(gpu) === "reserved" ? ["reserved", `for ${gpu.reserved_for}`] : undefined;
 }
 
 /** @param {History | undefined} history */
@@ -57,7 +62,7 @@ function describe(node, gpu, now) {
   });
   const load = [measure(gpu.utilization, "%"), `${used} of ${gib(gpu.memory_bytes)} GiB`];
   load.push(measure(gpu.power_watts, " W"), measure(gpu.temperature, " °C"));
-  const state = jobs.length ? jobs : [gpu.why ?? gpu.state];
+  const state = jobs.length ? jobs : [reservation(gpu)?.join(" ") ?? gpu.why ?? gpu.state];
   return [`${node.name}, GPU ${gpu.index}: ${gpu.model}`, ...state, load.join(" · ")].join("\n");
 }
 
@@ -96,12 +101,13 @@ function takenBody(gpu, points) {
   const last = points.at(-1)?.[0] ?? 0;
   const lastUse = points.findLast(([, load]) => load > 0) ?? points[0];
   const isIdle = lastUse !== undefined && last - lastUse[0] >= IDLE_AFTER;
+  const warning = gpu.jobs.some((job) => job.gives_way) ? "gives way" : isIdle && "idle";
   const [{ name }, ...others] = gpu.jobs;
   const owners = [...new Set(gpu.jobs.map((job) => job.owner))].join(", ");
   return [
     h("b.name.clip", {}, others.length ? `${gpu.jobs.length} jobs` : name),
     h("span.owner", {}, h("span.clip", {}, owners), h("b", {}, measure(gpu.utilization, "%"))),
-    h("span.spark", {}, sparkline(points), isIdle && h("span.pill.warn", {}, "idle")),
+    h("span.spark", {}, sparkline(points), warning && h("span.pill.warn", {}, warning)),
   ];
 }
 
@@ -113,9 +119,10 @@ function takenBody(gpu, points) {
  */
 function tile(node, gpu, curves, now) {
   const { memory_used_bytes: used, temperature, power_watts: power } = gpu;
+  const [word, why] = reservation(gpu) ?? [WORDS[gpu.state] ?? gpu.state, gpu.why];
   const body = gpu.jobs.length
     ? takenBody(gpu, recentLoad(gpu, curves, now))
-    : h("span.state", {}, h("b", {}, WORDS[gpu.state] ?? gpu.state), h("span", {}, gpu.why));
+    : h("span.state", {}, h("b", {}, word), h("span", {}, why));
   const memory = `${used === null ? "" : `${gib(used)}/`}${gib(gpu.memory_bytes)}G`;
   const heat = temperature !== null && temperature >= HOT ? "hot" : undefined;
   const head = h(
@@ -173,7 +180,7 @@ export function cells(node, gpus, now) {
  * @param {State} state
  */
 export function compactNode(node, gpus, { now }) {
-  const free = gpus.filter((gpu) => gpu.state === "free").length;
+  const free = gpus.filter((gpu) => kindOf(gpu) === "free").length;
   const age = node.age_secs === null ? "no answer" : `${between(0, node.age_secs * 1000)} old`;
   const aside = node.is_silent ? h("span.old", {}, age) : free > 0 && h("span.good", {}, free);
   const title = `${node.name}: ${free} of ${gpus.length} free, ${shortModel(gpus[0].model)}`;

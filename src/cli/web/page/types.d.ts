@@ -34,11 +34,19 @@ export interface Gpu {
   memory_bytes: number;
   state: string;
   why: string | null;
+  reserved_for: string | null;
   utilization: number | null;
   memory_used_bytes: number | null;
   power_watts: number | null;
   temperature: number | null;
-  jobs: { id: string; name: string; owner: string; since: string; ends_by: string | null }[];
+  jobs: {
+    id: string;
+    name: string;
+    owner: string;
+    since: string;
+    ends_by: string | null;
+    gives_way: boolean;
+  }[];
 }
 
 export interface Job {
@@ -138,6 +146,7 @@ export interface UsageRow {
   busy_secs: number;
   memory_peak_bytes: number | null;
   starts: number;
+  interruptions: number;
   waits: number;
   wait_secs: number;
   wait_max_secs: number;

@@ -27,6 +27,7 @@ const SUMS = /** @type {const} */ ([
   "idle_secs",
   "busy_secs",
   "starts",
+  "interruptions",
   "waits",
   "wait_secs",
 ]);
@@ -122,6 +123,7 @@ function results(by, rows) {
       (row) => measure(ratio(100 * row.busy_secs, row.measured_secs), "%"),
     ],
     ["Tasks", "optional number", (row) => number(row.starts)],
+    ["Gave way", "optional number", (row) => number(row.interruptions)],
     [
       "Mean wait",
       "optional number",

@@ -27,7 +27,7 @@ impl Lease {
             name: record.name.clone(),
             owner: record.owner.clone(),
             home: record.home.node,
-            submitter: record.submitter.filter(|it| it.node != record.home.node),
+            submitter: record.submitter.filter(|it| it.adds_to(record.home.node)),
             since: record.since,
             state: self.state,
             max_secs: record.max_secs,

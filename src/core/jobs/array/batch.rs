@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 use crate::core::jobs::{JobRecord, JobSpec, JobState, StartOptions};
 use crate::model::array::{Batch, Tries};
 use crate::model::cbor::is_default;
+use crate::model::change::REQUEUES_MAX;
 use crate::model::exit_status::ExitStatus;
 use crate::model::id::{Attempt, JobId};
-use crate::model::task::{AttemptId, Outcome};
+use crate::model::task::{AttemptId, Outcome, TaskSpec};
 
 /// A batch in the record of its array.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -41,8 +42,16 @@ impl JobRecord {
     ) -> Option<Self> {
         let (array, last_from) = (self.spec.id, None);
         let indexes = self.spec.array.as_ref()?.indexes.clone();
+        let mut task = self.spec.task.clone();
+        let results = self.progress.as_ref()?.resumed.get(&first).and_then(|it| it.results);
+        if let Some(task) = task.as_mut().filter(|_| results.is_some()) {
+            let mut own = TaskSpec::clone(task);
+            own.carried.iter_mut().for_each(|carried| carried.latest = results);
+            *task = own.into();
+        }
         let spec = JobSpec {
             id,
+            task,
             array: None,
             command_line: None,
             notify: None,
@@ -91,13 +100,25 @@ impl JobRecord {
             progress.record_place(batch.first, ran, ended.attempt, place.node);
         }
         let rest = batch.first + ran..batch.first + batch.count;
+        let mut has_given_way = false;
         for (position, status) in (batch.first..).zip(statuses) {
             // Only the last one was still running when it was cancelled.
             let is_cancelled = ended.cancelled && position + 1 == rest.start;
-            if !is_cancelled
-                && !is_over
-                && batch.tries.after(status) < self.spec.restarts_after(status)
-            {
+            let interruptions = progress.resumed.get(&position).map_or(0, |it| it.interruptions);
+            let counted =
+                Tries { failed: batch.tries.failed.saturating_sub(interruptions), ..batch.tries };
+            let may_start = !is_cancelled && !is_over;
+            if may_start && status == ExitStatus::Requeued && self.spec.is_preemptible() {
+                // Beyond this, its tries would have no room for its failures.
+                let counts = usize::from(interruptions) < REQUEUES_MAX;
+                progress.resumed.entry(position).or_default().interruptions += u8::from(counts);
+                progress.give_back(
+                    position,
+                    1,
+                    if counts { batch.tries.again(status) } else { batch.tries },
+                );
+                has_given_way = true;
+            } else if may_start && counted.after(status) < self.spec.restarts_after(status) {
                 progress.give_back(position, 1, batch.tries.again(status));
             } else if is_cancelled && !matches!(status, ExitStatus::SUCCESS | ExitStatus::Lost) {
                 progress.record_cancelled(position, 1);
@@ -112,6 +133,9 @@ impl JobRecord {
         }
         if progress.rejection.is_some() {
             progress.cancel_rest();
+        }
+        if let Some(at) = ended.state.ended_at().filter(|_| has_given_way) {
+            self.count_interruption(at);
         }
     }
 

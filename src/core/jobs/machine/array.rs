@@ -174,6 +174,8 @@ impl Jobs {
             let Some(entry) = self.jobs.get_mut(&array) else { return };
             let (spec, is_cancelled) = (&entry.record.spec, entry.record.cancelled);
             let may_restart = spec.may_restart();
+            // Each element then continues from its own results.
+            let pace = pace.filter(|_| spec.task.as_ref().is_none_or(|it| it.carried.is_none()));
             let elements = spec.array.as_ref().map_or(0, |array| array.indexes.len());
             let are_long = elements >= FEWEST_BATCHES * LONG_BATCH_MIN
                 && spec.task.as_ref().is_some_and(|task| task.has_long_batches());

@@ -182,6 +182,7 @@ impl Jobs {
     /// Notes why a job may not start yet. Returns whether that has changed.
     pub(super) fn set_blocked(&mut self, job: JobId, blocked: Option<Blocked>) -> bool {
         let Some(entry) = self.jobs.get_mut(&job) else { return false };
+        entry.first_request.take_if(|_| blocked == Some(Blocked::Held));
         let before = std::mem::replace(&mut entry.blocked, blocked);
         if let Some(Blocked::After(other)) = before {
             self.awaited.remove(&(other, job));

@@ -29,5 +29,12 @@ impl Jobs {
         });
         entry.record.spec.task = Some(TaskSpec { carried, ..TaskSpec::clone(spec) }.into());
         out.push(Effect::Store(Box::new(entry.record.clone())));
+        if let Some((array, position)) =
+            entry.record.spec.batch.as_ref().map(|it| (it.array, it.first))
+            && let Some(progress) =
+                self.jobs.get_mut(&array).and_then(|it| it.record.progress.as_mut())
+        {
+            progress.resumed.entry(position).or_default().results = Some(manifest);
+        }
     }
 }

@@ -80,7 +80,7 @@ impl Jobs {
         }
         let attempts = grants.iter().map(|grant| grant.value().attempt_id());
         let fits = |entry: &&Entry| {
-            entry.is_requesting() && entry.request(self.me).attempts().eq(attempts)
+            entry.is_requesting() && entry.request(self.me, now).attempts().eq(attempts)
         };
         let Some(record) = entry.map(Box::as_ref).filter(fits).map(|entry| entry.record.clone())
         else {

@@ -9,9 +9,11 @@ use crate::core::jobs::{JobRecord, JobState, Rejection};
 use crate::model::control::{Message, PRESENT_REQUESTS_MAX, ResourceRequest};
 use crate::model::grant::Grant;
 use crate::model::id::{JobId, Leadership, NodeId};
+use crate::model::mandate::Submitter;
 use crate::model::outbox::Outbox;
 use crate::model::request::WaitReason;
 use crate::model::signed::Signed;
+use crate::model::terms::Notice;
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// The time between two requests that do not fit into the first message to a new controller. If
@@ -33,7 +35,7 @@ impl Jobs {
         self.controller = leadership;
         for job in self.waiting() {
             let Some(entry) = self.jobs.get_mut(&job) else { continue };
-            entry.tries = 0;
+            (entry.tries, entry.standing) = (0, None);
             entry.record.state = JobState::Waiting { reason: WaitReason::NoController };
             out.push(Effect::Changed(job));
             if leadership.is_none() {
@@ -78,7 +80,7 @@ impl Jobs {
             if entry.record.spec.need.is_unknown_to_earlier_versions() {
                 self.request(job, now, out);
             } else {
-                requests.push(entry.request(self.me));
+                requests.push(entry.request(self.me, now));
                 self.set_due(job, Some(now + REQUEST.wait(0)));
             }
         }
@@ -99,8 +101,10 @@ impl Jobs {
         if self.controller.is_none() {
             return;
         }
+        entry.first_request.get_or_insert(now);
+        entry.expire_standing(now, out);
         let answered = !is_unanswered(&entry.record.state);
-        out.push(Effect::Control(Message::Request(entry.request(self.me))));
+        out.push(Effect::Control(Message::Request(entry.request(self.me, now))));
         let wait = if answered { REQUEST.longest() } else { REQUEST.wait(entry.tries) };
         entry.tries = entry.tries.saturating_add(1);
         self.set_due(job, Some(now + wait));
@@ -117,6 +121,9 @@ impl Jobs {
         // Ignore everybody except the present controller.
         if self.controller.is_none_or(|leadership| leadership.controller != from) {
             return;
+        }
+        if let Some((attempt, Notice::Standing(standing))) = Notice::find(&message) {
+            return self.on_standing(attempt, standing, (now, at), out);
         }
         match message {
             Message::Forbidden { attempt } if self.waits(attempt) => {
@@ -207,13 +214,15 @@ impl Jobs {
 impl Entry {
     /// Forgets what was known of the task of the attempt before.
     pub(super) fn forget_attempt(&mut self) {
-        (self.asked, self.preparing) = (None, None);
+        (self.asked, self.preparing, self.standing) = (None, None, None);
         (self.offer_unanswered, self.awaits_question, self.node_is_down) = (false, false, false);
     }
 
     /// What the controller has to know about the job.
-    pub(super) fn request(&self, me: NodeId) -> ResourceRequest {
+    pub(super) fn request(&self, me: NodeId, now: Instant) -> ResourceRequest {
         let spec = &self.record.spec;
+        let terms = self.record.terms(now.since(self.first_request.unwrap_or(now)));
+        let submitter = spec.submitter().unwrap_or_else(|| Submitter::new(me, spec.in_mesh));
         let limit = spec.task.as_ref().and_then(|task| task.time_limit);
         ResourceRequest {
             attempt: self.record.attempt,
@@ -225,7 +234,7 @@ impl Entry {
             refused: self.refused.iter().map(|(it, why, _)| (it.clone(), why.clone())).collect(),
             excluded: self.excluded.clone(),
             others: spec.other_tasks().collect(),
-            submitter: spec.submitter().filter(|submitter| submitter.node != me),
+            submitter: Some(Submitter { terms, ..submitter }).filter(|it| it.adds_to(me)),
         }
     }
 }

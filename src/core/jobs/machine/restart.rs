@@ -6,6 +6,7 @@
 
 use super::{Effect, Entry, Jobs};
 use crate::core::jobs::{EarlierAttempt, JobState};
+use crate::model::change::REQUEUES_MAX;
 use crate::model::contact::ContactLimit;
 use crate::model::exit_status::ExitStatus;
 use crate::model::gang::Rendezvous;
@@ -69,6 +70,16 @@ impl Jobs {
         out: &mut Outbox<Effect>,
     ) {
         let Some(entry) = self.jobs.get_mut(&job) else { return };
+        if ended.outcome.is_requeued() && entry.record.spec.is_preemptible() {
+            entry.record.count_interruption(ended.at);
+            // It may give way any number of times, but its record has a limit.
+            let earlier = &mut entry.record.earlier;
+            if let Some(oldest) = earlier.iter().position(|it| it.outcome.is_requeued())
+                && earlier.len() >= REQUEUES_MAX
+            {
+                earlier.remove(oldest);
+            }
+        }
         entry.record.earlier.push(ended);
         entry.record.attempt = entry.record.attempt.next();
         // The next attempt gets a stream of its own. The executor learns from the number of the

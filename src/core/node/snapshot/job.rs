@@ -299,6 +299,7 @@ impl Node {
             directory: directory(spec),
             command_line: spec.command_line.as_deref().cloned().map(|mut line| {
                 line.details.held = record.held;
+                line.details.standing = self.jobs.standing(spec.id);
                 line
             }),
             state: JobStatus::Waiting,

@@ -93,7 +93,7 @@ fn no_controller_overrides_the_users_that_a_node_allows() {
     let incarnation = mesh.nodes[&mesh.ids[0]].report().incarnation;
     let grant = signer.sign(Grant { incarnation, ..grant(&mesh, leadership.term, 1, 0) });
     let node = mesh.ids[1];
-    let [account, member] = [false, true].map(|in_mesh| Some(Submitter { node, in_mesh }));
+    let [account, member] = [false, true].map(|in_mesh| Some(Submitter::new(node, in_mesh)));
     for (owner, submitter) in [("ada", None), ("ada", account), ("bob", member)] {
         let refusal = refusal_of(&mut mesh, grant.clone(), owner, submitter);
         assert!(matches!(refusal, Some(Refusal::CannotStart { elsewhere: true, .. })), "{owner}");

@@ -2,7 +2,8 @@
 
 use std::ops::RangeBounds;
 
-use super::gpus_left::GpusLeft;
+use super::reservations::Reservations;
+use super::search::Decisions;
 use super::walk::Walk;
 use super::{ASK_TTL, Current, Fleet, Granted, Send, TOLD_MAX};
 use crate::core::scheduler::placement::TakenGpus;
@@ -12,10 +13,14 @@ use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
 use crate::model::request::WaitReason;
 use crate::model::task::AttemptId;
+use crate::model::terms::{Notice, Standing};
 use crate::model::time::{Duration, Instant, earliest};
 
 /// Shortest time between two reasons sent for one request.
 const TELL_EVERY: Duration = Duration::from_secs(1);
+
+/// A standing is repeated this often, because a home forgets it when it hears nothing.
+const STANDING_EVERY: Duration = Duration::from_secs(10);
 
 impl Current {
     /// The waiting requests, first in line first.
@@ -28,12 +33,13 @@ impl Current {
                 *sum = sum.saturating_add(secs);
             }
         }
-        Walk::new(&self.queue, self.queue.in_order(used))
+        Walk::new(&self.queue, self.queue.in_order(used, &self.favoured))
     }
 
     /// Starts to search the queue, unless nothing waits or the term has not settled.
-    pub(super) fn start_search(&mut self, now: Instant) -> Option<GpusLeft> {
+    pub(super) fn start_search(&mut self, now: Instant) -> Option<Reservations> {
         if self.queue.is_empty() {
+            self.favoured = Default::default();
             return None;
         }
         self.sweep_at.get_or_insert(now + ASK_TTL / 4);
@@ -41,24 +47,71 @@ impl Current {
             return None;
         }
         (self.searched, self.search_at) = (now, None);
-        Some(GpusLeft {
-            now,
-            held: self.granted_gpus(),
-            machines: self.granted.values().collect(),
-            reservations: std::mem::take(&mut self.reservations).next(),
-            exhausted: false,
-        })
+        self.overdue.choose(&self.queue, &mut self.favoured.overdue, now);
+        Some(std::mem::take(&mut self.reservations).next())
     }
 
-    /// Stores new grants.
-    pub(super) fn record(&mut self, granted: Vec<(AttemptId, Granted)>, now: Instant) {
-        for (attempt, granted) in granted {
+    /// Stores and sends what a search has decided.
+    pub(super) fn apply(&mut self, decisions: Decisions, now: Instant, out: &mut Outbox<Send>) {
+        (self.walked, self.reservations) = (decisions.walked, decisions.reservations);
+        self.favoured.protected = decisions.protected;
+        for (granted, started) in decisions.granted {
             let grant = granted.grant.value();
-            for (gpu, seq) in &grant.gpus {
-                self.granted_at.insert(grant.node, gpu, (*seq, now));
+            let in_a_row = &mut self.favoured.short_in_a_row;
+            match self.queue.find(grant.attempt_id()).map(|it| it.request.is_short()) {
+                _ if grant.gpus.is_empty() => {}
+                Some(true) if !self.queue.has_only_short() => {
+                    *in_a_row = in_a_row.saturating_add(1)
+                }
+                Some(_) => *in_a_row = 0,
+                None => {}
             }
-            self.granted.insert(attempt, granted);
+            self.running.insert((grant.node, grant.attempt_id()), started);
+            self.granted.insert(grant.attempt_id(), granted);
         }
+        for (attempt, answer) in decisions.done {
+            self.queue.remove(attempt);
+            out.push(answer);
+        }
+        let overdue = self.favoured.overdue.take_if(|_| !decisions.serves_overdue);
+        overdue.and_then(|it| self.queue.find(it)).into_iter().for_each(|it| self.overdue.skip(it));
+        for ((node, attempt), user) in decisions.give_way {
+            if self.running.ask((node, attempt), now) {
+                out.push(Send(node, Notice::GiveWay(user).about(attempt)));
+            }
+        }
+        self.tell(decisions.reasons, now, out);
+        self.tell_standings(decisions.standings, now, out);
+    }
+
+    fn tell_standings(
+        &mut self,
+        new: Vec<(AttemptId, Standing)>,
+        now: Instant,
+        out: &mut Outbox<Send>,
+    ) {
+        let mut before = std::mem::take(&mut self.standings);
+        let mut tell = |attempt, standing| {
+            let home = self.queue.find(attempt).map(|waiting| waiting.home);
+            out.extend(home.map(|home| Send(home, Notice::Standing(standing).about(attempt))));
+        };
+        for (attempt, standing) in new {
+            let told = match before.remove(&attempt) {
+                Some((told, at)) if told == standing && now.since(at) < STANDING_EVERY => {
+                    (told, at)
+                }
+                Some((told, at)) if now.since(at) < TELL_EVERY => {
+                    self.tell_at = earliest([self.tell_at, Some(at + TELL_EVERY)]);
+                    (told, at)
+                }
+                _ => {
+                    tell(attempt, standing.clone());
+                    (standing, now)
+                }
+            };
+            self.standings.insert(attempt, told);
+        }
+        before.into_keys().for_each(|attempt| tell(attempt, Standing::default()));
     }
 
     /// What all open grants take.
@@ -100,7 +153,7 @@ impl Current {
 
     /// Tells the homes of the first requests why they wait, if the reason changed, with a rate
     /// limit.
-    pub(super) fn tell(
+    fn tell(
         &mut self,
         reasons: Vec<(AttemptId, WaitReason)>,
         now: Instant,

@@ -104,7 +104,7 @@ impl<'a> EligibleNodes<'a> {
     }
 
     /// How much of a GPU this request cannot get, if others have so much of it.
-    fn taken(&self, node: NodeId, gpu: &GpuUuid, by_others: u64) -> u64 {
+    pub(super) fn taken(&self, node: NodeId, gpu: &GpuUuid, by_others: u64) -> u64 {
         if self.gpus.contains(&(node, gpu)) { ALL } else { by_others }
     }
 }

@@ -5,19 +5,18 @@ use std::collections::BTreeMap;
 
 use super::eligible_nodes::is_excluded;
 use super::{GRANT_MARGIN, GRANT_TTL, Granted};
-use crate::core::scheduler::placement::{
-    FreeAt, GpuMap, Placed, TakenGpus, could_fill, feasible_on, fits_always_on,
-};
+use crate::core::scheduler::placement::{Placed, could_fill, feasible_on, fits_always_on};
 use crate::core::scheduler::queue::{GPU_SECS, GpuTime, User, Waiting};
 use crate::model::control::Message;
 use crate::model::grant::Grant;
-use crate::model::id::{GpuUuid, LeaseSeq, NodeId, Term};
+use crate::model::id::{GpuUuid, NodeId, Term};
 use crate::model::mandate::Submitter;
 use crate::model::report::{Gpu, GpuTime as GpuSeconds, Report};
 use crate::model::request::{Best, Need};
 use crate::model::signed::Key;
 use crate::model::task::AttemptId;
-use crate::model::time::{Duration, Instant};
+use crate::model::terms::Terms;
+use crate::model::time::Instant;
 use crate::model::user_rule::UserRules;
 
 /// The latest reports that a controller decides on.
@@ -69,10 +68,14 @@ impl<'a> Fleet<'a> {
     /// left out if the others could run it.
     pub(super) fn open_to<'b>(&self, waiting: &Waiting, nodes: &[&'b Report]) -> Vec<&'b Report> {
         let (request, (account_on, user)) = (&waiting.request, waiting.user());
-        let known = self.known().filter(|it| it.allows(account_on, user));
+        let admits = |it: &&Report| it.admits(account_on, user, request.terms().is_preemptible());
+        let known = self.known().filter(admits);
         let known = known.filter(|report| !is_excluded(request, report));
         let is_enough = fits_always_on(&request.need, 1 + request.others.len(), known);
-        let is_open = |it: &&Report| it.allows(account_on, user) && !(is_enough && it.sleeps());
+        let is_open = |it: &&Report| {
+            let is_spared = is_enough && it.sleeps() && it.loan().is_none();
+            admits(it) && !is_spared && !it.is_closed_to(account_on, user)
+        };
         nodes.iter().copied().filter(is_open).collect()
     }
 
@@ -85,7 +88,8 @@ impl<'a> Fleet<'a> {
         let had = self.alive.iter().flat_map(|report| &report.gpu_time);
         let had = had.map(|it| (self.user(it.home, None, &it.owner), it.secs));
         let mut time = GpuTime::new();
-        for (user, secs) in had.chain(self.gpus_in_use(granted)) {
+        let held = self.gpus_in_use(granted).map(|(user, secs, terms)| (user, terms.cost(secs)));
+        for (user, secs) in had.chain(held) {
             let sum = time.entry(user).or_default();
             *sum = sum.saturating_add(secs);
         }
@@ -97,14 +101,18 @@ impl<'a> Fleet<'a> {
     pub(super) fn gpus_in_use<'b>(
         &'b self,
         granted: impl Iterator<Item = &'b Granted>,
-    ) -> impl Iterator<Item = (User<&'b str>, u64)> {
+    ) -> impl Iterator<Item = (User<&'b str>, u64, Terms)> {
         let gpus = self.alive.iter().flat_map(|report| &report.gpus);
         let leases = gpus.flat_map(|gpu| gpu.leases().map(move |lease| (gpu, lease)));
         let leases = leases.map(|(gpu, lease)| {
-            (self.user(lease.home, lease.submitter, &lease.owner), gpu.part_of(lease, GPU_SECS))
+            (
+                self.user(lease.home, lease.submitter, &lease.owner),
+                gpu.part_of(lease, GPU_SECS),
+                lease.terms(),
+            )
         });
-        leases.chain(granted.map(|Granted { grant, user, .. }| {
-            ((user.0, user.1.as_str()), grant.value().gpus.len() as u64 * GPU_SECS)
+        leases.chain(granted.map(|Granted { grant, user, terms, .. }| {
+            ((user.0, user.1.as_str()), grant.value().gpus.len() as u64 * GPU_SECS, *terms)
         }))
     }
 
@@ -145,7 +153,9 @@ impl<'a> Fleet<'a> {
         let home = self.alive(waiting.home).map(|report| report.incarnation);
         let until = now + GRANT_TTL + GRANT_MARGIN;
         let (user, machine) = (waiting.user.clone(), waiting.request.need.machine);
-        Granted { grant, user, machine, until, home }
+        let knows_terms = self.alive(node).is_some_and(Report::knows_terms);
+        let terms = if knows_terms { waiting.request.terms() } else { Terms::default() };
+        Granted { grant, user, machine, terms, until, home }
     }
 
     /// Checks that a node could ever run a request, one day, and that its user may have so many
@@ -160,7 +170,9 @@ impl<'a> Fleet<'a> {
         is_new: bool,
     ) -> Result<(), Option<Box<Message>>> {
         let (request, (account_on, user)) = (&waiting.request, waiting.user());
-        let allowed = self.known().filter(|report| report.allows(account_on, user));
+        let allowed = self
+            .known()
+            .filter(|report| report.admits(account_on, user, request.terms().is_preemptible()));
         let (attempt, need, nodes) = (request.attempt, &request.need, 1 + request.others.len());
         let fewest = u64::from(self.fewest_gpus(need)) * nodes as u64;
         if is_new && let Some(limit) = limit.filter(|limit| fewest > u64::from(*limit)) {
@@ -190,28 +202,6 @@ impl<'a> Fleet<'a> {
     /// Reports of all nodes that could run tasks, alive or not.
     fn known(&self) -> impl Iterator<Item = &'a Report> + Clone {
         self.alive.iter().chain(&self.absent).copied()
-    }
-}
-
-/// When a GPU becomes free. The controller knows when it granted a GPU, and the task has started
-/// later. After a change of the controller, nobody knows it for the tasks that are running:
-/// reports have only wall-clock times, which can be wrong.
-pub(super) fn free_at(
-    node: NodeId,
-    gpu: &Gpu,
-    held: &TakenGpus,
-    granted_at: &GpuMap<(LeaseSeq, Instant)>,
-) -> FreeAt {
-    if gpu.is_free() && !held.holds(node, &gpu.uuid) {
-        return FreeAt::Now;
-    }
-    // Nodes with an earlier version report no limit, because they ignore it.
-    let limits: Option<Vec<u64>> = gpu.leases().map(|lease| lease.max_secs).collect();
-    match (limits.and_then(|limits| limits.into_iter().max()), granted_at.get(node, &gpu.uuid)) {
-        (Some(secs), Some((seq, at))) if seq.next() == gpu.seq => {
-            FreeAt::Latest(*at + Duration::from_secs(secs))
-        }
-        _ => FreeAt::Unknown,
     }
 }
 

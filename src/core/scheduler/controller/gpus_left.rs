@@ -1,80 +1,89 @@
 //! The GPUs that are left for the rest of the queue during one walk through it.
 
+use std::borrow::Cow;
+
+use super::bookings::Bookings;
 use super::eligible_nodes::EligibleNodes;
-use super::fleet::{any_left, free_at};
+use super::fleet::any_left;
 use super::machines::Machines;
-use super::reservations::Reservations;
-use super::wait_reasons::Wait;
-use crate::core::scheduler::placement::{ALL, GpuMap, Placed, TakenGpus};
-use crate::core::scheduler::queue::Waiting;
+use super::reservations::{BACKFILL_MARGIN, Reservations};
+use crate::core::scheduler::placement::{ALL, Placed, TakenGpus};
+use crate::core::scheduler::queue::{Priority, Waiting};
 use crate::model::control::ResourceRequest;
-use crate::model::id::{GpuUuid, LeaseSeq, NodeId};
-use crate::model::report::{Gpu, Report};
+use crate::model::id::{GpuUuid, NodeId};
+use crate::model::report::Report;
 use crate::model::time::{Duration, Instant};
 
-/// Time between a grant and the end of its task, in addition to the task's time limit: the home may
-/// use the grant late, and processes may take the kill grace to end.
-const BACKFILL_MARGIN: Duration = Duration::from_secs(60);
+/// A request while it is examined.
+pub(super) struct Applicant<'a> {
+    pub(super) waiting: &'a Waiting,
+    /// The request within the limit of its user.
+    pub(super) request: Cow<'a, ResourceRequest>,
+    pub(super) nodes: EligibleNodes<'a>,
+    pub(super) priority: Priority,
+    pub(super) waited: Duration,
+    pub(super) is_preemptible: bool,
+    /// See [`Favoured`](crate::core::scheduler::queue::Favoured).
+    pub(super) is_protected: bool,
+    pub(super) is_overdue: bool,
+}
 
-pub(super) struct GpusLeft {
+pub(super) struct GpusLeft<'a> {
     pub(super) now: Instant,
     /// What open grants take.
     pub(super) held: TakenGpus,
     /// CPUs and memory that are kept for tasks, besides those in the reports.
     pub(super) machines: Machines,
     pub(super) reservations: Reservations,
-    /// Whether no whole GPU is left. The rest of a long queue is then counted, but not examined.
-    pub(super) exhausted: bool,
+    pub(super) bookings: Bookings<'a>,
+    /// The nodes whose version never lets a task give way.
+    pub(super) old_nodes: Vec<NodeId>,
 }
 
-impl GpusLeft {
-    /// Places all tasks of a request on GPUs that are not reserved or, if it ends in time, on
-    /// reserved ones.
-    pub(super) fn place(
-        &mut self,
-        request: &ResourceRequest,
-        untried: &EligibleNodes<'_>,
-    ) -> Option<Vec<Placed>> {
-        let place = |end| {
-            let taken = |node, gpu: &GpuUuid| self.taken(node, gpu, end);
-            untried.place(request, &self.machines, taken)
+impl GpusLeft<'_> {
+    /// Places all tasks of a request: on GPUs that are booked for its user, or else on those that
+    /// nobody has a claim to, or else on any that it may use.
+    pub(super) fn place(&mut self, job: &Applicant<'_>) -> Option<Vec<Placed>> {
+        let (request, user, bookings) = (&job.request, &job.waiting.user.1, &self.bookings);
+        let place = |is_wanted: &dyn Fn(NodeId, &GpuUuid) -> bool| {
+            let taken =
+                |node, gpu: &_| if is_wanted(node, gpu) { self.taken(job, node, gpu) } else { ALL };
+            job.nodes.place(request, &self.machines, taken)
         };
-        let end = |secs| self.now + Duration::from_secs(secs) + BACKFILL_MARGIN;
-        let in_time = || place(Some(end(request.time_limit_secs?)));
-        let places = place(None).or_else(in_time)?;
+        let any = place(&|_, _| true)?;
+        let own = (!bookings.is_empty()).then(|| place(&|_, gpu| bookings.is_for(gpu, user)));
+        let is_unclaimed = |node, gpu: &_| {
+            !self.reservations.keep(node, gpu, None) && !bookings.is_for_others(gpu, user)
+        };
+        let is_claimed =
+            any.iter().any(|(node, _, gpus)| gpus.iter().any(|it| !is_unclaimed(*node, &it.0)));
+        let places =
+            own.flatten().or_else(|| is_claimed.then(|| place(&is_unclaimed))?).unwrap_or(any);
         for (node, _, gpus) in &places {
             gpus.iter().for_each(|(gpu, _)| self.held.take(*node, gpu, request.need.share_of(gpu)));
             self.machines.keep(*node, request.need.machine);
-            self.reservations.placed(&request.need, *node);
         }
         Some(places)
     }
 
-    /// How much of a GPU is granted, or reserved for others than a task that ends then.
-    fn taken(&self, node: NodeId, gpu: &GpuUuid, end: Option<Instant>) -> u64 {
-        if self.reservations.keep(node, gpu, end) { ALL } else { self.held.taken(node, gpu) }
+    /// How much of a GPU a request cannot get because of grants, reservations and bookings.
+    pub(super) fn taken(&self, job: &Applicant<'_>, node: NodeId, gpu: &GpuUuid) -> u64 {
+        let gives_way = job.is_preemptible && !self.old_nodes.contains(&node);
+        let grace = job.request.terms().grace_secs.filter(|_| gives_way).map(u64::from);
+        let end = |secs| self.now + Duration::from_secs(secs) + BACKFILL_MARGIN;
+        let is_kept =
+            self.reservations.keep(node, gpu, grace.or(job.request.time_limit_secs).map(end))
+                || !gives_way && self.bookings.in_the_way(gpu, job.waiting).is_some();
+        if is_kept { ALL } else { self.held.taken(node, gpu) }
     }
 
-    /// Says why a request waits, and reserves a node for it if it is its turn.
-    pub(super) fn wait(
-        &mut self,
-        waiting: &Waiting,
-        untried: &EligibleNodes<'_>,
-        alive: &[&Report],
-        granted_at: &GpuMap<(LeaseSeq, Instant)>,
-    ) -> (Wait, Option<NodeId>) {
-        let free_at = |node, gpu: &Gpu| free_at(node, gpu, &self.held, granted_at);
-        // Do not reserve a node that refused the request: it cannot use the GPUs there.
-        let node = self.reservations.reserve(waiting, &untried.fleet, free_at);
-        let why = untried.why(&waiting.request, &self.held, &self.machines);
-        if node.is_some() {
-            // Later requests must not take what becomes free there.
-            let need = &waiting.request.need;
-            let nodes = self.reservations.nodes_for(need);
-            nodes.iter().for_each(|node| self.machines.keep(*node, need.machine));
-        }
-        let taken = |node, gpu: &GpuUuid| self.taken(node, gpu, Some(self.now));
-        self.exhausted = self.exhausted || !any_left(alive, taken);
-        (why, node)
+    /// Whether no whole GPU is left for any request.
+    pub(super) fn is_exhausted(&self, alive: &[&Report]) -> bool {
+        let is_kept =
+            |node, gpu: &_| self.reservations.keep(node, gpu, Some(self.now + BACKFILL_MARGIN));
+        !any_left(
+            alive,
+            |node, gpu| if is_kept(node, gpu) { ALL } else { self.held.taken(node, gpu) },
+        )
     }
 }

@@ -1,34 +1,92 @@
-//! Decides which waiting requests get a node reserved: the first request of each distinct need, and
-//! at most one per user, so that one user with many large requests does not leave the whole mesh
-//! idle.
+//! Keeps GPUs for a waiting request, so that smaller ones cannot pass it for ever.
 //!
-//! Tasks with a time limit may use reserved GPUs that are free now, if they end before the last of
-//! the others becomes free (EASY backfilling, Lifka 1995). They do not delay the reserved request.
+//! That leaves GPUs empty, so a request gets them only if it can start soon: by the time limits of
+//! the tasks in its way, or compared with how long it has waited. A task is expected to run for as
+//! long again as it has, because the durations of jobs have a heavy tail (Harchol-Balter and
+//! Downey, 1997). Each need and each user has at most one such reservation.
 //!
-//! Each walk through the queue makes all reservations again, in queue order. A reservation stays on
-//! its node from the last walk as long as that node is suitable. See [`reserve`].
+//! Tasks with a time limit may use reserved GPUs if they end before the last of the others becomes
+//! free (EASY backfilling, Lifka 1995). If nobody knows when that is, short tasks may.
+//!
+//! Each walk through the queue makes all reservations again, in queue order.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::gpus_left::{Applicant, GpusLeft};
 use crate::core::scheduler::placement::{FreeAt, GpuMap, Reserved, reserve};
 use crate::core::scheduler::queue::{User, Waiting};
 use crate::model::id::{GpuUuid, NodeId};
-use crate::model::report::{Gpu, Report};
+use crate::model::report::{Gpu, LeaseView, Report};
 use crate::model::request::Need;
-use crate::model::time::Instant;
+use crate::model::task::AttemptId;
+use crate::model::terms::SHORT;
+use crate::model::time::{Duration, Instant};
+
+/// Time between a grant and the end of its task, in addition to the task's time limit: the home may
+/// use the grant late, and processes may take the kill grace to end.
+pub(super) const BACKFILL_MARGIN: Duration = Duration::from_secs(60);
+
+/// GPUs are kept for a request that is certain to start within this time.
+const SOON: Duration = Duration::from_hours(1).saturating_add(BACKFILL_MARGIN);
+
+/// They are also kept if it has waited so many times as long as it is expected to wait for them.
+const PATIENCE: u32 = 16;
+
+/// How long it takes until tasks are out of the way.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Remaining {
+    expected: Duration,
+    /// The longest time for those with a time limit.
+    at_most: Duration,
+    is_unlimited: bool,
+}
+
+impl Remaining {
+    /// For a task that has run for so long.
+    pub(super) fn of(lease: &LeaseView, age: Duration) -> Self {
+        match lease.max_secs.map(|secs| Duration::from_secs(secs).saturating_sub(age)) {
+            Some(left) => Self { expected: left.min(age), at_most: left, is_unlimited: false },
+            None => Self { expected: age, at_most: Duration::ZERO, is_unlimited: true },
+        }
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self {
+            expected: self.expected.max(other.expected),
+            at_most: self.at_most.max(other.at_most),
+            is_unlimited: self.is_unlimited || other.is_unlimited,
+        }
+    }
+
+    fn is_soon_for(self, job: &Applicant<'_>) -> bool {
+        job.is_overdue
+            || !self.is_unlimited && self.at_most <= SOON
+            || job.waited / PATIENCE >= self.expected
+    }
+}
+
+/// What has come of a request's wish for a reservation.
+#[derive(Debug, Default)]
+pub(super) struct Outlook {
+    /// Where it will probably run, so that this node can get its data and packages.
+    pub(super) node: Option<NodeId>,
+    /// The GPUs that are kept for it, if that keeps anything from other requests.
+    pub(super) kept: Option<Vec<GpuUuid>>,
+    /// Whether it gets no reservation because it cannot start soon.
+    pub(super) is_too_early: bool,
+}
 
 /// The reservations of one walk through the queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Reservations {
-    /// Reservations of the last walk: several nodes if the request needs several.
-    before: BTreeMap<Need, Vec<NodeId>>,
-    /// Reservations of this walk.
-    nodes: BTreeMap<Need, Vec<NodeId>>,
-    /// Who has a reservation.
+    /// The nodes that requests had in view in the last walk, and in this one.
+    before: BTreeMap<AttemptId, Vec<NodeId>>,
+    nodes: BTreeMap<AttemptId, Vec<NodeId>>,
+    /// The needs and the users that have a reservation.
+    needs: BTreeSet<Need>,
     users: BTreeSet<User>,
-    /// The reserved GPUs, and until when other tasks may use them, if at all.
-    gpus: GpuMap<Option<Instant>>,
+    /// The reserved GPUs, and until when other tasks may use them.
+    gpus: GpuMap<Instant>,
 }
 
 impl Reservations {
@@ -37,70 +95,20 @@ impl Reservations {
         Self { before: self.nodes, ..Self::default() }
     }
 
-    /// A request was placed on this node. If the node was reserved for it, the reservation is used
-    /// up; otherwise the next request with the same need inherits it.
-    pub(super) fn placed(&mut self, need: &Need, node: NodeId) {
-        if let Some(nodes) = self.before.get_mut(need) {
-            nodes.retain(|reserved| *reserved != node);
-        }
-    }
-
     /// Whether a GPU is reserved and must not be used by others until `end`; `None` if nobody knows
     /// when they end.
     pub(super) fn keep(&self, node: NodeId, gpu: &GpuUuid, end: Option<Instant>) -> bool {
-        let until = self.gpus.get(node, gpu);
-        until.is_some_and(|until| end.is_none_or(|end| until.is_none_or(|until| until < end)))
+        self.gpus.get(node, gpu).is_some_and(|until| end.is_none_or(|end| *until < end))
     }
 
-    /// Whether a request can still get a node reserved: it is the first with its need, and its user
-    /// has no other reservation.
+    /// Keeps a GPU from all later requests.
+    pub(super) fn close(&mut self, node: NodeId, gpu: &GpuUuid) {
+        self.gpus.insert(node, gpu, Instant::ZERO);
+    }
+
+    /// Whether neither the need nor the user of a request has a reservation yet.
     pub(super) fn is_open_to(&self, Waiting { request, user, .. }: &Waiting) -> bool {
-        !self.users.contains(user) && !self.nodes.contains_key(&request.need)
-    }
-
-    /// Reserves a node of `fleet` for each task of a waiting request, if [`Self::is_open_to`] it.
-    /// Returns the first one.
-    pub(super) fn reserve(
-        &mut self,
-        waiting: &Waiting,
-        fleet: &[&Report],
-        free_at: impl Fn(NodeId, &Gpu) -> FreeAt,
-    ) -> Option<NodeId> {
-        if !self.is_open_to(waiting) {
-            return None;
-        }
-        let need = &waiting.request.need;
-        let before = self.before.get(need).map_or(&[][..], Vec::as_slice);
-        let mut fleet = Cow::Borrowed(fleet);
-        let mut reserved: Vec<Reserved<'_>> = Vec::new();
-        for rank in 0..=waiting.request.others.len() {
-            if let Some(Reserved { node, .. }) = reserved.last() {
-                fleet.to_mut().retain(|report| report.node != *node);
-            }
-            let taken = |node, gpu: &GpuUuid| self.gpus.holds(node, gpu);
-            let before = before.get(rank).copied();
-            reserved.push(reserve(need, &fleet, before, taken, &free_at)?);
-        }
-        let nodes: Vec<NodeId> = reserved.iter().map(|it| it.node).collect();
-        let until = match reserved.iter().map(|it| it.free_at).max() {
-            Some(FreeAt::Latest(until)) => Some(until),
-            _ => None,
-        };
-        // If its GPUs are free, it waits for CPUs or memory. Others may use the GPUs until then.
-        let waits_for_gpus =
-            !need.machine.is_some() || reserved.iter().any(|it| it.free_at != FreeAt::Now);
-        for Reserved { node, gpus, .. } in reserved.into_iter().filter(|_| waits_for_gpus) {
-            gpus.iter().for_each(|gpu| self.gpus.insert(node, &gpu.uuid, until));
-        }
-        self.users.insert(waiting.user.clone());
-        let first = nodes.first().copied();
-        self.nodes.insert(need.clone(), nodes);
-        first
-    }
-
-    /// The nodes that are reserved for the first request with this need.
-    pub(super) fn nodes_for(&self, need: &Need) -> &[NodeId] {
-        self.nodes.get(need).map_or(&[], Vec::as_slice)
+        !self.users.contains(user) && !self.needs.contains(&request.need)
     }
 
     /// The reserved nodes.
@@ -108,4 +116,130 @@ impl Reservations {
     pub(super) fn nodes(&self) -> Vec<NodeId> {
         self.nodes.values().flatten().copied().collect()
     }
+}
+
+impl GpusLeft<'_> {
+    /// Reserves GPUs for each task of a waiting request, if it is time for that.
+    pub(super) fn reserve(
+        &mut self,
+        job: &Applicant<'_>,
+        remaining: &impl Fn(NodeId, &LeaseView) -> Remaining,
+    ) -> Option<Outlook> {
+        let Waiting { request, user, .. } = job.waiting;
+
+        let before = self.reservations.before.get(&request.attempt).map_or(&[][..], Vec::as_slice);
+        let mut chosen = self.choose(job, before, remaining)?;
+        let may_move = !job.is_protected && (job.is_overdue || !chosen.1.is_soon_for(job));
+        if may_move && !before.is_empty() && request.gpus() > 1 {
+            chosen = self
+                .choose(job, &[], remaining)
+                .filter(|it| it.1.is_soon_for(job))
+                .unwrap_or(chosen);
+        }
+        let (places, time) = chosen;
+        let node = places.first().map(|it| it.node);
+        self.reservations.nodes.insert(request.attempt, places.iter().map(|it| it.node).collect());
+        let gpus = || places.iter().flat_map(|it| it.gpus.iter().map(|gpu| (it.node, *gpu)));
+        let has_room = |(node, gpu): (_, &Gpu)| {
+            gpu.room() > self.held.taken(node, &gpu.uuid)
+                || gpu.is_free() && !self.held.holds(node, &gpu.uuid)
+        };
+        let is_costly = gpus().any(has_room) || request.need.gpus == 0;
+        if !time.is_soon_for(job) {
+            let is_too_early = is_costly || request.gpus() > 1;
+            return Some(Outlook {
+                node: node.filter(|_| !is_costly || !request.need.data.is_empty()),
+                kept: None,
+                is_too_early,
+            });
+        }
+        let unknown = if time.is_unlimited { SHORT + BACKFILL_MARGIN } else { Duration::ZERO };
+        let until = self.now + time.at_most.max(unknown);
+        // If its GPUs are free, it waits for CPUs or memory. Others may use the GPUs until then.
+        let waits_for_gpus =
+            !request.need.machine.is_some() || places.iter().any(|it| it.free_at != FreeAt::Now);
+        let mut kept = Vec::new();
+        for (node, gpu) in gpus().filter(|_| waits_for_gpus) {
+            self.reservations.gpus.insert(node, &gpu.uuid, until);
+            kept.push(gpu.uuid.clone());
+        }
+        places.iter().for_each(|it| self.machines.keep(it.node, request.need.machine));
+        self.reservations.users.insert(user.clone());
+        self.reservations.needs.insert(request.need.clone());
+        Some(Outlook {
+            node,
+            kept: (is_costly || job.is_protected).then_some(kept),
+            is_too_early: false,
+        })
+    }
+
+    /// The GPUs that are expected to be free first, on the nodes `before` if those can fill the need.
+    fn choose<'b>(
+        &self,
+        job: &Applicant<'b>,
+        before: &[NodeId],
+        remaining: &impl Fn(NodeId, &LeaseView) -> Remaining,
+    ) -> Option<(Vec<Reserved<'b>>, Remaining)> {
+        let (need, (account_on, user)) = (&job.waiting.request.need, job.waiting.user());
+        let of_gpu = |node, gpu: &Gpu| {
+            gpu.leases().map(|it| remaining(node, it)).fold(Remaining::default(), Remaining::and)
+        };
+        let free_at = |node, gpu: &Gpu| match gpu.is_free() && !self.held.holds(node, &gpu.uuid) {
+            true => FreeAt::Now,
+            false => FreeAt::Latest(self.now + of_gpu(node, gpu).expected),
+        };
+        let taken = |node, gpu: &_| {
+            self.reservations.keep(node, gpu, None)
+                || self.bookings.in_the_way(gpu, job.waiting).is_some()
+        };
+        // A reservation would keep a workstation from its owner.
+        let nodes =
+            job.nodes.fleet.iter().copied().filter(|it| !it.is_borrowed_by(account_on, user));
+        let mut options: Vec<_> = nodes
+            .filter_map(|report| {
+                let place = reserve(need, &[report], None, taken, free_at)?;
+                let times = place.gpus.iter().map(|gpu| of_gpu(place.node, gpu));
+                let time = times.fold(for_machine(need, report, remaining), Remaining::and);
+                let busy =
+                    place.gpus.iter().filter(|gpu| free_at(place.node, gpu) != FreeAt::Now).count();
+                Some((
+                    (
+                        !before.contains(&place.node),
+                        !time.is_soon_for(job),
+                        time.expected,
+                        busy,
+                        place.node,
+                    ),
+                    place,
+                    time,
+                ))
+            })
+            .collect();
+        options.sort_unstable_by_key(|(rank, ..)| *rank);
+        let chosen = options.get(..=job.request.others.len())?;
+        let time = chosen.iter().map(|(.., time)| *time).fold(Remaining::default(), Remaining::and);
+        Some((chosen.iter().map(|(_, place, _)| place.clone()).collect(), time))
+    }
+}
+
+/// The time until a node has the CPUs and the memory of a need, or no task if it needs all of it.
+fn for_machine(
+    need: &Need,
+    report: &Report,
+    remaining: &impl Fn(NodeId, &LeaseView) -> Remaining,
+) -> Remaining {
+    let mut time = Remaining::default();
+    if !need.machine.is_some() && !need.exclusive {
+        return time;
+    }
+    let tasks = report.tasks().filter(|it| need.exclusive || it.machine.is_some());
+    let mut tasks: Vec<_> = tasks.map(|it| (remaining(report.node, it), it.machine)).collect();
+    tasks.sort_by_key(|(time, _)| time.expected);
+    let mut left = report.machine_left();
+    for (until, machine) in tasks {
+        if need.exclusive || !need.machine.fits(left) {
+            (time, left) = (time.and(until), left.and(machine));
+        }
+    }
+    time
 }

@@ -3,6 +3,7 @@
 mod backfill;
 mod fair_share;
 mod machines;
+mod policy;
 mod reservations;
 mod rights;
 mod user_limits;
@@ -13,7 +14,7 @@ use crate::model::id::OrderKey;
 use crate::model::id::{Attempt, GpuUuid, JobId, LeaseSeq};
 use crate::model::report::Report;
 use crate::model::report::testing::{gpu, node, report};
-use crate::model::request::{Best, Need};
+use crate::model::request::{Best, Need, WaitReason};
 use crate::model::time::Duration;
 
 const T0: Instant = Instant::from_nanos(1_000_000_000);

@@ -1,4 +1,4 @@
-//! Counts each user's GPUs during a walk through the queue, and limits them.
+//! Counts the GPUs of users and groups during a walk through the queue, and limits them.
 //!
 //! A user is the same as for the order of the queue. A request over the limit waits without holding
 //! up others: it gets no reservation, and does not count as ahead of them. After a change of the
@@ -6,6 +6,9 @@
 //!
 //! A task that shares a GPU counts with its part of the memory. How large that is depends on the
 //! GPU that it gets, so it may start as long as its user has less than the limit.
+//!
+//! Preemptible tasks never keep another job from starting by a limit. Beyond it, they only borrow
+//! free GPUs.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -15,87 +18,104 @@ use crate::core::scheduler::queue::{GPU_SECS, User, Waiting};
 use crate::model::control::ResourceRequest;
 use crate::model::report::{ALL_USERS, Report};
 use crate::model::request::{Need, UserLimit};
-use crate::model::user_rule::UserRules;
+use crate::model::user_rule::{UserRules, groups_of};
 
 /// The limits, and how many GPUs users have, for one walk through the queue.
 pub(super) struct UserLimits<'a> {
     limits: Option<&'a BTreeMap<String, u32>>,
     rules: Option<&'a UserRules>,
-    /// In the unit of [`Fleet::gpus_in_use`]. Empty if there are no limits.
-    used: BTreeMap<User<&'a str>, u64>,
+    /// Without and with preemptible tasks, in the unit of [`Fleet::gpus_in_use`].
+    used: BTreeMap<User<&'a str>, (u64, u64)>,
+}
+
+/// The limit of a user or of one of the user's groups, whichever leaves the least.
+#[derive(Clone, Copy)]
+pub(super) struct Tightest<'a> {
+    pub(super) of: &'a str,
+    limit: u32,
+    used: u64,
 }
 
 impl<'a> UserLimits<'a> {
     pub(super) fn new(fleet: &'a Fleet<'_>, granted: impl Iterator<Item = &'a Granted>) -> Self {
-        let mut used = BTreeMap::new();
         let rules = fleet.rules.filter(|rules| rules.values().any(|rule| rule.gpus.is_some()));
-        if fleet.gpus_per_user.is_some() || rules.is_some() {
-            for (user, gpus) in fleet.gpus_in_use(granted) {
-                *used.entry(user).or_default() += gpus;
+        let mut this = Self { limits: fleet.gpus_per_user, rules, used: BTreeMap::new() };
+        if this.limits.is_some() || rules.is_some() {
+            for (user, gpus, terms) in fleet.gpus_in_use(granted) {
+                this.add(user, gpus, terms.is_preemptible());
             }
         }
-        Self { limits: fleet.gpus_per_user, rules, used }
+        this
     }
 
-    /// Most GPUs that the user of a request may have at once.
-    pub(super) fn limit(&self, waiting: &Waiting) -> Option<u32> {
-        let names = [waiting.user.1.as_str(), ALL_USERS];
-        let of_admins = names.iter().find_map(|name| self.rules?.get(*name)?.gpus);
-        let of_founder = || names.iter().find_map(|name| self.limits?.get(*name).copied());
-        of_admins.or_else(of_founder).filter(|limit| *limit != u32::MAX)
-    }
-
-    /// Set if the user of a request would have too many GPUs with it.
-    pub(super) fn reached(&self, waiting: &Waiting) -> Option<UserLimit> {
-        let (limit, gpus) = (self.limit(waiting)?, waiting.request.gpus());
-        let used = self.used.get(&waiting.user()).copied().unwrap_or(0);
-        // A part of the last one is enough, if it shares them.
-        let shared = waiting.request.need.shared;
-        let whole = gpus.saturating_sub(shared.into());
-        let more = u64::from(whole) * GPU_SECS + u64::from(shared);
-        let is_reached = gpus > 0 && used + more > u64::from(limit) * GPU_SECS;
-        let used = u32::try_from(used.div_ceil(GPU_SECS)).unwrap_or(u32::MAX);
-        is_reached.then_some(UserLimit { used, limit })
-    }
-
-    /// The nodes on which a request would not give its user too many GPUs.
-    pub(super) fn open<'b>(
+    fn limits_of(
         &self,
-        waiting: &Waiting,
-        nodes: &'b [&'b Report],
-    ) -> Cow<'b, [&'b Report]> {
-        let Some(limit) = self.limit(waiting) else { return nodes.into() };
-        if self.reached(waiting).is_some() {
-            return Cow::default();
-        }
-        if !waiting.request.need.exclusive {
-            return nodes.into();
-        }
-        let used = self.used.get(&waiting.user()).copied().unwrap_or(0);
-        let tasks = 1 + waiting.request.others.len();
-        let more = |node: &Report| (node.gpus.len() * tasks) as u64 * GPU_SECS;
-        let is_open = |node: &&&Report| used + more(node) <= u64::from(limit) * GPU_SECS;
-        nodes.iter().filter(is_open).copied().collect::<Vec<_>>().into()
+        user: User<&'a str>,
+    ) -> impl Iterator<Item = (User<&'a str>, u32)> + use<'a> {
+        let names = [user.1, ALL_USERS];
+        let of_admins = names.iter().find_map(|name| self.rules?.get(*name)?.gpus);
+        let own =
+            of_admins.or_else(|| names.iter().find_map(|name| self.limits?.get(*name).copied()));
+        let groups = self.rules.into_iter().flat_map(move |rules| groups_of(rules, user.1));
+        let groups = groups.filter_map(|(name, rule)| Some(((None, name.as_str()), rule.gpus?)));
+        own.map(|limit| (user, limit)).into_iter().chain(groups).filter(|it| it.1 != u32::MAX)
     }
 
-    /// The request, without the GPUs that it can use but does not need, if its user may not have so
-    /// many.
-    pub(super) fn within_limit<'b>(&self, waiting: &'b Waiting) -> Cow<'b, ResourceRequest> {
-        let request = &waiting.request;
-        let (Some(most), Some(limit)) = (request.need.gpus_most, self.limit(waiting)) else {
-            return Cow::Borrowed(request);
-        };
-        let used = self.used.get(&waiting.user()).copied().unwrap_or(0);
-        let left = (u64::from(limit) * GPU_SECS).saturating_sub(used) / GPU_SECS;
-        let most = most.min(u32::try_from(left).unwrap_or(u32::MAX));
+    /// Most GPUs that a user may have at once.
+    pub(super) fn limit(&self, user: User<&'a str>) -> Option<u32> {
+        self.limits_of(user).map(|(_, limit)| limit).min()
+    }
+
+    pub(super) fn tightest(
+        &self,
+        user: User<&'a str>,
+        with_preemptible: bool,
+    ) -> Option<Tightest<'a>> {
+        let all = self.limits_of(user).map(|(of, limit)| {
+            let (firm, all) = self.used.get(&of).copied().unwrap_or_default();
+            Tightest { of: of.1, limit, used: if with_preemptible { all } else { firm } }
+        });
+        all.min_by_key(|it| (it.left(), !it.is_exceeded()))
+    }
+
+    pub(super) fn add(&mut self, user: User<&'a str>, gpus: u64, is_preemptible: bool) {
+        for (of, _) in self.limits_of(user) {
+            let (firm, all) = self.used.entry(of).or_default();
+            *firm += if is_preemptible { 0 } else { gpus };
+            *all += gpus;
+        }
+    }
+}
+
+impl Tightest<'_> {
+    fn left(&self) -> u64 {
+        (u64::from(self.limit) * GPU_SECS).saturating_sub(self.used)
+    }
+
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.used > u64::from(self.limit) * GPU_SECS
+    }
+
+    /// Set if there would be too many GPUs with a request.
+    pub(super) fn reached(&self, Waiting { request, .. }: &Waiting) -> Option<UserLimit> {
+        // A part of the last one is enough, if it shares them.
+        let whole = request.gpus().saturating_sub(request.need.shared.into());
+        let more = u64::from(whole) * GPU_SECS + u64::from(request.need.shared);
+        let used = u32::try_from(self.used.div_ceil(GPU_SECS)).unwrap_or(u32::MAX);
+        (request.gpus() > 0 && more > self.left()).then_some(UserLimit { used, limit: self.limit })
+    }
+
+    /// Whether a request stays within the limit on a node.
+    pub(super) fn allows(&self, waiting: &Waiting, node: &Report) -> bool {
+        let all = (node.gpus.len() * (1 + waiting.request.others.len())) as u64 * GPU_SECS;
+        self.reached(waiting).is_none() && (!waiting.request.need.exclusive || all <= self.left())
+    }
+
+    /// The request, without the GPUs beyond the limit that it can use but does not need.
+    pub(super) fn narrow<'b>(&self, request: &'b ResourceRequest) -> Cow<'b, ResourceRequest> {
+        let Some(most) = request.need.gpus_most else { return Cow::Borrowed(request) };
+        let most = most.min(u32::try_from(self.left() / GPU_SECS).unwrap_or(u32::MAX));
         let need = Need { gpus_most: Some(most), ..request.need.clone() };
         Cow::Owned(ResourceRequest { need, ..request.clone() })
-    }
-
-    /// A request gets so many GPUs.
-    pub(super) fn granted(&mut self, waiting: &'a Waiting, gpus: usize) {
-        if self.limits.is_some() || self.rules.is_some() {
-            *self.used.entry(waiting.user()).or_default() += gpus as u64 * GPU_SECS;
-        }
     }
 }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::scheduler::queue::Waiting;
-use crate::model::control::ResourceRequest;
+use crate::core::scheduler::queue::{User, Waiting};
 use crate::model::id::NodeId;
 use crate::model::request::{Need, WaitReason};
+use crate::model::time::Duration;
 
 /// Why a need has to wait, regardless of its place in the queue.
 #[derive(Clone, Copy, Debug)]
@@ -29,24 +29,31 @@ impl Wait {
     pub(super) fn reason(self, ahead: u32, reserved: Option<NodeId>) -> WaitReason {
         match self {
             Self::Busy { matching, free } => WaitReason::Busy { matching, free, ahead, reserved },
-            Self::Behind => behind(ahead),
+            Self::Behind => WaitReason::Behind { ahead, user_limit: None },
         }
     }
-}
-
-fn behind(ahead: u32) -> WaitReason {
-    WaitReason::Behind { ahead, user_limit: None }
 }
 
 /// Most waiting requests of one submitter that are examined in one walk; its later ones wait behind
 /// them. This way a home with thousands of different needs cannot slow down the controller.
 pub(super) const LOOKED_AT_MAX: usize = 128;
 
-/// A need, on how many nodes besides the first, and a time limit.
-type Asked<'a> = (&'a Need, usize, Option<u64>);
+/// A need, on how many nodes besides the first, a time limit, whether the job is preemptible, and
+/// its user if that matters.
+type Asked<'a> = (&'a Need, usize, Option<u64>, bool, Option<User<&'a str>>);
 
-fn asked(request: &ResourceRequest) -> Asked<'_> {
-    (&request.need, request.others.len(), request.time_limit_secs)
+/// The result of examining a request.
+#[derive(Clone, Debug)]
+pub(super) struct Known {
+    pub(super) wait: Wait,
+    /// What else applies to its equals, for people.
+    pub(super) note: Option<String>,
+    /// How many requests had been served before. Each one leaves fewer free GPUs.
+    pub(super) served: usize,
+    /// An equal request may get a reservation if it has waited for longer than this.
+    pub(super) waited: Option<Duration>,
+    /// It may make others give way if it has run for less than this.
+    pub(super) ran_secs: u32,
 }
 
 /// The node that has submitted a job. One server is the home of the jobs of many laptops.
@@ -57,44 +64,44 @@ fn submitter(waiting: &Waiting) -> NodeId {
 /// What was found to wait in this walk.
 #[derive(Debug, Default)]
 pub(super) struct WaitReasonCache<'a> {
-    /// By need and time limit: the reason, and how many requests had been served before. Each one
-    /// served leaves fewer free GPUs.
-    needs: BTreeMap<Asked<'a>, (Wait, usize)>,
+    /// Whether users can differ in the GPUs that they may get.
+    is_by_user: bool,
+    needs: BTreeMap<Asked<'a>, Known>,
     /// How many waiting requests of each submitter were examined.
     looked_at: BTreeMap<NodeId, usize>,
 }
 
 impl<'a> WaitReasonCache<'a> {
-    /// Stores why a request and its equals have to wait after `served` requests were served.
-    pub(super) fn note(&mut self, request: &'a ResourceRequest, served: usize, wait: Wait) {
-        self.needs.insert(asked(request), (wait, served));
+    pub(super) fn new(is_by_user: bool) -> Self {
+        Self { is_by_user, ..Self::default() }
     }
 
-    /// Counts a request that was examined and has to wait.
-    pub(super) fn looked_at(&mut self, waiting: &Waiting) {
+    fn asked(&self, waiting: &'a Waiting) -> Asked<'a> {
+        let (request, user) = (&waiting.request, self.is_by_user.then(|| waiting.user()));
+        (
+            &request.need,
+            request.others.len(),
+            request.time_limit_secs,
+            request.terms().is_preemptible(),
+            user,
+        )
+    }
+
+    /// Stores why a request and its equals have to wait.
+    pub(super) fn note(&mut self, waiting: &'a Waiting, known: Known) {
         *self.looked_at.entry(submitter(waiting)).or_default() += 1;
-    }
-
-    /// Why a request has to wait, if that is known without examining it. A request is `plain` if no
-    /// node refused it.
-    pub(super) fn reason(
-        &self,
-        waiting: &Waiting,
-        plain: bool,
-        ahead: u32,
-        served: usize,
-    ) -> Option<WaitReason> {
-        let known =
-            self.needs.get(&asked(&waiting.request)).filter(|(_, then)| plain && *then == served);
-        if let Some((wait, _)) = known {
-            return Some(wait.reason(ahead, None));
+        if waiting.is_usual() {
+            self.needs.insert(self.asked(waiting), known);
         }
-        let looked_at = self.looked_at.get(&submitter(waiting)).copied().unwrap_or(0);
-        (looked_at >= LOOKED_AT_MAX).then_some(behind(ahead))
     }
 
-    /// Whether requests equal to this one are known to have to wait.
-    pub(super) fn know(&self, request: &ResourceRequest) -> bool {
-        self.needs.contains_key(&asked(request))
+    /// What was found for an equal request, unless a node has refused this one.
+    pub(super) fn get(&self, waiting: &'a Waiting) -> Option<&Known> {
+        self.needs.get(&self.asked(waiting)).filter(|_| waiting.is_usual())
+    }
+
+    /// Whether enough requests of the same submitter were examined.
+    pub(super) fn has_enough_of(&self, waiting: &Waiting) -> bool {
+        self.looked_at.get(&submitter(waiting)).is_some_and(|count| *count >= LOOKED_AT_MAX)
     }
 }

@@ -34,7 +34,7 @@ impl<'a> Walk<'a> {
     /// must stay true for the rest of the walk.
     pub(super) fn next(
         &mut self,
-        must_wait: impl Fn(&Waiting) -> bool,
+        must_wait: impl Fn(&'a Waiting) -> bool,
     ) -> Option<(usize, &'a Waiting)> {
         loop {
             let looks = !self.is_whole && self.length > 0 && self.length.is_multiple_of(TOLD_MAX);

@@ -61,12 +61,13 @@ pub fn explain<'a>(
 
 /// Compares a node with the last one that is chosen.
 fn compare(rank: &Rank, last: &Rank) -> Choice {
-    let Rank { lacks, short, misses_nvlink, crowd, memory, node: _ } = *rank;
+    let Rank { lacks, short, misses_nvlink, card, crowd, memory, node: _ } = *rank;
     let rules = [
         (rank <= last, Choice::Chosen),
         (lacks != last.lacks, Choice::LacksData),
         (short != last.short, Choice::FewerGpus),
         (misses_nvlink != last.misses_nvlink, Choice::NoNvLink),
+        (card != last.card, Choice::MoreMemory),
         (crowd != last.crowd, Choice::LessPacked),
         (memory != last.memory, Choice::MoreMemory),
     ];

@@ -28,7 +28,7 @@ impl Launcher {
         let start = Start {
             folder: bytes(self.files.folder(task)),
             output_max: self.output_max,
-            grace_ms: self.grace_ms(),
+            grace_ms: self.grace_ms(None),
             adopted: Some(process),
             ..Start::default()
         };

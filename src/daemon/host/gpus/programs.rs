@@ -81,6 +81,11 @@ fn program(pid: u32) -> Option<String> {
     Some(path.file_name()?.to_string_lossy().into_owned())
 }
 
+/// Whether a process is known to belong to no task.
+pub(super) fn is_foreign(process: &GpuProcess) -> bool {
+    process.pid.is_some_and(|pid| task_above(pid).is_none() && exists(pid))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

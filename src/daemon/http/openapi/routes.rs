@@ -5,11 +5,13 @@ use utoipa::openapi::path::HttpMethod::{Delete, Get, Post, Put};
 use super::Route;
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
 use crate::api::admin::{Continued, Lost};
+use crate::api::admin::{ReservationChange, Reservations};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
+use crate::api::lending::{LendingChange, LendingView};
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
 use crate::api::{
@@ -130,6 +132,14 @@ fn admins() -> Vec<Route> {
         post("/v1/tickets", "Make a ticket").takes::<Invite>().gives::<Invited>(),
         post("/v1/bans", "Expel, remove or revoke").takes::<Ban>().gives::<Banned>(),
         post("/v1/expel", "Expel with the mesh key").takes_bytes().gives_json(),
+        get("/v1/lending", "Whether this node is lent").gives::<LendingView>(),
+        post("/v1/lending", "Lend this node, or take it back")
+            .takes::<LendingChange>()
+            .gives::<LendingView>(),
+        get("/v1/reservations", "The GPUs that admins have reserved").gives::<Reservations>(),
+        post("/v1/reservations", "Reserve GPUs, or end that")
+            .takes::<ReservationChange>()
+            .gives::<Reservations>(),
         get("/v1/limits", "The limits of users").gives::<Limits>(),
         post("/v1/limits", "Change a limit").takes::<LimitChange>().gives::<Limits>(),
         get("/v1/audit", "The acts of admins").with::<u64>(&["since"]).lists::<ActView>(),

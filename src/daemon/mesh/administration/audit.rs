@@ -69,7 +69,7 @@ pub(crate) fn describe(deed: &Deed) -> (&'static str, String, String) {
         }
         Deed::Clean { node, owners } => ("clean", node.clone(), format!("files of {owners}")),
         Deed::Lost { node } => ("lost", node.clone(), String::new()),
-        Deed::Limit { user, rule } => ("limit", user.clone(), rule_text(*rule)),
+        Deed::Limit { user, rule } => ("limit", user.clone(), rule_text(rule)),
         Deed::Upgrade { node, hash } => {
             ("upgrade", node.clone(), format!("was given the program {hash}"))
         }
@@ -77,12 +77,29 @@ pub(crate) fn describe(deed: &Deed) -> (&'static str, String, String) {
     }
 }
 
-fn rule_text(rule: UserRule) -> String {
+fn rule_text(rule: &UserRule) -> String {
     let gpus = rule.gpus.map(|gpus| match gpus {
         u32::MAX => "gpus any".to_owned(),
         gpus => format!("gpus {gpus}"),
     });
     let priority = rule.priority.map(|priority| format!("priority {priority}"));
-    let parts = gpus.into_iter().chain(priority);
+    let share = rule.share.map(|share| format!("share {share}"));
+    let max_priority = rule.max_priority.map(|cap| format!("max-priority {cap}"));
+    let max_time = rule.max_time_secs.map(|secs| format!("max-time {secs}s"));
+    let members = rule.members.iter().map(|user| format!("member {user}"));
+    let bookings = rule.bookings.iter().map(|it| {
+        format!(
+            "reservation {} of {} GPUs from {} until {}",
+            it.id,
+            it.gpus.len(),
+            it.from,
+            it.until
+        )
+    });
+    let parts = [gpus, priority, share, max_priority, max_time]
+        .into_iter()
+        .flatten()
+        .chain(members)
+        .chain(bookings);
     parts.reduce(|all, next| format!("{all}, {next}")).unwrap_or_else(|| "unset".into())
 }

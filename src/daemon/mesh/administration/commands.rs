@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::{Administration, DISK_WITHIN};
-use crate::api::admin::LimitChange;
+
 use crate::api::{ApiError, Code};
 use crate::auth::{
     ACTS_MAX, ActError, Actor, Arrivals, Deed, Envelope, Grantee, MeshKey, Signer, Subject,
@@ -229,13 +229,13 @@ impl Admin {
         Ok(Banned { machines, spared, undone, reaches_earlier })
     }
 
-    /// Changes the rule of a user.
-    pub(in crate::daemon) async fn limit(&self, change: LimitChange) -> Result<(), ApiError> {
-        let LimitChange { user, gpus, priority, unset } = change;
+    /// Replaces the rule of a user or a group.
+    pub(in crate::daemon) async fn limit(
+        &self,
+        user: String,
+        rule: UserRule,
+    ) -> Result<(), ApiError> {
         let all = &self.administration;
-        let decisions = all.policy.with(|membership| membership.decisions());
-        let old = decisions.rules.get(&user).filter(|_| !unset).copied().unwrap_or_default();
-        let rule = UserRule { gpus: gpus.or(old.gpus), priority: priority.or(old.priority) };
         let of = user.clone();
         let at =
             all.compute(move |this| this.acts.lock().time_for_rule(&of, clock::wall())).await?;

@@ -69,6 +69,9 @@ pub(super) struct Slice {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) share_bytes: Option<u64>,
     pub(super) gpus: Vec<GpuUse>,
+    /// Whether the task has given way at the end of this slice.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) gave_way: bool,
     /// From when on the task is known to have lived to see this daemon.
     #[serde(skip)]
     alive_from: WallTime,
@@ -168,11 +171,16 @@ impl Recorder {
             until: lease.since,
             waited_ms,
             share_bytes: lease.share_bytes,
+            gave_way: false,
             alive_from: WallTime(now.0.saturating_add(FOUND_DEAD_WITHIN)),
             gpus: lease.gpus.iter().map(|(uuid, _)| gpu(uuid)).collect(),
         };
         self.running.insert(lease.task, slice);
         self.cut(lease.task, lease.since);
+    }
+
+    pub(super) fn interrupt(&mut self, task: TaskId) {
+        self.running.entry(task).and_modify(|slice| slice.gave_way = true);
     }
 
     /// Returns whether the task had GPUs.

@@ -78,6 +78,10 @@ impl Sums<'_> {
         if before.is_none() && (since..until).contains(&slice.since) {
             self.add_start(slice);
         }
+        let is_new = before < Some(slice.until) && (since..until).contains(&slice.until);
+        if let Some(gpu) = slice.gpus.first().filter(|_| slice.gave_way && is_new) {
+            self.row(slice, gpu, slice.until.0).interruptions += 1;
+        }
         let from = before.unwrap_or(slice.since);
         let (mut at, end) = (from.max(since).0, slice.until.min(until).min(self.latest).0);
         while at < end {

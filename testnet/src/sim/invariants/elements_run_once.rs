@@ -63,6 +63,7 @@ impl Rule {
         let is_over = ran(first).ended.is_some_and(|ended| ended < ran(second).started);
         let temper = self.tempers.get(&array).copied().unwrap_or_default();
         let may_restart = temper.contact_limit.is_some()
+            || before == ExitStatus::Requeued
             || temper.retries > 0 && !matches!(before, ExitStatus::SUCCESS | ExitStatus::Lost);
         let is_over = is_over || self.stale.allow_second_run(array, ran(first).machine);
         let task = AttemptId { job: first, attempt: ran(first).attempt }.task(0);

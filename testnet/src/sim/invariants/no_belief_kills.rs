@@ -1,4 +1,4 @@
-//! Rule 3 of the design: a controller never stops a task. Only its user does.
+//! Rules 3 and 13 of the design: only its user stops a task, unless its job is preemptible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use super::{Fact, Invariant};
 #[derive(Debug, Default)]
 pub(super) struct Rule {
     cancelled: BTreeSet<JobId>,
+    preemptible: BTreeSet<JobId>,
     /// The array of each batch.
     arrays: BTreeMap<JobId, JobId>,
 }
@@ -19,7 +20,20 @@ impl Invariant for Rule {
             Fact::Cancelled { job } => _ = self.cancelled.insert(*job),
             Fact::Cut { job, batch } => _ = self.arrays.insert(*job, batch.array),
             // Its home stops the others if one fails.
-            Fact::Joined { job, .. } => _ = self.cancelled.insert(*job),
+            Fact::Joined { job, gang, .. } => {
+                self.cancelled.insert(*job);
+                if self.preemptible.contains(gang) {
+                    self.preemptible.insert(*job);
+                }
+            }
+            Fact::Submitted { job, temper, .. } => {
+                self.preemptible.extend(temper.grace_secs.map(|_| *job))
+            }
+            Fact::GivesWay { task }
+                if !self.preemptible.contains(self.arrays.get(&task.job).unwrap_or(&task.job)) =>
+            {
+                return Err(format!("{task} is told to give way but has not agreed"));
+            }
             Fact::Stopping { task } => {
                 let job = self.arrays.get(&task.job).unwrap_or(&task.job);
                 if !self.cancelled.contains(job) {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gpuvine::core::jobs::JobState;
 use gpuvine::model::id::{Attempt, JobId};
-use gpuvine::model::task::TaskId;
+use gpuvine::model::task::{Outcome, TaskId};
 
 use super::stale_machines::StaleMachines;
 use super::{Fact, Invariant};
@@ -20,6 +20,7 @@ pub(super) struct Rule {
     /// What the users of jobs have allowed.
     tempers: BTreeMap<JobId, Temper>,
     failed: BTreeSet<TaskId>,
+    interrupted: BTreeSet<TaskId>,
     /// The tasks of jobs over several nodes: their jobs, with the number of nodes.
     members: BTreeMap<JobId, (JobId, usize)>,
     /// Which of them have started in each attempt.
@@ -40,14 +41,18 @@ impl Rule {
                 return true;
             }
             let mut tasks = started.iter().map(|job| TaskId { job: *job, ..task });
+            if tasks.clone().any(|task| self.interrupted.contains(&task)) {
+                return true;
+            }
             return self.tempers.get(job).is_some_and(|temper| {
                 let has_failed = |task| self.failed.contains(&task);
                 temper.leaves_lost_nodes || temper.retries > 0 && tasks.any(has_failed)
             });
         }
-        self.tempers.get(&task.job).is_some_and(|temper| {
-            temper.contact_limit.is_some() || temper.retries > 0 && self.failed.contains(&task)
-        })
+        self.interrupted.contains(&task)
+            || self.tempers.get(&task.job).is_some_and(|temper| {
+                temper.contact_limit.is_some() || temper.retries > 0 && self.failed.contains(&task)
+            })
     }
 
     /// Where a job ran, if that must be known.
@@ -87,6 +92,7 @@ impl Invariant for Rule {
             Fact::Submitted { job, temper, .. } => _ = self.tempers.insert(*job, **temper),
             Fact::Gone { task, outcome, .. } if outcome.exit_code() != 0 => {
                 self.failed.insert(*task);
+                self.interrupted.extend((**outcome == Outcome::requeued()).then_some(*task));
             }
             Fact::Boots { .. } => {
                 self.ran.retain(|_, (task, _)| !self.stale.have_forgotten(*task));

@@ -1,6 +1,7 @@
 //! The queue keeps its order across failovers: a job never gets a later place than it had, and it
 //! is not served before a job with the same needs that has a higher priority, or before an earlier
-//! one of the same user and priority. Only a job with a shorter time limit may pass.
+//! one of the same user and priority. Only a job with a shorter time limit or a reservation
+//! may pass, and preemptible jobs may pass and be passed.
 //!
 //! Which of two users comes first depends on what the controller knew about their GPU time. The
 //! unit tests of the queue check that.
@@ -28,6 +29,7 @@ pub(super) struct Rule {
     accepted: BTreeSet<AttemptId>,
     /// Attempts that a node has refused. They may not get the same GPUs again.
     refused: BTreeSet<AttemptId>,
+    favoured: BTreeSet<AttemptId>,
     stale: StaleMachines,
 }
 
@@ -51,7 +53,7 @@ impl Invariant for Rule {
                 self.places.retain(|job, _| self.homes.get(job) != Some(machine));
             }
             Fact::Accepted { lease, .. } => _ = self.accepted.insert(lease.task.attempt_id()),
-            Fact::Submitted { job, need, temper, homes } => {
+            Fact::Submitted { job, need, temper, homes } if temper.grace_secs.is_none() => {
                 let machine = homes.last().copied();
                 let limit_secs = temper.limit_secs.unwrap_or(u64::MAX);
                 let (need, nodes) = ((*need).clone(), temper.nodes);
@@ -80,6 +82,7 @@ impl Invariant for Rule {
             Fact::Turn { node, .. } => {
                 let refused = node.controller().queue().filter(|it| !it.request.refused.is_empty());
                 self.refused.extend(refused.map(|waiting| waiting.request.attempt));
+                self.favoured.extend(node.controller().favoured());
                 for grant in node.controller().grants() {
                     self.see_grant(node, grant)?;
                 }
@@ -110,7 +113,7 @@ impl Rule {
                 && place(&attempt.job, waiting.key) < my_place;
             (theirs.priority > mine.priority || is_earlier)
                 && (theirs.nodes, &theirs.need) == (mine.nodes, &mine.need)
-                && theirs.limit_secs <= mine.limit_secs
+                && theirs.limit_secs <= mine.limit_secs && (theirs.priority > mine.priority || !self.favoured.contains(&grant.attempt_id()))
                 && !self.accepted.contains(&attempt)
                 && !self.refused.contains(&attempt)
                 // Otherwise its home did not know yet that it has an earlier place.

@@ -125,18 +125,19 @@ impl World {
         let thief = (home + usize::from(stolen)) % self.machines.len();
         let limit_secs = self.tempers.get(&grant.value().job).and_then(|it| it.limit_secs);
         let Label { owner, name } = self.label(grant.value().job);
+        let (submitter, array) = self.terms_of(home, grant.value()).unzip();
         let offer = Offer {
             offer: id.0,
             home: TaskHome { node: self.machines[thief].id, epoch, secret },
             may_submit: true,
-            submitter: None,
+            submitter,
             forbidden: None,
             follows: node.election().leadership(),
             owner,
             name,
             at: self.wall(),
             max_secs: limit_secs,
-            array: None,
+            array: array.flatten(),
             machine: MachineNeed::default(),
             grant,
         };

@@ -110,6 +110,7 @@ impl World {
                     self.undo(5_000, 200_000, move |world| world.thaw(laptop));
                 }
             }
+            Fault::Preempt => self.preempt(machine),
             Fault::Liar => {
                 for lie in 0..self.chance.random_range(1..50) {
                     let wait = Duration::from_millis(lie * 100);

@@ -89,6 +89,9 @@ impl World {
             let at = Scope::Daemon { machine, life: None };
             let job = JobId::from_bits(self.rng.random());
             let (need, mut temper) = (self.draw_need(), self.draw_temper());
+            if self.options.faults.has(Fault::Preempt) && job.bits() >> 40 & 1 == 1 {
+                (temper.detached, temper.grace_secs) = (true, Some(5));
+            }
             let is_special = self.options.faults.has(Fault::Cancel) && temper.detached;
             if is_special && rng.random_bool(0.3) {
                 temper.begins = Duration::from_millis(rng.random_range(0..90_000));
@@ -212,7 +215,8 @@ impl World {
         let (after, held) = (after.into_iter().collect(), temper.held);
         let time_limit = temper.limit_secs.map(|secs| TimeLimit { secs, warning: None });
         let contact_limit = temper.contact_limit;
-        let task = TaskSpec { time_limit, contact_limit, ..TaskSpec::default() };
+        let task = TaskSpec { time_limit, contact_limit, ..TaskSpec::default() }
+            .with_grace(temper.grace_secs);
         let (priority, retries) = (temper.priority, temper.retries);
         let at_once = job.bits().is_multiple_of(3).then_some(2);
         let delay = u64::try_from(temper.begins.as_millis()).unwrap_or(u64::MAX);

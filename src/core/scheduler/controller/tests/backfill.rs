@@ -17,7 +17,7 @@ fn start(scheduler: &mut TestScheduler, sent: &[Send], max_secs: Option<u64>) {
             let mut gpus = scheduler.fleet.iter_mut().flat_map(|report| &mut report.gpus);
             let gpu = gpus.find(|gpu| gpu.uuid == *uuid).unwrap();
             gpu.seq = seq.next();
-            gpu.lease = Some(LeaseView { max_secs, ..lease() });
+            gpu.lease = Some(LeaseView { max_secs, job: grant.job, ..lease() });
         }
         scheduler.handle(Input::FleetChanged(grant.node));
     }
@@ -44,16 +44,4 @@ fn a_task_that_ends_in_time_uses_a_reserved_gpu() {
     // An equal one comes too late for the third GPU.
     scheduler.now = scheduler.now + Duration::from_secs(HOUR / 2);
     assert!(grants(&scheduler.request(2, limited(6, 1, HOUR / 2))).is_empty());
-}
-
-#[test]
-fn nothing_is_backfilled_if_nobody_knows_when_the_large_task_can_start() {
-    // The node has an earlier version, which ignores time limits.
-    let mut scheduler = reserved(None);
-    assert!(grants(&scheduler.request(2, limited(3, 1, 60))).is_empty());
-    // A new controller does not know when the task has started.
-    let mut scheduler = reserved(Some(HOUR));
-    scheduler.handle(Input::Elected { term: Term(6), members: Vec::new() });
-    assert!(grants(&scheduler.request(2, request(2, 3))).is_empty());
-    assert!(grants(&scheduler.request(2, limited(3, 1, 60))).is_empty());
 }

@@ -33,7 +33,9 @@ fn the_priority_of_a_user_applies_to_jobs_that_already_wait_and_comes_before_the
     scheduler.fleet[0].gpus[0].lease = Some(lease());
     scheduler.request(2, ResourceRequest { priority: 20, ..of("bob", 1) });
     scheduler.request(3, of("ada", 2));
-    scheduler.rules.insert("ada".into(), UserRule { gpus: None, priority: Some(5) });
+    scheduler
+        .rules
+        .insert("ada".into(), UserRule { gpus: None, priority: Some(5), ..UserRule::default() });
     scheduler.fleet[0].gpus[0].lease = None;
     assert_eq!(grants(&scheduler.handle(Input::FleetChanged(node(1))))[0].home, node(3));
 }
@@ -43,7 +45,7 @@ fn only_a_node_that_runs_tasks_can_ask_for_another_user() {
     let only_ada = Report { allow_users: Some(vec!["ada".into()]), ..server() };
     let mut scheduler = TestScheduler::new(vec![only_ada]);
     scheduler.guests.push(report(2, Vec::new()));
-    let submitter = Some(Submitter { node: node(7), in_mesh: true });
+    let submitter = Some(Submitter::new(node(7), true));
     let sent = scheduler.request(2, ResourceRequest { submitter, ..of("ada", 1) });
     assert!(
         matches!(&sent[..], [Send(_, Message::Infeasible { best, .. })] if best.is_not_allowed)

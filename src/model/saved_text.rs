@@ -4,7 +4,7 @@
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The text in UTF-8, without a byte order mark. Other bytes are kept.
-pub(crate) fn decoded(bytes: &[u8]) -> Vec<u8> {
+pub fn decoded(bytes: &[u8]) -> Vec<u8> {
     let unit = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] => u16::from_be_bytes,
@@ -16,7 +16,7 @@ pub(crate) fn decoded(bytes: &[u8]) -> Vec<u8> {
 
 /// The same with the line ends of Unix. If the first line has those, later carriage returns are
 /// data, and are kept.
-pub(crate) fn plain(bytes: &[u8]) -> Vec<u8> {
+pub fn plain(bytes: &[u8]) -> Vec<u8> {
     let text = decoded(bytes);
     if !has_other_line_ends(&text) {
         return text;
@@ -27,12 +27,12 @@ pub(crate) fn plain(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Whether a text is in UTF-16.
-pub(crate) fn is_utf16(bytes: &[u8]) -> bool {
+pub fn is_utf16(bytes: &[u8]) -> bool {
     matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }
 
 /// What makes a text unreadable for the kernel or a shell, judging by its first line.
-pub(crate) fn flaw(bytes: &[u8]) -> Option<&'static str> {
+pub fn flaw(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         _ if is_utf16(bytes) => Some("is saved as UTF-16"),
         _ if has_other_line_ends(bytes) => Some("has Windows line ends (CR)"),

@@ -1,0 +1,38 @@
+//! Text about reservations, interruptions and lent workstations.
+
+use super::count;
+use crate::core::node::snapshot::{JobSnapshot, NodeRef};
+use crate::model::report::Report;
+use crate::model::terms::Standing;
+
+fn standing(job: &JobSnapshot) -> Option<&Standing> {
+    job.command_line.as_ref()?.details.standing.as_deref()
+}
+
+pub(super) fn reservation(job: &JobSnapshot, reserved: Option<&NodeRef>) -> String {
+    // A node is also named if it only gets the job's data early.
+    match reserved.filter(|_| standing(job).is_none_or(|it| !it.reserved.is_empty())) {
+        // For one GPU the reservation tells nothing: the job gets the next free one.
+        Some(node) if job.need.exclusive => format!("; {} is reserved for this job", node.name),
+        Some(node) if job.need.gpus > 1 => {
+            format!("; reserved for this job: {} on {}", job.need.gpus, node.name)
+        }
+        _ => String::new(),
+    }
+}
+
+/// Which rules of the queue apply to a job, and how often it has given way.
+pub(super) fn queue_notes(job: &JobSnapshot) -> impl Iterator<Item = String> {
+    let note = standing(job).map(|it| it.note.clone()).filter(|it| !it.is_empty());
+    let all = job.command_line.as_ref().and_then(|line| line.details.interruptions);
+    // The last one of a job is told with its attempt.
+    let all = all.filter(|it| job.element.is_none() && (it.count > 1 || job.array.is_some()));
+    note.into_iter().chain(all.map(|it| count(it.count, "interruption")))
+}
+
+pub(super) fn loan(report: &Report) -> Option<String> {
+    report.loan().map(|loan| match loan.is_open {
+        true => format!("lent by {} to preemptible jobs", loan.owner),
+        false => format!("only for its owner {} at present", loan.owner),
+    })
+}

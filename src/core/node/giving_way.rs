@@ -1,0 +1,123 @@
+//! Decides on the executor which tasks give way: to another job, to the node's owner, or to a drain.
+//!
+//! Always true: a task gives way only if its own lease has the agreement, whatever a controller
+//! says. For another job, it has also had its least run time by the clock of this node.
+
+use std::collections::BTreeMap;
+
+use super::{Effect, Node, Turn};
+use crate::core::jobs::replicas::STOPS;
+use crate::core::mesh::reporting;
+use crate::model::id::NodeId;
+use crate::model::outbox::Outbox;
+use crate::model::report::Loan;
+use crate::model::task::{AttemptId, TaskId};
+use crate::model::terms::Terms;
+use crate::model::text::{printable, shorten};
+use crate::model::time::{Duration, Instant, WallTime};
+
+/// A supervisor is told again after this time: the daemon may just have had no connection to it.
+const TELL_AGAIN: Duration = Duration::from_secs(5);
+
+/// The reason with which a daemon drains itself while an upgrade is not confirmed.
+pub(crate) const ON_TRIAL: &str = "it tries a new version";
+
+#[derive(Debug, Default)]
+pub(super) struct GivingWay {
+    /// When the least run time of each task ends.
+    protected: BTreeMap<TaskId, Instant>,
+    /// Why tasks give way, and when to tell their supervisors next.
+    leaving: BTreeMap<TaskId, (String, Instant)>,
+    untold: Vec<(TaskId, String)>,
+}
+
+impl GivingWay {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.protected.values().chain(self.leaving.values().map(|(_, at)| at)).min().copied()
+    }
+}
+
+impl Node {
+    /// The tasks that the caller has to end so that their jobs start again, each with the reason.
+    /// It asks after each input, because the released [`Effect`] cannot get a variant.
+    #[doc(hidden)]
+    pub fn take_interruptions(&mut self) -> Vec<(TaskId, String)> {
+        std::mem::take(&mut self.giving_way.untold)
+    }
+
+    /// The owner lends this node or takes it back. With `None`, it is a node like others.
+    #[doc(hidden)]
+    pub fn set_loan(
+        &mut self,
+        loan: Option<Loan>,
+        now: Instant,
+        at: WallTime,
+        out: &mut Outbox<Effect>,
+    ) {
+        self.take_turn(now, at, out, |this, turn| {
+            let before = this.report().age();
+            this.reporting.loan = loan;
+            this.tell_reporting(reporting::Input::Deadline, turn);
+            this.show_controller(before, turn);
+        });
+    }
+
+    pub(super) fn on_give_way(
+        &mut self,
+        from: NodeId,
+        attempt: AttemptId,
+        user: &str,
+        turn: &mut Turn<'_>,
+    ) {
+        let task = attempt.task(0);
+        let is_controller = self.election.controller() == Some(from) && self.may_run_tasks(from);
+        if is_controller
+            && self
+                .ledger
+                .preemptible()
+                .any(|(it, by)| it.task == task && by.terms.protected_secs == 0)
+        {
+            let why = format!("gave way to a job of {}", printable(&shorten(user.into(), 64)));
+            self.giving_way.leaving.entry(task).or_insert((why, turn.now));
+            self.watch_terms(turn);
+        }
+    }
+
+    /// Ends least run times, and finds the tasks that have to leave.
+    pub(super) fn watch_terms(&mut self, turn: &mut Turn<'_>) {
+        let (report, state, now) =
+            (self.reporting.signed().value(), &mut self.giving_way, turn.now);
+        let (mut protected, mut leaving) =
+            (std::mem::take(&mut state.protected), std::mem::take(&mut state.leaving));
+        let mut changed = Vec::new();
+        for (lease, by) in self.ledger.preemptible() {
+            let task = lease.task;
+            let cause = || match &report.drained {
+                _ if report.is_closed_to(by.account_on(), &lease.owner) => Some("the owner"),
+                // Tasks outlive a daemon that only restarts.
+                Some(why) if why != STOPS && why != ON_TRIAL => Some("a drain"),
+                _ => None,
+            };
+            let leaves = leaving
+                .remove(&task)
+                .or_else(|| Some((format!("gave way to {} of {}", cause()?, report.name), now)));
+            let mut terms = Terms { gives_way: leaves.is_some(), ..by.terms };
+            if let Some((why, at)) = leaves {
+                state.untold.extend((at <= now).then(|| (task, why.clone())));
+                state.leaving.insert(task, (why, if at <= now { now + TELL_AGAIN } else { at }));
+            }
+            match protected
+                .remove(&task)
+                .unwrap_or_else(|| now + Duration::from_secs(terms.protected_secs.into()))
+            {
+                until if until > now => _ = state.protected.insert(task, until),
+                _ => terms.protected_secs = 0,
+            }
+            changed.extend((terms != by.terms).then_some((task, terms)));
+        }
+        if !changed.is_empty() {
+            changed.into_iter().for_each(|(task, terms)| self.ledger.set_terms(task, terms));
+            self.on_leases_changed(turn);
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Chooses the preemptible jobs that give way to a waiting one.
+//!
+//! Jobs are added in the order of [`Victim::rank`] until the request would fit without them. Then
+//! each is spared again if the others suffice, as in Kueue.
+//!
+//! Always true: the request fits without the chosen jobs, and would not if any of them stayed.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::gpus_left::{Applicant, GpusLeft};
+use super::running::{Started, Task};
+use super::user_limits::UserLimits;
+use super::{Current, Fleet};
+use crate::core::scheduler::placement::{Placed, place};
+use crate::core::scheduler::queue::{GPU_SECS, GpuTime, Priority, Queue, User};
+use crate::model::id::{JobId, NodeId};
+use crate::model::report::{Gpu, LeaseState, LeaseView, Report};
+use crate::model::terms::SHORT;
+use crate::model::time::{Duration, Instant, WallTime};
+
+/// Of two preemptible jobs, one gives way if it has run so many times as long as the other, and for
+/// [`SHORT`] more. This is least attained service, as in Tiresias (Gu and others, 2019); the factor
+/// keeps the two from taking turns.
+const SENIORITY: u32 = 4;
+
+/// A job that was overdue runs for so long before it gives way to its equals again.
+const SPARED_FOR: Duration = Duration::from_hours(4);
+
+/// A running preemptible job with all its tasks, or a batch of an array.
+struct Victim<'a> {
+    tasks: Vec<(&'a Report, &'a LeaseView)>,
+    user: User<&'a str>,
+    priority: Priority,
+    started: Option<&'a Started>,
+    age: Duration,
+    is_leaving: bool,
+    is_over_limit: bool,
+}
+
+impl Victim<'_> {
+    fn gpus(&self) -> impl Iterator<Item = (&Gpu, &LeaseView)> {
+        self.tasks.iter().flat_map(|(report, lease)| {
+            let gpus = report.gpus.iter().filter(|gpu| gpu.leases().any(|it| it.job == lease.job));
+            gpus.map(|gpu| (gpu, *lease))
+        })
+    }
+
+    fn ran(&self) -> Duration {
+        self.age + Duration::from_secs(self.started.map_or(0, |it| it.terms.ran_secs).into())
+    }
+
+    fn is_protected(&self) -> bool {
+        !self.is_leaving && self.tasks.iter().any(|(_, it)| it.terms().protected_secs > 0)
+    }
+
+    /// Whether it runs on the workstation of a user, or on GPUs that are booked for them.
+    fn is_on_gpus_of(&self, (account_on, user): User<&str>, left: &GpusLeft<'_>) -> bool {
+        self.tasks.iter().any(|(it, _)| it.loan().is_some() && !it.is_borrowed_by(account_on, user))
+            || !left.bookings.is_empty()
+                && self.gpus().any(|(gpu, _)| left.bookings.is_for(&gpu.uuid, user))
+    }
+
+    /// The lowest gives way first. A job that has run long, on few GPUs, loses the least by it.
+    fn rank(&self, is_owed: bool) -> impl Ord + use<> {
+        let per_gpu = self.ran() / self.gpus().count().max(1) as u32;
+        (!self.is_leaving, !is_owed, !self.is_over_limit, self.priority, Reverse(per_gpu))
+    }
+}
+
+/// Where a request fits when some jobs have given way.
+pub(super) struct Room {
+    pub(super) places: Vec<Placed>,
+    /// Their tasks that have not been told yet, as far as reports show.
+    pub(super) tasks: Vec<Task>,
+    pub(super) jobs: BTreeSet<JobId>,
+}
+
+/// The preemptible jobs that run, for one walk through the queue.
+pub(super) struct Victims<'a> {
+    queue: &'a Queue,
+    all: Vec<Victim<'a>>,
+    by_task: BTreeMap<Task, usize>,
+    /// The GPUs that users and groups will hold, in the unit of [`Fleet::gpus_in_use`].
+    gained: GpuTime<'a>,
+    lost: GpuTime<'a>,
+    /// The users with a task that was placed as preemptible, but has not agreed on its node.
+    pub(super) distrusted: BTreeSet<User<&'a str>>,
+}
+
+impl<'a> Victims<'a> {
+    pub(super) fn new(
+        current: &'a Current,
+        fleet: &'a Fleet<'_>,
+        limits: &UserLimits<'a>,
+        clocks: (Instant, WallTime),
+    ) -> Self {
+        let Current { queue, running, granted, .. } = current;
+        let user_of = |it: &'a LeaseView| fleet.user(it.home, it.submitter, &it.owner);
+        let (mut jobs, mut distrusted) = (BTreeMap::new(), BTreeSet::new());
+        for report in &fleet.alive {
+            for lease in report.leases() {
+                if lease.terms().is_preemptible() {
+                    jobs.entry((lease.home, lease.job, lease.attempt))
+                        .or_insert_with(|| vec![(*report, lease)]);
+                } else if running
+                    .get(report.node, lease)
+                    .is_some_and(|it| it.terms.is_preemptible())
+                {
+                    distrusted.insert(user_of(lease));
+                }
+            }
+        }
+        // The other tasks of a job over several nodes name its first. An array has no own task.
+        for (report, it) in jobs.values().flatten().copied().collect::<Vec<_>>() {
+            let first = it.array.filter(|first| *first != it.job);
+            if let Some(tasks) = first.and_then(|first| jobs.get_mut(&(it.home, first, it.attempt)))
+            {
+                tasks.push((report, it));
+                jobs.remove(&(it.home, it.job, it.attempt));
+            }
+        }
+        let (all, by_task, gained, lost) = Default::default();
+        let mut this = Self { queue, all, by_task, gained, lost, distrusted };
+        for (index, tasks) in jobs.into_values().enumerate() {
+            let (node, first) = (tasks[0].0.node, tasks[0].1);
+            let (user, started) = (user_of(first), running.get(node, first));
+            this.by_task.extend(tasks.iter().map(|(on, it)| ((on.node, it.attempt_id()), index)));
+            let is_told = |(on, it): &(&Report, &LeaseView)| {
+                it.terms().gives_way || running.is_asked((on.node, it.attempt_id()), clocks.0)
+            };
+            let is_leaving = tasks.iter().any(is_told)
+                || tasks.iter().all(|(_, it)| it.state == LeaseState::Draining);
+            this.all.push(Victim {
+                tasks,
+                user,
+                priority: queue.priority(user.1, started.map_or(0, |it| it.priority)),
+                started,
+                age: running.age(node, first, clocks),
+                is_leaving: false,
+                is_over_limit: limits.tightest(user, true).is_some_and(|it| it.is_exceeded()),
+            });
+            if is_leaving {
+                this.mark_leaving(index);
+            }
+        }
+        if !this.is_empty() {
+            fleet.gpus_in_use(granted.values()).for_each(|(user, gpus, _)| this.add(user, gpus));
+        }
+        this
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// A user gets GPUs.
+    pub(super) fn add(&mut self, user: User<&'a str>, gpus: u64) {
+        self.queue.charge(&mut self.gained, user, gpus);
+    }
+
+    fn mark_leaving(&mut self, index: usize) {
+        let victim = &mut self.all[index];
+        if !std::mem::replace(&mut victim.is_leaving, true) {
+            let gpus = victim.gpus().map(|(gpu, lease)| gpu.part_of(lease, GPU_SECS)).sum();
+            self.queue.charge(&mut self.lost, victim.user, gpus);
+        }
+    }
+
+    /// How the GPUs of a user compare with those of another who gets some more, by their shares.
+    fn compare(&self, user: User<&str>, other: User<&str>, more: u64) -> std::cmp::Ordering {
+        let [(one, its_share), (two, share)] = match [user, other].map(|it| self.queue.account(it))
+        {
+            [one, two] if one == two => [(user, 1), (other, 1)],
+            accounts => accounts,
+        };
+        let sum = |sums: &GpuTime<'_>, of| sums.get(&of).copied().unwrap_or(0);
+        let held = |of| sum(&self.gained, of).saturating_sub(sum(&self.lost, of));
+        held(one).saturating_mul(share).cmp(&(held(two) + more).saturating_mul(its_share))
+    }
+
+    /// Whether a job gives way to a waiting one once it has had its least run time.
+    fn gives_way(&self, victim: &Victim<'_>, job: &Applicant<'_>, left: &GpusLeft<'_>) -> bool {
+        let (user, terms) = (job.waiting.user(), job.request.terms());
+        let has_claim = victim.is_on_gpus_of(user, left);
+        if victim.is_leaving || has_claim != victim.is_on_gpus_of(victim.user, left) {
+            return victim.is_leaving || has_claim;
+        }
+        if victim.is_over_limit && victim.user != user
+            || job.is_protected && victim.started.is_some_and(|it| it.is_guest)
+        {
+            return true;
+        }
+        if victim.priority != job.priority {
+            return victim.priority < job.priority;
+        }
+        if victim.started.is_some_and(|it| it.was_overdue) && victim.age < SPARED_FOR {
+            return false;
+        }
+        let ran = Duration::from_secs(terms.ran_secs.into());
+        let is_newer = !terms.is_element && victim.ran() >= ran * SENIORITY + SHORT;
+        !job.is_preemptible
+            || job.is_overdue
+            || is_newer && self.compare(victim.user, user, 0).is_ge()
+            // A job that has given way must not do the same to another at once.
+|| ran.is_zero() && self.compare(victim.user, user, u64::from(job.request.gpus()) * GPU_SECS).is_gt()
+    }
+
+    /// The tasks of all such jobs.
+    pub(super) fn giving_way_to(&self, job: &Applicant<'_>, left: &GpusLeft<'_>) -> BTreeSet<Task> {
+        let tasks =
+            self.all.iter().filter(|it| self.gives_way(it, job, left)).flat_map(|it| &it.tasks);
+        tasks.map(|(on, it)| (on.node, it.attempt_id())).collect()
+    }
+
+    /// Where one task of a request would be on a node without some jobs.
+    fn place_without(
+        &self,
+        gone: &BTreeSet<usize>,
+        report: &Report,
+        job: &Applicant<'_>,
+        left: &GpusLeft<'_>,
+    ) -> Option<Placed> {
+        let need = &job.request.need;
+        let stays = |it: &LeaseView| {
+            self.by_task
+                .get(&(report.node, it.attempt_id()))
+                .is_none_or(|index| !gone.contains(index))
+        };
+        let taken = |node, gpu: &_| job.nodes.taken(node, gpu, left.taken(job, node, gpu));
+        // A copy of the report takes much longer than this count.
+        let is_open = |gpu: &&Gpu| {
+            need.shared || !gpu.leases().any(stays) && taken(report.node, &gpu.uuid) == 0
+        };
+        if report.gpus.iter().filter(is_open).count() < need.gpus as usize {
+            return None;
+        }
+        let mut without = report.clone();
+        without.gpuless_tasks.retain(stays);
+        for gpu in &mut without.gpus {
+            gpu.other_leases.retain(stays);
+            gpu.lease = gpu.lease.take().filter(stays).or_else(|| gpu.other_leases.pop());
+        }
+        place(need, &left.machines.with_room(need, &[&without]), taken)
+    }
+
+    /// Chooses the jobs that give way to a request, if it can start then.
+    pub(super) fn make_room(&mut self, job: &Applicant<'_>, left: &GpusLeft<'_>) -> Option<Room> {
+        let may_go = |it: &Victim<'_>| !it.is_protected() && self.gives_way(it, job, left);
+        let mut order: Vec<usize> =
+            (0..self.all.len()).filter(|it| may_go(&self.all[*it])).collect();
+        order.first()?;
+        let user = job.waiting.user();
+        order.sort_by_cached_key(|it| self.all[*it].rank(self.all[*it].is_on_gpus_of(user, left)));
+        let mut gone = BTreeSet::new();
+        let nodes =
+            job.nodes.fleet.iter().map(|it| (it.node, self.place_without(&gone, it, job, left)));
+        let mut places: BTreeMap<NodeId, Option<Placed>> = nodes.collect();
+        let mut fits_if = |index: usize, is_gone: bool| {
+            let _ = if is_gone { gone.insert(index) } else { gone.remove(&index) };
+            for (report, _) in &self.all[index].tasks {
+                places
+                    .entry(report.node)
+                    .and_modify(|it| *it = self.place_without(&gone, report, job, left));
+            }
+            places.values().flatten().nth(job.request.others.len()).is_some()
+        };
+        let last = order.iter().position(|index| fits_if(*index, true))?;
+        for index in order[..last].iter().rev() {
+            if !fits_if(*index, false) {
+                fits_if(*index, true);
+            }
+        }
+        gone.iter().for_each(|index| self.mark_leaving(*index));
+        let tasks = || gone.iter().flat_map(|index| &self.all[*index].tasks);
+        let untold = tasks().filter(|(_, it)| !it.terms().gives_way);
+        Some(Room {
+            places: places.into_values().flatten().take(1 + job.request.others.len()).collect(),
+            tasks: untold.map(|(on, it)| (on.node, it.attempt_id())).collect(),
+            jobs: tasks().map(|(_, it)| it.shown_job()).collect(),
+        })
+    }
+}

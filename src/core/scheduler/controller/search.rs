@@ -1,0 +1,347 @@
+//! One walk through the queue: grants what fits, makes room where jobs give way, and says why the
+//! other requests wait.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use super::bookings::Bookings;
+use super::current::answer;
+use super::eligible_nodes::EligibleNodes;
+use super::gpus_left::{Applicant, GpusLeft};
+use super::preemption::{Room, Victims};
+use super::reservations::{Outlook, Remaining, Reservations};
+use super::running::{Started, Task};
+use super::user_limits::UserLimits;
+use super::wait_reasons::{Known, Wait, WaitReasonCache};
+use super::{Current, Fleet, Granted, Send, TOLD_MAX, notes};
+use crate::core::scheduler::placement::Placed;
+use crate::core::scheduler::queue::{GPU_SECS, Waiting};
+use crate::model::id::{GpuUuid, NodeId};
+use crate::model::report::{LeaseView, Report};
+use crate::model::request::{Need, UserLimit, WaitReason};
+use crate::model::signed::Key;
+use crate::model::task::AttemptId;
+use crate::model::terms::Standing;
+use crate::model::time::{Instant, WallTime};
+use crate::model::user_rule::max_time_secs;
+
+/// What a search has found.
+#[derive(Default)]
+pub(super) struct Decisions {
+    /// The requests that leave the queue, with their answers.
+    pub(super) done: Vec<(AttemptId, Send)>,
+    pub(super) granted: Vec<(Granted, Started)>,
+    pub(super) reasons: Vec<(AttemptId, WaitReason)>,
+    pub(super) standings: Vec<(AttemptId, Standing)>,
+    /// The tasks that have to give way, each with the user who needs its place.
+    pub(super) give_way: Vec<(Task, String)>,
+    pub(super) reservations: Reservations,
+    pub(super) protected: Vec<AttemptId>,
+    /// Whether the overdue request still waits, and has GPUs reserved.
+    pub(super) serves_overdue: bool,
+    pub(super) walked: usize,
+}
+
+pub(super) struct Search<'a> {
+    current: &'a Current,
+    fleet: &'a Fleet<'a>,
+    key: &'a Key,
+    lost: &'a BTreeSet<NodeId>,
+    wall: WallTime,
+    left: GpusLeft<'a>,
+    limits: UserLimits<'a>,
+    victims: Victims<'a>,
+    waits: WaitReasonCache<'a>,
+    /// The first request that waits for GPUs.
+    first: Option<&'a Waiting>,
+    /// The needs of which a request was told its probable node.
+    announced: BTreeSet<&'a Need>,
+    /// Requests that wait only because of limits. No others wait behind them.
+    limited: usize,
+    /// Whether no whole GPU can be had. The rest of a long queue is then not examined.
+    is_exhausted: bool,
+    decisions: Decisions,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(
+        current: &'a Current,
+        fleet: &'a Fleet<'a>,
+        (key, lost): (&'a Key, &'a BTreeSet<NodeId>),
+        reservations: Reservations,
+        (now, wall): (Instant, WallTime),
+    ) -> Self {
+        let left = GpusLeft {
+            now,
+            held: current.granted_gpus(),
+            machines: current.granted.values().collect(),
+            reservations,
+            bookings: Bookings::new(current.queue.rules(), wall),
+            old_nodes: fleet
+                .alive
+                .iter()
+                .filter(|it| !it.knows_terms())
+                .map(|it| it.node)
+                .collect(),
+        };
+        let limits = UserLimits::new(fleet, current.granted.values());
+        let victims = Victims::new(current, fleet, &limits, (now, wall));
+        let is_by_user = !victims.is_empty()
+            || !victims.distrusted.is_empty()
+            || !current.queue.rules().is_empty()
+            || fleet.gpus_per_user.is_some()
+            || fleet.alive.iter().any(|it| it.allow_users.is_some() || it.loan().is_some());
+        Self {
+            current,
+            fleet,
+            key,
+            lost,
+            wall,
+            left,
+            limits,
+            victims,
+            waits: WaitReasonCache::new(is_by_user),
+            first: None,
+            announced: BTreeSet::new(),
+            limited: 0,
+            is_exhausted: false,
+            decisions: Decisions::default(),
+        }
+    }
+
+    pub(super) fn run(mut self) -> Decisions {
+        let mut walk = self.current.walk(self.fleet);
+        while let Some((ahead, waiting)) = walk.next(|it| {
+            self.is_exhausted && it.request.need.takes_whole_gpus() || self.waits.get(it).is_some()
+        }) {
+            let ahead = ahead.saturating_sub(self.decisions.done.len() + self.limited);
+            self.examine(waiting, u32::try_from(ahead).unwrap_or(u32::MAX));
+        }
+        Decisions { walked: walk.length, reservations: self.left.reservations, ..self.decisions }
+    }
+
+    /// Why a request waits, if that is known without examining it.
+    fn known(&self, waiting: &'a Waiting) -> Option<(Wait, Option<String>)> {
+        let Current { queue, favoured, .. } = self.current;
+        if favoured.iter().any(|it| it == waiting.request.attempt) {
+            return None;
+        }
+        let is_no_better = |it: &&Known| {
+            it.served == self.decisions.done.len()
+                && it.ran_secs <= waiting.request.terms().ran_secs
+                && !(self.left.reservations.is_open_to(waiting)
+                    && Some(queue.waited(waiting, self.left.now)) > it.waited)
+        };
+        let known =
+            self.waits.get(waiting).filter(is_no_better).map(|it| (it.wait, it.note.clone()));
+        known.or_else(|| self.waits.has_enough_of(waiting).then_some((Wait::Behind, None)))
+    }
+
+    fn examine(&mut self, waiting: &'a Waiting, ahead: u32) {
+        let (Current { queue, favoured, .. }, request, user) =
+            (self.current, &waiting.request, waiting.user());
+        let cap = max_time_secs(queue.rules(), user.1);
+        if let Some(cap) = cap.filter(|cap| request.time_limit_secs.is_none_or(|it| it > *cap)) {
+            return self.hold_back(waiting, None, Some(notes::too_long(cap)));
+        }
+        // Only new requests can be infeasible: for those that already wait, a node existed.
+        let is_new = waiting.told.is_none() && request.key.is_none();
+        let is_preemptible =
+            request.terms().is_preemptible() && !self.victims.distrusted.contains(&user);
+        let tightest = self.limits.tightest(user, request.terms().is_preemptible());
+        let reached = tightest.and_then(|it| it.reached(waiting));
+        if let Some((wait, note)) =
+            self.known(waiting).filter(|_| !is_new && (is_preemptible || reached.is_none()))
+        {
+            return self.tell(waiting, wait.reason(ahead, None), Vec::new(), note);
+        }
+        let is_open = |node: &&Report| {
+            is_preemptible && node.knows_terms()
+                || tightest.is_none_or(|it| it.allows(waiting, node))
+        };
+        let mut nodes = self.fleet.open_to(waiting, &self.fleet.alive);
+        nodes.retain(is_open);
+        let job = Applicant {
+            waiting,
+            request: tightest.map_or(Cow::Borrowed(request), |it| it.narrow(request)),
+            nodes: EligibleNodes::new(request, &nodes, self.lost),
+            priority: queue.priority(user.1, request.priority),
+            waited: queue.waited(waiting, self.left.now),
+            is_preemptible,
+            is_protected: favoured.protected.contains(&request.attempt),
+            is_overdue: favoured.overdue == Some(request.attempt),
+        };
+        if let Some(places) = self.left.place(&job) {
+            return self.grant(waiting, places, job.is_overdue);
+        }
+        let limit = self.limits.limit(user).filter(|_| !request.terms().is_preemptible());
+        if let Err(answer) = self.fleet.check(waiting, limit, is_new) {
+            return self
+                .decisions
+                .done
+                .extend(answer.map(|it| (request.attempt, Send(waiting.home, *it))));
+        }
+        if reached.is_some() && !is_preemptible {
+            let group = tightest.filter(|it| it.of != user.1);
+            return self.hold_back(
+                waiting,
+                reached,
+                group.map(|it| format!("that is the limit of the group {}", it.of)),
+            );
+        }
+        let wait = job.nodes.why(request, &self.left.held, &self.left.machines);
+        if reached.is_some() {
+            self.remember(waiting, wait, Some(notes::BORROWS.into()));
+            return self.tell(
+                waiting,
+                wait.reason(ahead, None),
+                Vec::new(),
+                Some(notes::BORROWS.into()),
+            );
+        }
+        let (outlook, note) = match self.victims.make_room(&job, &self.left) {
+            Some(room) => self.clear(waiting, room),
+            None => self.reserve(waiting, &job, wait),
+        };
+        self.decisions.serves_overdue |= job.is_overdue && outlook.node.is_some();
+        self.decisions.protected.extend(outlook.kept.as_ref().map(|_| request.attempt));
+        let is_told = outlook.node.is_some() && self.announced.insert(&request.need)
+            || outlook.kept.is_some();
+        self.tell(
+            waiting,
+            wait.reason(ahead, outlook.node.filter(|_| is_told)),
+            outlook.kept.unwrap_or_default(),
+            note,
+        );
+        self.is_exhausted = self.is_exhausted
+            || self.victims.is_empty() && self.left.is_exhausted(&self.fleet.alive);
+    }
+
+    /// Counts GPUs for the user of a request.
+    fn charge(&mut self, waiting: &'a Waiting, places: &[Placed]) {
+        let gpus = places.iter().map(|(.., gpus)| gpus.len() as u64 * GPU_SECS).sum();
+        self.limits.add(waiting.user(), gpus, waiting.request.terms().is_preemptible());
+        self.victims.add(waiting.user(), gpus);
+    }
+
+    fn grant(&mut self, waiting: &'a Waiting, places: Vec<Placed>, was_overdue: bool) {
+        self.charge(waiting, &places);
+        let (request, at) = (&waiting.request, self.left.now);
+        let is_guest =
+            gpus_of(&places).any(|(node, gpu)| self.left.reservations.keep(node, gpu, None));
+        let grants = self.fleet.grants(self.key, self.current.term, waiting, places, at);
+        let answer = answer(&grants.iter().collect::<Vec<_>>());
+        self.decisions.done.push((request.attempt, Send(waiting.home, answer)));
+        for granted in grants {
+            let started = Started {
+                at,
+                priority: request.priority,
+                terms: granted.terms,
+                is_guest,
+                was_overdue,
+            };
+            self.decisions.granted.push((granted, started));
+        }
+    }
+
+    /// Asks jobs to give way, and keeps their place for a request.
+    fn clear(
+        &mut self,
+        waiting: &'a Waiting,
+        Room { places, tasks, jobs }: Room,
+    ) -> (Outlook, Option<String>) {
+        self.charge(waiting, &places);
+        gpus_of(&places).for_each(|(node, gpu)| self.left.reservations.close(node, gpu));
+        places
+            .iter()
+            .for_each(|(node, ..)| self.left.machines.keep(*node, waiting.request.need.machine));
+        self.decisions.give_way.extend(tasks.into_iter().map(|it| (it, waiting.user.1.clone())));
+        let kept = Some(gpus_of(&places).map(|(_, gpu)| gpu.clone()).collect());
+        (
+            Outlook { node: places.first().map(|it| it.0), kept, is_too_early: false },
+            Some(notes::giving_way(&jobs)),
+        )
+    }
+
+    fn reserve(
+        &mut self,
+        waiting: &'a Waiting,
+        job: &Applicant<'_>,
+        wait: Wait,
+    ) -> (Outlook, Option<String>) {
+        let kept_out = self.fleet.alive.iter().find_map(|it| notes::kept_out(job, it, &self.left));
+        self.remember(waiting, wait, kept_out.clone());
+        if !job.is_overdue && !self.left.reservations.is_open_to(waiting) {
+            return (Outlook::default(), kept_out);
+        }
+        let leaving = self.victims.giving_way_to(job, &self.left);
+        let (running, clocks) = (&self.current.running, (self.left.now, self.wall));
+        let has_protected = Cell::new(false);
+        let remaining = |node, lease: &LeaseView| {
+            if !leaving.contains(&(node, lease.attempt_id())) {
+                return Remaining::of(lease, running.age(node, lease, clocks));
+            }
+            has_protected.set(has_protected.get() || lease.terms().protected_secs > 0);
+            Remaining::default()
+        };
+        let outlook = self.left.reserve(job, &remaining).unwrap_or_default();
+        let note = match () {
+            () if job.is_overdue && outlook.node.is_some() => Some(notes::overdue()),
+            () if outlook.is_too_early => kept_out.or_else(|| Some(notes::TOO_EARLY.into())),
+            () if has_protected.get() => Some(notes::LEAST_RUN.into()),
+            () => kept_out,
+        };
+        (outlook, note)
+    }
+
+    fn remember(&mut self, waiting: &'a Waiting, wait: Wait, note: Option<String>) {
+        let is_open = self.left.reservations.is_open_to(waiting);
+        let waited = is_open.then(|| self.current.queue.waited(waiting, self.left.now));
+        let (served, ran_secs) = (self.decisions.done.len(), waiting.request.terms().ran_secs);
+        self.waits.note(waiting, Known { wait, note, served, waited, ran_secs });
+    }
+
+    /// A request waits because of a limit, and not for GPUs.
+    fn hold_back(
+        &mut self,
+        waiting: &Waiting,
+        user_limit: Option<UserLimit>,
+        note: Option<String>,
+    ) {
+        self.limited += 1;
+        self.record(waiting, WaitReason::Behind { ahead: 0, user_limit }, Vec::new(), note);
+    }
+
+    fn tell(
+        &mut self,
+        waiting: &'a Waiting,
+        reason: WaitReason,
+        reserved: Vec<GpuUuid>,
+        note: Option<String>,
+    ) {
+        let behind = notes::behind(self.first.get_or_insert(waiting), waiting, &self.current.queue);
+        let note = behind.into_iter().chain(note).reduce(|one, other| format!("{one}; {other}"));
+        self.record(waiting, reason, reserved, note);
+    }
+
+    fn record(
+        &mut self,
+        waiting: &Waiting,
+        reason: WaitReason,
+        reserved: Vec<GpuUuid>,
+        note: Option<String>,
+    ) {
+        let (Decisions { reasons, standings, .. }, attempt) =
+            (&mut self.decisions, waiting.request.attempt);
+        let standing = Standing { reserved, reserved_at: None, note: note.unwrap_or_default() };
+        if standing != Standing::default() && reasons.len() < TOLD_MAX {
+            standings.push((attempt, standing));
+        }
+        reasons.push((attempt, reason));
+    }
+}
+
+fn gpus_of(places: &[Placed]) -> impl Iterator<Item = (NodeId, &GpuUuid)> {
+    places.iter().flat_map(|(node, _, gpus)| gpus.iter().map(|(gpu, _)| (*node, gpu)))
+}

@@ -1,0 +1,56 @@
+//! A workstation that its owner lends. A label says so, because reports cannot get fields.
+
+use super::Report;
+use crate::model::id::NodeId;
+
+/// The keys of the label while others may use the node, and while they may not.
+const LENT: &str = "gpuvine.lent-by";
+const TAKEN_BACK: &str = "gpuvine.taken-back-by";
+
+/// Whose workstation a node is, and whether preemptible jobs of others may run there at present.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Loan<Name = String> {
+    /// The user.
+    pub owner: Name,
+    /// Whether they may.
+    pub is_open: bool,
+}
+
+impl Report {
+    pub(crate) fn loan(&self) -> Option<Loan<&str>> {
+        let with = |key, is_open| Some(Loan { owner: self.labels.get(key)?.as_str(), is_open });
+        with(TAKEN_BACK, false).or_else(|| with(LENT, true))
+    }
+
+    pub(crate) fn set_loan(&mut self, loan: Option<&Loan>) {
+        self.labels.retain(|key, _| key != LENT && key != TAKEN_BACK);
+        let key = |loan: &Loan| if loan.is_open { LENT } else { TAKEN_BACK };
+        self.labels.extend(loan.map(|loan| (key(loan).into(), loan.owner.clone())));
+    }
+
+    /// Whether it is the workstation of somebody else. See [`Self::allows`] for the arguments.
+    pub(crate) fn is_borrowed_by(&self, account_on: Option<NodeId>, user: &str) -> bool {
+        let is_proven = account_on.is_none_or(|node| node == self.node);
+        self.loan().is_some_and(|loan| !is_proven || loan.owner != user)
+    }
+
+    /// Whether its owner has taken it back from this user.
+    pub(crate) fn is_closed_to(&self, account_on: Option<NodeId>, user: &str) -> bool {
+        self.loan().is_some_and(|loan| !loan.is_open) && self.is_borrowed_by(account_on, user)
+    }
+
+    /// Whether a job of this user may run there at some time.
+    pub(crate) fn admits(
+        &self,
+        account_on: Option<NodeId>,
+        user: &str,
+        is_preemptible: bool,
+    ) -> bool {
+        self.allows(account_on, user) && (is_preemptible || !self.is_borrowed_by(account_on, user))
+    }
+
+    /// Whether its version lets tasks give way.
+    pub(crate) fn knows_terms(&self) -> bool {
+        self.knows_pairs()
+    }
+}

@@ -1,0 +1,66 @@
+//! Small traces whose waits can be worked out by hand.
+
+use super::*;
+
+const CLEAN: &str = "submit_s,duration_s,gpus,user\n0,7200,4,ada\n60,600,8,bob\n120,60.5,1,zoë\n";
+
+fn jobs(bytes: &[u8]) -> Vec<Job> {
+    trace::parse(bytes).unwrap().0.into_iter().map(|job| Job { line: 0, nodes: 1, ..job }).collect()
+}
+
+fn secs(waits: &[Duration]) -> Vec<u64> {
+    waits.iter().map(Duration::as_secs).collect()
+}
+
+#[test]
+fn a_small_job_passes_a_large_one_except_in_the_order_of_submission() {
+    let jobs = jobs(CLEAN.as_bytes());
+    assert_eq!(secs(&baselines::replay(&jobs, &[8], Order::Submission)), [0, 7_140, 7_680]);
+    assert_eq!(secs(&baselines::replay(&jobs, &[8], Order::LeastGpuTime)), [0, 7_140, 0]);
+    let (waits, _) = cluster::replay(&jobs, &[8], &ProgressBar::hidden()).unwrap();
+    assert_eq!(secs(&waits), [0, 7_140, 0]);
+}
+
+#[test]
+fn an_interruption_costs_a_minute_and_the_time_of_the_other_job() {
+    let mut jobs = jobs(CLEAN.as_bytes());
+    jobs[0].is_preemptible = true;
+    let (waits, interruptions) = cluster::replay(&jobs[..2], &[8], &ProgressBar::hidden()).unwrap();
+    assert_eq!((secs(&waits), interruptions), (vec![660, 30], 1));
+}
+
+#[test]
+fn spreadsheets_save_the_same_jobs() {
+    let german = "\u{feff}sep=;\r\nUser;GPUs;Submit_s;Duration_s;\r\nbob;8;60;600;\r\n\
+                  \"ada\";4,0;0;7.200;\r\n\r\nzoë;1;120;60,5;\r\n;;;;\r\n";
+    let wide = format!("\u{feff}{}", CLEAN.replace(',', "\t"));
+    let wide = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let latin = CLEAN.replace("7200", "\"7,200\"").chars().map(|it| it as u8).collect();
+    for bytes in [german.as_bytes().to_vec(), wide, latin] {
+        assert_eq!(jobs(&bytes), jobs(CLEAN.as_bytes()));
+    }
+}
+
+#[test]
+fn a_bad_row_is_named_by_its_line() {
+    for row in ["1,-5,1,a", "1,NaN,1,a", "1,5,1.5,a", "1,,1,a", "1,5", "1,5,5,1,a", "1,1e12,1,a"] {
+        let why = trace::parse(format!("{CLEAN}\n{row}\n").as_bytes()).unwrap_err();
+        assert!(why.starts_with("line 6: "), "{row}: {why}");
+    }
+}
+
+#[test]
+fn sacct_counts_jobs_with_gpus_but_not_their_steps() {
+    let times = "2026-09-01T08:00:00|2026-09-01T08:10:00|1-00:00:05";
+    let text = format!(
+        "JobID|User|Submit|Start|Elapsed|Timelimit|AllocTRES\n\
+         7_1|ada|{times}|2-00:00:00|cpu=8,gres/gpu:a100=2,gres/gpu=2,gres/gpumem=9G\n\
+         7_1.batch||{times}||cpu=8,gres/gpu=2\n\
+         8|bob|{times}|UNLIMITED|cpu=8\n\
+         9|bob|2026-09-01T09:00:00|None|00:00:00|10:00|\n"
+    );
+    let (jobs, left_out) = trace::parse(text.as_bytes()).unwrap();
+    let [job] = &jobs[..] else { panic!("{jobs:?}") };
+    assert_eq!((job.gpus, left_out), (2, 2));
+    assert_eq!(secs(&[job.runs, job.limit.unwrap(), job.waited.unwrap()]), [86_405, 172_800, 600]);
+}
