@@ -483,8 +483,8 @@ fn count(number: u32, thing: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::node::snapshot::ArraySnapshot;
     use crate::core::node::snapshot::testing::job;
+    use crate::core::node::snapshot::{ArraySnapshot, NodeRef};
     use crate::model::report::testing::node;
 
     fn named(name: &str) -> NodeRef {

@@ -31,7 +31,7 @@ enum Action {
     /// Set the limits of a user or a group; what you leave out stays as it is
     #[command(after_help = "Example:\n  gpuvine limits set ada --gpus 8 --priority 5")]
     Set {
-        /// The owner of jobs, @ and the name of a group, or * for all users without a value of their own
+        /// A user, @ and the name of a group, or * for all users without a value of their own
         #[arg(value_parser = user)]
         user: String,
         /// Most GPUs that the user, or the whole group, may have at once, or `any`

@@ -70,7 +70,11 @@ impl<'a> Planner<'a> {
             if stages::is_of(job, &project.root) {
                 after.extend(stages.add_job(job, *is_foreign, &project.root));
             } else if stages::has_results(job) {
-                progress.message(&format!("the job starts without the results of job {}, which has another project directory", job.id));
+                progress.message(&format!(
+                    "the job starts without the results of job {}, which has \
+                     another project directory",
+                    job.id
+                ));
             }
         }
         stages.complete(client, &project.root).await?;
@@ -112,7 +116,10 @@ impl<'a> Planner<'a> {
         self.stages.complete(client, &self.project.root).await?;
         let mut stages = self.stages.ordered(&self.after, &shared);
         if stages.len() > STAGES_MAX {
-            progress.message(&format!("the job starts without the results of the jobs before it, which are more than {STAGES_MAX}; if it needs them, submit it after `gpuvine wait`"));
+            progress.message(&format!(
+                "the job starts without the results of the jobs before it, which are more \
+                     than {STAGES_MAX}; if it needs them, submit it after `gpuvine wait`"
+            ));
             stages.clear();
         }
         if !quiet && stages.iter().any(|it| it.is_named) {
@@ -148,7 +155,11 @@ impl<'a> Planner<'a> {
         }
         if let Some(first) = wishes.first() {
             let more = if wishes.len() > 1 { " and other databases" } else { "" };
-            self.upload.progress.message(&format!("the job gets its own copy of {}{more}, so run no other job on that meanwhile: {why}", printable(&first.path)));
+            self.upload.progress.message(&format!(
+                "the job gets its own copy of {}{more}, so run no other \
+                     job on that meanwhile: {why}",
+                printable(&first.path)
+            ));
         }
         Ok(Vec::new())
     }
@@ -278,7 +289,11 @@ impl<'a> Planner<'a> {
             progress.message(&format!("the job waits for those that write {path} elsewhere"));
         }
         if let Some(changed) = self.registry.changed_here(record, sent)? {
-            progress.message(&format!("the job will not see your change to {changed}: {path} is on {} until its jobs have ended", printable(&record.shared.node_name)));
+            progress.message(&format!(
+                "the job will not see your change to {changed}: {path} is on {} until \
+                     its jobs have ended",
+                printable(&record.shared.node_name)
+            ));
         }
         Ok(())
     }

@@ -159,7 +159,10 @@ pub(super) fn tell_unseen(args: &JobOptions, has_project: bool, progress: &dyn P
     }
     let named = printable(&args.out.join(", "));
     if !args.after.is_empty() && !has_project {
-        progress.message("the job starts without the results of the jobs that it waits for, as no project is sent");
+        progress.message(
+            "the job starts without the results of the jobs that it waits for, as \
+             no project is sent",
+        );
     }
     if args.array.is_some()
         && !args.preemptible
@@ -408,7 +411,11 @@ impl Arriving {
         };
         // Programs would go on with one copy, and lack the rows of the other.
         let split = receipt.beside.iter().find(is_split).map(|(path, _)| {
-format!("{path} is a second copy of a database; jobs work in one if --out-shared names it, and no program here writes to it meanwhile") });
+            format!(
+                "{path} is a second copy of a database; jobs work in one if --out-shared names it, \
+                 and no program here writes to it meanwhile"
+            )
+        });
         let is_all = is_complete(&left_out, &self.results.wanted) && split.is_none();
         let notes = split.into_iter().chain(not_copied(&left_out)).chain(beside).collect();
         Received { summary, receipt, notes, is_all }

@@ -209,6 +209,8 @@ pub(crate) enum Which {
 /// The answer to [`Request::Carrying`].
 #[derive(Debug)]
 pub(crate) struct Carrying {
+    /// The job whose record the holders store: for an element, its array.
+    pub(crate) stored_with: JobId,
     pub(crate) node: NodeId,
     pub(crate) secret: u64,
     pub(crate) carried: Carried,

@@ -116,7 +116,8 @@ impl LeaseView {
 /// What a controller says about an attempt, besides its grant and its reason to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Notice {
-    /// To the executor: a job of this user needs what the task has. The executor decides.
+    /// To the executor: a job of this user needs what the task has. Without a name, another task of
+    /// its job gives way. The executor decides.
     GiveWay(String),
     /// To the home.
     Standing(Standing),

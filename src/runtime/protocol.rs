@@ -67,8 +67,8 @@ pub(super) enum ToSupervisor {
     HideGpus,
     /// Only for supervisors that [can do it](ToDaemon::Hello).
     Change(TaskChange),
-    /// End the task so that its job starts again, for this reason. Only for preemptible tasks, which
-    /// no earlier version has started.
+    /// End the task so that its job starts again, for this reason. Only for preemptible tasks,
+    /// which no earlier version has started.
     GiveWay(String),
 }
 

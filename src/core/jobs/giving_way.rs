@@ -47,8 +47,14 @@ impl JobRecord {
         }
     }
 
+    /// The manifest with which the job continues. For an array it is that of some element, which
+    /// tells its holders that the record names more.
+    pub(super) fn carried(&self) -> Option<FileHash> {
+        let own = self.spec.task.as_ref()?.carried.as_ref()?.latest;
+        own.or_else(|| self.results_of_elements().next())
+    }
+
     /// The manifests with which the elements of an array continue.
-    #[cfg(feature = "daemon")]
     pub(crate) fn results_of_elements(&self) -> impl Iterator<Item = FileHash> {
         self.progress.iter().flat_map(|it| it.resumed.values()).filter_map(|it| it.results)
     }

@@ -1,4 +1,4 @@
-//! Decides on the executor which tasks give way: to another job, to the node's owner, or to a drain.
+//! Decides on the executor which tasks give way: to another job, the node's owner, or a drain.
 //!
 //! Always true: a task gives way only if its own lease has the agreement, whatever a controller
 //! says. For another job, it has also had its least run time by the clock of this node.
@@ -77,7 +77,10 @@ impl Node {
                 .preemptible()
                 .any(|(it, by)| it.task == task && by.terms.protected_secs == 0)
         {
-            let why = format!("gave way to a job of {}", printable(&shorten(user.into(), 64)));
+            let why = match user {
+                "" => "gave way on another of its nodes".into(),
+                _ => format!("gave way to a job of {}", printable(&shorten(user.into(), 64))),
+            };
             self.giving_way.leaving.entry(task).or_insert((why, turn.now));
             self.watch_terms(turn);
         }

@@ -131,7 +131,8 @@ impl Node {
                 && (report.data.is_some() || !what.has_files)
                 && what.spec.is_none_or(|spec| self.may_notify(report, spec))
                 && report.state != NodeState::Leaving
-                && what.spec.is_none_or(allows) && what.spec.is_none_or(|spec| report.knows_terms() || !spec.is_preemptible())
+                && what.spec.is_none_or(allows)
+                && what.spec.is_none_or(|spec| report.knows_terms() || !spec.is_preemptible())
                 && (is_mandated || self.peer_rights.may(report.node, Action::HoldJobs))
         }
     }

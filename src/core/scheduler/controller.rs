@@ -241,7 +241,7 @@ impl Controller {
             }
             Input::Deadline => self.on_deadline(now),
             Input::Deposed => self.leadership = None,
-            Input::FleetChanged(node) => self.on_fleet_changed(node, fleet),
+            Input::FleetChanged(node) => self.on_fleet_changed(node, fleet, now, out),
             Input::Linked(node) => _ = self.lost.remove(&node),
             Input::MemberDown(node) => self.on_member_down(node),
             Input::Received(from, message) => {
@@ -294,7 +294,13 @@ impl Controller {
     }
 
     /// A report can settle grants: it shows that a GPU was leased, or that a node was restarted.
-    fn on_fleet_changed(&mut self, node: NodeId, fleet: &Fleet<'_>) {
+    fn on_fleet_changed(
+        &mut self,
+        node: NodeId,
+        fleet: &Fleet<'_>,
+        now: Instant,
+        out: &mut Outbox<Send>,
+    ) {
         let Some(leadership) = &mut self.leadership else { return };
         let Some(report) = fleet.alive(node) else { return };
         leadership.granted.retain(|attempt, granted| {
@@ -308,6 +314,9 @@ impl Controller {
                 || report.leases().any(|it| it.attempt_id() == attempt)
         };
         leadership.running.retain_on(node, is_alive);
+        for task in preemption::partners(report, fleet) {
+            out.extend(leadership.running.ask(task, String::new(), now));
+        }
     }
 
     fn on_member_down(&mut self, node: NodeId) {
@@ -353,7 +362,7 @@ impl Controller {
                     Self::on_request(leadership, from, request, may_submit, fleet, now, out);
                 }
                 Self::heard(leadership, from);
-                self.on_fleet_changed(from, fleet);
+                self.on_fleet_changed(from, fleet, now, out);
             }
             Message::Withdraw { attempt } => leadership.withdraw(attempt..=attempt, from),
             // Answers are for homes, reports are for the directory, and an old term's requests are

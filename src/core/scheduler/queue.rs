@@ -166,8 +166,8 @@ impl Queue {
         (of_user.unwrap_or(0), of_job.min(cap.unwrap_or(i8::MAX)))
     }
 
-    /// Who pays for a user's GPUs in the fair share, and for how many users that one counts: a group
-    /// with a share, unless the user has an own one.
+    /// Who pays for a user's GPUs in the fair share, and for how many users that one counts: a
+    /// group with a share, unless the user has an own one.
     pub(super) fn account<'a>(&'a self, user: User<&'a str>) -> (User<&'a str>, u64) {
         let has_own = self.rules.get(user.1).is_some_and(|rule| rule.share.is_some());
         let group =

@@ -187,7 +187,8 @@ impl EventLoop {
             .iter()
             .filter(|it| !it.outcome.is_fault_of_node() && !it.outcome.is_requeued())
             .count();
-        let holders = self.node.replicas().holders(task.job).into_iter().flat_map(Holders::all);
+        let stored_with = self.node.jobs().stored_with(task.job);
+        let holders = self.node.replicas().holders(stored_with).into_iter().flat_map(Holders::all);
         let holders = holders.filter(|node| *node != self.node.id()).collect();
         Some(Carrying {
             node: place.node,
@@ -199,15 +200,17 @@ impl EventLoop {
             has_retries: failures < record.spec.start.retries as usize
                 || record.spec.gang.is_some() && record.spec.leaves_lost_nodes(),
             holders,
+            stored_with,
         })
     }
 
     /// Begins to get the results of a task for the next attempt of its job, if its node may be
-    /// lost.
+    /// lost or taken back.
     pub(super) fn carry(&mut self, job: JobId) {
         let Some(record) = self.node.jobs().find(job) else { return };
         let task = record.task();
-        let is_carried = record.spec.leaves_lost_nodes() && self.find_carrying(task).is_some();
+        let may_move = record.spec.leaves_lost_nodes() || record.spec.is_preemptible();
+        let is_carried = may_move && self.find_carrying(task).is_some();
         if is_carried && self.carried.insert(job, task) != Some(task) {
             tokio::spawn(carry(self.streams.clone(), self.inbox.clone(), task));
         }

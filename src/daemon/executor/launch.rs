@@ -187,7 +187,7 @@ impl Launcher {
         u64::try_from(self.grace_of(secs).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Ends a preemptible task so that its job starts again. The core repeats this until it is gone.
+    /// Ends a preemptible task so that its job starts again. The core repeats this until its end.
     pub(crate) async fn give_way(self: Arc<Self>, task: TaskId, why: String) {
         let Some(local) = self.table.wait(task).await else { return };
         let Some(control) = &local.control else { return };

@@ -117,7 +117,7 @@ impl Launcher {
     /// Runs until the daemon stops.
     pub(crate) async fn follow_lending(self: Arc<Self>) {
         let mut changes = self.lender.lending.subscribe();
-        let (mut told, mut was_used) = (None, false);
+        let (mut told, mut was_used) = (None, true);
         loop {
             if self.lender.get().is_some_and(|it| it.schedule.idle_secs.is_some()) {
                 // In a single reading, a process of a task that is just ending looks like another.
@@ -132,7 +132,7 @@ impl Launcher {
                 self.inbox.tell(Request::Lent).await;
             }
             if timeout(pause, changes.changed()).await.is_ok() {
-                told = None;
+                (told, was_used) = (None, true);
             }
         }
     }

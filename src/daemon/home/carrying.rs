@@ -70,10 +70,10 @@ pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
     if !continues && !is_retried {
         return;
     }
-    for tries in 0..if continues { PATIENT_TRIES } else { LAST_TRIES } {
+    for tries in 0..if outcome.has_requeue() { PATIENT_TRIES } else { LAST_TRIES } {
         let Err(error) = carry_once(streams, inbox, task, true).await else { return };
         tracing::warn!(%task, %error, "cannot get the last results of a task");
-        if continues {
+        if outcome.has_requeue() {
             clock::sleep_until(Some(clock::now() + GET_AGAIN.wait(tries))).await;
         }
     }
@@ -109,7 +109,7 @@ pub(crate) async fn carry_once(
         return Ok(Round::Over);
     };
     let Some(manifest) = get(streams, task, &now).await? else { return Ok(Round::Done) };
-    let is_safe = is_stored_elsewhere(streams, task, &now, manifest).await;
+    let is_safe = is_stored_elsewhere(streams, &now, manifest).await;
     if is_safe || only_here {
         inbox.job(Input::Carried { task, manifest }).await;
     }
@@ -122,11 +122,10 @@ pub(crate) async fn carry_once(
 /// Gives new results to one of the nodes that store the job's record, if there are any.
 async fn is_stored_elsewhere(
     streams: &Streams,
-    task: TaskId,
-    Carrying { holders, .. }: &Carrying,
+    Carrying { holders, stored_with, .. }: &Carrying,
     manifest: FileHash,
 ) -> bool {
-    let given = streams.executor.launcher.job_files.give(task.job, manifest, holders);
+    let given = streams.executor.launcher.job_files.give(*stored_with, manifest, holders);
     holders.is_empty() || timeout(GOT_WITHIN, given).await.unwrap_or(false)
 }
 

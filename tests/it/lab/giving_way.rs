@@ -168,7 +168,7 @@ async fn an_admin_reserves_for_a_group_and_caps_the_others() {
     let reserve = "reserve @vision -G 1 --until +1d";
     assert!(told(reserve).await.contains("alpha") && told(reserve).await.contains("only 0 such"));
     told("limits set bob --max-time 1h --max-priority 0").await;
-    has_act(alpha, "limit", "bob").await;
+    has_act(alpha, "laptop limit bob mesh").await;
     assert!(told("submit --no-upload -t 2h true").await.contains("capped --time at 1h"));
     assert!(told("submit --no-upload --priority 1 true").await.contains("capped --priority at 0"));
     assert!(told("submit --no-upload -J kept true").await.contains("time limit 1h"));

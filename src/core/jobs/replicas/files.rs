@@ -16,7 +16,8 @@ pub struct HeldFiles {
     pub manifest: FileHash,
     /// The manifest of the results that the next attempt gets.
     pub carried: Option<FileHash>,
-    /// The manifests of its data. Only a node that becomes its home gets them.
+    /// The manifests of its data, and of the results of elements that have given way. Only a node
+    /// that becomes its home gets them.
     pub data: Vec<FileHash>,
     /// The nodes that have them or get them, most likely first: the home, and the node that
     /// submitted the job.
@@ -40,8 +41,8 @@ impl Replicas {
         let task = record.spec.task.as_ref()?;
         Some(HeldFiles {
             manifest: task.files.as_ref()?.manifest,
-            carried: task.carried.as_ref().and_then(|carried| carried.latest),
-            data: task.shared_manifests().collect(),
+            carried: record.carried(),
+            data: task.shared_manifests().chain(record.results_of_elements()).collect(),
             nodes: record.holders.all().chain(record.spec.origin).collect(),
         })
     }
@@ -50,7 +51,8 @@ impl Replicas {
     #[cfg(feature = "daemon")]
     pub(crate) fn needs_data(&self, job: JobId) -> bool {
         let has_few = |it: &Replica| it.holders.nodes.len() < HOLDERS && self.holds(it);
-        self.held.latest(job).is_some_and(has_few)
+        let continues_here = |it: &Replica| it.carried.is_some() && it.home == self.first.node;
+        self.held.latest(job).is_some_and(|it| has_few(it) || continues_here(it))
     }
 
     fn holds(&self, replica: &Replica) -> bool {
@@ -74,5 +76,9 @@ fn files(replica: &Replica) -> Option<HeldFiles> {
             nodes.push(node);
         }
     }
-    Some(HeldFiles { manifest, carried: replica.carried, data: replica.data.clone(), nodes })
+    let mut data = replica.data.clone();
+    if let Some(record) = replica.carried.and_then(|_| super::record::record(replica)) {
+        data.extend(record.results_of_elements());
+    }
+    Some(HeldFiles { manifest, carried: replica.carried, data, nodes })
 }

@@ -30,10 +30,9 @@ pub fn fits(task: &TaskSpec) -> bool {
 pub(super) fn replica(record: &JobRecord, home: NodeId, home_stays_on: bool) -> Replica {
     let task = record.spec.task.as_deref().cloned();
     let files = task.as_ref().and_then(|task| task.files.as_ref());
-    let carried = task.as_ref().and_then(|task| task.carried.as_ref());
     Replica {
         files: files.map(|files| files.manifest),
-        carried: carried.and_then(|carried| carried.latest),
+        carried: record.carried(),
         data: task.iter().flat_map(TaskSpec::shared_manifests).collect(),
         home,
         epoch: record.epoch,

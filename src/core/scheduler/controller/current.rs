@@ -54,14 +54,14 @@ impl Current {
     /// Stores and sends what a search has decided.
     pub(super) fn apply(&mut self, decisions: Decisions, now: Instant, out: &mut Outbox<Send>) {
         (self.walked, self.reservations) = (decisions.walked, decisions.reservations);
-        self.favoured.protected = decisions.protected;
+        (self.favoured.protected, self.favoured.cleared) = (decisions.protected, decisions.cleared);
         for (granted, started) in decisions.granted {
             let grant = granted.grant.value();
             let in_a_row = &mut self.favoured.short_in_a_row;
             match self.queue.find(grant.attempt_id()).map(|it| it.request.is_short()) {
                 _ if grant.gpus.is_empty() => {}
                 Some(true) if !self.queue.has_only_short() => {
-                    *in_a_row = in_a_row.saturating_add(1)
+                    *in_a_row = in_a_row.saturating_add(1);
                 }
                 Some(_) => *in_a_row = 0,
                 None => {}
@@ -74,11 +74,12 @@ impl Current {
             out.push(answer);
         }
         let overdue = self.favoured.overdue.take_if(|_| !decisions.serves_overdue);
-        overdue.and_then(|it| self.queue.find(it)).into_iter().for_each(|it| self.overdue.skip(it));
-        for ((node, attempt), user) in decisions.give_way {
-            if self.running.ask((node, attempt), now) {
-                out.push(Send(node, Notice::GiveWay(user).about(attempt)));
-            }
+        overdue
+            .and_then(|it| self.queue.find(it))
+            .into_iter()
+            .for_each(|it| self.overdue.skip(it, now));
+        for (task, user) in decisions.give_way {
+            out.extend(self.running.ask(task, user, now));
         }
         self.tell(decisions.reasons, now, out);
         self.tell_standings(decisions.standings, now, out);

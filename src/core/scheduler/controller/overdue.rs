@@ -5,7 +5,7 @@
 //! otherwise fall back to the order of submission.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::core::scheduler::queue::{Class, Queue, Waiting};
 use crate::model::task::AttemptId;
@@ -16,32 +16,41 @@ pub(super) const OVERDUE_AFTER: Duration = Duration::from_hours(36);
 /// The choice visits every request.
 const CHOOSE_EVERY: Duration = Duration::from_mins(1);
 
+/// The pause of a request that can get no reservation, for example because its node is down.
+const TRY_AGAIN: Duration = Duration::from_hours(1);
+
+/// A home can claim any wait, so the length of a turn has a limit.
+const TURN_MAX: Duration = Duration::from_hours(30 * 24);
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Overdue {
     chosen_at: Instant,
-    /// The requests that a reservation has not helped, for example because their node is down. They
-    /// get another turn when no other one is overdue, and after some time.
-    skipped: BTreeSet<Option<Class>>,
-    forget_at: Instant,
+    /// When the turn of the overdue request ends: a task that never ends must not keep the GPUs
+    /// beside it empty for good. A turn is twice as long as the wait before it, so a later one
+    /// outlasts the tasks that do end.
+    turn_until: Instant,
+    /// Until when requests get no turn.
+    paused: BTreeMap<Option<Class>, Instant>,
 }
 
 impl Overdue {
     pub(super) fn choose(&mut self, queue: &Queue, chosen: &mut Option<AttemptId>, now: Instant) {
+        let ended = chosen.take_if(|_| now >= self.turn_until).and_then(|it| queue.find(it));
+        self.paused.extend(ended.map(|it| (it.class(), now + OVERDUE_AFTER)));
         if chosen.is_some() || now < self.chosen_at + CHOOSE_EVERY {
             return;
         }
         self.chosen_at = now;
+        self.paused.retain(|_, until| *until > now);
         let old = queue.iter().filter(|it| queue.waited(it, now) >= OVERDUE_AFTER);
-        let old = old.filter(|it| !self.skipped.contains(&it.class()));
-        let oldest = old.min_by_key(|it| (Reverse(queue.waited(it, now)), it.key));
-        *chosen = oldest.map(|it| it.request.attempt);
-        if chosen.is_none() || now >= self.forget_at {
-            self.skipped.clear();
-            self.forget_at = now + OVERDUE_AFTER;
+        let old = old.filter(|it| !self.paused.contains_key(&it.class()));
+        if let Some(oldest) = old.min_by_key(|it| (Reverse(queue.waited(it, now)), it.key)) {
+            *chosen = Some(oldest.request.attempt);
+            self.turn_until = now + TURN_MAX.min(2 * queue.waited(oldest, now));
         }
     }
 
-    pub(super) fn skip(&mut self, waiting: &Waiting) {
-        self.skipped.insert(waiting.class());
+    pub(super) fn skip(&mut self, waiting: &Waiting, now: Instant) {
+        self.paused.insert(waiting.class(), now + TRY_AGAIN);
     }
 }

@@ -46,6 +46,11 @@ impl Victim<'_> {
         })
     }
 
+    /// In the unit of [`Fleet::gpus_in_use`].
+    fn size(&self) -> u64 {
+        self.gpus().map(|(gpu, lease)| gpu.part_of(lease, GPU_SECS)).sum()
+    }
+
     fn ran(&self) -> Duration {
         self.age + Duration::from_secs(self.started.map_or(0, |it| it.terms.ran_secs).into())
     }
@@ -120,6 +125,9 @@ impl<'a> Victims<'a> {
                 jobs.remove(&(it.home, it.job, it.attempt));
             }
         }
+        jobs.retain(|_, tasks| {
+            !tasks.iter().any(|(on, it)| running.is_stuck(on.node, it, clocks.0))
+        });
         let (all, by_task, gained, lost) = Default::default();
         let mut this = Self { queue, all, by_task, gained, lost, distrusted };
         for (index, tasks) in jobs.into_values().enumerate() {
@@ -138,7 +146,7 @@ impl<'a> Victims<'a> {
                 started,
                 age: running.age(node, first, clocks),
                 is_leaving: false,
-                is_over_limit: limits.tightest(user, true).is_some_and(|it| it.is_exceeded()),
+                is_over_limit: false,
             });
             if is_leaving {
                 this.mark_leaving(index);
@@ -146,8 +154,22 @@ impl<'a> Victims<'a> {
         }
         if !this.is_empty() {
             fleet.gpus_in_use(granted.values()).for_each(|(user, gpus, _)| this.add(user, gpus));
+            this.mark_over_limits(limits);
         }
         this
+    }
+
+    /// Of the jobs of a user or group beyond a limit, only the latest ones have borrowed GPUs.
+    fn mark_over_limits(&mut self, limits: &UserLimits<'a>) {
+        let all = self.all.iter_mut().filter_map(|it| Some((limits.tightest(it.user, true)?, it)));
+        let mut limited: Vec<_> = all.collect();
+        limited.sort_by_key(|(_, it)| (!it.is_leaving, it.age));
+        let mut excess = BTreeMap::new();
+        for (limit, victim) in limited {
+            let excess = excess.entry(limit.of).or_insert_with(|| limit.excess());
+            victim.is_over_limit = *excess > 0;
+            *excess = excess.saturating_sub(victim.size());
+        }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -162,8 +184,7 @@ impl<'a> Victims<'a> {
     fn mark_leaving(&mut self, index: usize) {
         let victim = &mut self.all[index];
         if !std::mem::replace(&mut victim.is_leaving, true) {
-            let gpus = victim.gpus().map(|(gpu, lease)| gpu.part_of(lease, GPU_SECS)).sum();
-            self.queue.charge(&mut self.lost, victim.user, gpus);
+            self.queue.charge(&mut self.lost, victim.user, victim.size());
         }
     }
 
@@ -186,24 +207,29 @@ impl<'a> Victims<'a> {
         if victim.is_leaving || has_claim != victim.is_on_gpus_of(victim.user, left) {
             return victim.is_leaving || has_claim;
         }
-        if victim.is_over_limit && victim.user != user
-            || job.is_protected && victim.started.is_some_and(|it| it.is_guest)
-        {
+        if victim.is_over_limit && victim.user != user {
             return true;
         }
-        if victim.priority != job.priority {
-            return victim.priority < job.priority;
+        // A task from before this controller may have as high a `--priority` as the request.
+        let priority = match victim.started {
+            Some(_) => victim.priority,
+            None => self.queue.priority(victim.user.1, job.request.priority.max(0)),
+        };
+        if priority != job.priority
+            || job.is_protected && victim.started.is_some_and(|it| it.is_guest)
+        {
+            return priority <= job.priority;
         }
         if victim.started.is_some_and(|it| it.was_overdue) && victim.age < SPARED_FOR {
             return false;
         }
         let ran = Duration::from_secs(terms.ran_secs.into());
         let is_newer = !terms.is_element && victim.ran() >= ran * SENIORITY + SHORT;
-        !job.is_preemptible
-            || job.is_overdue
+        let gpus = u64::from(job.request.gpus()) * GPU_SECS;
+        !job.is_preemptible || job.is_overdue
             || is_newer && self.compare(victim.user, user, 0).is_ge()
             // A job that has given way must not do the same to another at once.
-|| ran.is_zero() && self.compare(victim.user, user, u64::from(job.request.gpus()) * GPU_SECS).is_gt()
+|| ran.is_zero() && self.compare(victim.user, user, gpus).is_gt()
     }
 
     /// The tasks of all such jobs.
@@ -280,4 +306,23 @@ impl<'a> Victims<'a> {
             jobs: tasks().map(|(_, it)| it.shown_job()).collect(),
         })
     }
+}
+
+/// The tasks on other nodes of the jobs that give way on this one, for example to its owner. A job
+/// over several nodes can save only if all its tasks get their signal.
+pub(super) fn partners(report: &Report, fleet: &Fleet<'_>) -> Vec<Task> {
+    let job_of = |it: &LeaseView| (it.home, it.shown_job(), it.attempt);
+    let leaving: BTreeSet<_> =
+        report.leases().filter(|it| it.terms().gives_way).map(job_of).collect();
+    let mut partners = Vec::new();
+    for job in leaving {
+        let all = fleet.alive.iter().flat_map(|on| on.leases().map(|it| (on.node, it)));
+        let tasks: Vec<_> = all.filter(|(_, it)| job_of(it) == job).collect();
+        // The batches of an array name it, too, but it has no task of its own.
+        if tasks.iter().any(|(_, it)| it.job == job.1) {
+            let untold = tasks.iter().filter(|(_, it)| !it.terms().gives_way);
+            partners.extend(untold.map(|(node, it)| (*node, it.attempt_id())));
+        }
+    }
+    partners
 }

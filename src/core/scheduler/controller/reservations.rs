@@ -173,7 +173,7 @@ impl GpusLeft<'_> {
         })
     }
 
-    /// The GPUs that are expected to be free first, on the nodes `before` if those can fill the need.
+    /// The GPUs that are expected to be free first, on the nodes `before` if they fill the need.
     fn choose<'b>(
         &self,
         job: &Applicant<'b>,

@@ -1,19 +1,23 @@
 //! What the controller remembers of the tasks that it has placed. A new controller takes the age of
-//! a task from the clock of its node, and assumes the default priority.
+//! a task from the clock of its node, and does not know its priority.
 
 use std::collections::BTreeMap;
 
+use super::Send;
 use crate::model::id::NodeId;
-use crate::model::report::LeaseView;
+use crate::model::report::{LeaseState, LeaseView};
 use crate::model::task::AttemptId;
-use crate::model::terms::Terms;
+use crate::model::terms::{Notice, Terms};
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// When to repeat that a task has to give way, if its report does not show that.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// A task whose node has not followed within this time does not count as leaving any more.
+/// Other tasks are chosen if a node has not followed within this time.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Or if its task is still there so long after its grace. A silent node is then asked afresh.
+const LEAVES_WITHIN: Duration = Duration::from_mins(2);
 
 pub(super) type Task = (NodeId, AttemptId);
 
@@ -31,8 +35,8 @@ pub(super) struct Started {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Running {
     started: BTreeMap<NodeId, BTreeMap<AttemptId, Started>>,
-    /// When tasks were last asked to give way.
-    asked: BTreeMap<Task, Instant>,
+    /// When tasks were first and last asked to give way.
+    asked: BTreeMap<Task, (Instant, Instant)>,
 }
 
 impl Running {
@@ -61,14 +65,29 @@ impl Running {
         self.get(node, lease).map_or_else(by_clocks, |started| now.since(started.at))
     }
 
-    /// Notes that a task has to give way. Returns whether to tell its node.
-    pub(super) fn ask(&mut self, task: Task, now: Instant) -> bool {
-        let is_due = self.asked.get(&task).is_none_or(|at| now.since(*at) >= ASK_AGAIN);
-        self.asked.extend(is_due.then_some((task, now)));
-        is_due
+    /// Notes that a task has to give way to a job of a user. Returns what to tell its node.
+    pub(super) fn ask(&mut self, task: Task, user: String, now: Instant) -> Option<Send> {
+        let first = match self.asked.get(&task) {
+            Some((_, last)) if now.since(*last) < ASK_AGAIN => return None,
+            Some((first, _)) if now.since(*first) < LEAVES_WITHIN => *first,
+            _ => now,
+        };
+        self.asked.insert(task, (first, now));
+        Some(Send(task.0, Notice::GiveWay(user).about(task.1)))
     }
 
     pub(super) fn is_asked(&self, task: Task, now: Instant) -> bool {
-        self.asked.get(&task).is_some_and(|at| now.since(*at) < ANSWERS_WITHIN)
+        self.asked.get(&task).is_some_and(|(first, _)| now.since(*first) < ANSWERS_WITHIN)
+    }
+
+    /// Whether a task was asked to give way, and no request should wait for that any longer.
+    pub(super) fn is_stuck(&self, node: NodeId, lease: &LeaseView, now: Instant) -> bool {
+        let Some((first, _)) = self.asked.get(&(node, lease.attempt_id())) else { return false };
+        let grace = Duration::from_secs(lease.terms().grace_secs.unwrap_or(0).into());
+        if lease.terms().gives_way || lease.state == LeaseState::Draining {
+            now.since(*first) >= grace + LEAVES_WITHIN
+        } else {
+            (ANSWERS_WITHIN..LEAVES_WITHIN).contains(&now.since(*first))
+        }
     }
 }

@@ -38,6 +38,7 @@ pub(super) struct Decisions {
     pub(super) give_way: Vec<(Task, String)>,
     pub(super) reservations: Reservations,
     pub(super) protected: Vec<AttemptId>,
+    pub(super) cleared: Vec<AttemptId>,
     /// Whether the overdue request still waits, and has GPUs reserved.
     pub(super) serves_overdue: bool,
     pub(super) walked: usize,
@@ -141,7 +142,8 @@ impl<'a> Search<'a> {
     fn examine(&mut self, waiting: &'a Waiting, ahead: u32) {
         let (Current { queue, favoured, .. }, request, user) =
             (self.current, &waiting.request, waiting.user());
-        let cap = max_time_secs(queue.rules(), user.1);
+        // A job that has given way continues on the terms on which it has started.
+        let cap = max_time_secs(queue.rules(), user.1).filter(|_| request.terms().ran_secs == 0);
         if let Some(cap) = cap.filter(|cap| request.time_limit_secs.is_none_or(|it| it > *cap)) {
             return self.hold_back(waiting, None, Some(notes::too_long(cap)));
         }
@@ -183,11 +185,11 @@ impl<'a> Search<'a> {
                 .extend(answer.map(|it| (request.attempt, Send(waiting.home, *it))));
         }
         if reached.is_some() && !is_preemptible {
-            let group = tightest.filter(|it| it.of != user.1);
+            let group = tightest.filter(|it| it.of != user);
             return self.hold_back(
                 waiting,
                 reached,
-                group.map(|it| format!("that is the limit of the group {}", it.of)),
+                group.map(|it| format!("that is the limit of the group {}", it.of.1)),
             );
         }
         let wait = job.nodes.why(request, &self.left.held, &self.left.machines);
@@ -200,9 +202,14 @@ impl<'a> Search<'a> {
                 Some(notes::BORROWS.into()),
             );
         }
-        let (outlook, note) = match self.victims.make_room(&job, &self.left) {
+        self.wait_for_gpus(waiting, &job, wait, ahead);
+    }
+
+    fn wait_for_gpus(&mut self, waiting: &'a Waiting, job: &Applicant<'_>, wait: Wait, ahead: u32) {
+        let request = &waiting.request;
+        let (outlook, note) = match self.victims.make_room(job, &self.left) {
             Some(room) => self.clear(waiting, room),
-            None => self.reserve(waiting, &job, wait),
+            None => self.reserve(waiting, job, wait),
         };
         self.decisions.serves_overdue |= job.is_overdue && outlook.node.is_some();
         self.decisions.protected.extend(outlook.kept.as_ref().map(|_| request.attempt));
@@ -252,10 +259,17 @@ impl<'a> Search<'a> {
         Room { places, tasks, jobs }: Room,
     ) -> (Outlook, Option<String>) {
         self.charge(waiting, &places);
-        gpus_of(&places).for_each(|(node, gpu)| self.left.reservations.close(node, gpu));
-        places
-            .iter()
-            .for_each(|(node, ..)| self.left.machines.keep(*node, waiting.request.need.machine));
+        self.decisions.cleared.push(waiting.request.attempt);
+        let need = &waiting.request.need;
+        for (node, gpu) in gpus_of(&places) {
+            if need.shared {
+                // Other requests can count on the rest of this GPU.
+                self.left.held.take(node, gpu, need.share_of(gpu));
+            } else {
+                self.left.reservations.close(node, gpu);
+            }
+        }
+        places.iter().for_each(|(node, ..)| self.left.machines.keep(*node, need.machine));
         self.decisions.give_way.extend(tasks.into_iter().map(|it| (it, waiting.user.1.clone())));
         let kept = Some(gpus_of(&places).map(|(_, gpu)| gpu.clone()).collect());
         (

@@ -11,6 +11,7 @@
 //! free GPUs.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{Fleet, Granted};
@@ -31,7 +32,7 @@ pub(super) struct UserLimits<'a> {
 /// The limit of a user or of one of the user's groups, whichever leaves the least.
 #[derive(Clone, Copy)]
 pub(super) struct Tightest<'a> {
-    pub(super) of: &'a str,
+    pub(super) of: User<&'a str>,
     limit: u32,
     used: u64,
 }
@@ -73,9 +74,9 @@ impl<'a> UserLimits<'a> {
     ) -> Option<Tightest<'a>> {
         let all = self.limits_of(user).map(|(of, limit)| {
             let (firm, all) = self.used.get(&of).copied().unwrap_or_default();
-            Tightest { of: of.1, limit, used: if with_preemptible { all } else { firm } }
+            Tightest { of, limit, used: if with_preemptible { all } else { firm } }
         });
-        all.min_by_key(|it| (it.left(), !it.is_exceeded()))
+        all.min_by_key(|it| (it.left(), Reverse(it.excess())))
     }
 
     pub(super) fn add(&mut self, user: User<&'a str>, gpus: u64, is_preemptible: bool) {
@@ -92,8 +93,8 @@ impl Tightest<'_> {
         (u64::from(self.limit) * GPU_SECS).saturating_sub(self.used)
     }
 
-    pub(super) fn is_exceeded(&self) -> bool {
-        self.used > u64::from(self.limit) * GPU_SECS
+    pub(super) fn excess(&self) -> u64 {
+        self.used.saturating_sub(u64::from(self.limit) * GPU_SECS)
     }
 
     /// Set if there would be too many GPUs with a request.

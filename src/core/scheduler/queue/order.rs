@@ -40,7 +40,10 @@ impl Tier {
 /// What earlier decisions change in the order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(in crate::core::scheduler) struct Favoured {
-    /// The requests for which GPUs were kept empty or tasks were stopped, in their order.
+    /// The requests for which tasks give way. They go before all priorities: a job with a higher
+    /// one that took their place might have to give way to them in turn, without end.
+    pub(in crate::core::scheduler) cleared: Vec<AttemptId>,
+    /// Those requests, and the ones for which GPUs were kept empty, in their order.
     pub(in crate::core::scheduler) protected: Vec<AttemptId>,
     pub(in crate::core::scheduler) overdue: Option<AttemptId>,
     pub(in crate::core::scheduler) short_in_a_row: u32,
@@ -88,6 +91,9 @@ impl Queue {
         let (lines, first) = (self.lines.iter().peekable(), BTreeMap::new());
         let mut order = InOrder { queue: self, favoured, lines, first, used: GpuTime::new() };
         used.into_iter().for_each(|(user, secs)| self.charge(&mut order.used, user, secs));
+        for waiting in favoured.cleared.iter().filter_map(|attempt| self.find(*attempt)) {
+            order.first.insert(order.place(waiting), (waiting, Rest::default()));
+        }
         order
     }
 
@@ -131,8 +137,9 @@ impl<'a> InOrder<'a> {
         while let Some((_, line)) = self.lines.next_if(|((other, ..), _)| other == priority) {
             self.enter(line.values());
         }
-        let queue = self.queue;
-        for waiting in self.favoured.iter().filter_map(|attempt| queue.find(attempt)) {
+        let (queue, favoured) = (self.queue, self.favoured);
+        let uncleared = favoured.iter().filter(|it| !favoured.cleared.contains(it));
+        for waiting in uncleared.filter_map(|attempt| queue.find(attempt)) {
             if queue.priority(&waiting.user.1, waiting.request.priority) == priority.0 {
                 self.first.insert(self.place(waiting), (waiting, Rest::default()));
             }
@@ -145,7 +152,7 @@ impl<'a> Iterator for InOrder<'a> {
     type Item = &'a Waiting;
 
     fn next(&mut self) -> Option<&'a Waiting> {
-        if self.first.is_empty() {
+        while self.first.is_empty() {
             self.enter_next_priority()?;
         }
         loop {

@@ -30,6 +30,7 @@ pub(super) struct Rule {
     /// Attempts that a node has refused. They may not get the same GPUs again.
     refused: BTreeSet<AttemptId>,
     favoured: BTreeSet<AttemptId>,
+    has_preemptible: bool,
     stale: StaleMachines,
 }
 
@@ -79,6 +80,7 @@ impl Invariant for Rule {
                     self.places.insert(job, key);
                 }
             }
+            Fact::Submitted { .. } => self.has_preemptible = true,
             Fact::Turn { node, .. } => {
                 let refused = node.controller().queue().filter(|it| !it.request.refused.is_empty());
                 self.refused.extend(refused.map(|waiting| waiting.request.attempt));
@@ -111,9 +113,12 @@ impl Rule {
                 && theirs.machine == mine.machine
                 && theirs.priority == mine.priority
                 && place(&attempt.job, waiting.key) < my_place;
+            // A job for which others have given way goes before all priorities.
+            let may_pass = theirs.priority == mine.priority || self.has_preemptible;
             (theirs.priority > mine.priority || is_earlier)
                 && (theirs.nodes, &theirs.need) == (mine.nodes, &mine.need)
-                && theirs.limit_secs <= mine.limit_secs && (theirs.priority > mine.priority || !self.favoured.contains(&grant.attempt_id()))
+                && theirs.limit_secs <= mine.limit_secs
+                && !(self.favoured.contains(&grant.attempt_id()) && may_pass)
                 && !self.accepted.contains(&attempt)
                 && !self.refused.contains(&attempt)
                 // Otherwise its home did not know yet that it has an earlier place.

@@ -232,7 +232,9 @@ fn booked_gpus_take_jobs_that_end_before_or_give_way() {
     assert!(lab.starts(preemptible(ResourceRequest { priority: 9, ..job(3, "bob", 1) })));
     lab.pass(60);
     assert!(lab.asked.is_empty() && !lab.starts(job(4, "ada", 1)) && lab.asked == [3].into());
-    assert!(lab.end(3) == [4] && lab.end(4).is_empty());
+    assert!(!lab.starts(preemptible(ResourceRequest { priority: 9, ..job(5, "bob", 1) })));
+    assert_eq!(lab.end(3), [4], "the place is for the job that has asked for it");
+    assert!(lab.end(4) == [5] && lab.end(5).is_empty());
     assert_eq!(lab.pass(60), [1]);
 }
 
@@ -243,4 +245,46 @@ fn a_workstation_takes_only_its_owners_jobs_and_preemptible_ones() {
     assert!(!lab.starts(job(1, "bob", 1)) && lab.starts(preemptible(job(2, "bob", 1))));
     lab.scheduler.fleet[0].set_loan(Some(&Loan { owner: "ada".into(), is_open: false }));
     assert!(!lab.starts(preemptible(job(3, "bob", 1))) && lab.starts(job(4, "ada", 1)));
+}
+
+#[test]
+fn another_job_gives_way_if_a_node_does_not_follow() {
+    let mut lab = Lab::new(&[1, 1]);
+    assert!((1..3).all(|id| lab.starts(preemptible(job(id, "ada", 1)))));
+    assert!(!lab.starts(job(3, "bob", 1)) && lab.asked.len() == 1);
+    lab.pass(1);
+    assert_eq!(lab.asked, [1, 2].into());
+}
+
+#[test]
+fn only_the_jobs_beyond_a_limit_give_way_because_of_it() {
+    let mut lab = Lab::new(&[3]);
+    lab.rule("ada").gpus = Some(2);
+    assert!((1..4).all(|id| lab.pass(1).is_empty() && lab.starts(preemptible(job(id, "ada", 1)))));
+    (4..7).for_each(|id| _ = lab.starts(ResourceRequest { priority: -1, ..job(id, "bob", 1) }));
+    assert_eq!(lab.asked, [3].into());
+}
+
+#[test]
+fn a_task_that_never_ends_does_not_keep_the_other_gpus_empty_for_good() {
+    let mut lab = Lab::new(&[2]);
+    assert!(lab.starts(job(1, "ada", 1)));
+    lab.pass(60);
+    lab.starts(job(2, "bob", 2));
+    lab.pass(36 * 60);
+    assert!(!lab.starts(job(3, "eve", 1)) && lab.pass(71 * 60).is_empty());
+    assert_eq!(lab.pass(60), [3]);
+}
+
+#[test]
+fn all_tasks_of_a_job_give_way_if_one_does() {
+    let mut lab = Lab::new(&[1, 1, 1]);
+    assert!((1..4).all(|id| lab.starts(preemptible(job(id, "ada", 1)))));
+    let report = lab.scheduler.fleet.iter_mut().find(|it| it.leases().any(|it| it.job.bits() == 2));
+    let Report { node, gpus, .. } = report.unwrap();
+    let (node, lease) = (*node, gpus[0].lease.as_mut().unwrap());
+    lease.array = Some(JobId::from_bits(1));
+    lease.submitter.as_mut().unwrap().terms.gives_way = true;
+    lab.input(Input::FleetChanged(node));
+    assert_eq!(lab.asked, [1].into());
 }
