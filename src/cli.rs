@@ -114,7 +114,7 @@ enum Command {
     Disk(disk::Args),
     /// Check this machine, and print the command that fixes each problem
     Doctor(doctor::Args),
-    /// Start no new tasks on a node; running tasks continue
+    /// Start no new tasks on a node; running ones continue unless they are preemptible
     Drain(drain::Args),
     /// List what happens in the mesh: jobs that start and end, nodes that come and go
     Events(events::Args),
@@ -145,10 +145,6 @@ enum Command {
     Leave(leave::Args),
     /// Lend this workstation to preemptible jobs of others
     Lend(lend::Args),
-    /// Take this workstation back from the jobs of others
-    Reclaim(lend::ReclaimArgs),
-    /// List the GPUs that are reserved between two dates; admins can reserve some
-    Reserve(reserve::Args),
     /// List the limits and shares of users and groups; admins can set them
     Limits(limits::Args),
     /// Print the output of a job
@@ -164,6 +160,8 @@ enum Command {
     Nodes(nodes::Args),
     /// Get the results of an ended job, on any of your machines
     Pull(pull::Args),
+    /// Take this workstation back from the jobs of others
+    Reclaim(lend::ReclaimArgs),
     /// Let held jobs start
     #[command(after_help = "Example:\n  gpuvine release 3f9k")]
     Release(hold::Args),
@@ -172,6 +170,8 @@ enum Command {
     /// End running jobs, and put them back into the queue
     #[command(after_help = "Example:\n  gpuvine requeue 3f9k")]
     Requeue(update::RequeueArgs),
+    /// List the GPUs that are reserved between two dates; admins can reserve some
+    Reserve(reserve::Args),
     /// Revoke a ticket, so that no more machines join with it; for admins
     Revoke(revoke::Args),
     /// Run a command on GPUs in the mesh
@@ -332,8 +332,6 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Jobs(args) => wait(jobs::run(args, &globals.client()?, printer)),
         Command::Leave(args) => wait(leave::run(args, &globals.client()?, printer)),
         Command::Lend(args) => wait(lend::lend(args, &globals.client()?, printer)),
-        Command::Reclaim(args) => wait(lend::reclaim(args, &globals.client()?, printer)),
-        Command::Reserve(args) => wait(reserve::run(args, &globals.client()?, printer)),
         Command::Limits(args) => wait(limits::run(args, &globals.client()?, printer)),
         Command::Logs(args) => wait(logs::run(args, &globals.client()?, printer)),
         Command::Lost(args) => wait(lost::run(args, &globals.client()?, printer)),
@@ -343,8 +341,10 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Pull(args) => wait(pull::run(args, &globals.client()?, printer)),
         Command::Requeue(args) => wait(update::requeue(args, &globals.client()?, printer)),
         Command::Update(args) => wait(update::update(args, &globals.client()?, printer)),
+        Command::Reclaim(args) => wait(lend::reclaim(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
+        Command::Reserve(args) => wait(reserve::run(args, &globals.client()?, printer)),
         Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),
         Command::Run(args) => submit(args, |_| {}),
         Command::Secret(args) => secret::run(args, printer),

@@ -250,7 +250,9 @@ fn no_such_gpus(job: &JobSnapshot) -> String {
         Some(node) => format!("{} does not have", node.name),
         None => "no live node has".to_owned(),
     };
-    format!("{lacking} {}", need(&job.need))
+    // The note then names the workstation or the reservation that is not for it.
+    let whose = if queue::has_note(job) { " for this job" } else { "" };
+    format!("{lacking} {}{whose}", need(&job.need))
 }
 
 fn no_controller(need: &Need) -> String {

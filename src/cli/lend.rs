@@ -4,6 +4,7 @@ use humantime::format_duration;
 
 use super::exit::{Exit, Failure};
 use super::invite::user;
+use super::limits::tell_unknown;
 use super::output::Printer;
 use crate::api::client::Client;
 use crate::api::lending::{Hours, LendingChange, LendingView, Schedule};
@@ -63,6 +64,7 @@ fn secs(text: &str) -> Result<u32, String> {
 }
 
 pub(crate) async fn lend(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    tell_unknown(&args.owner, client, printer).await?;
     let schedule = Schedule { hours: args.hours, idle_secs: args.idle };
     let schedule = (args.always || schedule != Schedule::default()).then_some(schedule);
     let account = std::env::var("SUDO_USER").ok().filter(|_| rustix::process::geteuid().is_root());

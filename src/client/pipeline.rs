@@ -313,6 +313,8 @@ fn unsuited(submit: &Submit, paths: usize, has_company: bool) -> Option<String> 
         Some("a job over several nodes cannot share a path; use a shared file system".into())
     } else if paths > SHARED_MAX {
         Some(format!("a job can share {SHARED_MAX} paths; name their directory with --out-shared"))
+    } else if submit.details.grace_secs.is_some() && !has_company {
+        Some("with --out-shared, it could not continue on another node".into())
     } else {
         (submit.contact_limit.is_some() && !has_company)
             .then(|| "with --out-shared, it could not leave a lost node".into())

@@ -122,8 +122,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let job_files = Files::open(&config, &member.key, &net, &links, &inbox)?;
     let (launcher, isolation) =
         launcher(&config, &member, &name, &inbox, (job_files, gpus)).await?;
-    tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
-    tokio::spawn(Arc::clone(&launcher).follow_lending());
+    watch_gpus(Arc::clone(&launcher), &config);
     let executor = Executor { launcher: Arc::clone(&launcher), members: Arc::clone(&policy) };
 
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
@@ -296,6 +295,12 @@ fn inventory(config: &Config, member: &Identity) -> Result<Inventory> {
 fn hostname() -> String {
     let name = hostname::get().ok().and_then(|name| name.into_string().ok());
     name.filter(|name| text::is_name(name)).unwrap_or_else(|| "node".into())
+}
+
+/// Follows what tasks and the owner's programs do on the GPUs.
+fn watch_gpus(launcher: Arc<Launcher>, config: &Config) {
+    tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
+    tokio::spawn(async move { launcher.lender.follow(&launcher.gpus, &launcher.inbox).await });
 }
 
 #[cfg(test)]

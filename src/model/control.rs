@@ -13,6 +13,7 @@ use crate::model::report::{GPUS_MAX, Report, fits};
 use crate::model::request::{Best, Need, PRIORITY_MAX, WaitReason};
 use crate::model::signed::{Signable, Signed};
 use crate::model::task::{AttemptId, TaskId};
+use crate::model::terms::{Notice, SHORT, Terms};
 
 /// A home's request for GPUs for one attempt. Idempotent: a new request replaces the old one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -47,7 +48,32 @@ pub struct ResourceRequest {
     pub submitter: Option<Submitter>,
 }
 
+impl Notice {
+    /// The message with it.
+    pub fn about(self, AttemptId { job, attempt }: AttemptId) -> Message {
+        Message::Following { job, secret: 0, message: following::Message::Notice(attempt, self) }
+    }
+
+    /// The notice in a message, if it is one.
+    pub fn find(message: &Message) -> Option<(AttemptId, &Self)> {
+        match message {
+            Message::Following {
+                job, message: following::Message::Notice(attempt, it), ..
+            } => Some((AttemptId { job: *job, attempt: *attempt }, it)),
+            _ => None,
+        }
+    }
+}
+
 impl ResourceRequest {
+    pub(crate) fn terms(&self) -> Terms {
+        self.submitter.map(|it| it.terms).unwrap_or_default()
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        self.time_limit_secs.is_some_and(|secs| secs <= SHORT.as_secs())
+    }
+
     /// The number of GPUs on all nodes.
     pub fn gpus(&self) -> u32 {
         self.need.gpus.saturating_mul(1 + self.others.len() as u32)

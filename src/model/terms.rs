@@ -3,11 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::cbor::is_default;
-use super::control::{Message, ResourceRequest};
-use super::following;
 use super::id::GpuUuid;
-use super::report::LeaseView;
-use super::task::{AttemptId, TaskSpec};
+use super::task::TaskSpec;
 use super::time::{Duration, WallTime};
 
 /// The variable with the seconds that a preemptible task has to save its work. A job's mandate
@@ -93,26 +90,6 @@ impl TaskSpec {
     }
 }
 
-impl ResourceRequest {
-    pub(crate) fn terms(&self) -> Terms {
-        self.submitter.map(|it| it.terms).unwrap_or_default()
-    }
-
-    pub(crate) fn is_short(&self) -> bool {
-        self.time_limit_secs.is_some_and(|secs| secs <= SHORT.as_secs())
-    }
-}
-
-impl LeaseView {
-    pub(crate) fn terms(&self) -> Terms {
-        self.submitter.map(|it| it.terms).unwrap_or_default()
-    }
-
-    pub(crate) const fn attempt_id(&self) -> AttemptId {
-        AttemptId { job: self.job, attempt: self.attempt }
-    }
-}
-
 /// What a controller says about an attempt, besides its grant and its reason to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Notice {
@@ -121,23 +98,6 @@ pub enum Notice {
     GiveWay(String),
     /// To the home.
     Standing(Standing),
-}
-
-impl Notice {
-    /// The message with it.
-    pub fn about(self, AttemptId { job, attempt }: AttemptId) -> Message {
-        Message::Following { job, secret: 0, message: following::Message::Notice(attempt, self) }
-    }
-
-    /// The notice in a message, if it is one.
-    pub fn find(message: &Message) -> Option<(AttemptId, &Self)> {
-        match message {
-            Message::Following {
-                job, message: following::Message::Notice(attempt, it), ..
-            } => Some((AttemptId { job: *job, attempt: *attempt }, it)),
-            _ => None,
-        }
-    }
 }
 
 /// What the rules of the queue mean for a waiting job.

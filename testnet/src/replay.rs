@@ -134,7 +134,10 @@ impl Replay {
             if able < job.nodes as usize {
                 let (line, gpus, all) = (job.line, job.gpus, self.gpus);
                 return Err(format!(
-                    "line {line}: a job of {gpus} GPUs does not fit into --gpus {all}: raise that"
+                    "line {line}: a job of {gpus} GPUs does not fit into --gpus {all} as {} times \
+                     {}: change that or --gpus-per-node",
+                    job.nodes,
+                    job.gpus_per_node()
                 ));
             }
         }

@@ -36,7 +36,9 @@ def jobs_of_the_day():
 def replay(jobs, path, speed):
     rows = [f"{at / speed},{runs / speed},{count},{user}\n" for at, runs, count, user in jobs]
     path.write_text("submit_s,duration_s,gpus,user\n" + "".join(rows))
-    found = json.loads(subprocess.check_output([testnet, "replay", path, f"--gpus={gpus}", "--json"]))
+    found = json.loads(
+        subprocess.check_output([testnet, "replay", path, f"--gpus={gpus}", "--json"])
+    )
     return [found[it] * speed for it in ("mean_wait_min", "p95_wait_min", "worst_large_wait_h")]
 
 

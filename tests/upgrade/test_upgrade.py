@@ -120,6 +120,7 @@ def test_an_array_ends_under_the_account_with_which_it_has_begun(lab):
     ids = (lab.witness / "ids").read_text().split()
     assert ids == ids[:1] * 4
 
+
 def test_a_job_leaves_a_workstation_for_a_node_of_the_last_release(lab):
     lab.add("server1", user=None)
     lab.updated.add("server2")

@@ -9,6 +9,10 @@ fn standing(job: &JobSnapshot) -> Option<&Standing> {
     job.command_line.as_ref()?.details.standing.as_deref()
 }
 
+pub(super) fn has_note(job: &JobSnapshot) -> bool {
+    standing(job).is_some_and(|it| !it.note.is_empty())
+}
+
 pub(super) fn reservation(job: &JobSnapshot, reserved: Option<&NodeRef>) -> String {
     // A node is also named if it only gets the job's data early.
     match reserved.filter(|_| standing(job).is_none_or(|it| !it.reserved.is_empty())) {

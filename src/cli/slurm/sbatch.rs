@@ -11,6 +11,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::run::detached::follow;
 use crate::cli::{secret, wait};
 use crate::client::in_place::{input_from, own_umask, redirection};
+use crate::client::job::output::OpenMode;
 use crate::client::job::{Job, JobOptions, Merge as _};
 use crate::client::project::Project;
 use crate::client::slurm::{SBATCH, SlurmOptions};
@@ -100,6 +101,10 @@ async fn describe(
         return Err(Failure::usage(
             "--preemptible cannot be used with --no-requeue: leave out one",
         ));
+    }
+    if slurm.job.preemptible {
+        // Otherwise each attempt would erase the output of those before it.
+        slurm.job.files.open_mode.get_or_insert(OpenMode::Append);
     }
     if slurm.get("requeue").is_some() && slurm.get("no-requeue").is_none() {
         slurm.job.restart_on = Some(ContactLimit::DEFAULT);

@@ -107,7 +107,7 @@ pub(crate) fn restart_on(text: &str) -> Result<ContactLimit, String> {
 pub(crate) fn grace(text: &str) -> Result<u32, String> {
     let secs = number(text).map_or_else(|| duration(text), Ok)?;
     let too_long =
-        || format!("another job waits for so long: take {}m or less", GRACE_SECS_MAX / 60);
+        || format!("other jobs would wait too long: take {}m or less", GRACE_SECS_MAX / 60);
     u32::try_from(secs).ok().filter(|secs| *secs <= GRACE_SECS_MAX).ok_or_else(too_long)
 }
 

@@ -59,6 +59,15 @@ impl JobRecord {
         self.progress.iter().flat_map(|it| it.resumed.values()).filter_map(|it| it.results)
     }
 
+    /// Whether the element at this position has.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn has_given_way(&self, position: u32) -> bool {
+        self.progress
+            .as_ref()
+            .and_then(|it| it.resumed.get(&position))
+            .is_some_and(|it| it.interruptions > 0)
+    }
+
     /// The job, or an element of it, has given way.
     pub(super) fn count_interruption(&mut self, at: WallTime) {
         let all = &mut self.spec.command_line.get_or_insert_default().details.interruptions;

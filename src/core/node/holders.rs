@@ -113,8 +113,9 @@ impl Node {
         let is_linked = self.neighbours.links().contains_key(&report.node);
         let could_run = what.spec.is_none_or(|spec| could_fill(&spec.need, report));
         let distance = distance(report.node, distance(self.me, 0));
-        // A drained node is about to be switched off.
-        let is_closed = report.disk_full.is_some() || report.drained.is_some();
+        // A drained node is about to be switched off, and a workstation may be at any time.
+        let is_closed =
+            report.disk_full.is_some() || report.drained.is_some() || report.loan().is_some();
         (!is_linked, is_closed, !could_run, distance)
     }
 

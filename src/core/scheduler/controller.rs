@@ -44,7 +44,7 @@ use self::overdue::Overdue;
 use self::running::Running;
 use self::search::Search;
 
-use self::reservations::Reservations;
+use self::gpus_left::Reservations;
 use self::unused::Unused;
 
 use crate::core::scheduler::placement::{ALL, TakenGpus};

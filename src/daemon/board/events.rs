@@ -131,7 +131,7 @@ impl EmittedEvents {
             events.push(Event { at, what });
         }
         let mut add = |at: WallTime, what: fn(EventJob) -> What| {
-            events.push(Event { at: format!("{at:.3}"), what: what(in_state(JobStatus::Waiting)) })
+            events.push(Event { at: format!("{at:.3}"), what: what(in_state(JobStatus::Waiting)) });
         };
         if let Some(all) = job.details.interruptions.filter(|it| it.count > self.interruptions) {
             self.interruptions = all.count;

@@ -136,6 +136,10 @@ impl EventLoop {
         if job.earlier.is_empty() && (job.spec.start.held || !job.spec.start.after.is_empty()) {
             return None;
         }
+        // Nor when an element has given way.
+        if task.spec.batch.as_ref().is_some_and(|batch| job.has_given_way(batch.first)) {
+            return None;
+        }
         let since = job.earlier.last().map_or(job.spec.submitted, |earlier| earlier.at);
         let since = since.max(job.spec.start.begin.unwrap_or_default());
         Some(clock::wall().0.saturating_sub(since.0))

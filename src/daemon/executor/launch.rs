@@ -28,6 +28,7 @@ use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
+use crate::model::time::WallTime;
 
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
@@ -352,13 +353,7 @@ impl Launcher {
                     Event::CommandEnded => inbox.ledger(Input::CommandEnded { task }).await,
                     Event::Stuck(why) => inbox.ledger(Input::Stuck { task, why }).await,
                     Event::Gone(outcome, at) => {
-                        if local_task.grace_secs.is_some() && outcome.has_requeue() {
-                            launcher.history.interrupt(task);
-                        }
-                        match outcome.is_lost() {
-                            true => launcher.history.lose(task, at),
-                            false => launcher.history.end(task, at),
-                        }
+                        launcher.record_end(&about, &outcome, at);
                         let outcome = launcher.explain(&local_task, outcome).await;
                         launcher.ports.release(task);
                         // The GPU first: the home may want it for its next job.
@@ -385,6 +380,16 @@ impl Launcher {
             launcher.reconnect(about).await;
         });
         local
+    }
+
+    fn record_end(&self, About { lease, .. }: &About, outcome: &Outcome, at: WallTime) {
+        if lease.submitter.is_some_and(|it| it.terms.is_preemptible()) && outcome.has_requeue() {
+            self.history.interrupt(lease.task);
+        }
+        match outcome.is_lost() {
+            true => self.history.lose(lease.task, at),
+            false => self.history.end(lease.task, at),
+        }
     }
 
     /// A task without a supervisor.

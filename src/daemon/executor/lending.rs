@@ -3,7 +3,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -12,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::launch::Launcher;
 use crate::api::lending::{Hours, Schedule};
 use crate::clock;
-use crate::daemon::inbox::Request;
+use crate::daemon::host::gpus::Gpus;
+use crate::daemon::inbox::{Inbox, Request};
 use crate::model::cbor;
 use crate::model::report::Loan;
 use crate::model::time::{Duration, Instant, WallTime};
@@ -111,25 +110,23 @@ impl Lender {
         let lending = self.get()?;
         Some(Loan { is_open: self.closed_because(&lending).is_none(), owner: lending.owner })
     }
-}
 
-impl Launcher {
     /// Runs until the daemon stops.
-    pub(crate) async fn follow_lending(self: Arc<Self>) {
-        let mut changes = self.lender.lending.subscribe();
+    pub(crate) async fn follow(&self, gpus: &Gpus, inbox: &Inbox) {
+        let mut changes = self.lending.subscribe();
         let (mut told, mut was_used) = (None, true);
         loop {
-            if self.lender.get().is_some_and(|it| it.schedule.idle_secs.is_some()) {
+            if self.get().is_some_and(|it| it.schedule.idle_secs.is_some()) {
                 // In a single reading, a process of a task that is just ending looks like another.
-                let is_used = self.gpus.has_other_programs().await;
+                let is_used = gpus.has_other_programs().await;
                 if std::mem::replace(&mut was_used, is_used) && is_used {
-                    *self.lender.used_at.lock() = Some(clock::now());
+                    *self.used_at.lock() = Some(clock::now());
                 }
             }
-            let loan = self.lender.loan();
+            let loan = self.loan();
             let pause = if loan.is_some() { LOOK_EVERY } else { Duration::MAX };
             if told.replace(loan.clone()) != Some(loan) {
-                self.inbox.tell(Request::Lent).await;
+                inbox.tell(Request::Lent).await;
             }
             if timeout(pause, changes.changed()).await.is_ok() {
                 (told, was_used) = (None, true);

@@ -296,7 +296,10 @@ async fn book(api: &Api, new: &NewReservation, rules: &UserRules) -> Result<Book
     }
     all.sort_unstable();
     let too_few = || {
-        refuse(format!("only {} such GPUs work and are not reserved then, not {count}", all.len()))
+        let found = all.len();
+        refuse(format!(
+            "only {found} such GPUs of servers work and are unreserved then, not {count}"
+        ))
     };
     let chosen = all.get(..count as usize).ok_or_else(too_few)?;
     Ok(Booking {

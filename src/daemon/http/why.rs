@@ -68,7 +68,11 @@ pub(super) async fn explain(
         let open = fitting
             .map(|it| it.0)
             .filter(|it| it.state == NodeState::Serving && it.allows(account_on, &owner));
-        pipeline.nodes = open.map(|report| report.node.to_string()).collect();
+        // A shared path would keep its jobs waiting while the owner has taken the node back.
+        let (lent, servers): (Vec<_>, Vec<_>) =
+            open.partition(|it| it.is_borrowed_by(account_on, &owner));
+        pipeline.nodes =
+            servers.into_iter().chain(lent).map(|report| report.node.to_string()).collect();
     }
     let nodes = all.into_iter().filter_map(|(report, gpus, choice)| {
         let mut why =

@@ -1,7 +1,10 @@
-//! A workstation that its owner lends. A label says so, because reports cannot get fields.
+//! What a report says about giving way: the terms of its leases, and whether its owner lends the
+//! node. A label says the latter, because reports cannot get fields.
 
-use super::Report;
+use super::{LeaseView, Report};
 use crate::model::id::NodeId;
+use crate::model::task::AttemptId;
+use crate::model::terms::Terms;
 
 /// The keys of the label while others may use the node, and while they may not.
 const LENT: &str = "gpuvine.lent-by";
@@ -14,6 +17,16 @@ pub struct Loan<Name = String> {
     pub owner: Name,
     /// Whether they may.
     pub is_open: bool,
+}
+
+impl LeaseView {
+    pub(crate) fn terms(&self) -> Terms {
+        self.submitter.map(|it| it.terms).unwrap_or_default()
+    }
+
+    pub(crate) const fn attempt_id(&self) -> AttemptId {
+        AttemptId { job: self.job, attempt: self.attempt }
+    }
 }
 
 impl Report {

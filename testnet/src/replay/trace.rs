@@ -98,7 +98,7 @@ fn from_zero(mut jobs: Vec<Job>) -> Result<Vec<Job>, String> {
         job.submitted -= zero;
         if job.submitted.max(job.runs) > SPAN_MAX {
             return Err(format!(
-                "line {}: it ends over 10 years after line {line}; times must be in seconds",
+                "line {}: it ends over 10 years after line {line} begins; times must be in seconds",
                 job.line
             ));
         }
@@ -223,7 +223,7 @@ impl Row<'_> {
             match name.trim_start_matches("gres/") {
                 "gpu" => return count.parse().ok(),
                 name if name.starts_with("gpu:") => {
-                    of_models = of_models.checked_add(count.parse().ok()?)?
+                    of_models = of_models.checked_add(count.parse().ok()?)?;
                 }
                 _ => {}
             }

@@ -19,7 +19,9 @@ from transformers.trainer_utils import get_last_checkpoint
 class Pause(TrainerCallback):
     def on_optimizer_step(self, args, state, control, **kwargs):
         if state.global_step in (2, 5, 8):
-            (saver,) = [it for it in trainer.callback_handler.callbacks if hasattr(it, "jit_manager")]
+            (saver,) = [
+                it for it in trainer.callback_handler.callbacks if hasattr(it, "jit_manager")
+            ]
             pause(lambda: saver.jit_manager.is_checkpoint_requested)
 
 

@@ -2,8 +2,8 @@
 
 use std::ops::RangeBounds;
 
-use super::reservations::Reservations;
-use super::search::Decisions;
+use super::gpus_left::Reservations;
+use super::search::{Decisions, answer};
 use super::walk::Walk;
 use super::{ASK_TTL, Current, Fleet, Granted, Send, TOLD_MAX};
 use crate::core::scheduler::placement::TakenGpus;
@@ -176,13 +176,5 @@ impl Current {
             out.push(Send(*home, Message::Queued { attempt, key: *key, reason: reason.clone() }));
             self.queue.tell(attempt, (reason, now));
         }
-    }
-}
-
-/// Tells a home what its request gets.
-pub(super) fn answer(granted: &[&Granted]) -> Message {
-    match granted {
-        [one] => Message::Granted(one.grant.clone()),
-        all => Message::GrantedAll(all.iter().map(|granted| granted.grant.clone()).collect()),
     }
 }

@@ -1,18 +1,66 @@
 //! The GPUs that are left for the rest of the queue during one walk through it.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::bookings::Bookings;
 use super::eligible_nodes::EligibleNodes;
 use super::fleet::any_left;
 use super::machines::Machines;
-use super::reservations::{BACKFILL_MARGIN, Reservations};
-use crate::core::scheduler::placement::{ALL, Placed, TakenGpus};
-use crate::core::scheduler::queue::{Priority, Waiting};
+use crate::core::scheduler::placement::{ALL, GpuMap, Placed, TakenGpus};
+use crate::core::scheduler::queue::{Priority, User, Waiting};
 use crate::model::control::ResourceRequest;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::Report;
+use crate::model::request::Need;
+use crate::model::task::AttemptId;
 use crate::model::time::{Duration, Instant};
+
+/// Time between a grant and the end of its task, in addition to the task's time limit: the home may
+/// use the grant late, and processes may take the kill grace to end.
+pub(super) const BACKFILL_MARGIN: Duration = Duration::from_secs(60);
+
+/// The reservations of one walk through the queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Reservations {
+    /// The nodes that requests had in view in the last walk, and in this one.
+    pub(super) before: BTreeMap<AttemptId, Vec<NodeId>>,
+    pub(super) nodes: BTreeMap<AttemptId, Vec<NodeId>>,
+    /// The needs and the users that have a reservation.
+    pub(super) needs: BTreeSet<Need>,
+    pub(super) users: BTreeSet<User>,
+    /// The reserved GPUs, and until when other tasks may use them.
+    pub(super) gpus: GpuMap<Instant>,
+}
+
+impl Reservations {
+    /// Starts the next walk.
+    pub(super) fn next(self) -> Self {
+        Self { before: self.nodes, ..Self::default() }
+    }
+
+    /// Whether a GPU is reserved and must not be used by others until `end`; `None` if nobody knows
+    /// when they end.
+    pub(super) fn keep(&self, node: NodeId, gpu: &GpuUuid, end: Option<Instant>) -> bool {
+        self.gpus.get(node, gpu).is_some_and(|until| end.is_none_or(|end| *until < end))
+    }
+
+    /// Keeps a GPU from all later requests.
+    pub(super) fn close(&mut self, node: NodeId, gpu: &GpuUuid) {
+        self.gpus.insert(node, gpu, Instant::ZERO);
+    }
+
+    /// Whether neither the need nor the user of a request has a reservation yet.
+    pub(super) fn is_open_to(&self, Waiting { request, user, .. }: &Waiting) -> bool {
+        !self.users.contains(user) && !self.needs.contains(&request.need)
+    }
+
+    /// The reserved nodes.
+    #[cfg(test)]
+    pub(super) fn nodes(&self) -> Vec<NodeId> {
+        self.nodes.values().flatten().copied().collect()
+    }
+}
 
 /// A request while it is examined.
 pub(super) struct Applicant<'a> {

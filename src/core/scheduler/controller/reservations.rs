@@ -10,21 +10,14 @@
 //!
 //! Each walk through the queue makes all reservations again, in queue order.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use super::gpus_left::{Applicant, GpusLeft};
-use crate::core::scheduler::placement::{FreeAt, GpuMap, Reserved, reserve};
-use crate::core::scheduler::queue::{User, Waiting};
+use super::gpus_left::{Applicant, BACKFILL_MARGIN, GpusLeft};
+use crate::core::scheduler::placement::{FreeAt, Reserved, reserve};
+use crate::core::scheduler::queue::Waiting;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::{Gpu, LeaseView, Report};
 use crate::model::request::Need;
-use crate::model::task::AttemptId;
 use crate::model::terms::SHORT;
-use crate::model::time::{Duration, Instant};
-
-/// Time between a grant and the end of its task, in addition to the task's time limit: the home may
-/// use the grant late, and processes may take the kill grace to end.
-pub(super) const BACKFILL_MARGIN: Duration = Duration::from_secs(60);
+use crate::model::time::Duration;
 
 /// GPUs are kept for a request that is certain to start within this time.
 const SOON: Duration = Duration::from_hours(1).saturating_add(BACKFILL_MARGIN);
@@ -74,48 +67,6 @@ pub(super) struct Outlook {
     pub(super) kept: Option<Vec<GpuUuid>>,
     /// Whether it gets no reservation because it cannot start soon.
     pub(super) is_too_early: bool,
-}
-
-/// The reservations of one walk through the queue.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Reservations {
-    /// The nodes that requests had in view in the last walk, and in this one.
-    before: BTreeMap<AttemptId, Vec<NodeId>>,
-    nodes: BTreeMap<AttemptId, Vec<NodeId>>,
-    /// The needs and the users that have a reservation.
-    needs: BTreeSet<Need>,
-    users: BTreeSet<User>,
-    /// The reserved GPUs, and until when other tasks may use them.
-    gpus: GpuMap<Instant>,
-}
-
-impl Reservations {
-    /// Starts the next walk.
-    pub(super) fn next(self) -> Self {
-        Self { before: self.nodes, ..Self::default() }
-    }
-
-    /// Whether a GPU is reserved and must not be used by others until `end`; `None` if nobody knows
-    /// when they end.
-    pub(super) fn keep(&self, node: NodeId, gpu: &GpuUuid, end: Option<Instant>) -> bool {
-        self.gpus.get(node, gpu).is_some_and(|until| end.is_none_or(|end| *until < end))
-    }
-
-    /// Keeps a GPU from all later requests.
-    pub(super) fn close(&mut self, node: NodeId, gpu: &GpuUuid) {
-        self.gpus.insert(node, gpu, Instant::ZERO);
-    }
-
-    /// Whether neither the need nor the user of a request has a reservation yet.
-    pub(super) fn is_open_to(&self, Waiting { request, user, .. }: &Waiting) -> bool {
-        !self.users.contains(user) && !self.needs.contains(&request.need)
-    }
-
-    /// The reserved nodes.
-    #[cfg(test)]
-    pub(super) fn nodes(&self) -> Vec<NodeId> {
-        self.nodes.values().flatten().copied().collect()
-    }
 }
 
 impl GpusLeft<'_> {

@@ -6,17 +6,17 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use super::bookings::Bookings;
-use super::current::answer;
 use super::eligible_nodes::EligibleNodes;
-use super::gpus_left::{Applicant, GpusLeft};
+use super::gpus_left::{Applicant, GpusLeft, Reservations};
 use super::preemption::{Room, Victims};
-use super::reservations::{Outlook, Remaining, Reservations};
+use super::reservations::{Outlook, Remaining};
 use super::running::{Started, Task};
 use super::user_limits::UserLimits;
 use super::wait_reasons::{Known, Wait, WaitReasonCache};
 use super::{Current, Fleet, Granted, Send, TOLD_MAX, notes};
 use crate::core::scheduler::placement::Placed;
 use crate::core::scheduler::queue::{GPU_SECS, Waiting};
+use crate::model::control::Message;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::{LeaseView, Report};
 use crate::model::request::{Need, UserLimit, WaitReason};
@@ -189,7 +189,7 @@ impl<'a> Search<'a> {
             return self.hold_back(
                 waiting,
                 reached,
-                group.map(|it| format!("that is the limit of the group {}", it.of.1)),
+                group.map(|it| format!("that counts all members of the group {}", it.of.1)),
             );
         }
         let wait = job.nodes.why(request, &self.left.held, &self.left.machines);
@@ -358,4 +358,12 @@ impl<'a> Search<'a> {
 
 fn gpus_of(places: &[Placed]) -> impl Iterator<Item = (NodeId, &GpuUuid)> {
     places.iter().flat_map(|(node, _, gpus)| gpus.iter().map(|(gpu, _)| (*node, gpu)))
+}
+
+/// Tells a home what its request gets.
+pub(super) fn answer(granted: &[&Granted]) -> Message {
+    match granted {
+        [one] => Message::Granted(one.grant.clone()),
+        all => Message::GrantedAll(all.iter().map(|granted| granted.grant.clone()).collect()),
+    }
 }

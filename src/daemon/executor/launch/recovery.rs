@@ -100,7 +100,7 @@ impl Launcher {
         // A lost task counts until its last record: its time, if any, is when the loss was noticed.
         if let Some(at) = ending.at.filter(|_| !ending.outcome.is_lost()) {
             self.history.begin(record, None);
-            self.history.end(record.task, at);
+            self.record_end(about, &ending.outcome, at);
         }
         self.table.ended(record.task);
         let progress = ended(ending.totals, ending.outcome, ending.at.unwrap_or_else(clock::wall));

@@ -27,7 +27,7 @@ impl Invariant for Rule {
                 }
             }
             Fact::Submitted { job, temper, .. } => {
-                self.preemptible.extend(temper.grace_secs.map(|_| *job))
+                self.preemptible.extend(temper.grace_secs.map(|_| *job));
             }
             Fact::GivesWay { task }
                 if !self.preemptible.contains(self.arrays.get(&task.job).unwrap_or(&task.job)) =>

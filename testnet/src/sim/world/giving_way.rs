@@ -65,7 +65,7 @@ impl World {
         if self.rng.random_bool(0.3) {
             for (secs, is_open) in [(0, Some(true)), (3, Some(false)), (6, None)] {
                 self.later(machine, Duration::from_secs(secs), move |world| {
-                    world.lend(machine, is_open)
+                    world.lend(machine, is_open);
                 });
             }
             return;
@@ -74,7 +74,7 @@ impl World {
             let message =
                 Message::Control(Notice::GiveWay("nobody".into()).about(task.attempt_id()));
             self.later(machine, Duration::ZERO, move |world| {
-                world.input(machine, Input::Received(controller, message))
+                world.input(machine, Input::Received(controller, message));
             });
         }
     }

@@ -91,6 +91,7 @@ impl Lab {
 #[test]
 fn no_gpu_stays_empty_behind_a_job_whose_end_nobody_knows() {
     let mut lab = Lab::new(&[8, 8]);
+    lab.scheduler.fleet.iter_mut().for_each(|it| it.runs_gangs = true);
     assert!(lab.starts(job(1, "ada", 1)));
     lab.pass(1);
     assert!(!lab.starts(ResourceRequest { others: vec![JobId::from_bits(3)], ..job(2, "bob", 8) }));

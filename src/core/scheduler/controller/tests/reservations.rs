@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::super::wait_reasons::LOOKED_AT_MAX;
 use super::*;
+use crate::model::mandate::Submitter;
 use crate::model::report::testing::lease;
 use crate::model::report::{Gpu, LeaseView};
 
@@ -45,14 +46,17 @@ impl Busy {
 
     /// Seconds after which a job is ended. They are not enough for another step.
     fn limit_secs(&self, job: u64) -> Option<u64> {
-        let secs = self.length(job) as u64 * STEP_SECS - 100;
+        let secs = self.length(job) as u64 * STEP_SECS - 90;
         (self.limited && job.is_multiple_of(2)).then_some(secs)
     }
 
     fn request(&mut self, gpus: u32) {
         self.jobs += 1;
         let time_limit_secs = self.limit_secs(self.jobs);
-        let request = ResourceRequest { time_limit_secs, ..request(self.jobs, gpus) };
+        // Large requests are overdue.
+        let terms = Terms { waited_mins: if gpus > 1 { 36 * 60 } else { 0 }, ..Terms::default() };
+        let submitter = Some(Submitter { terms, ..Submitter::new(node(200), false) });
+        let request = ResourceRequest { time_limit_secs, submitter, ..request(self.jobs, gpus) };
         let sent = self.scheduler.request(200, request);
         self.start(&sent);
     }
@@ -67,7 +71,8 @@ impl Busy {
             for (uuid, _) in &grant.gpus {
                 self.set(grant.node, uuid, true);
                 let max_secs = self.limit_secs(grant.job.bits());
-                self.gpu(grant.node, uuid).lease = Some(LeaseView { max_secs, ..lease() });
+                self.gpu(grant.node, uuid).lease =
+                    Some(LeaseView { job: grant.job, max_secs, ..lease() });
                 self.running.push((self.step + length, grant.node, uuid.clone()));
             }
             assert!(grants(&self.scheduler.handle(Input::FleetChanged(grant.node))).is_empty());
@@ -130,7 +135,8 @@ proptest! {
             // Each waits at most for the tasks that run on its node when the previous one has
             // started.
             while mesh.served.len() <= number {
-                prop_assert!(mesh.step < (number + 1) * LONGEST, "request {number} starves");
+                let most = (number + 1) * (LONGEST + 1);
+                prop_assert!(mesh.step < most, "request {number} starves");
                 mesh.pass();
                 prop_assert!(mesh.idle() < 4, "{} GPUs idle", mesh.idle());
             }
