@@ -89,7 +89,7 @@ async fn a_job_gets_gpus_that_are_close_to_each_other_or_a_whole_node() {
 #[deadline::test]
 async fn explain_names_the_node_that_a_job_then_gets() {
     let nodes = [
-        ("large", "sim:4xA100-80G"),
+        ("large", "sim:4xA100-40G"),
         ("roomy", "sim:2xA100-80G"),
         ("tight", "sim:2xA100-40G"),
         ("laptop", "cpu"),

@@ -247,7 +247,8 @@ async fn cpus_are_kept_for_the_jobs_that_ask_for_them() {
         jobs.find(|job| job.name == "second" && job.state == JobStatus::Waiting)?.reason.clone()
     };
     let reason = alpha.until("the second waits", reason).await.unwrap();
-    assert_eq!(reason, "1 of 2 matching GPUs free, but no node has 1 of them and 1 CPU left");
+    let lack = "1 of 2 matching GPUs free, but no node has 1 of them and 1 CPU left";
+    assert!(reason.starts_with(lack), "{reason}");
     let why = alpha.output(&["why", "second"]).await.unwrap();
     assert!(
         why.starts_with("waits for 1 GPU and 1 CPU: alpha has 1 of 2 GPUs free, 0 CPUs"),

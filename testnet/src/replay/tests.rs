@@ -36,7 +36,8 @@ fn spreadsheets_save_the_same_jobs() {
     let wide = format!("\u{feff}{}", CLEAN.replace(',', "\t"));
     let wide = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let latin = CLEAN.replace("7200", "\"7,200\"").chars().map(|it| it as u8).collect();
-    for bytes in [german.as_bytes().to_vec(), wide, latin] {
+    let titled = format!("Jobs of September,,,\n\n{CLEAN}").into_bytes();
+    for bytes in [german.as_bytes().to_vec(), wide, latin, titled] {
         assert_eq!(jobs(&bytes), jobs(CLEAN.as_bytes()));
     }
 }

@@ -60,7 +60,11 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Vec<Job>, usize), String> {
     let text = String::from_utf8(plain(bytes)).unwrap_or_else(|it| latin(it.as_bytes()));
     let is_row = |line: &str| line.contains(char::is_alphanumeric) && !line.starts_with('#');
     let mut lines = (1..).zip(text.lines()).filter(|(_, it)| is_row(it) && !it.starts_with("sep="));
-    let (first, header) = lines.next().ok_or("it is empty")?;
+    // A spreadsheet may have a title above its header.
+    let is_header =
+        |line: &str| [SUBMITTED, GPUS].iter().all(|names| names.iter().any(|it| line.contains(it)));
+    let header = lines.clone().take(20).find(|(_, it)| is_header(&it.to_lowercase()));
+    let (first, header) = header.or_else(|| lines.next()).ok_or("it is empty")?;
     let count = |delimiter: &u8| header.matches(char::from(*delimiter)).count();
     let delimiter = b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
     let mut reader = ReaderBuilder::new();

@@ -353,9 +353,10 @@ fn big_job(story: &mut Story) {
         story.run(1, 1, secs(2));
     }
     let big = story.run(1, 4, secs(1));
-    for _ in 0..40 {
+    // GPUs are kept for it when it has waited 16 times as long as the small ones have run.
+    for _ in 0..100 {
         story.run(0, 1, secs(2));
-        story.world.run(Duration::from_millis(200));
+        story.world.run(Duration::from_millis(400));
     }
     story.expect("the big job has run", |world| has_ended(world, 1, big));
 }

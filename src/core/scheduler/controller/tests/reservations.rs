@@ -132,10 +132,10 @@ proptest! {
         (0..sizes.iter().sum()).for_each(|_| mesh.request(1));
         (0..larges).for_each(|_| mesh.request(4));
         for number in 0..larges {
-            // Each waits at most for the tasks that run on its node when the previous one has
-            // started.
+            // Each can change its node until a GPU is kept for it, and then waits for the tasks
+            // that run there.
             while mesh.served.len() <= number {
-                let most = (number + 1) * (LONGEST + 1);
+                let most = (number + 1) * 3 * LONGEST;
                 prop_assert!(mesh.step < most, "request {number} starves");
                 mesh.pass();
                 prop_assert!(mesh.idle() < 4, "{} GPUs idle", mesh.idle());
