@@ -139,7 +139,8 @@ async fn without_its_first_home_a_job_runs_only_where_its_data_is() {
         call(laptop.gpuvine(&line).current_dir(&root), b"").await.unwrap()
     };
     assert_eq!(code(&submit(&["--data", "known", "--", "true"]).await), 0);
-    let wait = ["-d", "--", "sh", "-c", "read go < $0", go_on.path.to_str().unwrap()];
+    // With this limit, beta is reserved for the next job, and fetches no data of the one after it.
+    let wait = ["-d", "--time=30m", "--", "sh", "-c", "read go < $0", go_on.path.to_str().unwrap()];
     assert_eq!(code(&submit(&wait).await), 0);
     for name in ["known", "new"] {
         let line = ["-d", "--name", name, "--data", name, "--", "sh", "-c", "cat */x"];

@@ -8,10 +8,11 @@ use std::time::Duration;
 use gpuvine::api::JobStatus;
 use testnet::live::mesh::Node;
 use testnet::live::mesh::{PATIENCE, View};
+use tokio::io::AsyncReadExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
-use crate::support::{Fifo, call, code, gpuvine, mesh, noise, text};
+use crate::support::{call, code, gpuvine, mesh, noise, text};
 
 /// A node without GPUs submits jobs. The user sees where the job runs, and gets its exit code.
 #[deadline::test]
@@ -152,11 +153,11 @@ async fn an_invitation_is_printed_once() {
 #[deadline::test]
 async fn a_run_whose_whole_node_is_gone_ends_with_one_line() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
-    let started = Fifo::new(mesh.root().join("started"));
-    let script = format!("echo > {}; sleep 1000", started.path.display());
-    let mut command = mesh.nodes[0].gpuvine(&["run", "-q", "--", "sh", "-c", &script]);
-    let run = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    started.written().await;
+    let mut command = mesh.nodes[0].gpuvine(&["run", "-q", "--", "sh", "-c", "echo; sleep 1000"]);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut run = command.spawn().unwrap();
+    // The task can start before `run` has the answer to its submission.
+    run.stdout.as_mut().unwrap().read_u8().await.unwrap();
     mesh.stop().await.unwrap();
     let ended = timeout(PATIENCE, run.wait_with_output()).await;
     let output = ended.unwrap().unwrap();

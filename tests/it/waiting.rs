@@ -68,7 +68,7 @@ async fn a_waiting_job_knows_who_has_its_gpus() {
             let big = view.jobs.iter().find(|job| job.name == "big")?;
             let held = view.gpus.iter().find(|gpu| gpu.job.is_some())?;
             let is_told = big.reason.as_ref()?.contains("kept empty");
- is_told.then_some((big.id.clone(), held.job.clone()?, held.owner.clone()?))
+            is_told.then_some((big.id.clone(), held.job.clone()?, held.owner.clone()?))
         })
         .await
         .unwrap();

@@ -60,6 +60,7 @@ impl EventLoop {
                 self.notifier.stop(job);
                 self.changed_jobs.add(job);
                 self.store.write(StoreWrite::ForgetJob(job), None::<fn()>);
+                self.changed();
             }
             jobs::Effect::HomeConfirmed { task, at } => self.confirm_home(task, at),
             jobs::Effect::Offer { task, grant } => {

@@ -28,7 +28,6 @@ use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
-use crate::model::time::WallTime;
 
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
@@ -44,7 +43,7 @@ use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::stream::{Offer, Progress};
 use crate::model::task::{Outcome, TaskId, TaskSpec};
-use crate::model::time::{Duration, Instant};
+use crate::model::time::{Duration, Instant, WallTime};
 use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
