@@ -101,8 +101,8 @@ async fn explain_names_the_node_that_a_job_then_gets() {
     let expected = [
         "NODE    CHOSEN  GPU  WHY",
         "tight   yes     0,1  the best fit",
-        "roomy   no      0,1  more GPU memory would stay unused",
         "large   no      0,1  it has more free GPUs, which are kept for larger jobs",
+        "roomy   no      0,1  more GPU memory would stay unused",
         "laptop  no      -    it does not have 2 GPUs of model a100",
     ];
     assert_eq!(text(&output.stdout).lines().collect::<Vec<_>>(), expected);
