@@ -12,3 +12,4 @@ mod report;
 mod talk;
 pub mod task;
 mod up;
+mod witness;

@@ -14,6 +14,7 @@ pub(crate) mod machine;
 pub(crate) mod meshes;
 pub(crate) mod network;
 pub(crate) mod options;
+pub(crate) mod processor;
 pub(crate) mod sabotage;
 pub(crate) mod scenarios;
 pub(crate) mod streams;

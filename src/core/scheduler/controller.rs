@@ -184,6 +184,12 @@ impl Controller {
         self.leadership.iter().flat_map(|leadership| leadership.favoured.iter())
     }
 
+    /// When the queue was last searched, and how many requests that has passed.
+    #[doc(hidden)]
+    pub fn last_search(&self) -> Option<(Instant, usize)> {
+        self.leadership.as_ref().map(|it| (it.searched, it.walked))
+    }
+
     /// When it next needs [`Input::Deadline`].
     pub fn deadline(&self) -> Option<Instant> {
         let leadership = self.leadership.as_ref()?;

@@ -5,6 +5,7 @@
 //! node without GPUs, so each of them runs on another node.
 
 mod arrays;
+mod crowd;
 mod floors;
 mod idle;
 pub(super) mod losses;
@@ -66,7 +67,9 @@ pub(crate) async fn run(program: &Program, arguments: &Arguments) -> Result<()> 
     let named = named.map(|path| Program { path, prefix: Vec::new() });
     let program = named.as_ref().unwrap_or(program);
     if !arguments.work.work.is_empty() {
-        let figures = work::measure(program, &arguments.work, &Talk::new(arguments.json)).await?;
+        let figures =
+            work::measure(program, &arguments.work, arguments.nodes, &Talk::new(arguments.json))
+                .await?;
         return show(&figures, arguments.json, "");
     }
     ensure!(arguments.nodes >= 3, "--nodes {}: at least 3 nodes are needed", arguments.nodes);

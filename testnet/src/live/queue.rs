@@ -11,22 +11,28 @@ use gpuvine::api::Submit;
 use super::mesh::{Mesh, Node, Program, without_gpus};
 use super::report::{distribution, show};
 use super::talk::Talk;
+use super::witness::{self, Witnesses};
 use crate::figures::Figure;
 use crate::stopwatch::Stopwatch;
 
 /// Most jobs of each home. It has room for 10,000, and gives one user four fifths of it.
 const JOBS_EACH: usize = 7_900;
 
+/// The fewest homes, which make six servers with the controller and the node with the GPU.
+const HOMES_MIN: usize = 4;
+/// How long the processor time of waiting is measured, after as long a pause. Homes renew their
+/// requests at this interval.
+const IDLE_FOR: Duration = Duration::from_secs(15);
 /// Submissions at the same time.
 const IN_FLIGHT: usize = 64;
 
 /// How long a controller may take until it knows all jobs.
-const KNOWN_WITHIN: Duration = Duration::from_mins(5);
+const KNOWN_WITHIN: Duration = Duration::from_mins(3);
 
 /// What to measure.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Number of jobs. They are submitted on as few nodes as possible.
+    /// Number of jobs. They are submitted on four nodes, or on as many as they need.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     jobs: usize,
     /// Print only the figures, as one JSON value.
@@ -39,7 +45,7 @@ pub(crate) async fn run(program: &Program, &Arguments { jobs, json }: &Arguments
     show(&measure(program, jobs, true, &Talk::new(json)).await?, json, "")
 }
 
-/// With `kills`, it also measures how long the next controller takes to know all jobs.
+/// With `kills`, it also measures what waiting costs, and a change of the controller.
 pub(super) async fn measure(
     program: &Program,
     jobs: usize,
@@ -47,12 +53,13 @@ pub(super) async fn measure(
     talk: &Talk,
 ) -> Result<Vec<Figure>> {
     ensure!(jobs > 0, "--jobs 0: must be at least 1");
-    let homes: Vec<_> = (0..jobs.div_ceil(JOBS_EACH)).map(|it| format!("home{it}")).collect();
+    let homes: Vec<_> =
+        (0..jobs.div_ceil(JOBS_EACH).max(HOMES_MIN)).map(|it| format!("home{it}")).collect();
     let mut nodes = vec![("first", without_gpus()), ("gpu", "sim:1xA100-80G")];
     nodes.extend(homes.iter().map(|name| (name.as_str(), without_gpus())));
     talk.step(&format!("starting {} daemons", nodes.len()));
     let mut mesh = Mesh::start(program, &nodes).await?;
-    mesh.nodes[1].output(&["submit", "--gpus", "1", "--", "sleep", "100000"]).await?;
+    let witnesses = Witnesses::submit(&mesh, &mesh.nodes[1], "queue").await?;
     let empty = short_jobs("a short job while none waits", &mesh.nodes[1]).await?;
     let before: f64 = mesh.resident_mib()?.iter().sum();
 
@@ -62,10 +69,13 @@ pub(super) async fn measure(
         Submit { gpus: 1, args: vec!["dHJ1ZQ==".into()], detached: true, ..Submit::default() };
     let clients: Vec<_> = mesh.nodes[2..].iter().map(Node::client).collect();
     let watch = Stopwatch::start();
-    let submissions = stream::iter(0..jobs).map(|number| clients[number / JOBS_EACH].submit(&job));
+    let submissions =
+        stream::iter(0..jobs).map(|number| clients[number % clients.len()].submit(&job));
     submissions.buffer_unordered(IN_FLIGHT).try_for_each(async |_| Ok(())).await?;
     let rate = jobs as f64 / (watch.ms() / 1_000.0);
-    let controller = all_queued(&mesh, jobs).await?;
+    // One witness has the GPU.
+    let queued = jobs + witness::JOBS - 1;
+    let controller = all_queued(&mesh, queued).await?;
     let memory = mesh.resident_mib()?;
     let each = (memory.iter().sum::<f64>() - before) * 1024.0 / jobs as f64;
     let full = short_jobs(&format!("a short job while {jobs} wait"), &mesh.nodes[1]).await?;
@@ -78,15 +88,28 @@ pub(super) async fn measure(
         full,
     ];
     if kills {
-        talk.step("killing the controller");
+        let idle = idle_percent(&mesh).await?;
+        figures.push(Figure::new("waiting, all nodes together", idle, "% of a core"));
+        talk.step(&format!("waiting takes {idle:.1} % of a core; killing the controller"));
         let watch = Stopwatch::start();
         mesh.node(&controller)?.kill().await?;
-        all_queued(&mesh, jobs).await?;
+        mesh.nodes[1].output(&["run", "-q", "--gpus", "0", "--", "true"]).await?;
+        figures.push(Figure::new("the controller is killed: a new job has run", watch.ms(), "ms"));
+        talk.done(&format!("a new job has run after {:.0} ms", watch.ms()));
+        all_queued(&mesh, queued).await?;
         figures.push(Figure::new("a new controller knows all jobs", watch.ms(), "ms"));
     }
+    witnesses.check(&mesh.nodes[1]).await?;
     // Its jobs end with it.
     drop(mesh);
     Ok(figures)
+}
+
+async fn idle_percent(mesh: &Mesh) -> Result<f64> {
+    tokio::time::sleep(IDLE_FOR).await;
+    let before: f64 = mesh.cpu_seconds()?.iter().sum();
+    tokio::time::sleep(IDLE_FOR).await;
+    Ok((mesh.cpu_seconds()?.iter().sum::<f64>() - before) / IDLE_FOR.as_secs_f64() * 100.0)
 }
 
 /// Runs some jobs without a GPU, one at a time.

@@ -27,9 +27,19 @@ pub(crate) struct Scale {
     /// Seed of all random choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Let all nodes share so many cores, and measure joins and a minute of starvation
+    #[arg(long, value_name = "N", value_parser = parse_cores)]
+    cores: Option<f64>,
+    /// With --cores: measure a failover while so many jobs wait, at most 7,900 for each node
+    #[arg(long, value_name = "N", requires = "cores")]
+    jobs: Option<usize>,
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
+}
+
+fn parse_cores(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|cores| *cores >= 0.01).ok_or("must be 0.01 or more; example: 2")
 }
 
 impl Scale {
@@ -44,7 +54,12 @@ impl Scale {
                 bar.set_message(format!("{nodes} nodes: {what}"));
                 bar.tick();
             };
-            let measured = Run::new(*nodes as usize, self.seed, &mut told).measure();
+            let run = Run::new(*nodes as usize, self.seed, &mut told);
+            let measured = match (self.cores, self.jobs) {
+                (None, _) => run.measure(),
+                (Some(cores), None) => run.crowd(cores),
+                (Some(cores), Some(jobs)) => run.queue(cores, jobs),
+            };
             bar.finish_and_clear();
             match measured {
                 Ok(figures) => _ = all.insert(*nodes, figures),

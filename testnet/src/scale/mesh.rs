@@ -3,6 +3,8 @@
 //! Like the simulator's world, but without jobs and data loss on disks. It has ordered links, dials
 //! and gossip. Nodes can be killed, lose power, or stop for a while.
 
+mod cores;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use gpuvine::core::mesh::message::{Gossip, Message};
@@ -17,6 +19,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::gossip::Overlay;
 use super::watch::Watch;
 use crate::sim::agenda::Agenda;
+use crate::sim::processor::{HANDSHAKE, MESSAGE, Processor, SEARCHED, cost};
 
 /// Minimum latency of a message. Some take up to five times as long.
 const LATENCY: Duration = Duration::from_micros(500);
@@ -34,6 +37,10 @@ const DISK: Duration = Duration::from_millis(3);
 enum Event {
     /// A dial has reached this machine.
     Dialled(usize),
+    /// The handshake of a machine that has dialled at this time.
+    Handshake(usize, Instant),
+    /// The processor has finished an event.
+    Finished,
     /// An input of the core. What comes from a link, given by its peer and id, only counts while
     /// the link is open.
     Input {
@@ -51,7 +58,6 @@ struct Link {
     last: Instant,
 }
 
-/// A machine, with or without a running daemon.
 /// Traffic: of one node per second, or all of a mesh.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Load {
@@ -63,8 +69,10 @@ pub(super) struct Load {
     pub(super) dials: f64,
 }
 
+/// A machine, with or without a running daemon.
 #[derive(Default)]
 pub(super) struct Machine {
+    processor: Processor<Event>,
     pub(super) node: Option<Node>,
     links: BTreeMap<usize, Link>,
     /// The core's deadline that is on the agenda.
@@ -93,6 +101,11 @@ pub(super) struct Mesh {
     overlay: Option<Overlay>,
     dialling: BTreeSet<(usize, usize)>,
     links_made: u64,
+    /// The cores that all machines share. With `None`, work takes no time.
+    pub(super) cores: Option<f64>,
+    /// How many machines are working, and the processor time of all so far.
+    working: usize,
+    pub(super) worked: Duration,
 }
 
 impl Mesh {
@@ -111,6 +124,9 @@ impl Mesh {
             overlay: None,
             dialling: BTreeSet::new(),
             links_made: 0,
+            cores: None,
+            working: 0,
+            worked: Duration::ZERO,
         }
     }
 
@@ -123,7 +139,7 @@ impl Mesh {
             }
             let Some((at, (machine, event))) = self.agenda.pop() else { break };
             self.now = self.now.max(at);
-            self.happen(machine, event);
+            self.enqueue(machine, event);
         }
         self.now = end;
     }
@@ -171,6 +187,7 @@ impl Mesh {
     /// Passes an input to a core and performs all its effects.
     pub(super) fn input(&mut self, machine: usize, input: Input) {
         let at = WallTime(self.now.as_nanos() / 1_000_000);
+        self.spend(machine, cost(&input));
         self.call(machine, |node, now, out| node.handle(input, now, at, out));
     }
 
@@ -183,6 +200,8 @@ impl Mesh {
         let Some(node) = self.machines[machine].node.as_mut() else { return };
         let mut out = Outbox::new();
         call(node, self.now, &mut out);
+        let search = node.controller().last_search().filter(|(at, _)| *at == self.now);
+        self.spend(machine, SEARCHED * search.map_or(0, |(_, walked)| walked as u32));
         while let Some(effect) = out.pop() {
             self.perform(machine, effect);
         }
@@ -200,7 +219,7 @@ impl Mesh {
 
     fn happen(&mut self, machine: usize, event: Event) {
         let here = &mut self.machines[machine];
-        if here.node.is_none() {
+        if here.node.is_none() && !matches!(event, Event::Handshake(..)) {
             return;
         }
         if let Some(until) = here.asleep {
@@ -212,6 +231,8 @@ impl Mesh {
         }
         match event {
             Event::Dialled(to) => self.on_dialled(machine, to),
+            Event::Handshake(from, since) => self.on_handshake(from, machine, since),
+            Event::Finished => {}
             Event::Input { link, input } => {
                 if let Some((peer, id)) = link {
                     if here.links.get(&peer).is_none_or(|known| known.id != id) {
@@ -278,8 +299,12 @@ impl Mesh {
             Effect::StoreTerm(term) => {
                 self.later(DISK, machine, None, Input::TermStored(term));
             }
+            // Links are direct here, so only the work for a relayed one counts.
+            Effect::DialThrough(node, _) => {
+                self.spend(machine, HANDSHAKE);
+                self.spend(self.ids[&node], HANDSHAKE);
+            }
             Effect::Acknowledged(..)
-            | Effect::DialThrough(..)
             | Effect::Followed(_)
             | Effect::ForgetRegister(_)
             | Effect::Job(_)
@@ -296,6 +321,7 @@ impl Mesh {
         let Some(link) = self.machines[from].links.get_mut(&to) else { return };
         link.last = link.last.max(self.now + delay);
         let (wait, link) = (link.last.since(self.now), (from, link.id));
+        self.spend(from, MESSAGE);
         self.traffic.messages += 1.0;
         self.traffic.bytes += codec::encode(&message).len() as f64;
         self.later(wait, to, Some(link), Input::Received(self.names[from], message));
@@ -325,7 +351,10 @@ impl Mesh {
         }
         self.traffic.dials += 1.0;
         let there = self.delay() + self.delay();
-        if self.machines[to].node.is_some() {
+        if self.machines[to].node.is_some() && self.cores.is_some() {
+            self.spend(from, HANDSHAKE);
+            self.agenda.at(self.now + there, (to, Event::Handshake(from, self.now)));
+        } else if self.machines[to].node.is_some() {
             self.agenda.at(self.now + there, (from, Event::Dialled(to)));
         } else {
             let wait = if self.machines[to].silent { DIAL_FOR } else { there };

@@ -1,5 +1,7 @@
 //! One run: starts a mesh and takes one measurement after the other.
 
+mod overload;
+
 use gpuvine::core::executor::ledger::{self, LeaseRecord};
 use gpuvine::core::mesh::election::LISTEN;
 use gpuvine::core::mesh::reporting::Facts;

@@ -75,6 +75,8 @@ pub(crate) enum Fault {
     /// Half of the jobs are preemptible. Owners lend their machines and take them back, and
     /// controllers also ask jobs to give way that have not agreed.
     Preempt,
+    /// One daemon or all get so little processor time that their work piles up.
+    Overload,
 }
 
 impl Fault {
@@ -231,6 +233,7 @@ impl Options {
         }
         drawn.extend((!seed.is_multiple_of(4)).then_some(Fault::Notify));
         drawn.extend((seed % 3 == 2).then_some(Fault::Preempt));
+        drawn.extend((seed % 7 < 2).then_some(Fault::Overload));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
         let mesh = wishes.mesh.or_else(|| draw_mesh(&mut rng).filter(|_| is_open));

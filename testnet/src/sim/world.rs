@@ -14,6 +14,7 @@ mod home;
 mod links;
 mod night;
 pub(super) mod notifier;
+mod overload;
 mod power;
 mod processes;
 mod standby;
@@ -36,6 +37,7 @@ use super::invariants::{Checks, Fact, Violation};
 use super::machine::{Machine, Temper};
 use super::network::Network;
 use super::options::Options;
+use super::processor;
 use super::sabotage::Sabotage;
 use super::streams::{Stream, StreamId};
 use super::trace::Trace;
@@ -72,6 +74,7 @@ pub(crate) struct World {
     pub(crate) machines: Vec<Machine>,
     /// The events that wait for each stopped machine.
     held: BTreeMap<usize, Vec<Event>>,
+    overloads: BTreeMap<usize, overload::Overload>,
     /// The machine of each node id. Copies of machines come after these.
     originals: BTreeMap<NodeId, usize>,
     pub(crate) network: Network,
@@ -116,6 +119,7 @@ impl World {
             originals: machines.iter().map(|machine| machine.id).zip(0..).collect(),
             machines,
             held: BTreeMap::new(),
+            overloads: BTreeMap::new(),
             network: Network::new(options.rng(1), options.latency),
             streams: BTreeMap::new(),
             ids_made: 0,
@@ -169,7 +173,7 @@ impl World {
             self.checks.fail("nobody_runs_in_circles", what);
             return;
         }
-        self.happen(event);
+        self.enqueue(event);
     }
 
     fn happen(&mut self, event: Event) {
@@ -243,6 +247,7 @@ impl World {
 
     /// Passes an input to a machine's core and performs all its effects.
     pub(crate) fn input(&mut self, machine: usize, input: Input) {
+        self.spend(machine, processor::cost(&input));
         let wall = self.wall();
         let here = &mut self.machines[machine];
         let local = here.clock.local(self.now);

@@ -11,6 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::process::Command;
 
 use super::arrays;
+use super::crowd::Crowd;
 use crate::figures::Figure;
 use crate::live::files::{create, time};
 use crate::live::mesh::{Mesh, Node, Program, without_gpus};
@@ -52,7 +53,7 @@ pub(super) struct Arguments {
     /// For `data`: the bytes of each.
     #[arg(long, default_value_t = 4_000, value_name = "N")]
     file_bytes: usize,
-    /// For `queue`: the number of jobs that wait.
+    /// For `queue` and `failover`: the number of jobs that wait.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     jobs: usize,
     /// How `ssh` and `rsync` connect to 127.0.0.1 without a password.
@@ -82,6 +83,14 @@ pub(super) enum Work {
     Spread,
     /// A short job while many wait.
     Queue,
+    /// The same, and then the controller is killed.
+    Failover,
+    /// As many nodes as `--nodes` says join one by one.
+    Joins,
+    /// All of those are killed and started at once.
+    Restart,
+    /// All of those get almost no processor time for a minute.
+    Starve,
 }
 
 /// A mesh whose first node submits, and how to measure on it.
@@ -94,15 +103,33 @@ pub(super) struct Bench<'a> {
 pub(super) async fn measure(
     program: &Program,
     arguments: &Arguments,
+    nodes: usize,
     talk: &Talk,
 ) -> Result<Vec<Figure>> {
     let Arguments { rounds, requirements, code, files, jobs, ssh, .. } = arguments;
     let mut figures = Vec::new();
+    let mut joined = None;
     for work in &arguments.work {
         talk.step(&format!("{work:?}").to_lowercase());
+        // Its daemons would slow down any other work.
+        let kept = joined.take().filter(|_| matches!(work, Work::Restart | Work::Starve));
         let servers: &[(&str, &str)] = match work {
-            Work::Queue => {
-                figures.extend(queue::measure(program, *jobs, false, talk).await?);
+            Work::Queue | Work::Failover => {
+                figures
+                    .extend(queue::measure(program, *jobs, *work == Work::Failover, talk).await?);
+                continue;
+            }
+            Work::Joins | Work::Restart | Work::Starve => {
+                let (mut crowd, joins) = match kept {
+                    Some(crowd) => (crowd, Vec::new()),
+                    None => Crowd::join(program, nodes, talk).await?,
+                };
+                figures.extend(match work {
+                    Work::Restart => crowd.restart().await?,
+                    Work::Starve => crowd.starve().await?,
+                    _ => joins,
+                });
+                joined = Some(crowd);
                 continue;
             }
             Work::Array | Work::Spread => &["a", "b", "c", "d"].map(|it| (it, "sim:2xA100-80G")),
@@ -134,7 +161,7 @@ pub(super) async fn measure(
             Work::Data => transfers::data(&bench, *files, arguments.file_bytes).await?,
             Work::Result => transfers::result(&bench).await?,
             Work::Busy => transfers::busy(&bench).await?,
-            Work::Spread | Work::Queue => transfers::spread(&bench).await?,
+            _ => transfers::spread(&bench).await?,
         });
         bench.mesh.stop().await?;
     }

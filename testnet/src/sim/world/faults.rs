@@ -111,6 +111,7 @@ impl World {
                 }
             }
             Fault::Preempt => self.preempt(machine),
+            Fault::Overload => self.strike_overload(machine),
             Fault::Liar => {
                 for lie in 0..self.chance.random_range(1..50) {
                     let wait = Duration::from_millis(lie * 100);
@@ -217,6 +218,7 @@ impl World {
         self.say(0, "CALM", format_args!(""));
         self.network.lossy = 0.0;
         self.network.gossip_loss = 0.0;
+        self.end_overload();
         self.heal();
         (self.options.gpus.len()..self.machines.len()).for_each(|copy| self.remove(copy));
         for machine in 0..self.machines.len() {

@@ -8,6 +8,7 @@ use rand::RngExt as _;
 use super::watched::Observation;
 use super::{Scope, World};
 use crate::sim::network::{Cargo, DIAL_FOR, GIVE_UP, Hop};
+use crate::sim::processor::{HANDSHAKE, MESSAGE};
 use crate::sim::sabotage::Sabotage;
 use crate::sim::streams::LinkId;
 
@@ -62,6 +63,7 @@ impl World {
         found.known[found.end(at)] = true;
         self.say(at, "linked", format_args!("n{peer}"));
         let id = self.machines[peer].id;
+        self.spend(at, HANDSHAKE);
         self.input(at, Input::Linked(id));
         self.open_waiting(at, id);
     }
@@ -128,6 +130,7 @@ impl World {
 
     pub(crate) fn send(&mut self, link: LinkId, from: usize, cargo: &Cargo) {
         let Some(to) = self.network.get(link).map(|found| found.other(from)) else { return };
+        self.spend(from, MESSAGE);
         for at in self.network.send(link, from, cargo, self.now).unwrap_or_default() {
             let cargo = cargo.clone();
             self.later(to, at.since(self.now), move |world| world.on_arrive(link, to, cargo));
