@@ -34,9 +34,12 @@ pub mod notify;
 pub mod outbox;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no files"))]
 pub(crate) mod pipeline;
+#[doc(hidden)]
+pub mod renewal;
 pub mod replica;
 pub mod report;
 pub mod request;
+mod resource_request;
 pub mod results;
 #[doc(hidden)]
 pub mod saved_text;

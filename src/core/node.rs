@@ -9,6 +9,7 @@ mod following;
 pub(crate) mod giving_way;
 mod holders;
 mod home;
+mod leading;
 mod mesh_snapshot;
 mod notifying;
 mod offers;
@@ -21,7 +22,7 @@ pub mod snapshot;
 mod tests;
 mod verdicts;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use rand::rngs::ChaCha12Rng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -62,6 +63,8 @@ pub struct Node {
     key: Key,
     candidates: Vec<NodeId>,
     vacant: bool,
+    /// Controllers that this node has replaced, and that have sent nothing since.
+    doubted: BTreeSet<NodeId>,
     peer_rights: PeerRights,
     user_rules: UserRules,
     remembered: Remembered,
@@ -117,6 +120,7 @@ impl Node {
             me,
             candidates: Vec::new(),
             vacant: true,
+            doubted: BTreeSet::new(),
             peer_rights,
             user_rules: UserRules::new(),
             giving_way: Default::default(),
@@ -234,6 +238,10 @@ impl Node {
         first: impl FnOnce(&mut Self, &mut Turn<'_>),
     ) {
         self.notice_stall(now);
+        let late = self.membership.notice_delay(self.election.ping_at(), now);
+        let patience = self.membership.patience();
+        self.election.set_patience(patience, late);
+        (self.neighbours.patience, self.repair.patience) = (patience, patience);
         let mut turn = Turn::new(now, at, out);
         first(self, &mut turn);
         self.relieve_controller(&mut turn);
@@ -351,11 +359,17 @@ impl Node {
     }
 
     fn on_received(&mut self, from: NodeId, message: Message, turn: &mut Turn<'_>) {
+        if self.doubted.remove(&from) {
+            self.tell_controller(controller::Input::Linked(from), turn);
+        }
         match message {
             Message::Control(message) => self.control(from, message, turn),
             Message::Election(election::Message::Claim(claim))
                 if !self.peer_rights.may_lead(claim.signer()) => {}
             Message::Election(message) => {
+                if let Some(delay) = self.election.delay_of(from, &message) {
+                    self.membership.note_delay(delay);
+                }
                 self.tell_election(election::Input::Received(from, message), turn);
             }
             Message::Relay(relayed) => self.relay(relayed, turn),

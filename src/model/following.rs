@@ -8,6 +8,7 @@ use serde_bytes::ByteBuf;
 
 use super::cbor::is_default;
 use super::id::Attempt;
+use super::renewal::Renewal;
 use super::replica::{Ballot, Replica};
 use super::terms::Notice;
 
@@ -71,6 +72,8 @@ pub enum Message {
     /// Controller to any node. It is here because the released messages of controllers cannot get
     /// a variant.
     Notice(Attempt, Notice),
+    /// Between a home and the controller, for the same reason.
+    Renewal(Renewal),
     /// Holder to submitter: it has no record of the job.
     Unknown {
         /// As in the question.

@@ -42,6 +42,19 @@ mod tests {
     }
 
     #[test]
+    fn a_starved_mesh_keeps_its_members_and_its_controller() {
+        let figures = Run::new(20, 1, &mut |_| {}).crowd(0.2).unwrap();
+        assert_eq!(p99(&figures, "false deaths"), 0.0);
+    }
+
+    #[test]
+    fn a_long_queue_costs_little_and_does_not_delay_a_failover() {
+        let figures = Run::new(4, 1, &mut |_| {}).queue(0.2, 1_500).unwrap();
+        assert!(p99(&figures, "waiting: % of a core, all nodes") < 1.5, "{figures:?}");
+        assert!(p99(&figures, "controller killed: a new job is placed") < 1_000.0, "{figures:?}");
+    }
+
+    #[test]
     fn what_an_idle_node_pays_hardly_grows_with_the_mesh() {
         let (ten, hundred) = (quietly(10), quietly(100));
         for what in ["idle: messages per node and second", "idle: bytes per node and second"] {

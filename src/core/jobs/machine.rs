@@ -14,6 +14,7 @@ mod notified;
 mod preparing;
 mod recall;
 mod rendezvous;
+mod renewal;
 mod request;
 mod restart;
 mod room;
@@ -40,7 +41,7 @@ use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
 use crate::model::task::{AttemptId, TaskId};
 use crate::model::terms::Standing;
-use crate::model::time::{Duration, Instant, WallTime};
+use crate::model::time::{Duration, Instant, WallTime, earliest};
 use crate::model::timers::Timers;
 
 /// A job is given up after this many attempts that could not be started.
@@ -78,6 +79,9 @@ pub struct Jobs {
     ended_max: usize,
     batches: Batches,
     controller: Option<Leadership>,
+    /// Whether that controller reads the pages of `round`.
+    uses_pages: bool,
+    round: renewal::Round,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -148,6 +152,8 @@ impl Jobs {
             ended_max: ENDED_MAX,
             batches: Batches::default(),
             controller: None,
+            uses_pages: false,
+            round: renewal::Round::default(),
         }
     }
 
@@ -159,7 +165,7 @@ impl Jobs {
 
     /// When it next needs [`Input::Deadline`].
     pub fn deadline(&self) -> Option<Instant> {
-        self.due.next()
+        earliest([self.due.next(), self.round.at])
     }
 
     /// The record of a job.
@@ -276,6 +282,7 @@ impl Jobs {
     }
 
     fn on_deadline(&mut self, now: Instant, at: WallTime, out: &mut Outbox<Effect>) {
+        self.renew(now, out);
         let mut asked = 0;
         while let Some(job) = self.due.pop(now) {
             let must_be_gone = self.starts_again(job);

@@ -29,12 +29,13 @@ mod alive_set;
 mod datagram;
 mod probe;
 mod rumours;
+mod slowness;
 mod suspicion;
 #[cfg(test)]
 mod tests;
 mod trust;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use rand::rngs::ChaCha12Rng;
 
@@ -165,6 +166,9 @@ pub struct Membership {
     probe_at: Option<Instant>,
     probe: Option<Probe>,
     seq: u32,
+    /// The latest probes without an answer, and when each was sent.
+    unanswered: VecDeque<((NodeId, u32), Instant)>,
+    slowness: slowness::Slowness,
     suspects: BTreeMap<NodeId, Suspicion>,
     /// Peers that announced a disconnect, and until when that counts.
     parting: BTreeMap<NodeId, Instant>,
@@ -194,6 +198,8 @@ impl Membership {
             probe_at: None,
             probe: None,
             seq: 0,
+            unanswered: VecDeque::new(),
+            slowness: Default::default(),
             suspects: BTreeMap::new(),
             parting: BTreeMap::new(),
             dead: BTreeMap::new(),
@@ -304,10 +310,11 @@ impl Membership {
         self.refute_for(from, now, out);
         let mut better = Vec::new();
         self.verifying.remove(&from);
-        let verdicts = if datagram.kind == Kind::Dead { &[][..] } else { &datagram.rumours };
-        for rumour in verdicts {
-            self.on_rumour(*rumour, now, out);
-            // Tell the sender if it missed the end of a suspicion.
+        for rumour in &datagram.rumours {
+            if datagram.kind != Kind::Dead {
+                self.on_rumour(*rumour, now, out);
+            }
+            // Tell the sender if it missed the end of a suspicion, or the refutation of a death.
             let known = self.members.get(rumour.node).copied();
             let newer = known.filter(|known| rumour.state != State::Alive && known.beats(rumour));
             better.extend(newer.filter(|known| known.node != from));
@@ -324,6 +331,8 @@ impl Membership {
                 self.send(from, Kind::Rumours, known, out);
             }
             Kind::Ping(seq) => self.answer(from, Kind::Ack(seq), out),
+            // A node that is too slow to answer must not get three more handshakes.
+            Kind::AskFor(_, node) if !self.probes(node) => {}
             Kind::AskFor(seq, node) => self.answer(node, Kind::PingFor(seq, from), out),
             Kind::PingFor(seq, origin) => self.answer(from, Kind::AckFor(seq, origin), out),
             Kind::AckFor(seq, origin) => self.answer(origin, Kind::Vouch(seq, from), out),
@@ -333,7 +342,8 @@ impl Membership {
             Kind::Parting => _ = self.parting.insert(from, now + PARTING_FOR),
             Kind::AliveDigest(digest) => self.tell_of_dead(digest, from, out),
             Kind::Dead => self.verify(&datagram.rumours, now, out),
-            Kind::Rumours | Kind::Ack(_) => {}
+            Kind::Ack(seq) => self.on_ack(from, seq, now),
+            Kind::Rumours => {}
         }
         // Any datagram proves that its sender is alive.
         self.probe.take_if(|probe| probe.node == from);
@@ -352,10 +362,7 @@ impl Membership {
         if let Some(late) = self.probe_at.map(|at| now.since(at)).filter(|late| *late > PROBE_EVERY)
         {
             // This node was suspended. It cannot blame others for the silence.
-            self.probe = None;
-            self.suspects.values_mut().for_each(|suspicion| {
-                suspicion.until = suspicion.until + late;
-            });
+            self.excuse(late, now);
         }
         self.conclude(now, out);
         self.ask_for_help(now, out);
@@ -366,8 +373,8 @@ impl Membership {
             for node in self.random_peers(FEW, None) {
                 self.answer(node, Kind::Rumours, out);
             }
-            self.tell_at =
-                (!self.rumours.is_empty() && self.alive_set.count > 0).then(|| now + TELL_EVERY);
+            self.tell_at = (!self.rumours.is_empty() && self.alive_set.count > 0)
+                .then(|| now + TELL_EVERY * self.patience());
         }
     }
 
@@ -387,7 +394,9 @@ impl Membership {
 
     /// Applies a rumour about another node, and spreads it if it is new.
     fn hear(&mut self, rumour: Rumour, now: Instant, out: &mut Outbox<Effect>) {
-        if self.judge(rumour, now, out) {
+        // Only its own report or link proves the start of a node, so others would ignore that.
+        let is_start = rumour.state == State::Alive && rumour.life.is_multiple_of(LIVES_PER_START);
+        if self.judge(rumour, now, out) && !is_start {
             self.spread(rumour, now);
         }
     }

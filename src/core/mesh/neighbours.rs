@@ -22,41 +22,25 @@
 //! limited per peer and in total, and so are discovered peers; nothing is stored for an alive node
 //! that is neither linked nor wanted.
 
+mod dialling;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use rand::RngExt as _;
 use rand::rngs::ChaCha12Rng;
 
+use self::dialling::DIRECT_DIALS;
 use crate::core::mesh::directory::{Directory, Entry};
 use crate::core::mesh::message::Message;
-use crate::model::backoff::Backoff;
 use crate::model::control;
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
-use crate::model::time::{Duration, Instant, earliest};
+use crate::model::time::{Duration, Instant};
 
 /// The mesh is fully linked up to this many other nodes.
 pub const FULL_MAX: usize = 64;
-
-/// The wait between dials of one peer.
-const DIAL: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(30));
-
-/// The wait between direct dials of a peer whose link goes through a relay.
-const DIAL_RELAYED: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(2));
-
-/// A relay is used after this many direct dials, about four seconds. By then the others know if the
-/// node is dead.
-const DIRECT_DIALS: u32 = 4;
-
-/// Most relays that are tried at once. There are others the next time.
-const RELAYS_MAX: usize = 32;
-
-/// Average interval between dials of dead nodes.
-const GONE_EVERY: Duration = Duration::from_secs(5);
 
 /// How long a request for a link lasts.
 const REQUEST_LASTS: Duration = Duration::from_secs(60);
@@ -137,6 +121,12 @@ pub struct Neighbours {
     /// Requested links, and until when they are needed.
     requested: BTreeMap<NodeId, Instant>,
     dials: BTreeMap<NodeId, Dials>,
+    /// The first dials that are under way, and until when each keeps others waiting.
+    turns: BTreeMap<NodeId, Instant>,
+    /// The nodes from before this start that were not dialled yet.
+    untried: BTreeSet<NodeId>,
+    /// Multiplies the waits between dials.
+    pub(crate) patience: u32,
     /// The linked peers, and when each link was opened.
     links: BTreeMap<NodeId, Instant>,
     /// The relays of the links that are not direct.
@@ -174,6 +164,9 @@ impl Neighbours {
             me,
             rng,
             gone: strangers.keys().copied().collect(),
+            untried: strangers.keys().copied().collect(),
+            turns: BTreeMap::new(),
+            patience: 1,
             strangers,
             fingers: Vec::new(),
             fingers_at: None,
@@ -239,7 +232,9 @@ impl Neighbours {
             Input::Deadline => {}
             Input::DialFailed(node) => {
                 self.relay_parked(node, out);
-                return;
+                if self.turns.remove(&node).is_none() {
+                    return;
+                }
             }
             Input::Send(node, message) => {
                 if self.links.contains_key(&node) {
@@ -265,6 +260,7 @@ impl Neighbours {
                 self.strangers.remove(&node);
             }
             Input::Linked(node, relay) => {
+                self.turns.remove(&node);
                 self.circle_changed |= self.links.insert(node, now).is_none();
                 self.relays.remove(&node);
                 match relay {
@@ -326,95 +322,12 @@ impl Neighbours {
         self.turn = self.turn.wrapping_add(1);
     }
 
-    fn dial(&mut self, directory: &Directory, now: Instant, out: &mut Outbox<Effect>) {
-        self.deadline = None;
-        if self.links.is_empty() && !self.bootstrap.is_empty() {
-            if self.bootstrap_dials.next_at <= now {
-                for address in &self.bootstrap {
-                    out.push(Effect::DialAddress(address.clone()));
-                }
-                self.bootstrap_dials.add(DIAL, now, &mut self.rng);
-            }
-            self.deadline = Some(self.bootstrap_dials.next_at);
-        }
-        self.dial_gone(directory, now, out);
-        let wanted = self.wanted(directory, now);
-        if directory.living() > FULL_MAX + 1 {
-            self.hang_up(&wanted, now, out);
-        }
-        for node in wanted {
-            let is_relayed = self.relays.contains_key(&node);
-            if self.links.contains_key(&node) && !is_relayed {
-                continue;
-            }
-            let addresses = self.addresses(node, directory);
-            if addresses.is_empty() {
-                continue;
-            }
-            let dials = self.dials.entry(node).or_default();
-            if dials.next_at <= now {
-                out.push(Effect::Dial(node, addresses));
-                let is_alive = directory.get(node).is_some_and(Entry::is_alive);
-                let needs_relay = !is_relayed && is_alive && dials.count >= DIRECT_DIALS;
-                dials.add(if is_relayed { DIAL_RELAYED } else { DIAL }, now, &mut self.rng);
-                if needs_relay {
-                    self.dial_through(node, out);
-                }
-            }
-            let next_at = self.dials.get(&node).map(|dials| dials.next_at);
-            self.deadline = earliest([self.deadline, next_at]);
-        }
-    }
-
-    /// Dials a node through others. Only direct links are used, so there are no loops.
-    fn dial_through(&mut self, node: NodeId, out: &mut Outbox<Effect>) {
-        let mut relays: Vec<NodeId> =
-            self.links.keys().copied().filter(|link| !self.relays.contains_key(link)).collect();
-        if !relays.is_empty() {
-            let first = self.rng.random_range(0..relays.len());
-            relays.rotate_left(first);
-            relays.truncate(RELAYS_MAX);
-            out.push(Effect::DialThrough(node, relays));
-        }
-    }
-
     /// Closes old links that only the other side may want, if there are more than [`FULL_MAX`].
     fn hang_up(&self, wanted: &BTreeSet<NodeId>, now: Instant, out: &mut Outbox<Effect>) {
         let surplus = self.links.len().saturating_sub(FULL_MAX);
         let unwanted = self.links.iter().filter(|(link, _)| !wanted.contains(link));
         let old = unwanted.filter(|(_, since)| now.since(**since) >= LINK_LASTS);
         old.take(surplus).for_each(|(link, _)| out.push(Effect::Disconnect(*link)));
-    }
-
-    /// The addresses of a peer: first those in its report, then those from discovery.
-    fn addresses(&self, node: NodeId, directory: &Directory) -> Vec<String> {
-        let told = directory.get(node).map(|entry| entry.report().addresses.as_slice());
-        let mut addresses = told.unwrap_or_default().to_vec();
-        let found = self.strangers.get(&node).into_iter().flatten();
-        let others: Vec<String> = found.filter(|at| !addresses.contains(at)).cloned().collect();
-        addresses.extend(others);
-        addresses
-    }
-
-    /// Dials a random dead node. It may be back without knowing this node's address.
-    fn dial_gone(&mut self, directory: &Directory, now: Instant, out: &mut Outbox<Effect>) {
-        let may = |node: &&NodeId| {
-            !self.links.contains_key(*node) && !self.addresses(**node, directory).is_empty()
-        };
-        if !self.gone.iter().any(|node| may(&node)) {
-            return;
-        }
-        if self.gone_at <= now {
-            let there: Vec<NodeId> = self.gone.iter().filter(may).copied().collect();
-            let chosen = there[self.rng.random_range(0..there.len())];
-            out.push(Effect::Dial(chosen, self.addresses(chosen, directory)));
-            self.gone_at = self.next_gone(now);
-        }
-        self.deadline = earliest([self.deadline, Some(self.gone_at)]);
-    }
-
-    fn next_gone(&mut self, now: Instant) -> Instant {
-        now + GONE_EVERY.mul_f64(self.rng.random_range(0.5..1.5))
     }
 
     /// Whether this node wants a link to another.
@@ -481,12 +394,5 @@ impl Neighbours {
         }
         fingers.extend(nearest.filter(|node| *node != self.me));
         fingers.into_iter().collect()
-    }
-}
-
-impl Dials {
-    fn add(&mut self, wait: Backoff, now: Instant, rng: &mut ChaCha12Rng) {
-        self.next_at = now + wait.random_wait(self.count, rng);
-        self.count = self.count.saturating_add(1);
     }
 }

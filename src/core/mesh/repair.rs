@@ -109,12 +109,14 @@ pub struct Repair {
     compare_at: Option<Instant>,
     pulls: usize,
     pulled: bool,
+    /// Multiplies the time between two comparisons.
+    pub(crate) patience: u32,
 }
 
 impl Repair {
     /// A node that has just started.
     pub fn new(rng: ChaCha12Rng) -> Self {
-        Self { rng, links: BTreeSet::new(), compare_at: None, pulls: 0, pulled: false }
+        Self { rng, links: BTreeSet::new(), compare_at: None, pulls: 0, pulled: false, patience: 1 }
     }
 
     /// Skips the first pull, because the directory is already complete.
@@ -178,7 +180,7 @@ impl Repair {
 
     /// A random wait, so that nodes do not compare in step.
     fn next_wait(&mut self) -> Duration {
-        COMPARE_EVERY.mul_f64(self.rng.random_range(0.5..1.5))
+        COMPARE_EVERY.mul_f64(self.rng.random_range(0.5..1.5)) * self.patience
     }
 
     fn on_message(

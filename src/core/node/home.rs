@@ -15,6 +15,8 @@ use crate::model::task::TaskId;
 impl Node {
     pub(super) fn tell_jobs(&mut self, input: jobs::Input, turn: &mut Turn<'_>) {
         let mut effects = Outbox::new();
+        let controller = self.election.controller().and_then(|node| self.directory.get(node));
+        self.jobs.set_uses_pages(controller.is_some_and(|it| it.report().knows_terms()));
         self.jobs.handle(input, turn.now, turn.at, &mut effects);
         for effect in effects.drain() {
             match effect {

@@ -9,6 +9,7 @@ use crate::model::control::Message;
 use crate::model::grant::Refusal;
 use crate::model::id::{Leadership, NodeId};
 use crate::model::mandate::Submitter;
+use crate::model::renewal::Renewal;
 use crate::model::text::printable;
 use crate::model::user_rule::{bookings, includes};
 
@@ -60,10 +61,11 @@ impl Node {
     /// Whether a home may ask the controller for GPUs. Without the role `submit`, it may only for
     /// jobs of others.
     pub(super) fn may_request(&self, home: NodeId, message: &Message) -> bool {
-        let requests = match message {
-            Message::Request(request) => std::slice::from_ref(request),
-            Message::Present { requests, .. } => requests,
-            _ => &[],
+        let requests = match (message, Renewal::find(message)) {
+            (Message::Request(request), _) => vec![request],
+            (Message::Present { requests, .. }, _) => requests.iter().collect(),
+            (_, Some(Renewal::Page(page))) => page.whole.iter().map(|it| &it.0).collect(),
+            _ => Vec::new(),
         };
         self.peer_rights.may(home, Action::Submit)
             || self.may_run_tasks(home)

@@ -6,7 +6,6 @@ use super::{Effect, Node, SignedReport, Turn};
 use crate::core::executor::ledger;
 use crate::core::jobs;
 use crate::core::jobs::replicas;
-use crate::core::mesh::directory::RANKED_MAX;
 use crate::core::mesh::election;
 use crate::core::mesh::membership;
 use crate::core::mesh::message::{Gossip, Message};
@@ -18,6 +17,7 @@ use crate::core::scheduler::controller;
 use crate::model::control::{self, Relayed};
 use crate::model::id::{Incarnation, Leadership, NodeId, Version};
 use crate::model::outbox::Outbox;
+use crate::model::renewal::Renewal;
 use crate::model::report::{NO_SENIORITY, NodeState};
 use crate::model::signed::Signed;
 use crate::model::terms::Notice;
@@ -62,6 +62,8 @@ impl Node {
 
     pub(super) fn on_linked(&mut self, node: NodeId, relay: Option<NodeId>, turn: &mut Turn<'_>) {
         self.tell_neighbours(neighbours::Input::Linked(node, relay), turn);
+        // Gossip from before a node's first links is lost, and repair takes seconds.
+        self.send_changed(node, self.reporting.signed().clone(), turn);
         self.tell_membership(membership::Input::Met(node), turn);
         self.tell_repair(repair::Input::Linked(node), turn);
         self.tell_election(election::Input::Linked(node), turn);
@@ -93,12 +95,17 @@ impl Node {
 
     fn on_up(&mut self, node: NodeId, turn: &mut Turn<'_>) {
         self.directory.mark(node, true, turn.now);
+        self.election.on_up(node);
         self.on_node_changed(node, turn);
+        if self.election.controller() == Some(node) {
+            self.tell_election(election::Input::Deadline, turn);
+        }
         self.tell_replicas(replicas::Input::NodeUp(node), turn);
     }
 
     fn on_down(&mut self, node: NodeId, turn: &mut Turn<'_>) {
         self.directory.mark(node, false, turn.now);
+        self.doubted.remove(&node);
         self.tell_neighbours(neighbours::Input::Gone(node), turn);
         // A connection to a dead node is useless: close it.
         turn.out.push(Effect::Disconnect(node));
@@ -205,83 +212,6 @@ impl Node {
         }
     }
 
-    pub(super) fn tell_election(&mut self, input: election::Input, turn: &mut Turn<'_>) {
-        let mut effects = Outbox::new();
-        self.election.handle(input, turn.now, &mut effects);
-        for effect in effects.drain() {
-            match effect {
-                election::Effect::Broadcast(claim) => {
-                    let links: Vec<NodeId> = self.neighbours.links().keys().copied().collect();
-                    for peer in links {
-                        let message = election::Message::Claim(claim.clone());
-                        self.send(peer, Message::Election(message), turn);
-                    }
-                    turn.out.push(Effect::Gossip(Gossip::Claim(claim)));
-                }
-                election::Effect::Connect(node) => {
-                    self.tell_neighbours(neighbours::Input::RequestLink(node), turn);
-                }
-                election::Effect::CountAhead => self.count_ahead(turn),
-                election::Effect::Followed(leadership) => self.on_followed(leadership, turn),
-                election::Effect::Send(to, message) => {
-                    self.send(to, Message::Election(message), turn);
-                }
-                election::Effect::StoreTerm(term) => turn.out.push(Effect::StoreTerm(term)),
-            }
-        }
-        self.note_vacancy(turn);
-    }
-
-    fn on_followed(&mut self, leadership: Leadership, turn: &mut Turn<'_>) {
-        turn.out.push(Effect::Followed(leadership));
-        self.vacant = false;
-        if leadership.controller == self.me {
-            let members = self.membership.alive().collect();
-            self.tell_controller(
-                controller::Input::Elected { term: leadership.term, members },
-                turn,
-            );
-            self.look_for_lost(turn);
-        } else {
-            self.tell_controller(controller::Input::Deposed, turn);
-            if self.is_small() {
-                self.tell_neighbours(neighbours::Input::RequestLink(leadership.controller), turn);
-            }
-        }
-        self.tell_jobs(jobs::Input::Controller(Some(leadership)), turn);
-    }
-
-    /// Tells the jobs once when there is no controller.
-    fn note_vacancy(&mut self, turn: &mut Turn<'_>) {
-        let vacant = self.election.is_vacant();
-        if vacant && !std::mem::replace(&mut self.vacant, vacant) {
-            turn.out.push(Effect::MeshChanged);
-            self.tell_jobs(jobs::Input::Controller(None), turn);
-        }
-    }
-
-    /// Tells the election which nodes can become controller, if that has changed.
-    pub(super) fn rank(&mut self, turn: &mut Turn<'_>) {
-        // Only admitted nodes can become controller.
-        let able = self.report().state != NodeState::Leaving && self.is_admitted();
-        let is_first = self.directory.ranked().any(|node| node == self.me);
-        let behind = (able && !is_first).then_some(self.me);
-        if self.directory.ranked().chain(behind).eq(self.candidates.iter().copied()) {
-            return;
-        }
-        let first: Vec<NodeId> = self.directory.ranked().chain(behind).collect();
-        self.candidates.clone_from(&first);
-        let complete = first.len() < RANKED_MAX;
-        self.tell_election(election::Input::Candidates { first, complete }, turn);
-    }
-
-    /// Counts the candidates ahead of this node. It visits every node, so it runs only on request.
-    fn count_ahead(&mut self, turn: &mut Turn<'_>) {
-        let ahead = self.directory.ahead_of(self.me, self.election.controller());
-        let ahead = ahead.unwrap_or_else(|| self.directory.living());
-        self.tell_election(election::Input::Ahead(ahead), turn);
-    }
-
     pub(super) fn tell_neighbours(&mut self, input: neighbours::Input, turn: &mut Turn<'_>) {
         let mut effects = Outbox::new();
         self.neighbours.handle(input, &self.directory, turn.now, &mut effects);
@@ -312,7 +242,7 @@ impl Node {
         self.directory.living() <= neighbours::FULL_MAX + 1
     }
 
-    fn send(&mut self, to: NodeId, message: Message, turn: &mut Turn<'_>) {
+    pub(super) fn send(&mut self, to: NodeId, message: Message, turn: &mut Turn<'_>) {
         self.tell_neighbours(neighbours::Input::Send(to, message), turn);
     }
 
@@ -391,6 +321,11 @@ impl Node {
     }
 
     pub(super) fn control(&mut self, from: NodeId, message: control::Message, turn: &mut Turn<'_>) {
+        match Renewal::find(&message) {
+            Some(Renewal::Page(_)) => return self.for_controller(from, message, turn),
+            Some(_) => return self.tell_jobs(jobs::Input::Received(from, Box::new(message)), turn),
+            None => {}
+        }
         match Notice::find(&message) {
             Some((task, Notice::GiveWay(user))) => return self.on_give_way(from, task, user, turn),
             Some(_) => return self.tell_jobs(jobs::Input::Received(from, Box::new(message)), turn),

@@ -26,6 +26,7 @@ mod machines;
 mod notes;
 mod overdue;
 mod preemption;
+mod requests;
 mod reservations;
 mod running;
 mod search;
@@ -43,15 +44,17 @@ use self::fleet::is_settled;
 use self::overdue::Overdue;
 use self::running::Running;
 use self::search::Search;
+use crate::model::following;
+use crate::model::renewal::Renewal;
 
 use self::gpus_left::Reservations;
 use self::unused::Unused;
 
 use crate::core::scheduler::placement::{ALL, TakenGpus};
-use crate::core::scheduler::queue::{Favoured, Full, Queue, User, Waiting};
-use crate::model::control::{Message, ResourceRequest};
+use crate::core::scheduler::queue::{Favoured, Queue, User, Waiting};
+use crate::model::control::Message;
 use crate::model::grant::Grant;
-use crate::model::id::{Attempt, Incarnation, NodeId, Term};
+use crate::model::id::{Incarnation, NodeId, Term};
 use crate::model::machine_need::MachineNeed;
 use crate::model::outbox::Outbox;
 use crate::model::signed::{Key, Signed};
@@ -235,6 +238,7 @@ impl Controller {
     ) {
         let is_repeated = match &input {
             Input::Received(_, Message::Request(request)) => Some(request.key.is_some()),
+            Input::Received(_, message) => Renewal::find(message).map(|_| true),
             _ => None,
         };
         if let Some(Current { queue, granted, unused, .. }) = &mut self.leadership {
@@ -361,63 +365,25 @@ impl Controller {
         };
         match message {
             Message::Request(request) => {
-                Self::on_request(leadership, from, request, may_submit, fleet, now, out);
+                leadership.on_request(from, request, may_submit, fleet, now, out);
             }
             Message::Present { term, requests, .. } if term == leadership.term => {
                 for request in requests {
-                    Self::on_request(leadership, from, request, may_submit, fleet, now, out);
+                    leadership.on_request(from, request, may_submit, fleet, now, out);
                 }
                 Self::heard(leadership, from);
                 self.on_fleet_changed(from, fleet, now, out);
+            }
+            Message::Following {
+                message: following::Message::Renewal(Renewal::Page(page)),
+                ..
+            } => {
+                leadership.on_page(from, page, may_submit, fleet, now, out);
             }
             Message::Withdraw { attempt } => leadership.withdraw(attempt..=attempt, from),
             // Answers are for homes, reports are for the directory, and an old term's requests are
             // outdated.
             _ => {}
-        }
-    }
-
-    fn on_request(
-        leadership: &mut Current,
-        from: NodeId,
-        request: ResourceRequest,
-        may_submit: bool,
-        fleet: &Fleet<'_>,
-        now: Instant,
-        out: &mut Outbox<Send>,
-    ) {
-        let attempt = request.attempt;
-        if !may_submit {
-            // The request may have been queued before the home lost the right to submit.
-            leadership.withdraw(attempt..=attempt, from);
-            out.push(Send(from, Message::Forbidden { attempt }));
-            return;
-        }
-        let Some(mut request) = request.checked() else {
-            tracing::warn!(home = ?from, %attempt, "dropping an invalid request");
-            return;
-        };
-        if leadership.is_of_other_home(&request, from) {
-            return;
-        }
-        if let Some(answer) = leadership.grants_again(&request) {
-            // The answer was lost or crossed with this repetition.
-            out.push(Send(from, answer));
-            return;
-        }
-        for attempt in request.attempts() {
-            leadership.granted.remove(&attempt);
-            // A new attempt ends the older ones of the same job, including their grants.
-            leadership.withdraw(AttemptId { attempt: Attempt(0), ..attempt }..attempt, from);
-        }
-        // Only a node that runs tasks can be the home of another node's job.
-        if let Some(submitter) = request.submitter.as_mut().filter(|_| !fleet.runs_tasks(from)) {
-            (submitter.node, submitter.in_mesh) = (from, false);
-        }
-        let (home, name) = fleet.user(from, request.submitter, &request.owner);
-        let user = (home, name.to_owned());
-        if let Err(Full) = leadership.queue.insert(leadership.term, from, user, request, now) {
-            out.push(Send(from, Message::Full { attempt }));
         }
     }
 

@@ -19,6 +19,7 @@ use self::order::Tier;
 pub(super) use self::order::{Favoured, InOrder};
 use crate::model::control::ResourceRequest;
 use crate::model::id::{NodeId, OrderKey, Term};
+use crate::model::renewal::Fingerprint;
 use crate::model::request::{Need, WaitReason};
 use crate::model::task::AttemptId;
 use crate::model::time::{Duration, Instant};
@@ -113,6 +114,8 @@ pub struct Queue {
     rules: UserRules,
     /// When each request has arrived, and how long it had waited before.
     arrivals: BTreeMap<AttemptId, (Instant, Duration)>,
+    /// The versions of the requests that have last come in a page.
+    fingerprints: BTreeMap<AttemptId, Fingerprint>,
 }
 
 /// The queue has no room for another request from this home.
@@ -212,6 +215,7 @@ impl Queue {
     pub fn remove(&mut self, attempt: AttemptId) -> Option<Waiting> {
         let (line, key) = self.places.remove(&attempt)?;
         self.arrivals.remove(&attempt);
+        self.fingerprints.remove(&attempt);
         let btree_map::Entry::Occupied(mut line) = self.lines.entry(line) else { return None };
         let waiting = line.get_mut().remove(&(key, attempt))?;
         if line.get().is_empty() {
@@ -260,13 +264,34 @@ impl Queue {
         self.lines.get(line)?.get(&(*key, attempt))
     }
 
+    fn find_mut(&mut self, attempt: AttemptId) -> Option<&mut Waiting> {
+        let (line, key) = self.places.get(&attempt)?;
+        self.lines.get_mut(line)?.get_mut(&(*key, attempt))
+    }
+
+    /// Names the version of a request in the queue, until another replaces it.
+    pub(super) fn set_fingerprint(&mut self, attempt: AttemptId, version: Fingerprint) {
+        self.fingerprints.insert(attempt, version);
+    }
+
+    /// Counts a home's request as repeated. Returns false if this version of it is not here.
+    pub(super) fn renew(
+        &mut self,
+        (attempt, version): (AttemptId, Fingerprint),
+        home: NodeId,
+        now: Instant,
+    ) -> bool {
+        let is_same = self.fingerprints.get(&attempt) == Some(&version);
+        let waiting = self.find_mut(attempt).filter(|it| is_same && it.home == home);
+        waiting.map(|waiting| waiting.asked = now).is_some()
+    }
+
     /// Notes what the home of a request was told.
     pub(super) fn tell(&mut self, attempt: AttemptId, told: (WaitReason, Instant)) {
-        let Some((line, key)) = self.places.get(&attempt) else { return };
-        let waiting = self.lines.get_mut(line).and_then(|line| line.get_mut(&(*key, attempt)));
-        let Some(waiting) = waiting else { return };
+        let Some(waiting) = self.find_mut(attempt) else { return };
         if waiting.told.replace(told).is_none() {
-            self.classes.entry(waiting.class()).or_default().insert(attempt);
+            let class = waiting.class();
+            self.classes.entry(class).or_default().insert(attempt);
             self.leave_class(None, attempt);
         }
     }

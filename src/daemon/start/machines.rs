@@ -27,7 +27,12 @@ pub(super) fn node(
     isolation: Option<String>,
 ) -> Result<Node> {
     let Identity { key, own, loaded, .. } = member;
-    let remembered = loaded.peers.iter().flat_map(|(node, peer)| {
+    // The first addresses are dialled first. Each node begins with other servers.
+    let mut peers: Vec<_> = loaded.peers.iter().collect();
+    peers.sort_by_key(|(node, peer)| {
+        (peer.report.as_ref().is_some_and(|it| it.value().sleeps()), *node < key.id(), *node)
+    });
+    let remembered = peers.into_iter().flat_map(|(node, peer)| {
         peer.addresses.iter().map(move |address| match address.contains("/p2p/") {
             true => address.clone(),
             false => format!("{address}/p2p/{node}"),

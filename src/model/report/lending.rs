@@ -62,7 +62,7 @@ impl Report {
         self.allows(account_on, user) && (is_preemptible || !self.is_borrowed_by(account_on, user))
     }
 
-    /// Whether its version lets tasks give way.
+    /// Whether its version lets tasks give way, and renews requests in pages.
     pub(crate) fn knows_terms(&self) -> bool {
         self.knows_pairs()
     }

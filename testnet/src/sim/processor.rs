@@ -1,6 +1,6 @@
 //! The processor of a simulated machine: what work costs, and the events that wait for it.
 //!
-//! `docs/internals/scale.md` says how the costs were measured.
+//! The costs are estimates: see `docs/internals/scale.md`.
 
 use std::collections::VecDeque;
 
@@ -8,6 +8,7 @@ use gpuvine::core::mesh::message::Message;
 use gpuvine::core::mesh::{election, repair};
 use gpuvine::core::node::Input;
 use gpuvine::model::control;
+use gpuvine::model::renewal::Renewal;
 use gpuvine::model::time::Duration;
 
 /// One end of a new connection: TLS, admission and its first streams.
@@ -43,6 +44,12 @@ fn contents(message: &Message) -> Duration {
         Message::Control(control::Message::Changed(_) | control::Message::Granted(_))
         | Message::Election(election::Message::Claim(_))
         | Message::Relay(_) => SIGNATURE,
+        Message::Control(message) => match Renewal::find(message) {
+            Some(Renewal::Page(page)) => {
+                REQUEST * (page.listed.len() + 2 * page.whole.len()) as u32
+            }
+            _ => Duration::ZERO,
+        },
         _ => Duration::ZERO,
     }
 }
@@ -62,9 +69,11 @@ impl<E> Default for Processor<E> {
 }
 
 impl<E> Processor<E> {
-    /// Adds an event. Returns whether the processor was idle, so that the caller has to start it.
+    /// Adds an event; an urgent one waits for only one other. Returns whether the processor was
+    /// idle, so that the caller has to start it.
     pub(crate) fn push(&mut self, event: E, is_urgent: bool) -> bool {
-        self.backlog.insert(if is_urgent { 0 } else { self.backlog.len() }, event);
+        let ahead = if is_urgent { 1 } else { usize::MAX };
+        self.backlog.insert(ahead.min(self.backlog.len()), event);
         !std::mem::replace(&mut self.is_busy, true)
     }
 

@@ -463,7 +463,7 @@ impl Jobs {
     pub(super) fn on_node_up(&mut self, node: NodeId, now: Instant, out: &mut Outbox<Effect>) {
         if self.controller.is_some_and(|leadership| leadership.controller == node) {
             // The controller may have considered this home dead and dropped its requests.
-            self.present(now, out);
+            self.present(self.front_and_rest(), now, out);
         }
         for job in self.on_node(node, false) {
             let Some(entry) = self.jobs.get_mut(&job).filter(|_| self.due.has(job)) else {

@@ -1,8 +1,8 @@
-//! Sends requests to the controller: all waiting jobs when the controller changes, then each again
-//! until it is answered. Handles the answers.
+//! Sends requests to the controller: the first waiting jobs when the controller changes, and each
+//! again until it is answered. Handles the answers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Effect, Entry, Jobs, REQUEST};
 use crate::core::jobs::{JobRecord, JobState, Rejection};
@@ -11,14 +11,16 @@ use crate::model::grant::Grant;
 use crate::model::id::{JobId, Leadership, NodeId};
 use crate::model::mandate::Submitter;
 use crate::model::outbox::Outbox;
+use crate::model::renewal::Renewal;
 use crate::model::request::WaitReason;
 use crate::model::signed::Signed;
 use crate::model::terms::Notice;
 use crate::model::time::{Duration, Instant, WallTime};
 
-/// The time between two requests that do not fit into the first message to a new controller. If
-/// thousands are sent at once, most are dropped. This is about the pace at which a full home
-/// repeats its requests anyway.
+/// How many requests a new controller gets at once in any case, if the others follow in pages.
+const FRONT: usize = 64;
+/// The time between two requests that a new controller gets one by one. If thousands are sent at
+/// once, most are dropped.
 const PRESENT_EVERY: Duration = Duration::from_millis(2);
 
 /// The tries that these requests count as, so that they are repeated after the longest wait. A
@@ -33,49 +35,72 @@ impl Jobs {
         out: &mut Outbox<Effect>,
     ) {
         self.controller = leadership;
-        for job in self.waiting() {
-            let Some(entry) = self.jobs.get_mut(&job) else { continue };
+        let (front, rest) = self.front_and_rest();
+        // The others keep their reasons: each change would be a message to a submitter.
+        for job in &front {
+            let Some(entry) = self.jobs.get_mut(job) else { continue };
             (entry.tries, entry.standing) = (0, None);
             entry.record.state = JobState::Waiting { reason: WaitReason::NoController };
-            out.push(Effect::Changed(job));
-            if leadership.is_none() {
-                self.set_due(job, None);
-            }
+            out.push(Effect::Changed(*job));
         }
-        self.present(now, out);
+        if leadership.is_some() {
+            return self.present((front, rest), now, out);
+        }
+        front.into_iter().chain(rest).for_each(|job| self.set_due(job, None));
+        self.round.restart(Vec::new(), now);
     }
 
-    fn waiting(&self) -> Vec<JobId> {
+    pub(super) fn waiting(&self) -> Vec<JobId> {
         let jobs = self.jobs.iter().filter(|(_, entry)| entry.is_requesting());
         jobs.map(|(job, _)| *job).collect()
     }
 
     /// The waiting jobs, those first that a controller would serve first. Their owners take turns.
-    fn waiting_in_order(&self) -> Vec<JobId> {
+    fn waiting_in_order(&self) -> Vec<&JobRecord> {
         let waiting = self.jobs.values().filter(|entry| entry.is_requesting());
         let mut records: Vec<_> = waiting.map(|entry| &entry.record).collect();
-        records.sort_by_key(|it| {
+        records.sort_by_cached_key(|it| {
             (Reverse(it.spec.priority), it.key.is_none(), it.key, it.spec.submitted)
         });
         let mut ahead = BTreeMap::<&str, usize>::new();
         let mut turns = Vec::new();
-        for JobRecord { spec, .. } in records {
-            let turn = ahead.entry(&spec.owner).or_default();
-            turns.push((*turn, spec.id));
+        for record in records {
+            let turn = ahead.entry(&record.spec.owner).or_default();
+            turns.push((*turn, record));
             *turn += 1;
         }
         turns.sort_by_key(|(turn, _)| *turn);
-        turns.into_iter().map(|(_, job)| job).collect()
+        turns.into_iter().map(|(_, record)| record).collect()
     }
 
-    /// Sends the first waiting requests to the controller, and the others soon.
-    pub(super) fn present(&mut self, now: Instant, out: &mut Outbox<Effect>) {
-        if self.controller.is_none() {
-            return;
+    /// The waiting jobs that a new controller needs for its first decisions, and the others. It needs
+    /// the first of each class, because that one may fit where those ahead of it do not.
+    pub(super) fn front_and_rest(&self) -> (Vec<JobId>, Vec<JobId>) {
+        let (mut front, mut rest, mut classes) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for JobRecord { spec, key, .. } in self.waiting_in_order() {
+            let limit = spec.task.as_ref().and_then(|task| task.time_limit).map(|it| it.secs);
+            let class = (&spec.owner, spec.origin, &spec.need, limit, spec.is_preemptible());
+            let is_needed =
+                classes.insert(class) || front.len() < FRONT || key.is_none() || !self.uses_pages;
+            match is_needed && front.len() < PRESENT_REQUESTS_MAX {
+                true => front.push(spec.id),
+                false => rest.push(spec.id),
+            }
         }
-        let (mut requests, mut waiting) = (Vec::new(), self.waiting_in_order().into_iter());
-        for job in waiting.by_ref().take(PRESENT_REQUESTS_MAX) {
-            let Some(entry) = self.jobs.get(&job) else { continue };
+        (front, rest)
+    }
+
+    /// Sends the front of the waiting requests to the controller, and the rest soon.
+    pub(super) fn present(
+        &mut self,
+        (front, rest): (Vec<JobId>, Vec<JobId>),
+        now: Instant,
+        out: &mut Outbox<Effect>,
+    ) {
+        let (mut requests, first_of_rest) = (Vec::new(), front.len() as u32);
+        for job in front {
+            let Some(entry) = self.jobs.get_mut(&job) else { continue };
+            entry.first_request.get_or_insert(now);
             // A controller that cannot read one of these would ignore all.
             if entry.record.spec.need.is_unknown_to_earlier_versions() {
                 self.request(job, now, out);
@@ -84,10 +109,25 @@ impl Jobs {
                 self.set_due(job, Some(now + REQUEST.wait(0)));
             }
         }
-        for (number, job) in (1..).zip(waiting) {
-            self.jobs.entry(job).and_modify(|entry| entry.tries = PRESENT_TRIES);
-            self.set_due(job, Some(now + PRESENT_EVERY * number));
+        let (mut paged, mut due) = (Vec::new(), now);
+        for (ahead, job) in (first_of_rest..).zip(rest) {
+            let Some(entry) = self.jobs.get_mut(&job) else { continue };
+            if self.uses_pages && entry.only_waits() {
+                entry.first_request.get_or_insert(now);
+                if is_unanswered(&entry.record.state) {
+                    // The controller gives a request from a page no reason until it is near the front.
+                    let reason = WaitReason::Behind { ahead, user_limit: None };
+                    entry.record.state = JobState::Waiting { reason };
+                    out.push(Effect::Changed(job));
+                }
+                paged.push(job);
+                self.set_due(job, None);
+            } else {
+                (entry.tries, due) = (PRESENT_TRIES, due + PRESENT_EVERY);
+                self.set_due(job, Some(due));
+            }
         }
+        self.round.restart(paged, now);
         out.push(Effect::Present(requests));
     }
 
@@ -105,9 +145,12 @@ impl Jobs {
         entry.expire_standing(now, out);
         let answered = !is_unanswered(&entry.record.state);
         out.push(Effect::Control(Message::Request(entry.request(self.me, now))));
-        let wait = if answered { REQUEST.longest() } else { REQUEST.wait(entry.tries) };
+        let wait = REQUEST.wait(entry.tries);
         entry.tries = entry.tries.saturating_add(1);
-        self.set_due(job, Some(now + wait));
+        match answered {
+            true => self.renew_later(job, now),
+            false => self.set_due(job, Some(now + wait)),
+        }
     }
 
     pub(super) fn on_received(
@@ -124,6 +167,9 @@ impl Jobs {
         }
         if let Some((attempt, Notice::Standing(standing))) = Notice::find(&message) {
             return self.on_standing(attempt, standing, (now, at), out);
+        }
+        if let Some(Renewal::Missing(number, missing)) = Renewal::find(&message) {
+            return self.on_renewed(*number, missing, now);
         }
         match message {
             Message::Forbidden { attempt } if self.waits(attempt) => {
@@ -158,13 +204,16 @@ impl Jobs {
                 // Do not postpone the next repetition: the controller drops requests that are not
                 // repeated.
                 if is_unanswered(&before) {
-                    self.set_due(attempt.job, Some(now + REQUEST.longest()));
+                    self.renew_later(attempt.job, now);
                 }
             }
             Message::Full { attempt } if self.waits(attempt) => {
                 let Some(entry) = self.jobs.get_mut(&attempt.job) else { return };
                 entry.record.state = JobState::Waiting { reason: WaitReason::Full };
                 out.push(Effect::Changed(attempt.job));
+                if !self.due.has(attempt.job) {
+                    self.renew_later(attempt.job, now);
+                }
             }
             _ => {}
         }

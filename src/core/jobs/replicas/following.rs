@@ -22,6 +22,8 @@ use crate::model::timers::Timers;
 /// When to ask about a job whose home has answered.
 const ASK_EVERY: Duration = Duration::from_mins(1);
 
+/// With many jobs, the interval is at least so long for each, so that waiting costs no more.
+const ASK_EVERY_EACH: Duration = Duration::from_millis(100);
 /// The time between the questions about two jobs. A link drops messages if a thousand wait.
 const PACE: Duration = Duration::from_millis(1);
 
@@ -317,6 +319,7 @@ impl Replicas {
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
+        let every = ASK_EVERY.max(ASK_EVERY_EACH * self.following.jobs.len() as u32);
         let followed = self.following.jobs.get_mut(&job);
         let Some(followed) = followed.filter(|it| it.known.is_some()) else { return };
         let before = followed.wishes.len();
@@ -324,7 +327,7 @@ impl Replicas {
         let is_confirmed = followed.wishes.len() < before;
         if is_confirmed || is_answer && followed.wishes.is_empty() {
             followed.tries = 0;
-            let wait = if followed.wishes.is_empty() { ASK_EVERY } else { Duration::ZERO };
+            let wait = if followed.wishes.is_empty() { every } else { Duration::ZERO };
             self.following.timers.set(job, Some(now + wait));
         }
         out.extend(is_confirmed.then_some(Effect::Job(JobEffect::Changed(job))));

@@ -1,6 +1,7 @@
 //! What a home tells a new controller.
 
 use super::*;
+use crate::model::renewal::{PAGE_MAX, Page, Renewal};
 
 #[test]
 fn a_place_in_the_queue_is_kept_and_shown_to_the_next_controller() {
@@ -58,4 +59,49 @@ fn a_new_controller_gets_the_front_of_a_long_queue_first() {
         assert!(sent.len() - before <= 50);
     }
     assert_eq!(sent, jobs);
+}
+
+fn page(effects: &[Effect]) -> Option<Page> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::Control(message) => match Renewal::find(message)? {
+            Renewal::Page(page) => Some(page.clone()),
+            Renewal::Missing(..) => None,
+        },
+        _ => None,
+    })
+}
+
+#[test]
+fn the_first_of_each_class_is_presented_and_each_page_waits_for_the_answer_before() {
+    let mut home = Home::with_job();
+    home.jobs.set_uses_pages(true);
+    for seq in 100..=1_000 {
+        let (id, need) = (
+            JobId::from_bits(seq),
+            Need { gpus: if seq < 1_000 { 8 } else { 2 }, ..Need::default() },
+        );
+        home.handle(Input::Submit(Box::new(JobSpec { id, need, ..spec() }), Vec::new()));
+        let (attempt, key) = (AttemptId { job: id, ..attempt(1) }, OrderKey { term: Term(1), seq });
+        home.hear(Message::Queued {
+            attempt,
+            key,
+            reason: WaitReason::Behind { ahead: 0, user_limit: None },
+        });
+    }
+    let effects = home.handle(Input::NodeUp(node(CONTROLLER)));
+    let Some(Effect::Present(front)) = effects.last() else { panic!("it presents itself") };
+    let front: Vec<u64> = front.iter().map(|it| it.attempt.job.bits()).collect();
+    assert_eq!(front, (100..164).chain([1_000, 7]).collect::<Vec<_>>());
+    let moment = Duration::from_millis(100);
+    let first = page(&home.pass(moment)).unwrap();
+    assert_eq!((first.listed.len(), first.listed[0].0.bits()), (PAGE_MAX, 164));
+    assert_eq!(page(&home.pass(moment)), None);
+    assert_eq!(page(&home.pass(10 * moment)).as_ref(), Some(&first));
+    let answer = Renewal::Missing(first.number, vec![JobId::from_bits(200)]).into_message();
+    home.hear(answer.clone());
+    let second = page(&home.pass(moment)).unwrap();
+    assert_eq!((second.whole[0].0.attempt.job.bits(), second.listed[0].0.bits()), (200, 420));
+    // The second answer to the first page does not count for this one.
+    home.hear(answer);
+    assert_eq!(page(&home.pass(10 * moment)), Some(second));
 }

@@ -1,5 +1,7 @@
 //! The state machine of the election: standbys watch the controller, and one claims the next term.
 
+mod watching;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::terms::Witness;
@@ -16,16 +18,10 @@ pub const LISTEN: Duration = Duration::from_secs(3);
 /// Number of standbys.
 const STANDBYS: usize = 3;
 
-/// Interval between the pings of a standby.
-const PING_EVERY: Duration = Duration::from_millis(250);
-
-/// How long the controller may leave pings unanswered before it is suspected.
-const SILENCE: Duration = Duration::from_millis(900);
-
 /// How long a standby waits for a lost link to reopen before it suspects the controller.
 const REDIAL: Duration = Duration::from_millis(250);
 
-/// How long a suspicion counts if it is not repeated. More than twice [`PING_EVERY`].
+/// How long a suspicion counts if it is not repeated. More than two pings.
 const SUSPICION: Duration = Duration::from_millis(1_200);
 
 /// Additional delay of a claim for each rank.
@@ -114,6 +110,8 @@ pub struct Election {
     claim_at: Option<Instant>,
     watch: Watch,
     witness: Witness,
+    /// Multiplies the waits.
+    patience: u32,
     /// Other standbys that suspect the controller, and until when that counts.
     suspicions: BTreeMap<NodeId, Instant>,
 }
@@ -147,6 +145,7 @@ impl Election {
             claim_at: None,
             watch: Watch::default(),
             witness: Witness::default(),
+            patience: 1,
             suspicions: BTreeMap::new(),
         }
     }
@@ -266,7 +265,7 @@ impl Election {
         self.links.remove(&node);
         if self.is_leading(node) && self.is_standby() {
             out.push(Effect::Connect(node));
-            self.watch.missing_at = Some(now + REDIAL);
+            self.watch.missing_at = Some(now + REDIAL * self.patience);
         }
     }
 
@@ -297,7 +296,7 @@ impl Election {
                 let room = known || self.suspicions.len() <= 2 * STANDBYS;
                 if self.leadership() == Some(leadership) && self.standbys().contains(&from) && room
                 {
-                    self.suspicions.insert(from, now + SUSPICION);
+                    self.suspicions.insert(from, now + SUSPICION * self.patience);
                 }
             }
         }
@@ -358,54 +357,6 @@ impl Election {
         out.push(Effect::Followed(leadership));
     }
 
-    /// On a standby: pings the controller, and tells the other standbys if it is unreachable.
-    fn keep_watch(&mut self, now: Instant, out: &mut Outbox<Effect>) {
-        let Some(leadership) =
-            self.leadership().filter(|_| self.is_standby() && self.lost.is_none())
-        else {
-            self.watch.ping_at = None;
-            self.watch.missing_at = None;
-            return;
-        };
-        if self.watch.ping_at.is_some_and(|at| at > now) {
-            return;
-        }
-        self.watch.ping_at = Some(now + PING_EVERY);
-        if self.links.contains(&leadership.controller) {
-            self.watch.seq += 1;
-            let ping = Message::Ping { seq: self.watch.seq, follows: Some(leadership) };
-            out.push(Effect::Send(leadership.controller, ping));
-            let heard = *self.watch.heard.get_or_insert(now);
-            self.watch.suspects |= now.since(heard) >= SILENCE;
-        } else if self.watch.missing_at.is_none() && !self.watch.suspects {
-            out.push(Effect::Connect(leadership.controller));
-            self.watch.missing_at = Some(now + REDIAL);
-        }
-        if self.watch.suspects {
-            for standby in self.standbys().into_iter().filter(|standby| *standby != self.me) {
-                out.push(Effect::Send(standby, Message::Suspect { leadership }));
-            }
-        }
-    }
-
-    /// Considers the controller lost if most standbys suspect it.
-    fn count_suspicions(&mut self, now: Instant) {
-        self.suspicions.retain(|_, until| *until > now);
-        let Some(before) = self
-            .controller()
-            .filter(|_| self.watch.suspects && self.lost.is_none() && self.is_standby())
-        else {
-            return;
-        };
-        let standbys = self.standbys();
-        let suspects = |node: &&NodeId| **node == self.me || self.suspicions.contains_key(node);
-        let count = standbys.iter().filter(suspects).count();
-        if count * 2 > standbys.len() {
-            let standbys = u32::try_from(count).unwrap_or(u32::MAX);
-            self.lost = Some(Why::Unreachable { before, standbys });
-        }
-    }
-
     /// Claims a term if there is no controller and no higher-ranked node has claimed one.
     fn consider_claim(&mut self, now: Instant, out: &mut Outbox<Effect>) {
         let could = self.candidates.contains(&self.me);
@@ -456,7 +407,7 @@ impl Election {
     fn claim_delay(&self, ahead: usize) -> Duration {
         let delay = RANK_DELAY * u32::try_from(ahead).unwrap_or(u32::MAX);
         let alone = matches!(self.lost, Some(Why::Unreachable { standbys: 1, .. }));
-        if alone { delay + SINGLE_DELAY } else { delay }
+        self.patience * if alone { delay + SINGLE_DELAY } else { delay }
     }
 
     fn on_term_stored(&mut self, term: Term, out: &mut Outbox<Effect>) {

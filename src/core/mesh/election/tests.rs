@@ -369,3 +369,12 @@ fn two_claims_of_one_term_are_settled_by_the_higher_id_everywhere() {
         assert_eq!(election.leadership().unwrap().controller, higher);
     }
 }
+
+#[test]
+fn a_controller_that_refutes_its_death_in_time_is_not_replaced() {
+    let mut mesh = Mesh::new(6);
+    mesh.input(5, Input::Down(Mesh::id(0)));
+    mesh.nodes[5].as_mut().unwrap().on_up(Mesh::id(0));
+    mesh.run(Duration::from_secs(10));
+    assert_eq!(mesh.stored[5], [Term(1)]);
+}

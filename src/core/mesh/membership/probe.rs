@@ -3,6 +3,7 @@
 use rand::RngExt as _;
 
 use super::datagram::Kind;
+use super::slowness::FACTOR_MAX;
 use super::{Effect, FEW, MEMBERS_MAX, Membership, REMEMBER, Rumour, State};
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
@@ -34,11 +35,23 @@ impl Membership {
         }
         let Some(node) = self.next_in_circle() else { return };
         self.seq = self.seq.wrapping_add(1);
-        let (seq, help_at) = (self.seq, Some(now + HELP_AFTER));
+        let (seq, help_at) = (self.seq, Some(now + HELP_AFTER * self.patience()));
         let life = self.members.get(node).map_or(0, |member| member.life);
         self.probe = Some(Probe { node, life, seq, help_at });
         self.answer(node, Kind::Ping(seq), out);
-        self.probe_at = Some(now + PROBE_EVERY);
+        self.probe_at = Some(now + PROBE_EVERY * self.patience());
+        self.unanswered.truncate(FACTOR_MAX as usize);
+        self.unanswered.push_front(((node, seq), now));
+    }
+
+    /// Notes how long a probe has taken. Half of that may be the way to another continent and back.
+    pub(super) fn on_ack(&mut self, from: NodeId, seq: u32, now: Instant) {
+        let at = self.unanswered.iter().position(|(probe, _)| *probe == (from, seq));
+        if let Some((_, sent)) = at.and_then(|at| self.unanswered.remove(at)) {
+            self.note_delay(now.since(sent) / 2);
+            // A peer that was stopped answers several probes at once, and counts once.
+            self.unanswered.retain(|((node, _), _)| *node != from);
+        }
     }
 
     /// The next node of the circle that is not dead.

@@ -77,6 +77,6 @@ impl Membership {
     /// Grows with the logarithm of the mesh size.
     pub(super) fn suspect_for(&self) -> Duration {
         let tenfolds = ((self.alive_set.count + 1) as f64).log10().max(1.0);
-        SUSPECT_FOR + SUSPECT_FOR_TENFOLD.mul_f64(tenfolds)
+        (SUSPECT_FOR + SUSPECT_FOR_TENFOLD.mul_f64(tenfolds)) * self.patience()
     }
 }

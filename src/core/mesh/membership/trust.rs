@@ -36,7 +36,7 @@ impl Membership {
         if rumour.state == State::Down && known.state != State::Down && self.probes(rumour.node) {
             let suspect = Rumour { state: State::Suspect, ..rumour };
             self.hear(suspect, now, out);
-            self.check(suspect, PROBE_EVERY, now, out);
+            self.check(suspect, PROBE_EVERY * self.patience(), now, out);
         } else {
             self.hear(rumour, now, out);
         }
@@ -84,7 +84,7 @@ impl Membership {
         }
     }
 
-    fn probes(&self, node: NodeId) -> bool {
+    pub(super) fn probes(&self, node: NodeId) -> bool {
         self.circle.is_empty() || self.circle.contains(&node)
     }
 }

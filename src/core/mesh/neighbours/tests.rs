@@ -2,6 +2,7 @@
 
 use rand::SeedableRng as _;
 
+use super::dialling::GONE_EVERY;
 use super::*;
 use crate::model::report::Report;
 use crate::model::report::testing::report;
@@ -224,4 +225,18 @@ fn a_living_node_that_cannot_be_reached_is_linked_through_another() {
     let [direct] = direct;
     assert_eq!(handle(Input::Unlinked(peer), now).0, [direct, through]);
     assert_eq!(handle(Input::Linked(peer, None), now).1, None);
+}
+
+#[test]
+fn first_dials_take_turns_and_a_slow_node_makes_fewer() {
+    for (patience, at_once) in [(1, 8), (4, 2)] {
+        let remembered = (0..100).map(|it| (id(it), vec!["a".into()])).collect();
+        let mut neighbours = Neighbours::new(id(50), Vec::new(), remembered, rng());
+        (neighbours.patience, neighbours.gone_at) = (patience, T0 + GONE_EVERY);
+        let dial = |number| Effect::Dial(id(number), vec!["a".into()]);
+        let first: Vec<_> = (51..51 + at_once).map(dial).collect();
+        assert_eq!(handle(&mut neighbours, Input::Deadline, T0), first);
+        assert_eq!(handle(&mut neighbours, Input::RequestLink(id(1)), T0), [dial(1)]);
+        assert_eq!(handle(&mut neighbours, Input::DialFailed(id(51)), T0), [dial(51 + at_once)]);
+    }
 }

@@ -114,7 +114,7 @@ impl<'a> Search<'a> {
     pub(super) fn run(mut self) -> Decisions {
         let mut walk = self.current.walk(self.fleet);
         while let Some((ahead, waiting)) = walk.next(|it| {
-            self.is_exhausted && it.request.need.takes_whole_gpus() || self.waits.get(it).is_some()
+            self.is_exhausted && it.request.need.takes_whole_gpus() || self.waits.must_wait(it)
         }) {
             let ahead = ahead.saturating_sub(self.decisions.done.len() + self.limited);
             self.examine(waiting, u32::try_from(ahead).unwrap_or(u32::MAX));
@@ -185,6 +185,7 @@ impl<'a> Search<'a> {
                 .extend(answer.map(|it| (request.attempt, Send(waiting.home, *it))));
         }
         if reached.is_some() && !is_preemptible {
+            self.waits.note_limited(waiting);
             let group = tightest.filter(|it| it.of != user);
             return self.hold_back(
                 waiting,

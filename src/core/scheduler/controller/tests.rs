@@ -9,6 +9,7 @@ mod rights;
 mod user_limits;
 
 use super::*;
+use crate::model::control::ResourceRequest;
 use crate::model::grant::Refusal;
 use crate::model::id::OrderKey;
 use crate::model::id::{Attempt, GpuUuid, JobId, LeaseSeq};

@@ -3,7 +3,7 @@
 //! GPUs are only taken away during a walk. If one request cannot be placed, later ones with the
 //! same need and time limit cannot either, so only the first of many equal requests is examined.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::scheduler::queue::{User, Waiting};
 use crate::model::id::NodeId;
@@ -67,6 +67,8 @@ pub(super) struct WaitReasonCache<'a> {
     /// Whether users can differ in the GPUs that they may get.
     is_by_user: bool,
     needs: BTreeMap<Asked<'a>, Known>,
+    /// What is beyond the limit of its user. With limits, `is_by_user` is set.
+    limited: BTreeSet<Asked<'a>>,
     /// How many waiting requests of each submitter were examined.
     looked_at: BTreeMap<NodeId, usize>,
 }
@@ -98,6 +100,16 @@ impl<'a> WaitReasonCache<'a> {
     /// What was found for an equal request, unless a node has refused this one.
     pub(super) fn get(&self, waiting: &'a Waiting) -> Option<&Known> {
         self.needs.get(&self.asked(waiting)).filter(|_| waiting.is_usual())
+    }
+
+    /// Stores that a request and its equals are beyond the limit of their user.
+    pub(super) fn note_limited(&mut self, waiting: &'a Waiting) {
+        self.limited.insert(self.asked(waiting));
+    }
+
+    /// Whether an equal request cannot start, for any reason.
+    pub(super) fn must_wait(&self, waiting: &'a Waiting) -> bool {
+        self.get(waiting).is_some() || self.limited.contains(&self.asked(waiting))
     }
 
     /// Whether enough requests of the same submitter were examined.

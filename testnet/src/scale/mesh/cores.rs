@@ -9,7 +9,7 @@ use crate::sim::processor::HANDSHAKE;
 
 impl Mesh {
     /// Counts work of a daemon. Its next event waits for that.
-    pub(super) fn spend(&mut self, machine: usize, cost: Duration) {
+    pub(in crate::scale) fn spend(&mut self, machine: usize, cost: Duration) {
         if self.cores.is_some() {
             self.machines[machine].processor.spent += cost;
             self.worked += cost;
@@ -21,7 +21,7 @@ impl Mesh {
         let Some(cores) = self.cores else { return self.happen(machine, event) };
         let processor = &mut self.machines[machine].processor;
         if !matches!(event, Event::Finished) {
-            // The daemon's event loop looks at its timer between any two messages.
+            // The daemon's event loop takes turns between its timer and its messages.
             let is_urgent = matches!(event, Event::Timer(_));
             if !processor.push(event, is_urgent) {
                 return;

@@ -11,8 +11,11 @@ use super::{IDLE_FOR, Run, first_words};
 use crate::figures::Figure;
 
 /// The part of a core that each daemon gets while the mesh is starved.
-const STARVED: f64 = 0.000_3;
+const STARVED: f64 = 0.001;
 const STARVED_FOR: Duration = Duration::from_mins(1);
+
+/// The processor time of making a ticket and starting a daemon.
+const START: Duration = Duration::from_millis(100);
 
 impl Run<'_> {
     /// Nodes join one by one, and are then starved.
@@ -23,10 +26,9 @@ impl Run<'_> {
             let node = self.node(machine, (machine > 0).then_some(0));
             let id = node.id();
             self.mesh.start(machine, node);
+            self.mesh.spend(machine, START);
             first_words(machine).into_iter().for_each(|input| self.mesh.input(machine, input));
             self.until("join", move |it| it.id() != id || !it.election().is_vacant())?;
-            // A daemon takes about so long to start.
-            self.mesh.run(Duration::from_millis(100));
         }
         self.rest()?;
         let mut figures = vec![self.time("all have joined", self.begun)];

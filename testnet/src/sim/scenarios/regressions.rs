@@ -100,7 +100,7 @@ fn old_disk(story: &mut Story) {
     story.world.restore(2, image);
     story.world.start(2);
     story.until("all nodes see it", all_see_all);
-    story.expect("its incarnation is new", |world| {
+    story.until("its incarnation is new", |world| {
         node(world, 2).is_some_and(|node| node.report().incarnation.0 > 5)
     });
 }
