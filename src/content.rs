@@ -6,6 +6,7 @@
 //! asks ([`Fetch`]), the end that has them answers ([`Serve`]). `gpuvine run` answers its daemon
 //! from the user's folder, and a home answers executors from its [`Store`], in the same way.
 
+mod begun;
 mod carried;
 mod checked;
 mod checksums;

@@ -85,6 +85,8 @@ struct State {
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
     swept: BTreeSet<Vec<u8>>,
+    /// The beginnings of files that interrupted transfers have left.
+    begun: BTreeSet<Vec<u8>>,
     aliases: Aliases,
     /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
     replaced: Option<Replaced>,
@@ -236,7 +238,11 @@ impl Destination {
         let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
         receive_all(incoming, ends, disk).await?;
         self.state.lock().latest = Arc::clone(&manifest);
-        disk.run(move || this.link_all(&manifest)).await?;
+        disk.run(move || {
+            this.remove_begun();
+            this.link_all(&manifest)
+        })
+        .await?;
         Ok(self.check_busy()?)
     }
 
@@ -317,7 +323,7 @@ impl Destination {
 
     /// The name of a file of this transfer that is not complete.
     fn new_name(&self) -> Vec<u8> {
-        new_name(self.guard.as_ref().map_or("copy", |guard| &guard.suffix))
+        new_name(self.whose())
     }
 
     /// Gives a new file or link its name and its time. `path` is that of its entry here.
@@ -400,10 +406,9 @@ impl Target for Destination {
         let mode = if executable { 0o777 } else { 0o666 };
         let mode = Mode::from_raw_mode(if private { mode & 0o700 } else { mode });
         let create = || {
-            let (folder, new) = (self.folder(split(&path).0, true)?, self.new_name());
+            let folder = self.folder(split(&path).0, true)?;
             check_room(size, Space::of_open(&folder)?.room())?;
-            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let file = openat(&folder, new.as_slice(), flags, mode)?;
+            let (file, new) = self.create_unfinished(&folder, self.begun_name(entry, 0), mode)?;
             self.give(&file)?;
             if self.guard.is_none() {
                 self.keep_permissions(&folder, split(&path).1, &file)?;
@@ -422,6 +427,8 @@ impl Target for Destination {
     fn keep(&mut self, entry: &Entry, file: File, new: Self::New) -> io::Result<()> {
         // Otherwise a loss of power could leave an empty file in the place of a good one.
         let flushed = if exists(&new.0, split(&new.2).1) { file.sync_data() } else { Ok(()) };
+        // Closing writes the file on NFS. Its lock has to last until it has its name.
+        let _locked = file.try_clone();
         drop(file);
         let placed = flushed.and_then(|()| self.place(&new.0, &new.1, &new.2, entry));
         placed.map_err(|error| {
@@ -429,6 +436,16 @@ impl Target for Destination {
             self.discard(new);
             explained
         })
+    }
+
+    fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)> {
+        let (name, path) = (self.begun_name(entry, 0)?, self.local(&entry.path));
+        let folder = self.folder(split(&path).0, false).ok()?;
+        Some((self.take_begun(&folder, &name)?, (folder, name, path)))
+    }
+
+    fn suspend(&mut self, _: &Entry, (folder, name, path): Self::New) {
+        self.leave(&folder, split(&path).0, &name);
     }
 
     /// A database may change all the time. It comes at the end.

@@ -199,14 +199,17 @@ pub(super) async fn receive_all<T: Target>(
     (reader, writer): &mut Ends,
     disk: &Lane,
 ) -> Result<(), FetchError> {
-    let Some((request, bytes)) = incoming.request(|_| false) else { return Ok(()) };
-    writer.message(&request).await?;
-    let received = receive(reader, bytes, &mut Some(incoming), disk, &Default::default()).await;
-    received.map_err(|error| match error {
-        // It was there a moment ago: a program is writing it.
-        FetchError::Refused(why) => FetchError::Unreadable(why),
-        error => error,
-    })
+    let mut incoming = Some(incoming);
+    while let Some((request, bytes)) = incoming.as_ref().and_then(|it| it.request(|_| false)) {
+        writer.message(&request).await?;
+        let received = receive(reader, bytes, &mut incoming, disk, &Default::default()).await;
+        received.map_err(|error| match error {
+            // It was there a moment ago: a program is writing it.
+            FetchError::Refused(why) => FetchError::Unreadable(why),
+            error => error,
+        })?;
+    }
+    Ok(())
 }
 
 /// Receives the contents that were asked for, which have so many bytes. `incoming` is kept if the

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::sync::Arc;
 
 use crate::model::files::{Entry, FileHash, Manifest};
@@ -29,6 +29,12 @@ pub(super) trait Target: Send + 'static {
 
     /// Removes a file that will never be complete.
     fn discard(&mut self, new: Self::New);
+
+    /// Leaves an incomplete file to a later transfer, or discards it if that would not find it.
+    fn suspend(&mut self, entry: &Entry, new: Self::New);
+
+    /// Opens what an earlier transfer has left of the content of an entry.
+    fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)>;
 }
 
 /// The missing contents of a manifest. All methods block.
@@ -50,6 +56,8 @@ struct Partial<N> {
     new: N,
     hasher: blake3::Hasher,
     written: u64,
+    /// Whether an earlier transfer has written its beginning, which a power cut may have damaged.
+    is_continued: bool,
 }
 
 /// Why arriving bytes cannot be written.
@@ -68,22 +76,54 @@ impl<T: Target> Incoming<T> {
         let mut incoming = Self { target, manifest, missing, current: None, left: 0 };
         let sizes = incoming.missing.iter().map(|index| incoming.content(*index).1);
         incoming.left = sizes.fold(0, u64::saturating_add);
+        let hasher = blake3::Hasher::new();
+        let _resumed = (0..incoming.missing.len()).find_map(|at| incoming.resume(at, &hasher));
         Ok(incoming)
+    }
+
+    /// Continues with the missing entry at this place, if a transfer has begun it. The hasher has read
+    /// what comes before the bytes of that transfer.
+    fn resume(&mut self, at: usize, hasher: &blake3::Hasher) -> Option<()> {
+        let index = *self.missing.get(at)?;
+        let (file, new) = self.target.begun(self.manifest.entries.get(index as usize)?)?;
+        let (before, mut hasher) = (hasher.count(), hasher.clone());
+        // At least one byte is left to ask for.
+        let most = self.content(index).1.saturating_sub(before + 1);
+        let read = hasher.update_reader((&file).take(most)).map(|it| it.count() - before);
+        if read.and_then(|len| file.set_len(len)).is_err() {
+            self.target.discard(new);
+            return None;
+        }
+        self.missing.remove(at);
+        self.missing.push_front(index);
+        self.left -= hasher.count() - before;
+        self.current =
+            Some(Partial { file, new, written: hasher.count(), hasher, is_continued: true });
+        Some(())
     }
 
     /// Waits only for the rest of one content, whose beginning this hasher has read.
     pub(super) fn rest(
-        mut target: T,
-        manifest: Arc<Manifest>,
+        target: T,
+        manifest: &Arc<Manifest>,
         index: u32,
         hasher: blake3::Hasher,
     ) -> io::Result<Self> {
         let entry = manifest.entries.get(index as usize).ok_or(io::ErrorKind::NotFound)?;
         let written = hasher.count();
         let left = entry.kind.content().map_or(0, |(_, size)| size.saturating_sub(written));
-        let (file, new) = target.create(entry)?;
-        let current = Some(Partial { file, new, hasher, written });
-        Ok(Self { target, manifest, missing: [index].into(), current, left })
+        let mut this = Self {
+            target,
+            manifest: Arc::clone(manifest),
+            missing: [index].into(),
+            current: None,
+            left,
+        };
+        if this.resume(0, &hasher).is_none() {
+            let (file, new) = this.target.create(entry)?;
+            this.current = Some(Partial { file, new, hasher, written, is_continued: false });
+        }
+        Ok(this)
     }
 
     /// The next entry that is missing, how many of its bytes are here, and how many are not.
@@ -98,7 +138,11 @@ impl<T: Target> Incoming<T> {
     pub(super) fn request(&self, is_special: impl Fn(u32) -> bool) -> Option<(ToSource, u64)> {
         let (first, skip, mut bytes) = self.next()?;
         let mut ranges: Vec<(u32, u32)> = vec![(first, 1)];
-        for index in self.missing.iter().skip(1).take_while(|index| !is_special(**index)) {
+        // A continued file is out of order, and may have to begin again.
+        let is_alone = self.current.as_ref().is_some_and(|current| current.is_continued);
+        for index in
+            self.missing.iter().skip(1).take_while(|index| !is_alone && !is_special(**index))
+        {
             bytes = bytes.saturating_add(self.content(*index).1);
             match ranges.last_mut() {
                 Some((first, count)) if *first + *count == *index => *count += 1,
@@ -117,7 +161,13 @@ impl<T: Target> Incoming<T> {
                 Some(current) => current,
                 None => {
                     let (file, new) = self.target.create(entry)?;
-                    Partial { file, new, hasher: blake3::Hasher::new(), written: 0 }
+                    Partial {
+                        file,
+                        new,
+                        hasher: blake3::Hasher::new(),
+                        written: 0,
+                        is_continued: false,
+                    }
                 }
             };
             let rest = usize::try_from(size - current.written).unwrap_or(usize::MAX);
@@ -138,6 +188,11 @@ impl<T: Target> Incoming<T> {
                 self.target.keep(entry, current.file, current.new)?;
             } else {
                 self.target.discard(current.new);
+                if current.is_continued && !self.target.skips_changed() {
+                    self.left += size;
+                    self.missing.make_contiguous().sort_unstable();
+                    break;
+                }
                 if !self.target.skips_changed() {
                     return Err(WriteError::Changed(index));
                 }
@@ -158,8 +213,9 @@ impl<T: Target> Incoming<T> {
 
 impl<T: Target> Drop for Incoming<T> {
     fn drop(&mut self) {
-        if let Some(current) = self.current.take() {
-            self.target.discard(current.new);
+        let entry = self.missing.front().and_then(|it| self.manifest.entries.get(*it as usize));
+        if let Some((current, entry)) = self.current.take().zip(entry) {
+            self.target.suspend(entry, current.new);
         }
     }
 }

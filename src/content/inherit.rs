@@ -180,7 +180,8 @@ impl Target for Part {
         let is_missing = |index: &u32| {
             manifest.content(*index).is_some_and(|(content, size)| {
                 let may_use = folders.sender.as_ref().is_some_and(|it| it.has(content));
-                needed.remove(&content) && !(may_use && folders.has(content, size))
+                needed.remove(&content)
+                    && !(may_use && folders.has(content, size) && folders.check_once(content))
             })
         };
         Ok((0..).take(manifest.entries.len()).filter(is_missing).collect())
@@ -188,6 +189,14 @@ impl Target for Part {
 
     fn create(&mut self, entry: &Entry) -> io::Result<(File, PathBuf)> {
         self.folders.create(entry)
+    }
+
+    fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)> {
+        self.folders.begun(entry)
+    }
+
+    fn suspend(&mut self, entry: &Entry, new: Self::New) {
+        self.folders.suspend(entry, new);
     }
 
     fn keep(&mut self, entry: &Entry, file: File, new: PathBuf) -> io::Result<()> {

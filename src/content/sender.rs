@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::begun;
 use super::chunks::LARGE;
 use crate::model::cbor;
 use crate::model::files::{ENTRIES_MAX, Entry, FileHash, Manifest};
@@ -74,6 +75,8 @@ struct Sent {
     unchecked: HashSet<FileHash>,
     /// The folders of the tasks whose results this node has fetched, the latest last.
     results: Vec<PathBuf>,
+    /// The hashes that [`Sender::load_arrived`] would not find yet, and the size of their contents.
+    unlisted: (Vec<u8>, u64),
 }
 
 impl Sender {
@@ -96,6 +99,26 @@ impl Sender {
         sent.results = cbor::decode(&results).unwrap_or_default();
         drop(sent);
         sender
+    }
+
+    pub(super) fn name(&self) -> &[u8] {
+        self.path.file_name().unwrap_or_default().as_encoded_bytes()
+    }
+
+    fn arrived_path(&self) -> PathBuf {
+        self.path.with_extension("arrived")
+    }
+
+    /// Adds the contents of a transfer that an earlier daemon has not completed, and returns them.
+    /// Blocks.
+    pub(super) fn load_arrived(&self) -> Vec<FileHash> {
+        let listed = fs::read(self.arrived_path()).unwrap_or_default();
+        let arrived: Vec<_> =
+            listed.as_chunks().0.iter().rev().take(ENTRIES_MAX).copied().map(FileHash).collect();
+        let mut sent = self.sent.lock();
+        sent.contents.extend(&arrived);
+        sent.unchecked.extend(&arrived);
+        arrived
     }
 
     fn results_path(&self) -> PathBuf {
@@ -150,10 +173,20 @@ impl Sender {
     }
 
     /// This user has sent a content. If the rest does not arrive, it need not be sent again.
-    pub(super) fn add_content(&self, content: FileHash) {
+    /// Blocks.
+    pub(super) fn add_content(&self, content: FileHash, size: u64) {
         let mut sent = self.sent.lock();
-        if sent.contents.len() < CONTENTS_MAX {
-            sent.contents.insert(content);
+        if sent.contents.len() >= CONTENTS_MAX || !sent.contents.insert(content) {
+            return;
+        }
+        sent.unlisted.0.extend(content.0);
+        sent.unlisted.1 += size;
+        if sent.unlisted.1 >= begun::SIZE_MIN {
+            let (hashes, _) = std::mem::take(&mut sent.unlisted);
+            drop(sent);
+            let list = fs::File::options().create(true).append(true).open(self.arrived_path());
+            // Without the list, the next daemon asks for these contents again.
+            let _ = list.and_then(|mut list| io::Write::write_all(&mut list, &hashes));
         }
     }
 
@@ -184,6 +217,7 @@ impl Sender {
             let skip = sent.manifests.len().saturating_sub(SAVED_MAX);
             sent.manifests.iter().skip(skip).copied().collect()
         };
+        let _ = fs::remove_file(self.arrived_path());
         // If this is not complete after a crash, the files are sent again.
         fs::write(&self.path, cbor::encode(&latest))
     }

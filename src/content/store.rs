@@ -2,7 +2,7 @@
 //!
 //! | path | contents |
 //! | --- | --- |
-//! | `contents/ab/abcd...` | the content of a file |
+//! | `contents/ab/abcd...` | the content of a file, or the beginning of a large one |
 //! | `manifests/abcd...` | a manifest; all contents that it names are here |
 //! | `data/data-1f2e...` | the hashes of the files in a folder with data |
 //! | `new/` | what is being written |
@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,8 +23,10 @@ use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
+use rustix::fs::{CWD, Mode};
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
 
+use super::begun;
 use super::checked::{Checked, LISTS};
 use super::checksums::Written;
 use super::hash;
@@ -174,7 +177,11 @@ impl Store {
         if sender.is_none() {
             let folders = self.folders.clone();
             let path = folders.root.join("senders").join(&name);
-            let load = move || Ok(Sender::load(path, |hash| folders.manifest(hash)));
+            let load = move || {
+                let sender = Sender::load(path, |hash| folders.manifest(hash));
+                folders.unsaved.lock().extend(sender.load_arrived());
+                Ok(sender)
+            };
             sender = Some(self.senders.add(name, self.disk.run(load).await?));
         }
         let folders = Folders { sender, ..self.folders.clone() };
@@ -305,8 +312,27 @@ impl Target for Folders {
         Ok(missing)
     }
 
-    fn create(&mut self, _: &Entry) -> io::Result<(File, PathBuf)> {
-        self.create_new()
+    fn create(&mut self, entry: &Entry) -> io::Result<(File, PathBuf)> {
+        let create = |path: PathBuf| {
+            fs::create_dir_all(path.parent()?).ok()?;
+            Some((begun::create(CWD, path.as_os_str().as_bytes(), Mode::RUSR | Mode::WUSR)?, path))
+        };
+        self.begun_path(entry).and_then(create).map_or_else(|| self.create_new(), Ok)
+    }
+
+    fn begun(&mut self, entry: &Entry) -> Option<(File, PathBuf)> {
+        let path = self.begun_path(entry)?;
+        let file = begun::take(CWD, path.as_os_str().as_bytes(), None)?;
+        // A sweep leaves recent files alone.
+        file.set_modified(UNIX_EPOCH + Duration::from_millis(clock::wall().0)).ok()?;
+        Some((file, path))
+    }
+
+    fn suspend(&mut self, entry: &Entry, new: PathBuf) {
+        match entry.kind.content().filter(|_| self.begun_path(entry).as_ref() == Some(&new)) {
+            Some((_, size)) => _ = self.size.fetch_add(size, Ordering::Relaxed),
+            None => self.discard(new),
+        }
     }
 
     fn keep(&mut self, entry: &Entry, _: File, new: PathBuf) -> io::Result<()> {
@@ -321,7 +347,7 @@ impl Target for Folders {
             done => done?,
         }
         self.unsaved.lock().insert(content);
-        self.sender.iter().for_each(|sender| sender.add_content(content));
+        self.sender.iter().for_each(|sender| sender.add_content(content, size));
         Ok(())
     }
 
@@ -340,6 +366,12 @@ impl Folders {
     pub(super) fn content(&self, content: FileHash) -> PathBuf {
         let name = content.to_string();
         self.root.join("contents").join(&name[..2]).join(name)
+    }
+
+    /// Where a large content is while it arrives from this sender. If its transfer is never continued,
+    /// it is removed like any content that no manifest names.
+    fn begun_path(&self, entry: &Entry) -> Option<PathBuf> {
+        Some(self.content(begun::name(entry, &self.sender.as_ref().map(Sender::name))?))
     }
 
     /// Creates a file for something that will be complete later.

@@ -129,7 +129,11 @@ fn files(folder: &Path) -> io::Result<Vec<(FileHash, u64, WallTime)>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let Some(Ok(hash)) = entry.file_name().to_str().map(str::parse) else { continue };
-        let found = entry.metadata()?;
+        let found = match entry.metadata() {
+            // It was the beginning of a content that is complete by now.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            found => found?,
+        };
         let at = found.modified()?.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         files.push((hash, found.len(), WallTime(at.as_millis() as u64)));
     }

@@ -1,6 +1,7 @@
 //! Transfers between two stores in one process.
 
 mod chunks;
+mod interrupted;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -6,9 +6,12 @@ use std::io::{self, Read as _, Seek as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, futimens, openat, statat};
+use rustix::fs::{
+    AtFlags, FileType, Mode, OFlags, Stat, fstat, futimens, openat, statat, unlinkat,
+};
 
-use super::{Destination, check_room, explain};
+use super::{Destination, check_room, exists, explain};
+use crate::content::begun;
 use crate::content::fetch::{FetchError, receive_all, while_wanted};
 use crate::content::incoming::{Incoming, Target};
 use crate::fs::lane::Lane;
@@ -56,10 +59,7 @@ impl Destination {
             let Some(shorter) = self.shorter(entry) else { continue };
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader((&shorter.file).take(shorter.about.st_size.cast_unsigned()))?;
-            return Ok(Some((
-                index,
-                Incoming::rest(shorter, Arc::clone(manifest), index, hasher)?,
-            )));
+            return Ok(Some((index, Incoming::rest(shorter, manifest, index, hasher)?)));
         }
         Ok(None)
     }
@@ -75,7 +75,9 @@ impl Destination {
         // Another name of the file may be a backup.
         let is_alone =
             FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_nlink == 1;
-        if !is_alone || found.st_size.cast_unsigned() >= size {
+        // An interrupted transfer has found that the file here is not its beginning.
+        let is_begun = self.begun_name(entry, 0).is_some_and(|name| exists(&folder, &name));
+        if is_begun || !is_alone || found.st_size.cast_unsigned() >= size {
             return None;
         }
         let flags = OFlags::RDWR | OFlags::APPEND | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -84,25 +86,40 @@ impl Destination {
     }
 }
 
+impl Shorter {
+    fn begun_name(&self, entry: &Entry) -> Option<Vec<u8>> {
+        self.destination.begun_name(entry, self.about.st_size.cast_unsigned())
+    }
+}
+
 /// The new bytes wait in a file of their own until it is certain that they continue the old ones.
 impl Target for Shorter {
-    type New = ();
+    /// The name of that file, if a later transfer can continue it.
+    type New = Option<Vec<u8>>;
 
     fn missing(&mut self, _: &Manifest) -> io::Result<Vec<u32>> {
         Ok(Vec::new())
     }
 
-    fn create(&mut self, entry: &Entry) -> io::Result<(File, ())> {
+    fn create(&mut self, entry: &Entry) -> io::Result<(File, Self::New)> {
         let create = || {
             let size = entry.kind.content().map_or(0, |(_, size)| size);
             let new_bytes = size.saturating_sub(self.about.st_size.cast_unsigned());
             check_room(new_bytes.saturating_mul(2), Space::of_open(&self.folder)?.room())?;
-            Ok((unnamed_file(&self.folder)?, ()))
+            let name = self.begun_name(entry).filter(|_| new_bytes >= begun::SIZE_MIN);
+            match name
+                .as_ref()
+                .and_then(|it| begun::create(&self.folder, it, Mode::RUSR | Mode::WUSR))
+            {
+                Some(file) => Ok((file, name)),
+                None => Ok((unnamed_file(&self.folder)?, None)),
+            }
         };
         create().map_err(|error| explain(&entry.path, &error))
     }
 
-    fn keep(&mut self, entry: &Entry, mut new: File, (): ()) -> io::Result<()> {
+    fn keep(&mut self, entry: &Entry, mut new: File, name: Self::New) -> io::Result<()> {
+        self.discard(name);
         if Stamp::from(&fstat(&self.file)?) != Stamp::from(&self.about) {
             return Ok(());
         }
@@ -128,5 +145,18 @@ impl Target for Shorter {
         true
     }
 
-    fn discard(&mut self, (): ()) {}
+    fn discard(&mut self, name: Self::New) {
+        let _ = name.map(|name| unlinkat(&self.folder, name, AtFlags::empty()));
+    }
+
+    fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)> {
+        let name = self.begun_name(entry)?;
+        Some((begun::take(&self.folder, &name, None)?, Some(name)))
+    }
+
+    fn suspend(&mut self, entry: &Entry, name: Self::New) {
+        if let Some(name) = name {
+            self.destination.leave(&self.folder, split(&entry.path).0, &name);
+        }
+    }
 }

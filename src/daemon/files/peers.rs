@@ -80,7 +80,7 @@ impl Files {
         for node in peers.into_iter().take(ASKED_MAX) {
             let slow = until_slow(fetch.left());
             let fetched = self.fetch_from(node, ToSource::Permitted(permit.clone()), fetch);
-            // If the transfer is dropped, at most the file that is arriving begins again.
+            // If the transfer is dropped, the next one continues it.
             tokio::select! {
                 fetched = fetched => match fetched {
                     Ok(()) => return true,

@@ -1,0 +1,75 @@
+//! A transfer that was interrupted is continued by another process.
+
+use tokio::io::AsyncReadExt as _;
+
+use super::*;
+
+const MB: u64 = 1_000_000;
+
+fn content(megabytes: u64) -> Vec<u8> {
+    let mut bytes = vec![0; (megabytes * MB) as usize];
+    blake3::Hasher::new().update(&megabytes.to_be_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// Fetches over a stream that ends after so many megabytes. Returns how many were asked for,
+/// rounded down, if that was enough.
+async fn within(
+    megabytes: u64,
+    serve: &Serve,
+    fetch: impl AsyncFnOnce(&mut Ends) -> Result<(), FetchError>,
+) -> Option<u64> {
+    let (near, far) = pipe();
+    let (read, write) = tokio::io::split(near);
+    let near = tokio::io::join(read.take(megabytes * MB), write);
+    let get = async move { fetch(&mut split(Box::new(near))).await };
+    let (fetched, (_, sent)) = tokio::join!(get, answer(serve, split(far)));
+    fetched.ok().map(|()| sent / MB)
+}
+
+#[tokio::test]
+async fn the_next_daemon_continues_only_for_the_same_user() {
+    let place = place();
+    let (hash, serve) = files(&place.source, &[&content(2), &content(10), b"last"]);
+    for (user, megabytes, sent) in [(1, 10, None), (2, 99, Some(12)), (1, 99, Some(2))] {
+        let store = Store::open(place.root.path().join("files"), None).unwrap();
+        let mut fetch = Fetch::new(store.of_user(Some(user)).await.unwrap(), hash).durable();
+        assert_eq!(within(megabytes, &serve, async |ends| fetch.run(ends).await).await, sent);
+    }
+}
+
+#[tokio::test]
+async fn a_result_continues_unless_its_beginning_was_tampered_with() {
+    let whole = content(10);
+    let damage: fn(&Path) = |part| fs::write(part, vec![0; 8 * MB as usize]).unwrap();
+    let link: fn(&Path) = |part| fs::hard_link(part, part.with_file_name("other")).unwrap();
+    // With a shorter version of the file here, only the rest is sent at all.
+    for (here, tamper, sent) in
+        [(0, None, 2), (MB, None, 1), (0, Some(damage), 12), (0, Some(link), 10)]
+    {
+        let (place, to) = (place(), tempfile::tempdir().unwrap());
+        let (hash, serve) = files(&place.source, &[b"first", &whole, b"last"]);
+        if here > 0 {
+            fs::write(to.path().join("001"), &whole[..here as usize]).unwrap();
+        }
+        let fetch = async |ends: &mut Ends| {
+            let guard = Guard {
+                since: (i64::MAX, 0),
+                suffix: "job-1".into(),
+                attempt: 1,
+                ..Guard::default()
+            };
+            let all = Selection::new(&[String::new()]).unwrap();
+            let destination = Destination::new(File::open(&to).unwrap().into(), all).guard(guard);
+            destination.fetch(hash, ends, &serve.disk).await
+        };
+        assert_eq!(within(8, &serve, fetch).await, None);
+        let mut paths = fs::read_dir(&to).unwrap().map(|it| it.unwrap().path());
+        let part = paths.find(|it| it.extension() == Some("part".as_ref())).unwrap();
+        tamper.into_iter().for_each(|tamper| tamper(&part));
+        assert_eq!(within(99, &serve, fetch).await, Some(sent));
+        assert!(fs::read(to.path().join("001")).unwrap() == whole);
+        assert_eq!(fs::read(to.path().join("002")).unwrap(), b"last");
+        assert_eq!(part.exists(), to.path().join("other").exists());
+    }
+}
