@@ -42,6 +42,10 @@ pub const API: &str = "/gpuvine/api/1";
 /// The protocol by which executors get the files of jobs.
 pub const FILES: &str = "/gpuvine/files/1";
 
+/// The protocols that carry files, each with its name if the stream consists of zstd blocks.
+#[cfg(feature = "daemon")]
+pub(crate) const WITH_ZSTD: [(&str, &str); 2] =
+    [(API, "/gpuvine/api/1/zstd"), (FILES, "/gpuvine/files/1/zstd")];
 /// The protocol that checks whether a peer is still there.
 pub const PRESENCE: &str = "/gpuvine/presence/1";
 

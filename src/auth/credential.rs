@@ -241,7 +241,7 @@ fn verify_chain(
     if let Some(expired) = claims.expires.filter(|expires| *expires <= at) {
         return Err(AuthError::Expired { expired: expired.to_string(), now: now.to_string() });
     }
-    if !credential.token.permits(&claims, mesh, peer, at)? {
+    if !credential.token.permits(mesh, peer, at)? {
         return Err(AuthError::Restricted);
     }
     let (id, limit) = (claims.ticket, claims.limit);

@@ -50,6 +50,9 @@ struct Hello {
     /// Whether the sender's version knows the acts of admins.
     #[serde(default)]
     acts: bool,
+    /// Whether it reads compressed streams.
+    #[serde(default)]
+    zstd: bool,
 }
 
 impl Membership {
@@ -165,11 +168,14 @@ impl Membership {
         ticket: &mut TicketUse,
         now: WallTime,
     ) -> Option<Signed<Endorsement>> {
+        if !theirs.improves(ticket, self.credential.chain() + 1) {
+            return None;
+        }
         let own = verify(&self.credential, self.mesh, self.key.id(), now).ok()?;
         let by_founder = own.ticket.is_none();
         let counts = by_founder || own.ticket.is_some_and(|ticket| ticket.endorsed.is_some());
         let may_endorse = counts && (own.roles.node || own.roles.admin);
-        if !may_endorse || !theirs.improves(ticket, self.credential.chain() + 1) {
+        if !may_endorse {
             return None;
         }
         // Earlier versions would refuse the peer with this node's endorsement.
@@ -305,8 +311,15 @@ impl Membership {
     ) -> Vec<u8> {
         let credential = self.credential.clone();
         let expelled = if announces { self.expelled.list() } else { Vec::new() };
-        let hello =
-            Hello { mesh: self.mesh, credential, endorsement, presence, expelled, acts: true };
+        let hello = Hello {
+            mesh: self.mesh,
+            credential,
+            endorsement,
+            presence,
+            expelled,
+            acts: true,
+            zstd: true,
+        };
         cbor::encode(&hello)
     }
 }

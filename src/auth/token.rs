@@ -4,11 +4,14 @@
 //! and a chain of Biscuits, each after its length in two bytes. The mesh key has signed the first,
 //! and each of the others is signed by the node that the one before is bound to.
 
+use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 
 use biscuit_auth::builder::AuthorizerBuilder;
 use biscuit_auth::macros::{authorizer, block};
 use biscuit_auth::{Algorithm, AuthorizerLimits, Biscuit, PublicKey};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -79,6 +82,19 @@ pub(super) struct Claims {
     issuers: Vec<Link>,
 }
 
+/// A token whose signatures are right, with its last Biscuit.
+struct Verified {
+    mesh: MeshId,
+    token: Token,
+    claims: Claims,
+    last: Biscuit,
+}
+
+/// The tokens that were used last. Each credential has those of its endorsers, and comes in a
+/// handshake and in a report. No result depends on what is here.
+static VERIFIED: Mutex<VecDeque<Arc<Verified>>> = Mutex::new(VecDeque::new());
+const VERIFIED_MAX: usize = 64;
+
 impl Claims {
     fn link(&self, node: NodeId) -> Link {
         let Self { ticket, limit, .. } = *self;
@@ -88,11 +104,6 @@ impl Claims {
     /// The membership of the node that it is bound to.
     pub(super) fn lineage(&self, node: NodeId) -> Lineage {
         Lineage { issuers: self.issuers.clone(), member: self.link(node) }
-    }
-
-    /// The key that has signed it.
-    fn signer(&self, mesh: MeshId) -> [u8; 32] {
-        self.issuers.last().map_or(mesh.0, |issuer| issuer.node.0)
     }
 }
 
@@ -162,7 +173,7 @@ impl Token {
     /// If this is not a token of the mesh.
     pub fn bind(&self, mesh: MeshId, node: NodeId) -> Result<Self, TokenError> {
         let node = node.to_string();
-        let biscuit = self.biscuit(self.claims(mesh)?.signer(mesh))?;
+        let biscuit = &self.verified(mesh)?.last;
         let mut issuers = self.parts()?;
         issuers.pop();
         Self::chain(&issuers, &biscuit.append(block!("check if peer({node});"))?)
@@ -175,11 +186,27 @@ impl Token {
 
     /// Reads the token. Checks its signatures, but not its restrictions: see [`Self::permits`].
     pub(super) fn claims(&self, mesh: MeshId) -> Result<Claims, TokenError> {
+        Ok(self.verified(mesh)?.claims.clone())
+    }
+
+    fn verified(&self, mesh: MeshId) -> Result<Arc<Verified>, TokenError> {
+        let known = VERIFIED.lock().iter().find(|it| it.mesh == mesh && it.token == *self).cloned();
+        let verified = known.map_or_else(|| self.verify(mesh).map(Arc::new), Ok)?;
+        let mut latest = VERIFIED.lock();
+        latest.retain(|it| !Arc::ptr_eq(it, &verified));
+        latest.truncate(VERIFIED_MAX - 1);
+        latest.push_front(Arc::clone(&verified));
+        Ok(verified)
+    }
+
+    fn verify(&self, mesh: MeshId) -> Result<Verified, TokenError> {
         let parts = self.parts()?;
         let (first, rest) = parts.split_first().ok_or(TokenError::Foreign)?;
-        rest.iter().try_fold(read(&open(first, mesh.0)?)?, |issuer, part| {
+        let mut last = open(first, mesh.0)?;
+        let claims = rest.iter().try_fold(read(&last)?, |issuer, part| {
             let node = issuer.bound_to.filter(|_| issuer.roles.admin).ok_or(TokenError::Issuer)?;
-            let mut claims = read(&open(part, node.0)?)?;
+            last = open(part, node.0)?;
+            let mut claims = read(&last)?;
             // A token without an expiry would make its bearer the founder.
             if !issuer.roles.includes(claims.roles) || claims.expires.is_none() {
                 return Err(TokenError::Issuer);
@@ -188,27 +215,22 @@ impl Token {
             claims.issuers = issuer.issuers;
             claims.issuers.push(link);
             Ok(claims)
-        })
+        })?;
+        Ok(Verified { mesh, token: self.clone(), claims, last })
     }
 
     /// Whether all restrictions of the token hold for this peer at this time.
     pub(super) fn permits(
         &self,
-        claims: &Claims,
         mesh: MeshId,
         peer: NodeId,
         at: WallTime,
     ) -> Result<bool, TokenError> {
-        let biscuit = self.biscuit(claims.signer(mesh))?;
+        let verified = self.verified(mesh)?;
         let (mesh, peer) = (mesh.to_string(), peer.to_string());
         let now = i64::try_from(at.secs()).unwrap_or(i64::MAX);
         let rules = authorizer!("now({now}); peer({peer}); allow if mesh({mesh});");
-        Ok(limited(rules).build(&biscuit)?.authorize().is_ok())
-    }
-
-    /// Its last Biscuit, which this key has signed.
-    fn biscuit(&self, signer: [u8; 32]) -> Result<Biscuit, TokenError> {
-        open(self.parts()?.last().ok_or(TokenError::Foreign)?, signer)
+        Ok(limited(rules).build(&verified.last)?.authorize().is_ok())
     }
 }
 
@@ -299,7 +321,7 @@ mod tests {
     fn only_the_block_that_bind_writes_is_accepted() {
         let key = MeshKey::from_seed([1; 32]);
         let grantee = Grantee { roles: Roles::ALL, user: None, expires: None, uses: 1 };
-        let unbound = key.mint(&grantee).unwrap().biscuit(key.mesh().0).unwrap();
+        let unbound = key.mint(&grantee).unwrap().verify(key.mesh()).unwrap().last;
         let [one, two] = [1, 2].map(|number| format!("peer(\"{}\")", NodeId([number; 32])));
         for block in [
             String::new(),

@@ -54,6 +54,12 @@ pub trait Admission: Send + Sync + 'static {
 
     /// Compares this daemon with another machine that has the same identity.
     fn meet(&self, other: &Signed<Presence>) -> Verdict;
+
+    /// Whether an admitted peer has said that it reads compressed streams.
+    #[doc(hidden)]
+    fn has_zstd(&self, _peer: NodeId) -> bool {
+        false
+    }
 }
 
 /// The rights of an admitted peer.

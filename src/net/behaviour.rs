@@ -52,13 +52,18 @@ pub(super) fn swarm(
     let tls = Tls::new(keypair).context("TLS cannot be set up")?;
     let peer = keypair.public().to_peer_id();
     let (relayed, relay_client) = relay::client::new(peer);
+    let quic = Quic::new(keypair, &config.seed).context("QUIC cannot be set up")?;
+    let head_start = quic.head_start.clone();
     let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true))
-        .map(|stream, _| reading(tcp::tokio::TcpStream(tcp_keepalive::limited(stream.0))))
+        .map(move |stream, _| {
+            stream.0.peer_addr().into_iter().for_each(|to| head_start.on_tcp_connected(to));
+            reading(tcp::tokio::TcpStream(tcp_keepalive::limited(stream.0)))
+        })
         .or_transport(relayed.map(|stream, _| reading(stream)))
         .upgrade(Version::V1Lazy)
         .authenticate(GatheredTls(tls))
         .multiplex(Yamux);
-    let quic = Quic::new(keypair, &config.seed).context("QUIC cannot be set up")?;
+
     let strangers = Arc::clone(&admitter.budgets.strangers);
     let transport = quic
         .or_transport(tcp)

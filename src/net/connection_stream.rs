@@ -9,12 +9,16 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures::future::Either;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use libp2p::Stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use super::compressed::Compressed;
 use crate::model::limits::STREAM_TIMEOUT;
+
+/// A stream as its protocol has it.
+pub(super) type Stream = Either<libp2p::Stream, Box<Compressed<libp2p::Stream>>>;
 
 /// A stream that ends with its connection. Data that arrived before the end can still be read.
 #[derive(Debug)]

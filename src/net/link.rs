@@ -17,14 +17,14 @@ use super::frames::{read_frame, write_frame};
 use crate::core::mesh::message::Message;
 use crate::model::id::NodeId;
 use crate::model::limits::{LINK_FRAME_MAX, LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MAX};
+use crate::model::{control, following};
 use crate::wire::codec::{self, DecodeError};
 
 /// The outgoing side of a link.
 #[derive(Debug)]
 pub(super) struct Link {
-    queue: mpsc::Sender<Outgoing>,
-    /// Bytes that still fit into the queue.
-    room: Arc<Semaphore>,
+    /// The messages that go first, and those that can wait; each with the bytes that still fit.
+    queues: [(mpsc::Sender<Outgoing>, Arc<Semaphore>); 2],
     /// Messages that were dropped.
     dropped: u64,
 }
@@ -34,24 +34,26 @@ pub(super) type Outgoing = (Vec<u8>, OwnedSemaphorePermit);
 
 impl Link {
     /// Creates a link; [`write`] sends its messages.
-    pub(super) fn new() -> (Self, mpsc::Receiver<Outgoing>) {
-        let (queue, messages) = mpsc::channel(LINK_QUEUE_MAX);
-        let room = Arc::new(Semaphore::new(LINK_QUEUE_BYTES_MAX));
-        (Self { queue, room, dropped: 0 }, messages)
+    pub(super) fn new() -> (Self, [mpsc::Receiver<Outgoing>; 2]) {
+        let [first, later] = [(); 2].map(|()| mpsc::channel(LINK_QUEUE_MAX));
+        let queues =
+            [first.0, later.0].map(|it| (it, Arc::new(Semaphore::new(LINK_QUEUE_BYTES_MAX))));
+        (Self { queues, dropped: 0 }, [first.1, later.1])
     }
 
     /// Whether its stream has ended.
     pub(super) fn is_closed(&self) -> bool {
-        self.queue.is_closed()
+        self.queues[0].0.is_closed()
     }
 
     /// Queues a message, or drops it.
     pub(super) fn send(&mut self, to: NodeId, message: &Message) {
         let frame = codec::encode(message);
         let len = frame.len();
-        let room = Arc::clone(&self.room).try_acquire_many_owned(len as u32);
-        let sent = len <= LINK_FRAME_MAX
-            && room.is_ok_and(|room| self.queue.try_send((frame, room)).is_ok());
+        let (queue, room) = &self.queues[usize::from(can_wait(message))];
+        let room = Arc::clone(room).try_acquire_many_owned(len as u32);
+        let sent =
+            len <= LINK_FRAME_MAX && room.is_ok_and(|room| queue.try_send((frame, room)).is_ok());
         if !sent {
             self.dropped += 1;
             if self.dropped.is_power_of_two() {
@@ -62,14 +64,32 @@ impl Link {
     }
 }
 
+/// Repair and the records of jobs come in thousands. They must neither delay heartbeats and grants
+/// nor push them out.
+const fn can_wait(message: &Message) -> bool {
+    use control::Message::{Following, Replica};
+    match message {
+        Message::Control(Following { message, .. }) => {
+            !matches!(message, following::Message::Notice(..) | following::Message::Renewal(_))
+        }
+        message => matches!(message, Message::Repair(_) | Message::Control(Replica { .. })),
+    }
+}
+
 /// Writes a link's messages until its stream or the link ends. Flushes when the queue is empty.
 pub(super) async fn write(
-    mut messages: mpsc::Receiver<Outgoing>,
+    [mut first, mut later]: [mpsc::Receiver<Outgoing>; 2],
     mut stream: ConnectionStream,
 ) -> std::io::Result<()> {
-    while let Some((frame, _room)) = messages.recv().await {
+    loop {
+        let (frame, _room) = tokio::select! {
+            biased;
+            Some(next) = first.recv() => next,
+            Some(next) = later.recv() => next,
+            else => break,
+        };
         write_frame(&mut stream, &frame).await?;
-        if messages.is_empty() {
+        if first.is_empty() && later.is_empty() {
             stream.flush().await?;
         }
     }

@@ -28,6 +28,7 @@ use rustix::net::{AddressFamily, SocketType, sockopt};
 
 use self::connection::{HANDSHAKE_TIMEOUT, establish};
 use super::address::{quic_address, quic_socket};
+use super::head_start::HeadStart;
 use super::unadmitted::Unadmitted;
 use crate::model::limits::{
     CONNECTIONS_MAX, LINK_PROBE, LINK_SILENCE, PUNCHED_PROBE, PUNCHED_SILENCE, QUIC_STREAM_WINDOW,
@@ -59,6 +60,7 @@ pub(super) struct Quic {
     dialers: Vec<Endpoint>,
     /// The addresses that are expected to connect through a hole.
     punching: Vec<Weak<SocketAddr>>,
+    pub(super) head_start: HeadStart,
 }
 
 struct Listener {
@@ -125,6 +127,7 @@ impl Quic {
             listeners: Vec::new(),
             dialers: Vec::new(),
             punching: Vec::new(),
+            head_start: HeadStart::default(),
         })
     }
 
@@ -185,8 +188,9 @@ impl Quic {
 
     fn connect(&mut self, to: SocketAddr) -> io::Result<Connecting> {
         let endpoint = self.endpoint_for(to)?;
-        let client = self.client.clone();
+        let (client, turn) = (self.client.clone(), self.head_start.wait(to));
         Ok(Box::pin(async move {
+            turn.await;
             // TLS needs the name of a server, but libp2p checks only the peer id.
             establish(endpoint.connect_with(client, to, "l").map_err(io::Error::other)?).await
         }))

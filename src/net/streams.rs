@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::future::Either;
 use libp2p::PeerId;
 use libp2p::core::transport::PortUse;
 use libp2p::core::upgrade::{InboundUpgrade, ReadyUpgrade, UpgradeInfo};
@@ -28,18 +29,22 @@ use tokio::time::{Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::NetError;
+use super::address::is_loopback;
+use super::compressed::{Compressed, Level};
 use super::connection_stream::ConnectionStream;
 use crate::model::limits::{STREAM_TIMEOUT, STREAMS_MAX};
-use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE, TASK};
+use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE, TASK, WITH_ZSTD};
 
 /// The protocols that this node accepts.
-const SERVED: [StreamProtocol; 6] = [
+const SERVED: [StreamProtocol; 8] = [
     StreamProtocol::new(API),
     StreamProtocol::new(FILES),
     StreamProtocol::new(LINK),
     StreamProtocol::new(OBSERVED),
     StreamProtocol::new(PRESENCE),
     StreamProtocol::new(TASK),
+    StreamProtocol::new(WITH_ZSTD[0].1),
+    StreamProtocol::new(WITH_ZSTD[1].1),
 ];
 
 /// libp2p's relay keeps each new connection open for 10 seconds, but does not wake it afterwards.
@@ -71,7 +76,7 @@ pub(super) struct Incoming {
 
 /// A request to open a stream.
 #[derive(Debug)]
-struct Open {
+pub(super) struct Open {
     protocol: StreamProtocol,
     answer: Waiting,
 }
@@ -97,12 +102,13 @@ impl Streams {
         }
     }
 
-    fn connect(&mut self, peer: PeerId) -> Handler {
+    fn connect(&mut self, peer: PeerId, address: &Multiaddr) -> Handler {
         let (connection, wanted) = mpsc::channel(STREAMS_MAX);
         self.connections.retain(|(_, connection)| !connection.is_closed());
         self.connections.push((peer, connection));
         Handler {
             over: CancellationToken::new(),
+            level: Level::new(is_loopback(address)),
             wanted,
             incoming: VecDeque::new(),
             relay_idle: Box::pin(sleep(RELAY_IDLE)),
@@ -119,20 +125,20 @@ impl NetworkBehaviour for Streams {
         _: ConnectionId,
         peer: PeerId,
         _: &Multiaddr,
-        _: &Multiaddr,
+        address: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.connect(peer))
+        Ok(self.connect(peer, address))
     }
 
     fn handle_established_outbound_connection(
         &mut self,
         _: ConnectionId,
         peer: PeerId,
-        _: &Multiaddr,
+        address: &Multiaddr,
         _: Endpoint,
         _: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        Ok(self.connect(peer))
+        Ok(self.connect(peer, address))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
@@ -165,6 +171,7 @@ impl NetworkBehaviour for Streams {
 pub(super) struct Handler {
     /// Cancelled when the connection ends, which ends its streams.
     over: CancellationToken,
+    level: Level,
     /// Streams to open.
     wanted: mpsc::Receiver<Open>,
     /// Streams that the peer opened and the swarm has not accepted yet. The muxer limits their
@@ -175,8 +182,16 @@ pub(super) struct Handler {
 }
 
 impl Handler {
-    fn tie(&self, stream: Stream) -> ConnectionStream {
-        ConnectionStream::new(stream, &self.over)
+    /// Also returns the protocol within the stream, if that is compressed.
+    fn tie(&self, protocol: StreamProtocol, stream: Stream) -> (StreamProtocol, ConnectionStream) {
+        let (protocol, stream) = match WITH_ZSTD.iter().find(|(_, name)| protocol == *name) {
+            Some((inner, _)) => (
+                StreamProtocol::new(inner),
+                Either::Right(Box::new(Compressed::new(stream, self.level.clone()))),
+            ),
+            None => (protocol, Either::Left(stream)),
+        };
+        (protocol, ConnectionStream::new(stream, &self.over))
     }
 }
 
@@ -193,7 +208,7 @@ impl ConnectionHandler for Handler {
     type InboundProtocol = Serve;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
     type InboundOpenInfo = ();
-    type OutboundOpenInfo = Waiting;
+    type OutboundOpenInfo = Open;
 
     fn listen_protocol(&self) -> SubstreamProtocol<Serve> {
         SubstreamProtocol::new(Serve, ()).with_timeout(STREAM_TIMEOUT)
@@ -202,12 +217,12 @@ impl ConnectionHandler for Handler {
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, Waiting, Self::ToBehaviour>> {
+    ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, Open, Self::ToBehaviour>> {
         if let Some(incoming) = self.incoming.pop_front() {
             return Poll::Ready(ConnectionHandlerEvent::NotifyBehaviour(incoming));
         }
-        if let Poll::Ready(Some(Open { protocol, answer })) = self.wanted.poll_recv(cx) {
-            let protocol = SubstreamProtocol::new(ReadyUpgrade::new(protocol), answer)
+        if let Poll::Ready(Some(open)) = self.wanted.poll_recv(cx) {
+            let protocol = SubstreamProtocol::new(ReadyUpgrade::new(open.protocol.clone()), open)
                 .with_timeout(STREAM_TIMEOUT);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }
@@ -227,18 +242,18 @@ impl ConnectionHandler for Handler {
 
     fn on_connection_event(
         &mut self,
-        event: ConnectionEvent<'_, Serve, Self::OutboundProtocol, (), Waiting>,
+        event: ConnectionEvent<'_, Serve, Self::OutboundProtocol, (), Open>,
     ) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
                 protocol: (protocol, stream),
                 ..
-            }) => self.incoming.push_back((protocol, self.tie(stream))),
+            }) => self.incoming.push_back(self.tie(protocol, stream)),
             ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound {
                 protocol,
                 info,
             }) => {
-                let _ = info.send(Ok(self.tie(protocol).opened_here()));
+                let _ = info.answer.send(Ok(self.tie(info.protocol, protocol).1.opened_here()));
             }
             ConnectionEvent::DialUpgradeError(DialUpgradeError { info, error }) => {
                 let error = match error {
@@ -247,7 +262,7 @@ impl ConnectionHandler for Handler {
                     StreamUpgradeError::Io(error) => NetError::Io(error),
                     StreamUpgradeError::Apply(never) => match never {},
                 };
-                let _ = info.send(Err(error));
+                let _ = info.answer.send(Err(error));
             }
             _ => {}
         }
@@ -260,7 +275,7 @@ pub(super) struct Serve;
 
 impl UpgradeInfo for Serve {
     type Info = StreamProtocol;
-    type InfoIter = std::array::IntoIter<StreamProtocol, 6>;
+    type InfoIter = std::array::IntoIter<StreamProtocol, 8>;
 
     fn protocol_info(&self) -> Self::InfoIter {
         SERVED.into_iter()

@@ -34,7 +34,7 @@ use crate::model::id::{MeshId, NodeId};
 use crate::model::limits::{
     API_STREAMS_MAX, FILES_STREAMS_MAX, LINKS_IN_MAX, PRESENCE_STREAMS_MAX, TASK_STREAMS_MAX,
 };
-use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE};
+use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE, WITH_ZSTD};
 
 /// Time limit for sending queued messages and closing connections when stopping.
 const SHUT_DOWN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -226,6 +226,9 @@ impl SwarmTask {
             }
             Command::Judge(from, id, acceptance) => self.judge(from, &id, acceptance),
             Command::Open(node, protocol, answer) => {
+                let known =
+                    WITH_ZSTD.iter().find(|it| it.0 == protocol && self.admission.has_zstd(node));
+                let protocol = known.map_or(protocol, |(_, compressed)| compressed);
                 self.swarm.behaviour().streams.open(peer_of(node), protocol, answer);
             }
             Command::Send(node, message) => self.send(node, &message),

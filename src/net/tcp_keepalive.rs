@@ -1,4 +1,4 @@
-//! Detects dead TCP connections.
+//! Detects dead TCP connections, and keeps their queues short.
 //!
 //! Keep-alive (RFC 9293, 3.8.4) probes idle connections. The user timeout (RFC 5482) ends
 //! connections whose data is not acknowledged. Both are needed, since each covers only one of the
@@ -11,6 +11,10 @@ use crate::model::limits::{LINK_PROBE, LINK_SILENCE};
 
 /// Unanswered probes before the connection ends.
 const PROBES: u32 = 3;
+/// Most bytes that wait in the kernel without being on their way. By default it takes megabytes of
+/// a file, and a keystroke or a heartbeat waits behind them.
+#[cfg(target_os = "linux")]
+const UNSENT_MAX: u32 = 32 * 1024;
 
 /// Sets keep-alive and user timeout on a new connection.
 pub(super) fn limited(stream: TcpStream) -> TcpStream {
@@ -21,7 +25,7 @@ pub(super) fn limited(stream: TcpStream) -> TcpStream {
     stream
 }
 
-fn limit(stream: &TcpStream) -> rustix::io::Result<()> {
+fn limit(stream: &TcpStream) -> std::io::Result<()> {
     let between = (LINK_SILENCE - LINK_PROBE) / PROBES;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, LINK_PROBE)?;
@@ -29,6 +33,8 @@ fn limit(stream: &TcpStream) -> rustix::io::Result<()> {
     sockopt::set_tcp_keepcnt(stream, PROBES)?;
     #[cfg(target_os = "linux")]
     sockopt::set_tcp_user_timeout(stream, u32::try_from(LINK_SILENCE.as_millis()).unwrap_or(0))?;
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
     Ok(())
 }
 

@@ -420,8 +420,10 @@ async fn an_address_of_another_member_does_not_end_a_dial() {
 #[test]
 fn a_slow_peer_costs_a_bounded_queue() {
     let (mut link, messages) = link::Link::new();
+    let repair = Message::Repair(crate::core::mesh::repair::Message::Want(Vec::new()));
+    (0..5_000).for_each(|_| link.send(id(2), &repair));
     (0..5_000).for_each(|number| link.send(id(2), &message(number)));
-    assert_eq!(messages.len(), crate::model::limits::LINK_QUEUE_MAX);
+    assert_eq!(messages.map(|it| it.len()), [crate::model::limits::LINK_QUEUE_MAX; 2]);
 }
 
 impl Peer {

@@ -8,19 +8,26 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::io::{BufReader, BufWriter};
 use futures::{AsyncRead, AsyncWrite, FutureExt as _, TryFutureExt as _};
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade, UpgradeInfo};
 use libp2p::{PeerId, tls};
+use tokio::time::Instant;
 
 use super::tls::Tls;
 
 /// Most bytes that are buffered before they are written: four of yamux's largest frames.
 const GATHERED_MAX: usize = 4 * (12 + 16 * 1024);
 
+/// A line is slow for some time after a write has waited so long. One frame is then buffered at most,
+/// so that a keystroke or a heartbeat passes the rest of a file: yamux lets streams take turns.
+const SLOW_WAIT: Duration = Duration::from_millis(10);
+const SLOW_FOR: Duration = Duration::from_millis(250);
+const SLOW_GATHERED_MAX: usize = GATHERED_MAX / 8;
 /// Most bytes that are read at once.
 const READ_AHEAD: usize = 32 * 1024;
 
@@ -71,13 +78,20 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 /// The buffered stream. Only works for a task that always reads after it has written everything.
 pub(super) struct Gathered<S> {
     stream: BufWriter<S>,
-    /// Whether there may be unflushed data, here or in the inner stream.
-    unflushed: bool,
+    /// Bytes that may be unflushed, here or in the inner stream.
+    unflushed: usize,
+    waits_since: Option<Instant>,
+    slow_until: Option<Instant>,
 }
 
 impl<S: AsyncWrite> Gathered<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream: BufWriter::with_capacity(GATHERED_MAX, stream), unflushed: false }
+        Self {
+            stream: BufWriter::with_capacity(GATHERED_MAX, stream),
+            unflushed: 0,
+            waits_since: None,
+            slow_until: None,
+        }
     }
 }
 
@@ -87,8 +101,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.unflushed = true;
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        let now = Instant::now();
+        let since = *self.waits_since.get_or_insert(now);
+        if self.unflushed >= SLOW_GATHERED_MAX && self.slow_until > Some(now) {
+            ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+            self.unflushed = 0;
+        }
+        let len = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
+        (self.unflushed, self.waits_since) = (self.unflushed + len, None);
+        if now - since >= SLOW_WAIT {
+            self.slow_until = Some(now + SLOW_FOR);
+        }
+        Poll::Ready(Ok(len))
     }
 
     /// Does nothing: the next read flushes.
@@ -109,8 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gathered<S> {
     ) -> Poll<io::Result<usize>> {
         // If the data cannot be flushed yet, the task is woken when it can; continue reading
         // meanwhile.
-        if self.unflushed && Pin::new(&mut self.stream).poll_flush(cx)?.is_ready() {
-            self.unflushed = false;
+        if self.unflushed > 0 && Pin::new(&mut self.stream).poll_flush(cx)?.is_ready() {
+            self.unflushed = 0;
         }
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }

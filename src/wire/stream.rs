@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::io::{BufReader, ReadHalf, WriteHalf};
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_io_timeout::TimeoutStream;
 use tokio_util::codec::{Decoder, FramedRead};
@@ -64,8 +64,18 @@ pub(crate) async fn join(one: impl Duplex, other: impl Duplex) {
 }
 
 /// Fails only if the receiver takes nothing.
-async fn pass(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-    let copied = tokio::io::copy_buf(&mut BufReader::with_capacity(COPY, from), &mut to).await;
+async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let copy = async {
+        let mut buffer = Vec::with_capacity(COPY);
+        while from.read_buf(&mut buffer).await? > 0 {
+            to.write_all(&buffer).await?;
+            // A compressed stream would keep the last bytes of a message until the next one.
+            to.flush().await?;
+            buffer.clear();
+        }
+        io::Result::Ok(())
+    };
+    let copied = copy.await;
     // After an error, the other side is told as well that no more will come.
     let _ = to.shutdown().await;
     match copied {

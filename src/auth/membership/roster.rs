@@ -22,13 +22,20 @@ pub(crate) struct Known {
     pub(crate) is_admin: bool,
     /// Whether its version knows the acts of admins.
     pub(crate) has_acts: bool,
+    has_zstd: bool,
     /// Whether it has said this itself, on a connection. Other proofs may be days old.
     is_direct: bool,
 }
 
 impl Known {
     pub(super) fn new(lineage: Lineage, roles: Roles, hello: &Hello, is_direct: bool) -> Self {
-        Self { lineage, is_admin: roles.admin, has_acts: hello.acts, is_direct }
+        Self {
+            lineage,
+            is_admin: roles.admin,
+            has_acts: hello.acts,
+            has_zstd: hello.zstd,
+            is_direct,
+        }
     }
 
     pub(crate) fn user(&self) -> Option<&str> {
@@ -141,6 +148,11 @@ impl Membership {
     /// Whether a peer's version knows the acts of admins.
     pub(crate) fn has_acts(&self, node: NodeId) -> bool {
         self.roster.known.get(&node).is_none_or(|known| known.has_acts)
+    }
+
+    /// Whether a peer reads compressed streams.
+    pub(crate) fn has_zstd(&self, node: NodeId) -> bool {
+        self.roster.known.get(&node).is_some_and(|known| known.has_zstd)
     }
 
     /// The machines that are no members because of an act.

@@ -36,6 +36,9 @@ const DISK_WITHIN: Duration = Duration::from_secs(5);
 /// Delay before the next attempt to write to a disk that has failed.
 const WRITE_AGAIN: Duration = Duration::from_secs(5);
 
+/// After so many acts that spread slowly, all links are told.
+const RECENT_MAX: usize = 1_024;
+
 /// This node, as far as it signs acts.
 pub(crate) struct Own {
     pub(crate) mesh: MeshId,
@@ -55,6 +58,8 @@ pub(crate) struct Administration {
     local: Mutex<VecDeque<Envelope>>,
     /// The digest of `acts`.
     digest: watch::Sender<Digest>,
+    /// The earlier digests since which only acts were added that can spread slowly.
+    recent: Mutex<VecDeque<Digest>>,
     /// For each node with a link, the last digest that it has announced.
     announced: Mutex<BTreeMap<NodeId, watch::Sender<Digest>>>,
     unwritten: Mutex<Unwritten>,
@@ -102,6 +107,7 @@ impl Administration {
             acts: Mutex::new(acts),
             local: Mutex::new(files.local()),
             announced: Mutex::default(),
+            recent: Mutex::default(),
             unwritten: Mutex::new(unwritten),
             files: Mutex::new(files),
             work: Lane::new(2),
@@ -125,7 +131,7 @@ impl Administration {
             for report in peers.iter().filter_map(|(_, peer)| peer.report.as_ref()) {
                 this.policy.with(|it| it.remember(report.signer(), &report.value().proof));
             }
-            this.publish(this.acts.lock());
+            this.publish(this.acts.lock(), false);
         });
         let _ = remember.await;
         let mut digest = self.digest.subscribe();
@@ -144,7 +150,7 @@ impl Administration {
     fn follow_expulsions(&self) {
         let mut acts = self.acts.lock();
         acts.set_expelled(self.policy.with(|membership| membership.expelled_without_act()));
-        self.publish(acts);
+        self.publish(acts, false);
     }
 
     /// Runs work that may take long. It is finished even if the caller stops waiting.
@@ -163,15 +169,19 @@ impl Administration {
         let added = acts.add(arrivals, room)?;
         if !added.is_empty() {
             self.unwritten.lock().add(&acts, &added);
-            self.publish(acts);
+            self.publish(acts, self.can_spread_slowly(&added));
         }
         Ok(added.len())
     }
 
     /// Makes the daemon enforce what the acts say. The lock keeps the decisions in order.
-    fn publish(&self, acts: parking_lot::MutexGuard<'_, Acts>) {
+    fn publish(&self, acts: parking_lot::MutexGuard<'_, Acts>, is_slow: bool) {
         self.policy.decide(acts.decisions());
         let digest = acts.digest();
+        let (before, mut recent) = (*self.digest.borrow(), self.recent.lock());
+        recent.push_front(before);
+        recent.truncate(if is_slow { RECENT_MAX } else { 0 });
+        drop(recent);
         self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);
         drop(acts);
         self.inbox.tell_blocking(Request::Decided);

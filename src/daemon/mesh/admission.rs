@@ -176,6 +176,10 @@ impl Admission for AdmissionPolicy {
         Ok(self.admitted(member))
     }
 
+    fn has_zstd(&self, peer: NodeId) -> bool {
+        self.membership.lock().has_zstd(peer)
+    }
+
     fn meet(&self, other: &Signed<Presence>) -> Verdict {
         self.duplicates.lock().hear(other, clock::now())
     }

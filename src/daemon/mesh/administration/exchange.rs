@@ -3,6 +3,9 @@
 //! Two nodes compare digests when they get a link, and whenever the acts of one of them change. If
 //! the digests differ, each pulls what it lacks. So an act passes from link to link, and a node
 //! that was off catches up at its first link.
+//!
+//! A new ticket concerns nobody at once, and each join begins with one. A node with many links
+//! passes it on over two, so its work for a join does not grow with the mesh.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Administration;
 use crate::api::ApiError;
-use crate::auth::{Arrivals, Digest, Page, Pull, RECEIVED_MAX};
+use crate::auth::{Act, Arrivals, Deed, Digest, Page, Pull, RECEIVED_MAX};
 use crate::clock;
 use crate::daemon::streams::Streams;
 use crate::daemon::watch::members_api;
@@ -50,7 +53,38 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// How long an admin's command waits for other nodes. Those that are slower get the act later.
 const SPREAD_WITHIN: Duration = Duration::from_secs(2);
 
+/// A node with up to so many links tells all of them of every act.
+const FEW_LINKS: usize = 8;
+/// The least time between two announcements of tickets on one link.
+const TICKETS_EVERY: Duration = Duration::from_secs(10);
+
 impl Administration {
+    /// Whether acts are only tickets. An admin tells all links of its own: they are valid only where
+    /// they are on record, unlike those of the mesh key.
+    pub(super) fn can_spread_slowly(&self, acts: &[Arc<Act>]) -> bool {
+        let me = self.key().id();
+        self.announced.lock().len() > FEW_LINKS
+            && acts
+                .iter()
+                .all(|it| matches!(it.deed, Deed::Invite { .. }) && it.envelope.signer != me)
+    }
+
+    /// Whether a node with this digest has no other acts than this one, and lacks nothing urgent.
+    fn is_current(&self, digest: Digest) -> bool {
+        let own = *self.digest.borrow();
+        digest == own || self.recent.lock().contains(&digest)
+    }
+
+    /// Whether a link is told of tickets: the next on the ring of ids, and one far away.
+    fn passes_tickets_to(&self, me: NodeId, node: NodeId) -> bool {
+        let mut links: Vec<NodeId> = self.announced.lock().keys().copied().collect();
+        self.policy.with(|it| links.retain(|link| it.has_acts(*link)));
+        let next = links.partition_point(|link| *link < me);
+        let mut ring =
+            links.iter().cycle().skip(next).take(links.len()).step_by(links.len() / 2 + 1);
+        ring.any(|link| *link == node)
+    }
+
     /// Keeps the acts in step with each node that has a link.
     pub(super) async fn exchange(self: Arc<Self>, streams: Streams) {
         let pulls = Arc::new(Semaphore::new(PULLS_MAX));
@@ -96,11 +130,8 @@ impl Administration {
 
     /// Whether a node with a link has announced other acts than this node has.
     pub(in crate::daemon) fn is_behind(&self, node: NodeId) -> bool {
-        let differs = self
-            .announced
-            .lock()
-            .get(&node)
-            .is_some_and(|it| *it.borrow() != *self.digest.borrow());
+        let announced = self.announced.lock().get(&node).map(|it| *it.borrow());
+        let differs = announced.is_some_and(|it| !self.is_current(it));
         differs && self.policy.with(|it| it.has_acts(node))
     }
 
@@ -147,8 +178,14 @@ impl Link {
         // What the node has announced. `None`: it is this node's turn to announce.
         let mut theirs = None;
         let mut compare_at = clock::now();
+        let (all, me) = (&self.administration, self.administration.key().id());
+        // What this node has last announced, and when.
+        let mut told = (Digest::default(), compare_at);
         loop {
             let is_own_turn = theirs.is_none();
+            if is_own_turn {
+                told = (*own.borrow(), clock::now());
+            }
             let wait = match self.catch_up(theirs, &mut own).await {
                 Ok(()) => {
                     retry = FIRST_RETRY;
@@ -161,10 +198,18 @@ impl Link {
                 }
             };
             compare_at = wait.map_or(compare_at, |wait| clock::now() + wait);
-            theirs = tokio::select! {
-                Ok(()) = announced.changed() => Some(*announced.borrow_and_update()),
-                _ = own.changed() => None,
-                () = clock::sleep_until(Some(compare_at)) => None,
+            theirs = loop {
+                tokio::select! {
+                    Ok(()) = announced.changed() => break Some(*announced.borrow_and_update()),
+                    _ = own.changed() => {}
+                    () = clock::sleep_until(Some(compare_at)) => break None,
+                }
+                if !all.is_current(told.0) {
+                    break None;
+                }
+                if all.passes_tickets_to(me, self.node) {
+                    compare_at = compare_at.min(told.1 + TICKETS_EVERY);
+                }
             };
         }
     }
@@ -183,7 +228,7 @@ impl Link {
                 cbor::decode(&self.ask("/v1/acts/digest", &digest).await?)?
             }
         };
-        if theirs == *own.borrow() {
+        if self.administration.is_current(theirs) {
             return Ok(());
         }
         let added = timeout(PULL_WITHIN, self.pull()).await;
