@@ -231,18 +231,15 @@ impl Destination {
         let target = this.clone();
         let all = Arc::clone(&manifest);
         let prepare = move || {
-            let room = target.largest(Space::room);
             let incoming = Incoming::new(target, all)?;
-            check_room(incoming.left, room).map(|()| incoming)
+            // The beginning of an outdated version may take the room of the new one.
+            incoming.target.remove_begun();
+            check_room(incoming.left, incoming.target.largest(Space::room)).map(|()| incoming)
         };
         let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
         receive_all(incoming, ends, disk).await?;
         self.state.lock().latest = Arc::clone(&manifest);
-        disk.run(move || {
-            this.remove_begun();
-            this.link_all(&manifest)
-        })
-        .await?;
+        disk.run(move || this.link_all(&manifest)).await?;
         Ok(self.check_busy()?)
     }
 

@@ -81,8 +81,8 @@ impl<T: Target> Incoming<T> {
         Ok(incoming)
     }
 
-    /// Continues with the missing entry at this place, if a transfer has begun it. The hasher has read
-    /// what comes before the bytes of that transfer.
+    /// Continues with the missing entry at this place, if a transfer has begun it. The hasher has
+    /// read what comes before the bytes of that transfer.
     fn resume(&mut self, at: usize, hasher: &blake3::Hasher) -> Option<()> {
         let index = *self.missing.get(at)?;
         let (file, new) = self.target.begun(self.manifest.entries.get(index as usize)?)?;

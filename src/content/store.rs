@@ -368,8 +368,8 @@ impl Folders {
         self.root.join("contents").join(&name[..2]).join(name)
     }
 
-    /// Where a large content is while it arrives from this sender. If its transfer is never continued,
-    /// it is removed like any content that no manifest names.
+    /// Where a large content is while it arrives from this sender. If its transfer is never
+    /// continued, it is removed like any content that no manifest names.
     fn begun_path(&self, entry: &Entry) -> Option<PathBuf> {
         Some(self.content(begun::name(entry, &self.sender.as_ref().map(Sender::name))?))
     }

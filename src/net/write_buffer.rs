@@ -23,8 +23,9 @@ use super::tls::Tls;
 /// Most bytes that are buffered before they are written: four of yamux's largest frames.
 const GATHERED_MAX: usize = 4 * (12 + 16 * 1024);
 
-/// A line is slow for some time after a write has waited so long. One frame is then buffered at most,
-/// so that a keystroke or a heartbeat passes the rest of a file: yamux lets streams take turns.
+/// A line is slow for some time after a write has waited so long. One frame is then buffered at
+/// most, so that a keystroke or a heartbeat passes the rest of a file: yamux lets streams take
+/// turns.
 const SLOW_WAIT: Duration = Duration::from_millis(10);
 const SLOW_FOR: Duration = Duration::from_millis(250);
 const SLOW_GATHERED_MAX: usize = GATHERED_MAX / 8;

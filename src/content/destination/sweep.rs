@@ -62,7 +62,7 @@ impl Destination {
         }
     }
 
-    /// After a complete transfer: removes the beginnings that it had no use for.
+    /// Removes the beginnings that no transfer is continuing.
     pub(super) fn remove_begun(&self) {
         let paths = std::mem::take(&mut self.state.lock().begun);
         for (above, name) in paths.iter().map(|path| split(path)) {

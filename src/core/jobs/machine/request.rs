@@ -73,8 +73,8 @@ impl Jobs {
         turns.into_iter().map(|(_, record)| record).collect()
     }
 
-    /// The waiting jobs that a new controller needs for its first decisions, and the others. It needs
-    /// the first of each class, because that one may fit where those ahead of it do not.
+    /// The waiting jobs that a new controller needs for its first decisions, and the others. It
+    /// needs the first of each class, because that one may fit where those ahead of it do not.
     pub(super) fn front_and_rest(&self) -> (Vec<JobId>, Vec<JobId>) {
         let (mut front, mut rest, mut classes) = (Vec::new(), Vec::new(), BTreeSet::new());
         for JobRecord { spec, key, .. } in self.waiting_in_order() {
@@ -115,7 +115,8 @@ impl Jobs {
             if self.uses_pages && entry.only_waits() {
                 entry.first_request.get_or_insert(now);
                 if is_unanswered(&entry.record.state) {
-                    // The controller gives a request from a page no reason until it is near the front.
+                    // The controller gives a request from a page no reason until it is near the
+                    // front.
                     let reason = WaitReason::Behind { ahead, user_limit: None };
                     entry.record.state = JobState::Waiting { reason };
                     out.push(Effect::Changed(job));

@@ -102,8 +102,8 @@ impl Neighbours {
         self.deadline = Some(self.bootstrap_dials.next_at);
     }
 
-    /// Dials each node from before this start once, unless others have told of it by its turn. Nodes
-    /// that start together could otherwise form several meshes.
+    /// Dials each node from before this start once, unless others have told of it by its turn.
+    /// Nodes that start together could otherwise form several meshes.
     fn dial_remembered(&mut self, directory: &Directory, now: Instant, out: &mut Outbox<Effect>) {
         while let Some(&node) = self.untried.range(self.me..).chain(&self.untried).next() {
             let addresses = self.addresses(node, directory);

@@ -59,8 +59,8 @@ const FEW_LINKS: usize = 8;
 const TICKETS_EVERY: Duration = Duration::from_secs(10);
 
 impl Administration {
-    /// Whether acts are only tickets. An admin tells all links of its own: they are valid only where
-    /// they are on record, unlike those of the mesh key.
+    /// Whether acts are only tickets. An admin tells all links of its own: they are valid only
+    /// where they are on record, unlike those of the mesh key.
     pub(super) fn can_spread_slowly(&self, acts: &[Arc<Act>]) -> bool {
         let me = self.key().id();
         self.announced.lock().len() > FEW_LINKS

@@ -35,7 +35,8 @@ impl Election {
         }
     }
 
-    /// Follows a controller again that has refuted its death, unless this node's claim is under way.
+    /// Follows a controller again that has refuted its death, unless this node's claim is under
+    /// way.
     pub(crate) fn on_up(&mut self, node: NodeId) {
         if self.lost == Some(Why::Dead { before: node }) && self.pending.is_none() {
             self.lost = None;
