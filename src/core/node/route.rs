@@ -62,8 +62,11 @@ impl Node {
 
     pub(super) fn on_linked(&mut self, node: NodeId, relay: Option<NodeId>, turn: &mut Turn<'_>) {
         self.tell_neighbours(neighbours::Input::Linked(node, relay), turn);
-        // Gossip from before a node's first links is lost, and repair takes seconds.
-        self.send_changed(node, self.reporting.signed().clone(), turn);
+        // Gossip from before a node's first links is lost, and repair takes seconds. The peers of a
+        // new node ask for its report when that has a join order.
+        if self.is_admitted() {
+            self.send_changed(node, self.reporting.signed().clone(), turn);
+        }
         self.tell_membership(membership::Input::Met(node), turn);
         self.tell_repair(repair::Input::Linked(node), turn);
         self.tell_election(election::Input::Linked(node), turn);

@@ -67,6 +67,8 @@ impl Election {
             out.push(Effect::Connect(leadership.controller));
             // A new controller has many handshakes to do.
             self.watch.missing_at = Some(now + SILENCE * self.patience);
+            // There is nothing to ping before a link, which starts the pings again.
+            self.watch.ping_at = self.watch.missing_at;
         }
         if self.watch.suspects {
             for standby in self.standbys().into_iter().filter(|standby| *standby != self.me) {
