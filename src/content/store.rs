@@ -115,6 +115,11 @@ pub(super) fn limit(max: Option<u64>, disk: Space) -> u64 {
     max.unwrap_or(disk.size / 10)
 }
 
+/// Keeps a file from the next sweeps, which go by modification times.
+fn mark_used(file: &File) -> io::Result<()> {
+    file.set_modified(UNIX_EPOCH + Duration::from_millis(clock::wall().0))
+}
+
 impl Store {
     /// Opens the store in this folder, or creates it.
     pub(crate) fn open(root: PathBuf, max: Option<u64>) -> io::Result<Self> {
@@ -323,8 +328,7 @@ impl Target for Folders {
     fn begun(&mut self, entry: &Entry) -> Option<(File, PathBuf)> {
         let path = self.begun_path(entry)?;
         let file = begun::take(CWD, path.as_os_str().as_bytes(), None)?;
-        // A sweep leaves recent files alone.
-        file.set_modified(UNIX_EPOCH + Duration::from_millis(clock::wall().0)).ok()?;
+        mark_used(&file).ok()?;
         Some((file, path))
     }
 
@@ -393,7 +397,7 @@ impl Folders {
             fs::remove_file(path)?;
             return Ok(None);
         }
-        file.set_modified(UNIX_EPOCH + Duration::from_millis(clock::wall().0))?;
+        mark_used(&file)?;
         Ok(Some(bytes.into()))
     }
 

@@ -61,14 +61,16 @@ impl Node {
     /// Whether a home may ask the controller for GPUs. Without the role `submit`, it may only for
     /// jobs of others.
     pub(super) fn may_request(&self, home: NodeId, message: &Message) -> bool {
+        if self.peer_rights.may(home, Action::Submit) {
+            return true;
+        }
         let requests = match (message, Renewal::find(message)) {
             (Message::Request(request), _) => vec![request],
             (Message::Present { requests, .. }, _) => requests.iter().collect(),
             (_, Some(Renewal::Page(page))) => page.whole.iter().map(|it| &it.0).collect(),
             _ => Vec::new(),
         };
-        self.peer_rights.may(home, Action::Submit)
-            || self.may_run_tasks(home)
-                && requests.iter().all(|it| it.submitter.is_some_and(|it| it.node != home))
+        self.may_run_tasks(home)
+            && requests.iter().all(|it| it.submitter.is_some_and(|it| it.node != home))
     }
 }

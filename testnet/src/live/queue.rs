@@ -88,7 +88,8 @@ pub(super) async fn measure(
         full,
     ];
     if kills {
-        let idle = idle_percent(&mesh).await?;
+        tokio::time::sleep(IDLE_FOR).await;
+        let idle: f64 = cpu_percent(&mesh, IDLE_FOR).await?.iter().sum();
         figures.push(Figure::new("waiting, all nodes together", idle, "% of a core"));
         talk.step(&format!("waiting takes {idle:.1} % of a core; killing the controller"));
         let watch = Stopwatch::start();
@@ -103,13 +104,6 @@ pub(super) async fn measure(
     // Its jobs end with it.
     drop(mesh);
     Ok(figures)
-}
-
-async fn idle_percent(mesh: &Mesh) -> Result<f64> {
-    tokio::time::sleep(IDLE_FOR).await;
-    let before: f64 = mesh.cpu_seconds()?.iter().sum();
-    tokio::time::sleep(IDLE_FOR).await;
-    Ok((mesh.cpu_seconds()?.iter().sum::<f64>() - before) / IDLE_FOR.as_secs_f64() * 100.0)
 }
 
 /// Runs some jobs without a GPU, one at a time.
@@ -142,4 +136,14 @@ async fn all_queued(mesh: &Mesh, jobs: usize) -> Result<String> {
     };
     let known = tokio::time::timeout(KNOWN_WITHIN, wait).await;
     known.with_context(|| format!("no controller knows all {jobs} jobs after {KNOWN_WITHIN:?}"))?
+}
+
+/// The percentage of a core that each daemon uses during the next `span`.
+pub(super) async fn cpu_percent(mesh: &Mesh, span: Duration) -> Result<Vec<f64>> {
+    let before = mesh.cpu_seconds()?;
+    let watch = Stopwatch::start();
+    tokio::time::sleep(span).await;
+    let seconds = watch.ms() / 1_000.0;
+    let after = mesh.cpu_seconds()?;
+    Ok(before.iter().zip(&after).map(|(one, two)| (two - one) / seconds * 100.0).collect())
 }

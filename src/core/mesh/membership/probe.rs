@@ -46,8 +46,7 @@ impl Membership {
 
     /// Notes how long a probe has taken. Half of that may be the way to another continent and back.
     pub(super) fn on_ack(&mut self, from: NodeId, seq: u32, now: Instant) {
-        let at = self.unanswered.iter().position(|(probe, _)| *probe == (from, seq));
-        if let Some((_, sent)) = at.and_then(|at| self.unanswered.remove(at)) {
+        if let Some(&(_, sent)) = self.unanswered.iter().find(|(probe, _)| *probe == (from, seq)) {
             self.note_delay(now.since(sent) / 2);
             // A peer that was stopped answers several probes at once, and counts once.
             self.unanswered.retain(|((node, _), _)| *node != from);

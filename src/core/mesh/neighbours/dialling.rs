@@ -1,4 +1,4 @@
-//! When a node dials whom. A handshake costs as much as fifty messages, so dials take turns.
+//! When a node dials whom. A handshake costs far more than a message, so dials take turns.
 
 use rand::RngExt as _;
 use rand::rngs::ChaCha12Rng;

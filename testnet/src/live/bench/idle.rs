@@ -6,19 +6,13 @@ use anyhow::{Context as _, Result};
 
 use crate::figures::Figure;
 use crate::live::mesh::Mesh;
-use crate::stopwatch::Stopwatch;
+use crate::live::queue::cpu_percent;
 
 /// Measures a mesh without jobs.
 pub(super) async fn watch(mesh: &Mesh, seconds: u64) -> Result<Vec<Figure>> {
     // Wait until the traffic after the joins has ended.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let before = mesh.cpu_seconds()?;
-    let watch = Stopwatch::start();
-    tokio::time::sleep(Duration::from_secs(seconds)).await;
-    let seconds = watch.ms() / 1_000.0;
-    let after = mesh.cpu_seconds()?;
-    let percent: Vec<f64> =
-        before.iter().zip(&after).map(|(one, two)| (two - one) / seconds * 100.0).collect();
+    let percent = cpu_percent(mesh, Duration::from_secs(seconds)).await?;
     let of = |what, values, unit| Figure::of(what, values, unit).context("there are no daemons");
     Ok(vec![
         of("idle", percent, "% of a core")?.promise("under 1 %"),
