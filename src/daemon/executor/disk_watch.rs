@@ -147,28 +147,35 @@ impl DiskGuard {
         self.lane.run(move || this.check()).await
     }
 
-    /// Returns the free bytes above the margin. Blocks.
-    fn check(&self) -> io::Result<u64> {
+    /// The free bytes, the margin, and whether inodes are what is scarce. Blocks.
+    fn room(&self) -> io::Result<(u64, u64, bool)> {
         let bytes = Space::of(&self.files.root)?;
         let inodes = bytes.files.map(|files| files.saturating_mul(INODE));
         let inodes = inodes.filter(|inodes| *inodes < bytes.free);
-        let space = Space { free: inodes.unwrap_or(bytes.free), ..bytes };
-        let (free, margin) = (space.free, space.margin());
+        Ok((inodes.unwrap_or(bytes.free), bytes.margin(), inodes.is_some()))
+    }
+
+    /// Returns the free bytes above the margin. Blocks.
+    fn check(&self) -> io::Result<u64> {
+        let (mut free, margin, counts_inodes) = self.room()?;
         self.has_room.store(free >= 2 * margin, Ordering::Relaxed);
         if free >= 2 * margin {
             *self.shortage.lock() = Shortage::default();
         }
         if self.watch.lock().should_measure(free, margin) {
-            let writers = self.measure(inodes.is_some());
+            let writers = self.measure(counts_inodes);
+            // A write that ends during the measurement is growth only this once. It has to be
+            // judged by the room that it has left.
+            free = free.min(self.room()?.0);
             let written: u64 = writers.values().map(|writer| writer.sum.last_hour).sum();
             // If the channel is full, the node is making room already.
             let _ = self.wanted.try_send(2 * written.min(margin));
             let sums = writers.iter().map(|(user, writer)| (user.as_str(), writer.sum));
             let culprit = self.watch.lock().culprit(free, margin, sums);
             if let Some(writer) = culprit.and_then(|user| writers.get(user)) {
-                let amount = |bytes: u64| match inodes {
-                    Some(_) => format!("{} files", bytes / INODE),
-                    None => ByteSize(bytes).display().si().to_string(),
+                let amount = |bytes: u64| match counts_inodes {
+                    true => format!("{} files", bytes / INODE),
+                    false => ByteSize(bytes).display().si().to_string(),
                 };
                 let why = format!(
                     "ended by {}: it was filling the disk; its user's running jobs had written \
