@@ -87,6 +87,8 @@ struct State {
     swept: BTreeSet<Vec<u8>>,
     /// The beginnings of files that interrupted transfers have left.
     begun: BTreeSet<Vec<u8>>,
+    /// The same of copies. Each may still be wanted, unless this copy writes the same file.
+    begun_copies: BTreeSet<Vec<u8>>,
     aliases: Aliases,
     /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
     replaced: Option<Replaced>,
@@ -374,6 +376,7 @@ impl Target for Destination {
             if let Ok(folder) = self.folder(above, false) {
                 self.check_replaced(&folder, &path, kind)?;
                 self.sweep(&folder, above);
+                self.claim_begun(above, entry);
                 if self.waits_for_end(&folder, &path, entry) {
                     continue;
                 }
@@ -407,14 +410,7 @@ impl Target for Destination {
             check_room(size, Space::of_open(&folder)?.room())?;
             let (file, new) = self.create_unfinished(&folder, self.begun_name(entry, 0), mode)?;
             self.give(&file)?;
-            if self.guard.is_none() {
-                self.keep_permissions(&folder, split(&path).1, &file)?;
-            } else if let Some([_, mode]) =
-                permissions::changed(&folder, split(&path).1, &entry.kind)
-            {
-                // Some file systems have no permissions.
-                let _ = rustix::fs::fchmod(&file, mode);
-            }
+            self.follow_permissions(&folder, split(&path).1, &entry.kind, &file)?;
             Ok((file.into(), (folder, new)))
         };
         let (file, (folder, new)) = create().map_err(|error| explain(&path, &error))?;
@@ -438,7 +434,10 @@ impl Target for Destination {
     fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)> {
         let (name, path) = (self.begun_name(entry, 0)?, self.local(&entry.path));
         let folder = self.folder(split(&path).0, false).ok()?;
-        Some((self.take_begun(&folder, &name)?, (folder, name, path)))
+        let file = OwnedFd::from(self.take_begun(&folder, &name)?);
+        // The file that it will replace may have got other permissions since.
+        self.follow_permissions(&folder, split(&path).1, &entry.kind, &file).ok()?;
+        Some((file.into(), (folder, name, path)))
     }
 
     fn suspend(&mut self, _: &Entry, (folder, name, path): Self::New) {

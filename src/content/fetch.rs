@@ -93,8 +93,9 @@ impl Fetch {
 
     /// Tells the other end that the files have arrived only when they would survive a loss of
     /// power.
-    pub(crate) fn durable(self) -> Self {
-        Self { is_durable: true, ..self }
+    pub(crate) fn durable(mut self) -> Self {
+        self.is_durable = true;
+        self
     }
 
     /// Follows how many bytes have not arrived yet.
@@ -190,6 +191,16 @@ impl Fetch {
             }
         }
         Ok(())
+    }
+}
+
+impl Drop for Fetch {
+    /// What an incomplete transfer leaves counts towards the limit of the store.
+    fn drop(&mut self) {
+        if let Some(incoming) = self.incoming.take() {
+            drop(incoming);
+            self.store.grown.notify_one();
+        }
     }
 }
 

@@ -16,13 +16,26 @@ impl Destination {
         Ok(fchown(new, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))?)
     }
 
-    /// Gives a new file the permissions of the one that it will replace, as `cp` does.
-    pub(super) fn keep_permissions(
+    /// Sets the permissions of a new file from those of the one that it will replace, if any.
+    pub(super) fn follow_permissions(
         &self,
         folder: &OwnedFd,
         name: &[u8],
+        kind: &Kind,
         new: &OwnedFd,
     ) -> io::Result<()> {
+        if self.guard.is_none() {
+            return self.keep_permissions(folder, name, new);
+        }
+        if let Some([_, mode]) = changed(folder, name, kind) {
+            // Some file systems have no permissions.
+            let _ = fchmod(new, mode);
+        }
+        Ok(())
+    }
+
+    /// Gives a new file the permissions of the one that it will replace, as `cp` does.
+    fn keep_permissions(&self, folder: &OwnedFd, name: &[u8], new: &OwnedFd) -> io::Result<()> {
         let Ok(old) = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) else { return Ok(()) };
         if FileType::from_raw_mode(old.st_mode) != FileType::RegularFile {
             return Ok(());

@@ -6,9 +6,9 @@ use std::os::fd::OwnedFd;
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, statat, unlinkat};
 
-use super::Destination;
+use super::{Destination, State};
 use crate::clock;
-use crate::content::begun;
+use crate::content::{begun, hash};
 use crate::fs::stamp::UNFINISHED;
 use crate::model::files::{Entry, join, split};
 
@@ -26,11 +26,26 @@ impl Destination {
         [UNFINISHED, self.whose().as_bytes(), b"-"].concat()
     }
 
+    /// What the names of all versions of an entry begin with, while they arrive.
+    fn begun_prefix(&self, entry: &Entry) -> Vec<u8> {
+        let local = self.local(&entry.path);
+        [&self.prefix(), &hash(split(&local).1).to_string().as_bytes()[..8]].concat()
+    }
+
     /// The name for the content of a large entry from an offset on, while it arrives.
     pub(super) fn begun_name(&self, entry: &Entry, from: u64) -> Option<Vec<u8>> {
-        let name =
-            begun::name(entry, &(&self.renamed, &entry.path, &entry.kind, from))?.to_string();
-        Some([&self.prefix(), &name.as_bytes()[..16], BEGUN].concat())
+        let version = begun::name(entry, &(&entry.kind, from))?.to_string();
+        Some([&self.begun_prefix(entry), &version.as_bytes()[..16], BEGUN].concat())
+    }
+
+    /// Takes over what earlier copies have left of any version of an entry, in the folder with this
+    /// path. It is then continued or removed.
+    pub(super) fn claim_begun(&self, path: &[u8], entry: &Entry) {
+        let State { begun, begun_copies, .. } = &mut *self.state.lock();
+        if !begun_copies.is_empty() {
+            let prefix = join(path, &self.begun_prefix(entry));
+            begun.extend(begun_copies.extract_if(.., |it| it.starts_with(&prefix)));
+        }
     }
 
     /// Creates a file with such a name, or with another if that is in use.
@@ -94,6 +109,8 @@ impl Destination {
                 state.begun.insert(join(path, name));
             } else if is_of_job || is_abandoned {
                 let _ = unlinkat(folder, entry.file_name(), AtFlags::empty());
+            } else if name.starts_with(&own) && name.ends_with(BEGUN) {
+                state.begun_copies.insert(join(path, name));
             }
         }
     }

@@ -73,3 +73,27 @@ async fn a_result_continues_unless_its_beginning_was_tampered_with() {
         assert_eq!(part.exists(), to.path().join("other").exists());
     }
 }
+
+#[tokio::test]
+async fn a_copy_continues_with_the_present_permissions_or_removes_its_outdated_beginning() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    for (megabytes, sent) in [(10, 2), (9, 9)] {
+        let (place, to) = (place(), tempfile::tempdir().unwrap());
+        let copy = async |content: &[u8], limit| {
+            let (hash, serve) = files(&place.source, &[content]);
+            let all = Selection::new(&[String::new()]).unwrap();
+            let destination = Destination::new(File::open(&to).unwrap().into(), all);
+            within(limit, &serve, async |ends| destination.fetch(hash, ends, &serve.disk).await)
+                .await
+        };
+        let file = to.path().join("000");
+        // Longer than the new one, so that it is not taken for its beginning.
+        fs::write(&file, content(11)).unwrap();
+        assert_eq!(copy(&content(10), 8).await, None);
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        assert_eq!(copy(&content(megabytes), 99).await, Some(sent));
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
+    }
+}
