@@ -367,8 +367,8 @@ impl Node {
             Message::Election(election::Message::Claim(claim))
                 if !self.peer_rights.may_lead(claim.signer()) => {}
             Message::Election(message) => {
-                if let Some(delay) = self.election.delay_of(from, &message) {
-                    self.membership.note_delay(delay);
+                if let Some(took) = self.election.round_trip(from, &message, turn.now) {
+                    self.membership.note_round_trip(took);
                 }
                 self.tell_election(election::Input::Received(from, message), turn);
             }

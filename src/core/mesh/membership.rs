@@ -331,8 +331,8 @@ impl Membership {
                 self.send(from, Kind::Rumours, known, out);
             }
             Kind::Ping(seq) => self.answer(from, Kind::Ack(seq), out),
-            // A node that is too slow to answer must not get three more handshakes.
-            Kind::AskFor(_, node) if !self.probes(node) => {}
+            // In a slow mesh, a node that does not answer must not get three more handshakes.
+            Kind::AskFor(_, node) if self.patience() > 1 && !self.probes(node) => {}
             Kind::AskFor(seq, node) => self.answer(node, Kind::PingFor(seq, from), out),
             Kind::PingFor(seq, origin) => self.answer(from, Kind::AckFor(seq, origin), out),
             Kind::AckFor(seq, origin) => self.answer(origin, Kind::Vouch(seq, from), out),
@@ -370,7 +370,7 @@ impl Membership {
             self.next_probe(now, out);
         }
         if self.tell_at.take_if(|at| *at <= now).is_some() {
-            for node in self.random_peers(FEW, None) {
+            for node in self.random_peers(FEW.div_ceil(self.patience() as usize), None) {
                 self.answer(node, Kind::Rumours, out);
             }
             self.tell_at = (!self.rumours.is_empty() && self.alive_set.count > 0)
@@ -422,8 +422,7 @@ impl Membership {
         }
         if state == State::Suspect {
             // Wait longer than the nodes that noticed the failure themselves.
-            let until = now + self.suspect_for() * 3 / 2;
-            self.suspects.insert(node, Suspicion { until, certain: false });
+            self.time_suspect(node, now + self.suspect_for() * 3 / 2, false);
         } else {
             self.suspects.remove(&node);
         }

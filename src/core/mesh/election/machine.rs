@@ -121,6 +121,8 @@ pub struct Election {
 struct Watch {
     ping_at: Option<Instant>,
     seq: u64,
+    /// The first ping without an answer, and when it was sent.
+    timed: Option<(u64, Instant)>,
     /// When the controller last answered.
     heard: Option<Instant>,
     /// When a missing link turns into a suspicion.
@@ -288,6 +290,9 @@ impl Election {
                     self.watch.heard = Some(now);
                     self.watch.suspects = false;
                     self.watch.missing_at = None;
+                    // It was only slow.
+                    let is_unreachable = matches!(self.lost, Some(Why::Unreachable { .. }));
+                    self.lost.take_if(|_| is_unreachable && self.pending.is_none());
                 }
                 self.send_newer_claim(from, follows, out);
             }

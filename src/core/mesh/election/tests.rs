@@ -378,3 +378,16 @@ fn a_controller_that_refutes_its_death_in_time_is_not_replaced() {
     mesh.run(Duration::from_secs(10));
     assert_eq!(mesh.stored[5], [Term(1)]);
 }
+
+#[test]
+fn a_controller_that_answers_before_the_claim_is_not_replaced() {
+    let mut standby = Mesh::new(2).nodes[1].take().unwrap();
+    let (mut now, mut out) = (Instant::ZERO, Outbox::new());
+    while !standby.is_vacant() {
+        now = standby.deadline().unwrap();
+        standby.handle(Input::Deadline, now, &mut out);
+    }
+    let pong = Message::Pong { seq: 0, follows: standby.leadership() };
+    standby.handle(Input::Received(Mesh::id(0), pong), now, &mut out);
+    assert!(!standby.is_vacant());
+}

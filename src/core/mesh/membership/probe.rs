@@ -44,10 +44,10 @@ impl Membership {
         self.unanswered.push_front(((node, seq), now));
     }
 
-    /// Notes how long a probe has taken. Half of that may be the way to another continent and back.
+    /// Notes how long a probe has taken.
     pub(super) fn on_ack(&mut self, from: NodeId, seq: u32, now: Instant) {
         if let Some(&(_, sent)) = self.unanswered.iter().find(|(probe, _)| *probe == (from, seq)) {
-            self.note_delay(now.since(sent) / 2);
+            self.note_round_trip(now.since(sent));
             // A peer that was stopped answers several probes at once, and counts once.
             self.unanswered.retain(|((node, _), _)| *node != from);
         }

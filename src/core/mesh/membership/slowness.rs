@@ -12,10 +12,11 @@ const LATE: Duration = Duration::from_millis(250);
 pub(super) const FACTOR_MAX: u32 = 8;
 /// The factor sinks by one in this time.
 const SINK_EVERY: Duration = Duration::from_secs(4);
+const HOLD_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Slowness {
-    /// The factor at the last delay that has set it, and the time of that.
+    /// The factor at the last delay that has set it, and from when on it sinks.
     peak: (u32, Instant),
     last_input: Instant,
 }
@@ -27,17 +28,21 @@ impl Slowness {
     }
 
     /// One delay at most doubles the factor: a laptop that was closed is not slow.
-    fn note(&mut self, delay: Duration) {
+    fn note(&mut self, delay: Duration, holds_for: Duration) {
         let wanted = (delay.div_duration_f32(LATE) as u32).saturating_add(1);
         if wanted >= self.factor() {
-            self.peak = (wanted.min(2 * self.factor()).min(FACTOR_MAX), self.last_input);
+            let factor = wanted.min(2 * self.factor()).min(FACTOR_MAX);
+            self.peak = (factor, self.peak.1.max(self.last_input + holds_for));
+        } else if wanted == 1 {
+            self.peak.1 = self.peak.1.min(self.last_input);
         }
     }
 }
 
 impl Membership {
     /// How many times as long as usual this node waits for others, and between its own attempts.
-    pub(crate) fn patience(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn patience(&self) -> u32 {
         self.slowness.factor()
     }
 
@@ -48,27 +53,37 @@ impl Membership {
         let due = earliest([self.deadline(), also_due]);
         let late = due.map(|due| now.since(due.max(last_input))).filter(|late| *late >= LATE);
         let Some(late) = late else { return Duration::ZERO };
-        self.note_delay(late);
+        self.note_delay(late, Duration::ZERO);
         self.excuse(late, now);
         late
     }
 
-    /// A higher factor also applies to the suspicions that have begun.
-    pub(crate) fn note_delay(&mut self, delay: Duration) {
-        let before = self.suspect_for();
-        self.slowness.note(delay);
-        self.extend_suspicions(self.suspect_for().saturating_sub(before));
+    /// Half of a round trip may be the way to another continent and back. The next answer may take
+    /// longer still, so the factor holds until that is due, or a quick one arrives.
+    pub(crate) fn note_round_trip(&mut self, took: Duration) {
+        self.note_delay(took / 2, HOLD_MAX.min(2 * took));
     }
 
-    fn extend_suspicions(&mut self, by: Duration) {
-        self.suspects.values_mut().for_each(|it| it.until = it.until + by);
+    /// A higher factor also applies to the suspicions that have begun. Each step counts once for a
+    /// suspicion, or a factor that rises and sinks would keep a dead node alive.
+    fn note_delay(&mut self, delay: Duration, holds_for: Duration) {
+        let before = self.patience();
+        self.slowness.note(delay, holds_for);
+        let patience = self.patience();
+        // Its time for an answer was too short.
+        self.probe.take_if(|_| patience > before);
+        let step = self.suspect_for() / patience;
+        for suspicion in self.suspects.values_mut().filter(|it| it.patience < patience) {
+            suspicion.until = suspicion.until + step * (patience - suspicion.patience);
+            suspicion.patience = patience;
+        }
     }
 
     /// Gives suspects more time, and drops the probe: its answer may be waiting to be read.
     pub(super) fn excuse(&mut self, late: Duration, now: Instant) {
         self.probe = None;
         self.probe_at = self.probe_at.map(|at| at.max(now));
-        self.extend_suspicions(late);
+        self.suspects.values_mut().for_each(|it| it.until = it.until + late);
     }
 }
 
@@ -80,7 +95,7 @@ mod tests {
     fn the_factor_doubles_with_long_delays_and_sinks_without() {
         let mut slowness = Slowness::default();
         let factors = [100, 60_000, 300, 5_000, 5_000, 5_000].map(|ms| {
-            slowness.note(Duration::from_millis(ms));
+            slowness.note(Duration::from_millis(ms), Duration::ZERO);
             slowness.factor()
         });
         assert_eq!(factors, [1, 2, 2, 4, 8, 8]);

@@ -16,6 +16,8 @@ pub(super) struct Suspicion {
     /// Whether this node noticed the failure itself, or asked others and got no refutation. A node
     /// that only heard of a suspicion may have missed its end.
     pub(super) certain: bool,
+    /// The highest factor of slowness that `until` allows for.
+    pub(super) patience: u32,
 }
 
 impl Membership {
@@ -44,10 +46,14 @@ impl Membership {
                 self.hear(Rumour { node, life, state: State::Alive }, now, out);
             } else {
                 // Only the node itself can prove a later start. It stays a suspect until then.
-                let until = now + self.suspect_for();
-                self.suspects.insert(node, Suspicion { until, certain: false });
+                self.time_suspect(node, now + self.suspect_for(), false);
             }
         }
+    }
+
+    /// Sets the time until which a suspect can refute.
+    pub(super) fn time_suspect(&mut self, node: NodeId, until: Instant, certain: bool) {
+        self.suspects.insert(node, Suspicion { until, certain, patience: self.patience() });
     }
 
     /// Declares suspects dead that did not refute in time.

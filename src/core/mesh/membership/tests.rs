@@ -537,3 +537,19 @@ fn one_that_has_left_says_nothing_more() {
     mesh.run(Duration::from_secs(20));
     assert_eq!(mesh.buried_by(node(2)).len(), 4);
 }
+
+#[test]
+fn a_factor_that_rises_and_sinks_keeps_no_dead_node_alive() {
+    let mut mesh = Mesh::new(2);
+    mesh.cut.push(node(1));
+    mesh.input(node(0), Input::LinkLost(node(1)));
+    for _ in 0..5 {
+        let (now, member) = (mesh.now, mesh.member(node(0)));
+        member.notice_delay(None, now);
+        // The factor rises to 4, and has sunk to 3 by the next round.
+        (0..2).for_each(|_| member.note_round_trip(Duration::from_millis(1_500)));
+        member.note_round_trip(Duration::ZERO);
+        mesh.run(Duration::from_secs(4));
+    }
+    assert!(!mesh.member(node(0)).is_alive(node(1)));
+}

@@ -10,7 +10,6 @@
 
 use super::datagram::Kind;
 use super::probe::PROBE_EVERY;
-use super::suspicion::Suspicion;
 use super::{Effect, FEW, Membership, Rumour, State, start};
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::outbox::Outbox;
@@ -75,7 +74,7 @@ impl Membership {
         if self.suspects.get(&node).is_some_and(|known| known.certain && known.until <= until) {
             return;
         }
-        self.suspects.insert(node, Suspicion { until, certain: true });
+        self.time_suspect(node, until, true);
         if self.probes(node) {
             self.answer(node, Kind::Ping(self.seq), out);
         }

@@ -1,6 +1,6 @@
 //! The standbys watch the controller, and agree that it is lost.
 
-use super::{Effect, Election};
+use super::{Effect, Election, Watch};
 use crate::core::mesh::election::{Message, Why};
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
@@ -18,19 +18,26 @@ impl Election {
         self.watch.ping_at
     }
 
-    /// How late an answer of the controller is, by the pings that were sent since its question.
-    pub(crate) fn delay_of(&self, from: NodeId, message: &Message) -> Option<Duration> {
-        let Message::Pong { seq, .. } = message else { return None };
-        let behind = u8::try_from(self.watch.seq.checked_sub(*seq)?).ok()?;
-        self.is_leading(from).then(|| PING_EVERY * self.patience * behind.into())
+    /// How long the controller took for an answer, if that is to the ping that is being timed.
+    pub(crate) fn round_trip(
+        &mut self,
+        from: NodeId,
+        message: &Message,
+        now: Instant,
+    ) -> Option<Duration> {
+        let Message::Pong { seq, .. } = *message else { return None };
+        let is_controller = self.is_leading(from);
+        let (timed, sent) =
+            self.watch.timed.take_if(|(timed, _)| is_controller && *timed <= seq)?;
+        (timed == seq).then(|| now.since(sent))
     }
 
     /// Stretches all waits by a factor. The time that this node was `late` does not count against
     /// the controller.
     pub(crate) fn set_patience(&mut self, patience: u32, late: Duration) {
         self.patience = patience;
-        let Self { watch, claim_at, .. } = self;
-        for at in [&mut watch.heard, &mut watch.missing_at, claim_at].into_iter().flatten() {
+        let Self { watch: Watch { heard, missing_at, .. }, claim_at, listen_until, .. } = self;
+        for at in [heard, missing_at, claim_at, listen_until].into_iter().flatten() {
             *at = *at + late;
         }
     }
@@ -59,10 +66,11 @@ impl Election {
         self.watch.ping_at = Some(now + PING_EVERY * self.patience);
         if self.links.contains(&leadership.controller) {
             self.watch.seq += 1;
+            self.watch.timed.get_or_insert((self.watch.seq, now));
             let ping = Message::Ping { seq: self.watch.seq, follows: Some(leadership) };
             out.push(Effect::Send(leadership.controller, ping));
             let heard = *self.watch.heard.get_or_insert(now);
-            self.watch.suspects |= now.since(heard) >= SILENCE * self.patience;
+            self.watch.suspects = now.since(heard) >= SILENCE * self.patience;
         } else if self.watch.missing_at.is_none() && !self.watch.suspects {
             out.push(Effect::Connect(leadership.controller));
             // A new controller has many handshakes to do.
