@@ -30,6 +30,13 @@ impl<K: Ord + Copy> Timers<K> {
         self.order.extend(at.map(|at| (at, key)));
     }
 
+    /// Moves the timer of a key to this time, if it has a later one.
+    pub(crate) fn hasten(&mut self, key: K, at: Instant) {
+        if self.due.get(&key).is_some_and(|due| *due > at) {
+            self.set(key, Some(at));
+        }
+    }
+
     /// Whether a key has a timer.
     pub fn has(&self, key: K) -> bool {
         self.due.contains_key(&key)

@@ -279,6 +279,24 @@ mod tests {
         ]
     }
 
+    /// Messages between homes, executors and the controller that travel as `Following`.
+    fn queue_examples() -> Vec<(&'static str, Message)> {
+        use crate::model::renewal::{Page, Renewal};
+        use crate::model::terms::{Notice, Standing};
+
+        let attempt = AttemptId { job: JobId::from_bits(7), attempt: Attempt(1) };
+        let listed = vec![(JobId::from_bits(8), Attempt(2), 77)];
+        let whole = vec![(request(attempt), 78, WaitReason::Behind { ahead: 3, user_limit: None })];
+        let standing = Standing { reserved: vec![GpuUuid("GPU-1".into())], ..Standing::default() };
+        let examples = [
+            ("page", Renewal::Page(Page { number: 5, listed, whole }).into_message()),
+            ("page-missing", Renewal::Missing(5, vec![attempt.job]).into_message()),
+            ("give-way", Notice::GiveWay("ada".into()).about(attempt)),
+            ("standing", Notice::Standing(standing).about(attempt)),
+        ];
+        examples.map(|(name, message)| (name, Message::Control(message))).into()
+    }
+
     fn golden(name: &str) -> std::path::PathBuf {
         std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("src/wire/golden")
@@ -289,7 +307,7 @@ mod tests {
     /// Bytes of version 1 must stay readable. `GPUVINE_BLESS=1` writes the files of new messages.
     #[test]
     fn golden_messages_are_written_and_read_as_ever() {
-        let later = later_examples().into_iter().chain(part_examples());
+        let later = later_examples().into_iter().chain(part_examples()).chain(queue_examples());
         for (name, message) in examples().into_iter().chain(repair_examples()).chain(later) {
             assert_golden(name, &message);
         }

@@ -5,7 +5,8 @@ use super::{Node, Turn};
 use crate::core::executor::ledger::{self, Offer};
 use crate::core::mesh::election;
 use crate::core::policy::Action;
-use crate::model::control::Message;
+use crate::model::control::{Message, ResourceRequest};
+use crate::model::following;
 use crate::model::grant::Refusal;
 use crate::model::id::{Leadership, NodeId};
 use crate::model::mandate::Submitter;
@@ -58,19 +59,31 @@ impl Node {
         report.allows(submitter.account_on(), &offer.owner)
     }
 
-    /// Whether a home may ask the controller for GPUs. Without the role `submit`, it may only for
-    /// jobs of others.
-    pub(super) fn may_request(&self, home: NodeId, message: &Message) -> bool {
-        if self.peer_rights.may(home, Action::Submit) {
-            return true;
-        }
-        let requests = match (message, Renewal::find(message)) {
-            (Message::Request(request), _) => vec![request],
-            (Message::Present { requests, .. }, _) => requests.iter().collect(),
-            (_, Some(Renewal::Page(page))) => page.whole.iter().map(|it| &it.0).collect(),
+    /// Whether a home may ask the controller for these GPUs. Without the role `submit`, it may only
+    /// for jobs of others.
+    pub(super) fn may_request(&self, home: NodeId, request: &ResourceRequest) -> bool {
+        self.peer_rights.may(home, Action::Submit)
+            || self.may_run_tasks(home) && request.submitter.is_some_and(|it| it.node != home)
+    }
+
+    /// Takes the requests that a home may not make out of a message with several.
+    pub(super) fn take_forbidden(
+        &self,
+        home: NodeId,
+        message: &mut Message,
+    ) -> Vec<ResourceRequest> {
+        match message {
+            Message::Present { requests, .. } => {
+                requests.extract_if(.., |it| !self.may_request(home, it)).collect()
+            }
+            Message::Following {
+                message: following::Message::Renewal(Renewal::Page(page)),
+                ..
+            } => {
+                let forbidden = page.whole.extract_if(.., |it| !self.may_request(home, &it.0));
+                forbidden.map(|(request, ..)| request).collect()
+            }
             _ => Vec::new(),
-        };
-        self.may_run_tasks(home)
-            && requests.iter().all(|it| it.submitter.is_some_and(|it| it.node != home))
+        }
     }
 }

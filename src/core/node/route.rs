@@ -55,6 +55,7 @@ impl Node {
             if rights != Rights::NONE {
                 self.on_job_input(jobs::Input::NodeReadmitted(node), turn);
             }
+            self.controller.review_requests(node);
             self.tell_controller(controller::Input::FleetChanged(node), turn);
             turn.out.push(Effect::MeshChanged);
         }
@@ -377,7 +378,7 @@ impl Node {
         }
     }
 
-    fn for_controller(&mut self, from: NodeId, message: control::Message, turn: &mut Turn<'_>) {
+    fn for_controller(&mut self, from: NodeId, mut message: control::Message, turn: &mut Turn<'_>) {
         if let control::Message::Present { report, requests, .. } = &message {
             // Do not schedule between the report and the requests that came with it.
             turn.presenting = !requests.is_empty();
@@ -385,9 +386,15 @@ impl Node {
             turn.presenting = false;
         }
         if self.election.is_controller() {
-            let input = match self.may_request(from, &message) {
-                true => controller::Input::Received(from, message),
-                false => controller::Input::Forbidden(from, message),
+            for request in self.take_forbidden(from, &mut message) {
+                let request = control::Message::Request(request);
+                self.tell_controller(controller::Input::Forbidden(from, request), turn);
+            }
+            let input = match &message {
+                control::Message::Request(request) if !self.may_request(from, request) => {
+                    controller::Input::Forbidden(from, message)
+                }
+                _ => controller::Input::Received(from, message),
             };
             self.tell_controller(input, turn);
         } else {

@@ -181,6 +181,12 @@ impl Controller {
         self.wall = at;
     }
 
+    /// The rights or the user of a home have changed. Its next pages have to bring its requests
+    /// whole, so that they are judged again.
+    pub(crate) fn review_requests(&mut self, home: NodeId) {
+        self.leadership.iter_mut().for_each(|it| it.queue.forget_fingerprints(home));
+    }
+
     /// The requests that may pass their equals, because they have reservations or are overdue.
     #[doc(hidden)]
     pub fn favoured(&self) -> impl Iterator<Item = AttemptId> {
@@ -299,7 +305,7 @@ impl Controller {
         if leadership.sweep_at.is_some_and(|at| at <= now) {
             // The home dropped these requests, but its message was lost.
             leadership.sweep_at = None;
-            leadership.queue.remove_if(|waiting| now.since(waiting.asked) > ASK_TTL);
+            leadership.queue.drop_unrepeated(ASK_TTL, now);
         }
     }
 
@@ -377,8 +383,8 @@ impl Controller {
             Message::Following {
                 message: following::Message::Renewal(Renewal::Page(page)),
                 ..
-            } => {
-                leadership.on_page(from, page, may_submit, fleet, now, out);
+            } if may_submit => {
+                leadership.on_page(from, page, fleet, now, out);
             }
             Message::Withdraw { attempt } => leadership.withdraw(attempt..=attempt, from),
             // Answers are for homes, reports are for the directory, and an old term's requests are

@@ -9,6 +9,7 @@
 //! home.
 
 mod order;
+mod renewal;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
@@ -267,23 +268,6 @@ impl Queue {
     fn find_mut(&mut self, attempt: AttemptId) -> Option<&mut Waiting> {
         let (line, key) = self.places.get(&attempt)?;
         self.lines.get_mut(line)?.get_mut(&(*key, attempt))
-    }
-
-    /// Names the version of a request in the queue, until another replaces it.
-    pub(super) fn set_fingerprint(&mut self, attempt: AttemptId, version: Fingerprint) {
-        self.fingerprints.insert(attempt, version);
-    }
-
-    /// Counts a home's request as repeated. Returns false if this version of it is not here.
-    pub(super) fn renew(
-        &mut self,
-        (attempt, version): (AttemptId, Fingerprint),
-        home: NodeId,
-        now: Instant,
-    ) -> bool {
-        let is_same = self.fingerprints.get(&attempt) == Some(&version);
-        let waiting = self.find_mut(attempt).filter(|it| is_same && it.home == home);
-        waiting.map(|waiting| waiting.asked = now).is_some()
     }
 
     /// Notes what the home of a request was told.

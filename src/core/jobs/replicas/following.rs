@@ -24,6 +24,10 @@ const ASK_EVERY: Duration = Duration::from_mins(1);
 
 /// With many jobs, the interval is at least so long for each, so that waiting costs no more.
 const ASK_EVERY_EACH: Duration = Duration::from_millis(100);
+
+/// So many records within this time mean that the link may have dropped others.
+const BURST: (u32, Duration) = (512, Duration::from_secs(10));
+
 /// The time between the questions about two jobs. A link drops messages if a thousand wait.
 const PACE: Duration = Duration::from_millis(1);
 
@@ -41,6 +45,8 @@ pub(super) struct Following {
     /// The number of the latest wish. It begins above those of earlier starts.
     wished: u64,
     expelled: BTreeSet<NodeId>,
+    /// How many records have come without a question, and since when.
+    burst: (u32, Instant),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -79,6 +85,28 @@ impl Following {
             timers: Timers::default(),
             wished: incarnation.0 << 32,
             expelled: BTreeSet::new(),
+            burst: (0, Instant::ZERO),
+        }
+    }
+
+    fn ask_every(&self) -> Duration {
+        ASK_EVERY.max(ASK_EVERY_EACH * self.jobs.len() as u32)
+    }
+
+    /// Counts a record that has come without a question. After a burst of them, each job is asked
+    /// about as soon as with few jobs.
+    fn note_unasked(&mut self, now: Instant) {
+        if self.ask_every() == ASK_EVERY {
+            return;
+        }
+        if now.since(self.burst.1) > BURST.1 {
+            self.burst = (0, now);
+        }
+        self.burst.0 += 1;
+        if self.burst.0 == BURST.0 {
+            for (number, job) in (0..).zip(self.jobs.keys()) {
+                self.timers.hasten(*job, now + ASK_EVERY + PACE * number);
+            }
         }
     }
 
@@ -282,6 +310,9 @@ impl Replicas {
                 }
             }
             Message::Record { ballot, replica, wished, is_answer } => {
+                if !is_answer {
+                    self.following.note_unasked(now);
+                }
                 if ballot.node == from {
                     self.on_confirmed(job, wished, is_answer, now, out);
                 }
@@ -319,7 +350,7 @@ impl Replicas {
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
-        let every = ASK_EVERY.max(ASK_EVERY_EACH * self.following.jobs.len() as u32);
+        let every = self.following.ask_every();
         let followed = self.following.jobs.get_mut(&job);
         let Some(followed) = followed.filter(|it| it.known.is_some()) else { return };
         let before = followed.wishes.len();

@@ -530,3 +530,26 @@ fn other_nodes_accept_the_largest_record_of_an_array() {
     // Also in a message.
     const { assert!(RECORD_MAX + 16 * 1024 < LINK_FRAME_MAX) };
 }
+
+#[test]
+fn a_submitter_of_many_jobs_asks_rarely_except_after_a_burst_of_records() {
+    let mut replicas = Replicas::new(node(ME), Incarnation(1));
+    let ballot = Ballot { number: 1, node: node(1), incarnation: Incarnation(1) };
+    let jobs: Vec<JobId> = (1..=3_000).map(JobId::from_bits).collect();
+    for id in &jobs {
+        let mut copy = JobRecord { copy_of: Some(ballot), ..record() };
+        (copy.spec.id, copy.spec.secret) = (*id, 5);
+        replicas.follow(&copy, Instant::ZERO);
+    }
+    let mut next_question = |jobs: &[JobId], is_answer| {
+        for job in jobs {
+            let told = Told::Record { ballot, replica: None, wished: 0, is_answer };
+            let input = Input::Following(node(1), *job, 5, told);
+            replicas.handle(input, Instant::ZERO, &mut Outbox::new());
+        }
+        replicas.following.deadline().unwrap().since(Instant::ZERO).as_secs()
+    };
+    assert_eq!(next_question(&jobs, true), 300);
+    assert_eq!(next_question(&jobs[..100], false), 300);
+    assert_eq!(next_question(&jobs[..1_000], false), 60);
+}

@@ -252,3 +252,43 @@ fn without_a_setting_a_node_is_always_on_once_it_has_gpus() {
         assert_eq!(stays_on, expected);
     }
 }
+
+#[test]
+fn a_home_that_may_not_submit_loses_only_its_own_requests_of_a_page() {
+    use crate::model::control::ResourceRequest;
+    use crate::model::renewal::{Page, Renewal};
+    use crate::model::request::WaitReason;
+
+    let mut mesh = Mesh::new(&[1, 1, 0]);
+    let (home, laptop) = (mesh.ids[1], mesh.ids[2]);
+    let rights = Rights { submit: false, ..Rights::ALL };
+    mesh.input(mesh.ids[0], Input::Recognized(home, rights, None));
+    let attempt = |job| AttemptId { job: JobId::from_bits(job), attempt: Attempt(1) };
+    let whole = [(1, None), (2, Some(Submitter::new(laptop, false)))].map(|(job, submitter)| {
+        let request = ResourceRequest {
+            submitter,
+            attempt: attempt(job),
+            need: Need { gpus: 1, ..Need::default() },
+            owner: "o".into(),
+            key: None,
+            priority: 0,
+            time_limit_secs: None,
+            refused: Vec::new(),
+            excluded: Vec::new(),
+            others: Vec::new(),
+        };
+        (request, 0, WaitReason::NoController)
+    });
+    let page = Renewal::Page(Page { whole: whole.into(), ..Page::default() }).into_message();
+    let answers = effects(&mut mesh, 0, Input::Received(home, Message::Control(page)));
+    let verdicts = answers.into_iter().filter_map(|effect| match effect {
+        Effect::Send(_, Message::Control(control::Message::Forbidden { attempt })) => {
+            Some((attempt, false))
+        }
+        Effect::Send(_, Message::Control(control::Message::Granted(grant))) => {
+            Some((grant.value().attempt_id(), true))
+        }
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(verdicts), [(attempt(1), false), (attempt(2), true)]);
+}

@@ -54,18 +54,18 @@ impl Current {
         }
     }
 
+    /// The caller has taken out the requests that the home may not make.
     pub(super) fn on_page(
         &mut self,
         from: NodeId,
         page: Page,
-        may_submit: bool,
         fleet: &Fleet<'_>,
         now: Instant,
         out: &mut Outbox<Send>,
     ) {
         for (request, version, reason) in page.whole.into_iter().take(PAGE_MAX) {
             let attempt = request.attempt;
-            self.on_request(from, request, may_submit, fleet, now, out);
+            self.on_request(from, request, true, fleet, now, out);
             if self
                 .queue
                 .find(attempt)
@@ -77,7 +77,7 @@ impl Current {
         }
         let mut missing = Vec::new();
         for (job, attempt, version) in page.listed.into_iter().take(PAGE_MAX) {
-            if !may_submit || !self.queue.renew((AttemptId { job, attempt }, version), from, now) {
+            if !self.queue.renew((AttemptId { job, attempt }, version), from, now) {
                 missing.push(job);
             }
         }

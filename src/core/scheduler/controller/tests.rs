@@ -3,6 +3,7 @@
 mod backfill;
 mod fair_share;
 mod machines;
+mod pages;
 mod policy;
 mod reservations;
 mod rights;
