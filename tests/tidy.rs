@@ -366,10 +366,11 @@ fn unsafe_code_has_its_place() {
 }
 
 /// Tests must wait for events, with a timeout. These files sleep for another reason.
-const MAY_SLEEP: [&str; 9] = [
+const MAY_SLEEP: [&str; 10] = [
     // A fake CUDA that starts as slowly as the real one.
     "testnet/fake-nvml/src/cuda.rs",
     // Benchmarks that must not disturb what they measure.
+    "testnet/src/live/bench/crowd.rs",
     "testnet/src/live/files.rs",
     "testnet/src/live/queue.rs",
     // A benchmark of an idle mesh.
@@ -392,7 +393,7 @@ fn no_test_sleeps() {
         if !concerned || MAY_SLEEP.contains(&source.path.as_str()) {
             return Vec::new();
         }
-        lines_with(source, &["time::sleep(", "thread::sleep("])
+        lines_with(source, &["time::sleep(", "thread::sleep(", "  sleep(", "time::sleep;"])
     });
 }
 

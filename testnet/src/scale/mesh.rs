@@ -39,8 +39,10 @@ enum Event {
     Dialled(usize),
     /// The handshake of a machine that has dialled at this time.
     Handshake(usize, Instant),
-    /// The processor has finished an event.
+    /// The processor has finished a slice of its work.
     Finished,
+    /// Work outside of the daemon.
+    Work(Duration),
     /// An input of the core. What comes from a link, given by its peer and id, only counts while
     /// the link is open.
     Input {
@@ -219,7 +221,7 @@ impl Mesh {
 
     fn happen(&mut self, machine: usize, event: Event) {
         let here = &mut self.machines[machine];
-        if here.node.is_none() && !matches!(event, Event::Handshake(..)) {
+        if here.node.is_none() && !matches!(event, Event::Handshake(..) | Event::Work(_)) {
             return;
         }
         if let Some(until) = here.asleep {
@@ -233,6 +235,7 @@ impl Mesh {
             Event::Dialled(to) => self.on_dialled(machine, to),
             Event::Handshake(from, since) => self.on_handshake(from, machine, since),
             Event::Finished => {}
+            Event::Work(cost) => self.spend(machine, cost),
             Event::Input { link, input } => {
                 if let Some((peer, id)) = link {
                     if here.links.get(&peer).is_none_or(|known| known.id != id) {

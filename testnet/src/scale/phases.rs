@@ -42,6 +42,8 @@ const SLEEP_FOR: Duration = Duration::from_secs(3);
 pub(super) struct Run<'a> {
     mesh: Mesh,
     nodes: usize,
+    /// How many nodes start with a join order. The others get theirs when they join.
+    founders: usize,
     /// How often each node was started.
     starts: Vec<u64>,
     jobs: u64,
@@ -62,6 +64,7 @@ impl<'a> Run<'a> {
             begun: mesh.now,
             mesh,
             nodes,
+            founders: nodes,
             starts: vec![0; nodes + 1],
             jobs: 0,
             deaths: 0,
@@ -362,7 +365,7 @@ impl<'a> Run<'a> {
             key: key(index),
             incarnation: Incarnation(self.starts[index]),
             term: Term(0),
-            seniority: (index < self.nodes).then_some(index as u64),
+            seniority: (index < self.founders).then_some(index as u64),
             rights: Rights::ALL,
             user: None,
             unproven_rights: Rights::ALL,

@@ -77,6 +77,10 @@ impl<E> Processor<E> {
         !std::mem::replace(&mut self.is_busy, true)
     }
 
+    pub(crate) const fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
     /// The next event. Without one, the processor becomes idle.
     pub(crate) fn pop(&mut self) -> Option<E> {
         self.is_busy = !self.backlog.is_empty();

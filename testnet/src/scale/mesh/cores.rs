@@ -7,6 +7,9 @@ use gpuvine::model::time::{Duration, Instant};
 use super::{Event, Mesh};
 use crate::sim::processor::HANDSHAKE;
 
+/// The cores are divided anew after so much work, so that a long piece follows the load.
+const SLICE: Duration = Duration::from_micros(500);
+
 impl Mesh {
     /// Counts work of a daemon. Its next event waits for that.
     pub(in crate::scale) fn spend(&mut self, machine: usize, cost: Duration) {
@@ -14,6 +17,29 @@ impl Mesh {
             self.machines[machine].processor.spent += cost;
             self.worked += cost;
         }
+    }
+
+    /// Advances the time until a machine has done this work, beside that of the others.
+    pub(in crate::scale) fn work(&mut self, machine: usize, cost: Duration) {
+        self.enqueue(machine, Event::Work(cost));
+        while self.machines[machine].processor.is_busy() {
+            self.run(SLICE);
+        }
+    }
+
+    /// Advances the time until no machine has work waiting, for at most this long.
+    pub(in crate::scale) fn work_off(&mut self, within: Duration) -> Result<(), String> {
+        let until = self.now + within;
+        while self.working > 0 {
+            if self.now >= until {
+                return Err(format!(
+                    "{} nodes still have a backlog after {within:?}",
+                    self.working
+                ));
+            }
+            self.run(SLICE);
+        }
+        Ok(())
     }
 
     /// Lets an event happen when its machine has time for it.
@@ -28,13 +54,17 @@ impl Mesh {
             }
             self.working += 1;
         }
-        let Some(event) = processor.pop() else {
-            self.working -= 1;
-            return;
-        };
-        self.happen(machine, event);
-        let spent = std::mem::take(&mut self.machines[machine].processor.spent);
-        let takes = spent.mul_f64((self.working as f64 / cores).max(1.0));
+        if processor.spent.is_zero() {
+            let Some(event) = processor.pop() else {
+                self.working -= 1;
+                return;
+            };
+            self.happen(machine, event);
+        }
+        let left = &mut self.machines[machine].processor.spent;
+        let slice = SLICE.min(*left);
+        *left -= slice;
+        let takes = slice.mul_f64((self.working as f64 / cores).max(1.0));
         self.agenda.at(self.now + takes, (machine, Event::Finished));
     }
 

@@ -1,18 +1,21 @@
-//! Runs in which work takes time. Their invariant: when the load ends, the mesh settles, and load
-//! alone replaces no controller.
+//! Runs in which work takes time. Their invariants: when the load ends, the mesh settles; and
+//! neither joins nor a long queue replace a controller.
 
 use gpuvine::core::jobs::{self, JobSpec, JobState};
 use gpuvine::core::node::{Input, Node};
 use gpuvine::model::id::JobId;
 use gpuvine::model::request::Need;
 use gpuvine::model::time::{Duration, Instant, WallTime};
+use rand::RngExt as _;
 
-use super::{IDLE_FOR, Run, first_words};
+use super::{IDLE_FOR, PATIENCE, Run, first_words};
 use crate::figures::Figure;
 
 /// The part of a core that each daemon gets while the mesh is starved.
-const STARVED: f64 = 0.001;
+const STARVED: f64 = 0.0003;
 const STARVED_FOR: Duration = Duration::from_mins(1);
+/// The leases that change in that time if the mesh is busy. Their gossip alone is too much.
+const STARVED_CHANGES: u32 = 60;
 
 /// The processor time of making a ticket and starting a daemon.
 const START: Duration = Duration::from_millis(100);
@@ -20,33 +23,64 @@ const START: Duration = Duration::from_millis(100);
 impl Run<'_> {
     /// Nodes join one by one, and are then starved.
     pub(in crate::scale) fn crowd(mut self, cores: f64) -> Result<Vec<Figure>, String> {
-        self.mesh.cores = Some(cores);
+        (self.mesh.cores, self.founders) = (Some(cores), 1);
         (self.told)("joins");
         for machine in 0..self.nodes {
+            self.mesh.work(machine, START);
             let node = self.node(machine, (machine > 0).then_some(0));
             let id = node.id();
             self.mesh.start(machine, node);
-            self.mesh.spend(machine, START);
             first_words(machine).into_iter().for_each(|input| self.mesh.input(machine, input));
-            self.until("join", move |it| it.id() != id || !it.election().is_vacant())?;
+            self.until("join", move |it| {
+                it.id() != id || it.is_admitted() && !it.election().is_vacant()
+            })?;
         }
         self.rest()?;
         let mut figures = vec![self.time("all have joined", self.begun)];
+        self.stays_settled("the joins")?;
         self.expect_term(1, "the joins")?;
-        (self.told)("starving");
-        let dials = self.mesh.traffic.dials;
+        figures.push(Figure::new("joins: false deaths", self.mesh.deaths as f64, ""));
+        figures.extend(self.starve("starved while idle", cores, 0)?);
+        figures.extend(self.starve("starved while busy", cores, STARVED_CHANGES)?);
+        Ok(figures)
+    }
+
+    /// Starves all nodes for a minute in which so many leases change, and gives them `cores` back.
+    fn starve(&mut self, what: &str, cores: f64, changes: u32) -> Result<[Figure; 3], String> {
+        (self.told)(what);
+        let (term, deaths) = (self.term(), self.mesh.deaths);
         self.mesh.cores = Some(STARVED * self.nodes as f64);
-        self.mesh.run(STARVED_FOR);
+        for _ in 0..changes.max(1) {
+            if changes > 0 {
+                let machine = self.mesh.rng.random_range(0..self.nodes);
+                self.change(machine);
+            }
+            self.mesh.run(STARVED_FOR / changes.max(1));
+        }
         self.mesh.cores = Some(cores);
         let since = self.mesh.now;
+        // The backlog may still change what the nodes believe.
+        self.mesh.work_off(PATIENCE)?;
         self.rest()?;
-        self.expect_term(1, "a starved minute")?;
-        figures.extend([
-            self.time("settled after a starved minute", since),
-            Figure::new("dials because of that", self.mesh.traffic.dials - dials, ""),
-            Figure::new("false deaths", self.mesh.deaths as f64, ""),
-        ]);
-        Ok(figures)
+        let settled = self.time(&format!("{what}: settled after"), since);
+        self.stays_settled(what)?;
+        Ok([
+            settled,
+            Figure::new(format!("{what}: new terms"), (self.term() - term) as f64, ""),
+            Figure::new(format!("{what}: false deaths"), (self.mesh.deaths - deaths) as f64, ""),
+        ])
+    }
+
+    /// Lets the suspicions from a load run out. Fails if any node dies or is elected after that.
+    fn stays_settled(&mut self, after: &str) -> Result<(), String> {
+        self.mesh.run(IDLE_FOR);
+        let (term, deaths) = (self.term(), self.mesh.deaths);
+        self.mesh.run(IDLE_FOR);
+        let (terms, deaths) = (self.term() - term, self.mesh.deaths - deaths);
+        if terms + deaths > 0 {
+            return Err(format!("{after}: {terms} terms and {deaths} deaths without any load"));
+        }
+        self.rest()
     }
 
     /// The controller is killed while so many jobs wait.
@@ -92,9 +126,13 @@ impl Run<'_> {
         Figure::new(what, self.mesh.now.since(since).as_secs_f64() * 1_000.0, "ms")
     }
 
-    fn expect_term(&self, expected: u64, after: &str) -> Result<(), String> {
+    fn term(&self) -> u64 {
         let nodes = self.mesh.machines.iter().filter_map(|machine| machine.node.as_ref());
-        let term = nodes.map(|node| node.election().term().0).max().unwrap_or_default();
+        nodes.map(|node| node.election().term().0).max().unwrap_or_default()
+    }
+
+    fn expect_term(&self, expected: u64, after: &str) -> Result<(), String> {
+        let term = self.term();
         if term > expected {
             let deaths = self.mesh.deaths;
             return Err(format!(

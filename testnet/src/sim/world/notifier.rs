@@ -184,6 +184,13 @@ impl World {
         if latest.is_some_and(|it| !it.ended || !can_change(&it.holders)) {
             return Vec::new();
         }
+        // With an old disk, the home may be in a pair with a removed node again. It then waits
+        // until a person calls that node lost.
+        let home = self.present().find(|(_, it)| latest.is_some_and(|latest| latest.home == it.id));
+        let at_home = home.and_then(|(index, _)| register(index)?.replica());
+        if at_home.is_some_and(|it| !can_change(&it.holders)) {
+            return Vec::new();
+        }
         let mut records = Vec::new();
         for (index, machine) in self.present() {
             let own = machine.disk.image.jobs.get(&job);
