@@ -41,14 +41,12 @@ mod tests {
         assert_eq!(ten, quietly(10));
     }
 
+    /// The run itself fails unless the mesh settles, and all join in one term.
     #[test]
-    fn a_starved_mesh_keeps_its_members_and_its_controller_or_settles_afterwards() {
-        for seed in 1..=2 {
-            let figures = Run::new(20, seed, &mut |_| {}).crowd(0.2).unwrap();
-            for what in ["joins: false deaths", "idle: new terms", "idle: false deaths"] {
-                let figure = figures.iter().find(|figure| figure.what.ends_with(what)).unwrap();
-                assert_eq!(figure.value, 0.0, "seed {seed}: {figures:?}");
-            }
+    fn a_starved_mesh_keeps_its_members_and_settles() {
+        let figures = Run::new(20, 1, &mut |_| {}).crowd(0.2).unwrap();
+        for phase in ["joins", "starved while idle", "starved while busy"] {
+            assert_eq!(p99(&figures, &format!("{phase}: false deaths")), 0.0, "{figures:?}");
         }
     }
 

@@ -28,6 +28,7 @@ pub(crate) async fn mesh(nodes: &[(&str, &str)]) -> Mesh {
     let mut mesh = Mesh::empty().unwrap();
     for (name, gpus) in nodes {
         mesh.add(&program(), name, &kind(gpus)).await.expect("the node comes up");
+        mesh.await_join_order().await.expect("the node is admitted");
     }
     mesh.settle().await.expect("the mesh comes up");
     mesh
@@ -65,6 +66,7 @@ pub(crate) async fn mesh_of_users(nodes: &[(&str, &str, &str)]) -> Mesh {
         };
         node.start(ticket.as_deref().map(str::trim)).await.unwrap();
         mesh.nodes.push(node);
+        mesh.await_join_order().await.unwrap();
     }
     mesh.settle().await.unwrap();
     mesh

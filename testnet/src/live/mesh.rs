@@ -2,6 +2,8 @@
 //!
 //! Every wait has a deadline. Dropping a [`Mesh`] kills all its processes, also after a failure.
 
+mod view;
+
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -13,11 +15,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use fake_nvml::{FakeNvml, Scenario};
 use gpuvine::api::client::Client;
-use gpuvine::api::{GpuView, JobView, NodeView, Status};
 use rustix::process::Signal;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
+pub use self::view::View;
 use super::leftovers::{self, end_leftovers};
 use super::port::{ReservedPort, listen};
 use crate::stopwatch::Stopwatch;
@@ -260,30 +262,6 @@ impl Node {
     }
 }
 
-/// What one node sees of the mesh.
-#[derive(Clone, Debug)]
-pub struct View {
-    /// The node itself and its mesh.
-    pub status: Status,
-    /// All nodes.
-    pub nodes: Vec<NodeView>,
-    /// All GPUs.
-    pub gpus: Vec<GpuView>,
-    /// All jobs of the mesh.
-    pub jobs: Vec<JobView>,
-}
-
-impl View {
-    /// The controller's name, if one is known.
-    pub fn controller(&self) -> Option<&str> {
-        self.status.controller.as_ref().map(|controller| controller.name.as_str())
-    }
-
-    fn alive(&self) -> usize {
-        self.nodes.iter().filter(|node| node.state.is_alive()).count()
-    }
-}
-
 /// The value of `--gpus` for a node without GPUs: the default, unless that would find real ones.
 pub fn without_gpus() -> &'static str {
     let has_driver =
@@ -317,6 +295,7 @@ impl Mesh {
         let mut mesh = Self::empty()?;
         for (name, gpus) in nodes {
             mesh.add(program, name, &["--gpus", gpus]).await?;
+            mesh.await_join_order().await?;
         }
         mesh.settle().await?;
         Ok(mesh)
@@ -387,6 +366,17 @@ impl Mesh {
         }
         self.nodes.push(node);
         Ok(())
+    }
+
+    /// Waits until the first node knows the join order of all. A node that joins before that may
+    /// rank ahead of an earlier one.
+    pub async fn await_join_order(&self) -> Result<()> {
+        let founder = self.nodes.first().context("the mesh has no nodes")?;
+        let has_all = |view: &View| {
+            let ranked = view.nodes.iter().filter(|node| node.seniority.is_some());
+            (ranked.count() == self.nodes.len()).then_some(())
+        };
+        founder.until("all nodes have a join order", has_all).await
     }
 
     /// Waits until all running nodes see each other as alive and follow one controller. Returns its
