@@ -5,6 +5,7 @@
 
 use std::fs::{File, TryLockError};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, fstat, openat, statat};
 use serde::Serialize;
@@ -14,6 +15,8 @@ use crate::model::files::{Entry, FileHash};
 
 /// A smaller file begins again.
 pub(super) const SIZE_MIN: u64 = 1024 * 1024;
+/// The time between two tries for a lock: `flock` has no time limit.
+const LOCK_EVERY: Duration = Duration::from_millis(50);
 
 /// Names the beginning of an entry's content within a `scope`; `None` if it is small. No content
 /// has this hash.
@@ -30,12 +33,22 @@ pub(super) fn create(folder: impl AsFd, name: &[u8], mode: Mode) -> Option<File>
     (!matches!(file.try_lock(), Err(TryLockError::WouldBlock))).then_some(file)
 }
 
-/// Opens such a file, unless another transfer has it. It must belong to `owner`, or else to this
-/// process: others who can write to the folder could otherwise read or redirect what arrives.
-pub(super) fn take(folder: impl AsFd, name: &[u8], owner: Option<u32>) -> Option<File> {
+/// Opens such a file, unless another transfer has it for longer than `wait`. It must belong to
+/// `owner`, or else to this process: others who can write to the folder could otherwise read or
+/// redirect what arrives.
+pub(super) fn take(
+    folder: impl AsFd,
+    name: &[u8],
+    owner: Option<u32>,
+    mut wait: Duration,
+) -> Option<File> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(openat(&folder, name, flags, Mode::empty()).ok()?);
-    file.try_lock().ok()?;
+    while let Err(error) = file.try_lock() {
+        wait =
+            wait.checked_sub(LOCK_EVERY).filter(|_| matches!(error, TryLockError::WouldBlock))?;
+        std::thread::sleep(LOCK_EVERY);
+    }
     let (opened, named) =
         (fstat(&file).ok()?, statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok()?);
     // The other transfer may have completed and renamed it.

@@ -85,10 +85,10 @@ struct State {
     refused: BTreeMap<Vec<u8>, &'static str>,
     /// The folders without files that an earlier delivery has not completed.
     swept: BTreeSet<Vec<u8>>,
-    /// The beginnings of files that interrupted transfers have left.
+    /// The beginnings that interrupted transfers have left of the files of this one.
     begun: BTreeSet<Vec<u8>>,
-    /// The same of copies. Each may still be wanted, unless this copy writes the same file.
-    begun_copies: BTreeSet<Vec<u8>>,
+    /// Those of other files, which may still be wanted.
+    unclaimed: BTreeSet<Vec<u8>>,
     aliases: Aliases,
     /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
     replaced: Option<Replaced>,
@@ -241,7 +241,12 @@ impl Destination {
         let incoming = while_wanted(&mut ends.0, disk.run(prepare)).await??;
         receive_all(incoming, ends, disk).await?;
         self.state.lock().latest = Arc::clone(&manifest);
-        disk.run(move || this.link_all(&manifest)).await?;
+        let finish = move || {
+            // Another transfer may have had one of them until now.
+            this.remove_begun();
+            this.link_all(&manifest)
+        };
+        disk.run(finish).await?;
         Ok(self.check_busy()?)
     }
 

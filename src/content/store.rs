@@ -327,7 +327,7 @@ impl Target for Folders {
 
     fn begun(&mut self, entry: &Entry) -> Option<(File, PathBuf)> {
         let path = self.begun_path(entry)?;
-        let file = begun::take(CWD, path.as_os_str().as_bytes(), None)?;
+        let file = begun::take(CWD, path.as_os_str().as_bytes(), None, Duration::ZERO)?;
         mark_used(&file).ok()?;
         Some((file, path))
     }

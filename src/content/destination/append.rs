@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustix::fs::{
     AtFlags, FileType, Mode, OFlags, Stat, fstat, futimens, openat, statat, unlinkat,
@@ -151,7 +152,7 @@ impl Target for Shorter {
 
     fn begun(&mut self, entry: &Entry) -> Option<(File, Self::New)> {
         let name = self.begun_name(entry)?;
-        Some((begun::take(&self.folder, &name, None)?, Some(name)))
+        Some((begun::take(&self.folder, &name, None, Duration::ZERO)?, Some(name)))
     }
 
     fn suspend(&mut self, entry: &Entry, name: Self::New) {

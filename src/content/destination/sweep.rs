@@ -3,48 +3,51 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, statat, unlinkat};
 
-use super::{Destination, State};
+use super::{Destination, State, exists};
 use crate::clock;
 use crate::content::{begun, hash};
 use crate::fs::stamp::UNFINISHED;
 use crate::model::files::{Entry, join, split};
 
-/// Nobody continues an incomplete file of another job or copy that has not grown for so long.
+/// Nobody completes a file of another job or copy that has not grown for so long.
 const ABANDONED_SECS: i64 = 24 * 60 * 60;
-/// Ends the name of a file that a later transfer can continue.
-const BEGUN: &[u8] = b".part";
+/// The same for a beginning, which may be of this job: a laptop can be closed over a holiday.
+const BEGUN_ABANDONED_SECS: i64 = 14 * ABANDONED_SECS;
+/// Begins and ends the name of a file that a later transfer can continue. The name has no job in it,
+/// so `run`, `pull` and `cp` continue each other's files.
+const BEGUN: [&[u8]; 2] = [b".gpuvine-begun-", b".part"];
+/// How long a copy waits for the lock of its beginning. The copy before it may have been killed
+/// while some of its bytes were still on their way.
+const RELEASED_WITHIN: Duration = Duration::from_secs(3);
 
 impl Destination {
     pub(super) fn whose(&self) -> &str {
         self.guard.as_ref().map_or("copy", |guard| &guard.suffix)
     }
 
-    fn prefix(&self) -> Vec<u8> {
-        [UNFINISHED, self.whose().as_bytes(), b"-"].concat()
-    }
-
     /// What the names of all versions of an entry begin with, while they arrive.
     fn begun_prefix(&self, entry: &Entry) -> Vec<u8> {
         let local = self.local(&entry.path);
-        [&self.prefix(), &hash(split(&local).1).to_string().as_bytes()[..8]].concat()
+        [BEGUN[0], &hash(split(&local).1).to_string().as_bytes()[..8]].concat()
     }
 
     /// The name for the content of a large entry from an offset on, while it arrives.
     pub(super) fn begun_name(&self, entry: &Entry, from: u64) -> Option<Vec<u8>> {
         let version = begun::name(entry, &(&entry.kind, from))?.to_string();
-        Some([&self.begun_prefix(entry), &version.as_bytes()[..16], BEGUN].concat())
+        Some([&self.begun_prefix(entry), &version.as_bytes()[..16], BEGUN[1]].concat())
     }
 
-    /// Takes over what earlier copies have left of any version of an entry, in the folder with this
+    /// Takes over what earlier transfers have left of any version of an entry, in the folder with this
     /// path. It is then continued or removed.
     pub(super) fn claim_begun(&self, path: &[u8], entry: &Entry) {
-        let State { begun, begun_copies, .. } = &mut *self.state.lock();
-        if !begun_copies.is_empty() {
+        let State { begun, unclaimed, .. } = &mut *self.state.lock();
+        if !unclaimed.is_empty() {
             let prefix = join(path, &self.begun_prefix(entry));
-            begun.extend(begun_copies.extract_if(.., |it| it.starts_with(&prefix)));
+            begun.extend(unclaimed.extract_if(.., |it| it.starts_with(&prefix)));
         }
     }
 
@@ -65,28 +68,34 @@ impl Destination {
         Ok((openat(folder, name.as_slice(), flags, mode)?, name))
     }
 
+    /// Opens a beginning to continue it.
     pub(super) fn take_begun(&self, folder: &OwnedFd, name: &[u8]) -> Option<File> {
-        begun::take(folder, name, self.owner.map(|(user, _)| user))
+        // A delivery is written by its own process, whose locks end with it.
+        let wait = if self.guard.is_none() { RELEASED_WITHIN } else { Duration::ZERO };
+        begun::take(folder, name, self.owner.map(|(user, _)| user), wait)
     }
 
     /// Removes an incomplete file in the folder with this path, unless it can be continued.
     pub(super) fn leave(&self, folder: &OwnedFd, path: &[u8], name: &[u8]) {
-        match name.ends_with(BEGUN) {
+        match name.starts_with(BEGUN[0]) {
             true => _ = self.state.lock().begun.insert(join(path, name)),
             false => _ = unlinkat(folder, name, AtFlags::empty()),
         }
     }
 
-    /// Removes the beginnings that no transfer is continuing.
+    /// Removes the claimed beginnings that no transfer is continuing. The others stay claimed.
     pub(super) fn remove_begun(&self) {
-        let paths = std::mem::take(&mut self.state.lock().begun);
-        for (above, name) in paths.iter().map(|path| split(path)) {
-            if let Ok(folder) = self.folder(above, false)
-                && let Some(_locked) = self.take_begun(&folder, name)
-            {
+        let mut paths = std::mem::take(&mut self.state.lock().begun);
+        paths.retain(|path| {
+            let (above, name) = split(path);
+            let Ok(folder) = self.folder(above, false) else { return false };
+            let owner = self.owner.map(|(user, _)| user);
+            if let Some(_locked) = begun::take(&folder, name, owner, Duration::ZERO) {
                 let _ = unlinkat(&folder, name, AtFlags::empty());
             }
-        }
+            exists(&folder, name)
+        });
+        self.state.lock().begun.extend(paths);
     }
 
     /// Removes what killed deliveries have left, before the first file of this one is written here.
@@ -96,21 +105,20 @@ impl Destination {
         if !state.swept.insert(path.to_vec()) {
             return;
         }
-        let own = self.prefix();
+        let own = [UNFINISHED, self.whose().as_bytes(), b"-"].concat();
         for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
             let name = entry.file_name().to_bytes();
-            let is_abandoned = (name.starts_with(b".gpuvine-job-")
+            let is_begun = name.starts_with(BEGUN[0]);
+            let kept_secs = if is_begun { BEGUN_ABANDONED_SECS } else { ABANDONED_SECS };
+            let is_abandoned = (is_begun
+                || name.starts_with(b".gpuvine-job-")
                 || name.starts_with(b".gpuvine-copy-"))
-                && statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|it| {
-                    clock::wall().secs().cast_signed() - it.st_ctime > ABANDONED_SECS
-                });
-            let is_of_job = self.guard.is_some() && name.starts_with(&own);
-            if is_of_job && name.ends_with(BEGUN) {
-                state.begun.insert(join(path, name));
-            } else if is_of_job || is_abandoned {
+                && statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)
+                    .is_ok_and(|it| clock::wall().secs().cast_signed() - it.st_ctime > kept_secs);
+            if is_abandoned || self.guard.is_some() && name.starts_with(&own) {
                 let _ = unlinkat(folder, entry.file_name(), AtFlags::empty());
-            } else if name.starts_with(&own) && name.ends_with(BEGUN) {
-                state.begun_copies.insert(join(path, name));
+            } else if is_begun {
+                state.unclaimed.insert(join(path, name));
             }
         }
     }

@@ -52,10 +52,11 @@ async fn a_result_continues_unless_its_beginning_was_tampered_with() {
         if here > 0 {
             fs::write(to.path().join("001"), &whole[..here as usize]).unwrap();
         }
-        let fetch = async |ends: &mut Ends| {
+        // `run` names a job by its number, and `pull` by its id.
+        let fetch = async |suffix: &str, ends: &mut Ends| {
             let guard = Guard {
                 since: (i64::MAX, 0),
-                suffix: "job-1".into(),
+                suffix: suffix.into(),
                 attempt: 1,
                 ..Guard::default()
             };
@@ -63,11 +64,11 @@ async fn a_result_continues_unless_its_beginning_was_tampered_with() {
             let destination = Destination::new(File::open(&to).unwrap().into(), all).guard(guard);
             destination.fetch(hash, ends, &serve.disk).await
         };
-        assert_eq!(within(8, &serve, fetch).await, None);
+        assert_eq!(within(8, &serve, async |ends| fetch("job-1", ends).await).await, None);
         let mut paths = fs::read_dir(&to).unwrap().map(|it| it.unwrap().path());
         let part = paths.find(|it| it.extension() == Some("part".as_ref())).unwrap();
         tamper.into_iter().for_each(|tamper| tamper(&part));
-        assert_eq!(within(99, &serve, fetch).await, Some(sent));
+        assert_eq!(within(99, &serve, async |ends| fetch("job-a", ends).await).await, Some(sent));
         assert!(fs::read(to.path().join("001")).unwrap() == whole);
         assert_eq!(fs::read(to.path().join("002")).unwrap(), b"last");
         assert_eq!(part.exists(), to.path().join("other").exists());
@@ -96,4 +97,25 @@ async fn a_copy_continues_with_the_present_permissions_or_removes_its_outdated_b
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
     }
+}
+
+#[tokio::test]
+async fn a_copy_removes_a_beginning_that_the_one_before_it_has_held_for_too_long() {
+    let (place, to) = (place(), tempfile::tempdir().unwrap());
+    let (hash, serve) = files(&place.source, &[&content(10)]);
+    let all = || Selection::new(&[String::new()]).unwrap();
+    let destination = || Destination::new(File::open(&to).unwrap().into(), all());
+    let copy = async |ends: &mut Ends| destination().fetch(hash, ends, &serve.disk).await;
+    assert_eq!(within(8, &serve, copy).await, None);
+    let part = fs::read_dir(&to).unwrap().next().unwrap().unwrap().path();
+    let held = Arc::new(File::open(part).unwrap());
+    held.lock().unwrap();
+    // The content is opened when the new copy has given up waiting.
+    let source = place.source.join("000");
+    let open = opener(move |_: &Entry| held.unlock().and_then(|()| File::open(&source)));
+    let Serve { bytes, manifest, disk, .. } = &serve;
+    let (bytes, manifest) = (Arc::clone(bytes), Arc::clone(manifest));
+    let releasing = Serve { bytes, manifest, open, disk: disk.clone() };
+    assert_eq!(within(99, &releasing, copy).await, Some(10));
+    assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
 }
