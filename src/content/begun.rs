@@ -15,7 +15,7 @@ use crate::model::files::{Entry, FileHash};
 
 /// A smaller file begins again.
 pub(super) const SIZE_MIN: u64 = 1024 * 1024;
-/// The time between two tries for a lock: `flock` has no time limit.
+/// The time between two tries for a lock.
 const LOCK_EVERY: Duration = Duration::from_millis(50);
 
 /// Names the beginning of an entry's content within a `scope`; `None` if it is small. No content
@@ -47,6 +47,7 @@ pub(super) fn take(
     while let Err(error) = file.try_lock() {
         wait =
             wait.checked_sub(LOCK_EVERY).filter(|_| matches!(error, TryLockError::WouldBlock))?;
+        #[expect(clippy::disallowed_methods, reason = "`flock` has no time limit")]
         std::thread::sleep(LOCK_EVERY);
     }
     let (opened, named) =

@@ -17,8 +17,8 @@ use crate::model::files::{Entry, join, split};
 const ABANDONED_SECS: i64 = 24 * 60 * 60;
 /// The same for a beginning, which may be of this job: a laptop can be closed over a holiday.
 const BEGUN_ABANDONED_SECS: i64 = 14 * ABANDONED_SECS;
-/// Begins and ends the name of a file that a later transfer can continue. The name has no job in it,
-/// so `run`, `pull` and `cp` continue each other's files.
+/// Begins and ends the name of a file that a later transfer can continue. The name has no job in
+/// it, so `run`, `pull` and `cp` continue each other's files.
 const BEGUN: [&[u8]; 2] = [b".gpuvine-begun-", b".part"];
 /// How long a copy waits for the lock of its beginning. The copy before it may have been killed
 /// while some of its bytes were still on their way.
@@ -41,8 +41,8 @@ impl Destination {
         Some([&self.begun_prefix(entry), &version.as_bytes()[..16], BEGUN[1]].concat())
     }
 
-    /// Takes over what earlier transfers have left of any version of an entry, in the folder with this
-    /// path. It is then continued or removed.
+    /// Takes over what earlier transfers have left of any version of an entry, in the folder with
+    /// this path. It is then continued or removed.
     pub(super) fn claim_begun(&self, path: &[u8], entry: &Entry) {
         let State { begun, unclaimed, .. } = &mut *self.state.lock();
         if !unclaimed.is_empty() {
