@@ -72,6 +72,10 @@ impl Destination {
     pub(super) fn take_begun(&self, folder: &OwnedFd, name: &[u8]) -> Option<File> {
         // A delivery is written by its own process, whose locks end with it.
         let wait = if self.guard.is_none() { RELEASED_WITHIN } else { Duration::ZERO };
+        self.lock_begun(folder, name, wait)
+    }
+
+    fn lock_begun(&self, folder: &OwnedFd, name: &[u8], wait: Duration) -> Option<File> {
         begun::take(folder, name, self.owner.map(|(user, _)| user), wait)
     }
 
@@ -89,8 +93,7 @@ impl Destination {
         paths.retain(|path| {
             let (above, name) = split(path);
             let Ok(folder) = self.folder(above, false) else { return false };
-            let owner = self.owner.map(|(user, _)| user);
-            if let Some(_locked) = begun::take(&folder, name, owner, Duration::ZERO) {
+            if let Some(_locked) = self.lock_begun(&folder, name, Duration::ZERO) {
                 let _ = unlinkat(&folder, name, AtFlags::empty());
             }
             exists(&folder, name)

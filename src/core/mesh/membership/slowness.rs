@@ -12,6 +12,7 @@ const LATE: Duration = Duration::from_millis(250);
 pub(super) const FACTOR_MAX: u32 = 8;
 /// The factor sinks by one in this time.
 const SINK_EVERY: Duration = Duration::from_secs(4);
+/// The longest time for which a slow answer keeps the factor from sinking.
 const HOLD_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -41,8 +42,7 @@ impl Slowness {
 
 impl Membership {
     /// How many times as long as usual this node waits for others, and between its own attempts.
-    #[doc(hidden)]
-    pub fn patience(&self) -> u32 {
+    pub(crate) fn patience(&self) -> u32 {
         self.slowness.factor()
     }
 
