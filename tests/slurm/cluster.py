@@ -5,6 +5,7 @@ reads a case from each line of its input and writes the raw result as a line of 
 """
 
 import contextlib
+import functools
 import json
 import os
 import shutil
@@ -40,6 +41,9 @@ ENV = {
     "LANG": "C.UTF-8",
     "TZ": "UTC",
 }
+BASHRC = "export FROM_BASHRC=yes"
+# Where cases are submitted. All but the first join the mesh with their first case, and stay.
+MACHINES = ["n0", "laptop", "desktop"]
 
 # Helpers that jobs use too. README.md describes them.
 PROGRAMS = {
@@ -108,7 +112,7 @@ def call(*command, check=True):
 
 def start(log, *command):
     with (LOGS / log).open("w") as file:
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
 
 
 def on(node):
@@ -138,7 +142,7 @@ def isolate():
     files = {
         "passwd": f"root:x:0:0::/root:/bin/bash\nada:x:{UID}:{UID}::{HOME}:/bin/bash\n",
         "group": f"root:x:0:\nada:x:{UID}:\n",
-        "hosts": "127.0.0.1 localhost\n127.0.0.1 n0\n127.0.0.1 n1\n",
+        "hosts": "".join(f"127.0.0.1 {name}\n" for name in ["localhost", *MACHINES, "n1"]),
     }
     for name, text in files.items():
         write(ROOT / name, text)
@@ -147,7 +151,7 @@ def isolate():
     call("ip", "link", "set", "lo", "up")
     # Slurm resolves names with AI_ADDRCONFIG, which fails if 127.0.0.1 is the only address.
     call("ip", "address", "add", "127.0.0.2/8", "dev", "lo")
-    write(HOME / ".bashrc", "export FROM_BASHRC=yes\n")
+    write(HOME / ".bashrc", f"{BASHRC}\n")
     for name, text in PROGRAMS.items():
         write(BIN / name, f"#!/bin/sh\n{text}\n", 0o755)
 
@@ -180,6 +184,48 @@ def start_slurm():
     until("both nodes are idle", lambda: call(*idle, check=False) == "2 idle\n")
 
 
+def gpuvine():
+    return [*AS_USER, "env", "-i", *(f"{name}={value}" for name, value in ENV.items()), "gpuvine"]
+
+
+def start_node(name, prefix, *options):
+    def is_serving():
+        nodes = json.loads(call(*gpuvine(), "--json", "nodes", check=False) or "[]")
+        # Until the daemon listens, the answer is an error.
+        nodes = nodes if isinstance(nodes, list) else []
+        return any(node["name"] == name and node["state"] == "serving" for node in nodes)
+
+    if name != "n0":
+        options += ("--join", call(*gpuvine(), "invite", "--user", "ada").strip())
+    daemon = start(name, *prefix, *gpuvine(), "--dir", HOME / name, *up_arguments(name, *options))
+    until(f"{name} is up", is_serving)
+    return daemon
+
+
+@functools.cache
+def personal_machine(name):
+    """Adds a node with its own home and folders, and returns the id of a process on it."""
+    mount = f"mount -t tmpfs -o mode=755,uid={UID},gid={UID} tmpfs"
+    setup = f'{mount} {HOME} && {mount} {WORK} && echo "$0" >{HOME}/.bashrc && exec "$@"'
+    prefix = [*on(name), "unshare", "--mount", "sh", "-c", setup, BASHRC]
+    # The defaults depend on the battery and the GPUs of the real machine.
+    options = ["--always-on", str(name == "desktop").lower()]
+    if any(map(os.path.exists, ["/proc/driver/nvidia", "/dev/dxg"])):
+        options += ["--gpus", "none"]
+    pid = start_node(name, prefix, *options).pid
+    servers = [*entering(name, pid, WORK), BIN / "sinfo", "-h", "-N", "-o", "%N"]
+    until(
+        f"{name} knows the servers", lambda: {"n0", "n1"} <= {*call(*servers, check=False).split()}
+    )
+    return pid
+
+
+def entering(name, pid, folder):
+    """The prefix of a command that the user runs in a folder of a personal machine."""
+    enter = ["nsenter", f"--target={pid}", "--mount", "--uts"]
+    return [*enter, *AS_USER, "env", "-C", folder, f"GPUVINE_DIR={HOME / name}"]
+
+
 def start_gpuvine(program):
     # Hide a Slurm that is installed on this machine.
     for name in ("sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"):
@@ -188,47 +234,27 @@ def start_gpuvine(program):
     (BIN / "gpuvine").touch()
     call("mount", "--bind", program, BIN / "gpuvine")
     ENV["GPUVINE_DIR"] = str(HOME / "n0")
-    gpuvine = [
-        *AS_USER,
-        "env",
-        "-i",
-        *(f"{name}={value}" for name, value in ENV.items()),
-        "gpuvine",
-    ]
+    call(*gpuvine(), "init", "--user", "ada")
     labels = {"n0": ["partition=all"], "n1": ["partition=big", "fast=true"]}
-    call(*gpuvine, "init", "--user", "ada")
-
-    def node_names():
-        nodes = json.loads(call(*gpuvine, "--json", "nodes", check=False) or "[]")
-        # Until the daemon listens, the answer is an error.
-        nodes = nodes if isinstance(nodes, list) else []
-        return [node["name"] for node in nodes if node["state"] == "serving"]
-
     for node, own_labels in labels.items():
         call(*AS_USER, "mkdir", "-p", "-m", "700", HOME / node)
         write(HOME / node / "config.toml", 'kill_grace = "2s"\n')
-        up = ["--dir", HOME / node, *up_arguments(node, "--gpus", "sim:4xA100-80G")]
-        up += ["--always-on", "true"]
-        up += [f"--label={label}" for label in own_labels]
-        if node != "n0":
-            up += ["--join", call(*gpuvine, "invite", "--user", "ada").strip()]
-        start(node, *on(node), *gpuvine, *up)
-        until(f"{node} is up", lambda node=node: node in node_names())
-    call(*gpuvine, "slurm", "install", "--to", BIN)
+        options = ["--gpus", "sim:4xA100-80G", "--always-on", "true"]
+        start_node(node, on(node), *options, *(f"--label={label}" for label in own_labels))
+    call(*gpuvine(), "slurm", "install", "--to", BIN)
     # A login shell resets PATH. It finds the commands where root installs them.
     call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/usr/local/bin")
     call(BIN / "gpuvine", "slurm", "install", "--to", "/usr/local/bin", "--hide-slurm")
 
 
-def shell(script, folder, seconds):
+def shell(script, prefix, seconds):
     """Runs a script as the user. Output goes to files, which a stray process cannot block."""
     files = [ROOT / "stdout", ROOT / "stderr"]
     for file in files:
         file.unlink(missing_ok=True)
     with files[0].open("a") as stdout, files[1].open("a") as stderr:
         process = subprocess.Popen(
-            [*AS_USER, "bash", "-c", script, "case"],
-            cwd=folder,
+            [*prefix, "bash", "-c", script, "case"],
             env=ENV,
             stdin=subprocess.DEVNULL,
             stdout=stdout,
@@ -248,15 +274,22 @@ def read(path):
     return path.read_bytes().decode(errors="backslashreplace")
 
 
-def run_case(name, script, seconds):
-    folder, ids = WORK / name, HOME / "ids"
-    call(*AS_USER, "mkdir", folder)
-    call(*AS_USER, "truncate", "-s", "0", ids)
-    result = shell(f". /srv/helpers.sh; {script}", folder, seconds)
-    files = [file for file in folder.rglob("*") if file.is_file() and file.suffix != ".sh"]
-    result["files"] = {str(file.relative_to(folder)): read(file) for file in files}
+def run_case(name, script, seconds, machine):
+    folder = WORK / name
+    root, prefix = "", [*AS_USER, "env", "-C", folder]
+    if machine != "n0":
+        pid = personal_machine(machine)
+        root, prefix = f"/proc/{pid}/root", entering(machine, pid, folder)
+    seen, ids = Path(f"{root}{folder}"), Path(f"{root}{HOME}/ids")
+    seen.mkdir()
+    ids.write_text("")
+    for path in (seen, ids):
+        os.chown(path, UID, UID)
+    result = shell(f". /srv/helpers.sh; {script}", prefix, seconds)
+    files = [file for file in seen.rglob("*") if file.is_file() and file.suffix != ".sh"]
+    result["files"] = {str(file.relative_to(seen)): read(file) for file in files}
     result |= {"ids": ids.read_text().split(), "folder": str(folder)}
-    if shell(". /srv/helpers.sh; clear_queue", WORK, 30)["exit"]:
+    if shell(". /srv/helpers.sh; clear_queue", prefix, 30)["exit"]:
         print(f"jobs of {name} are left in the queue and may disturb others", file=sys.stderr)
     return result
 
@@ -275,8 +308,9 @@ def started(side):
             os.chmod(command[-1], 0o755)
         process = stack.enter_context(subprocess.Popen(command, text=True, **pipes))
 
-        def run(name, script, seconds):
+        def run(name, script, seconds, machine="n0"):
             request = {"name": name, "script": script, "seconds": seconds}
+            request["machine"] = machine if side == "gpuvine" else "n0"
             print(json.dumps(request), file=process.stdin, flush=True)
             if not (answer := process.stdout.readline()):
                 sys.exit(f"the cluster has failed before the end of {name}")

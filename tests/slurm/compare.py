@@ -15,6 +15,7 @@ import cluster
 HERE = Path(__file__).resolve().parent
 FOLDERS = [HERE, HERE.parent / "real" / "slurm"]
 DIFFERENCES = HERE / "differences.txt"
+TAGS = {"[slow]", "[any-stderr]", "[laptop]", "[desktop]"}
 # Places in which a number is a job's id, although the case has not registered it.
 ID = re.compile(r"(?:[jJ]ob (?:allocation )?|JOB_?ID=|StepId=)(\d{4,})")
 
@@ -23,6 +24,10 @@ class Case(NamedTuple):
     name: str
     tags: list[str]
     script: str
+
+    @property
+    def machine(self):
+        return next((it for it in cluster.MACHINES if f"[{it}]" in self.tags), "n0")
 
 
 class Known(NamedTuple):
@@ -43,7 +48,7 @@ def load_cases():
     for path in sorted(path for folder in FOLDERS for path in folder.glob("cases/*.cases")):
         for header, script in sections(path):
             name, *tags = header.split()
-            assert set(tags) <= {"[slow]", "[any-stderr]"}, f"unknown tag in {header}"
+            assert set(tags) <= TAGS, f"unknown tag in {header}"
             cases.append(Case(f"{path.stem}/{name}", tags, script))
     assert len({case.name for case in cases}) == len(cases), "two cases have the same name"
     return cases
@@ -91,14 +96,17 @@ def render(result):
 
 def run_all(cases, side, clusters):
     """Each cluster runs one case at a time, so cases cannot disturb each other."""
-    waiting = iter(sorted(cases, key=lambda case: "[slow]" not in case.tags))
+    cases = sorted(cases, key=lambda case: "[slow]" not in case.tags)
+    # A machine stays in the mesh, where it would change the results of the earlier machines.
+    waiting = iter(sorted(cases, key=lambda case: cluster.MACHINES.index(case.machine)))
     results = {}
 
     def work(_):
         with cluster.started(side) as run:
             for case in waiting:
                 seconds = 400 if "[slow]" in case.tags else 45
-                results[case.name] = render(run(case.name.replace("/", "-"), case.script, seconds))
+                result = run(case.name.replace("/", "-"), case.script, seconds, case.machine)
+                results[case.name] = render(result)
 
     with ThreadPoolExecutor(clusters) as pool:
         list(pool.map(work, range(min(clusters, len(cases)))))
