@@ -6,6 +6,7 @@ reads a case from each line of its input and writes the raw result as a line of 
 
 import contextlib
 import functools
+import itertools
 import json
 import os
 import shutil
@@ -16,6 +17,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from generator import site
 from up import up_arguments
 
 NAMESPACES = [
@@ -41,6 +43,7 @@ ENV = {
     "LANG": "C.UTF-8",
     "TZ": "UTC",
 }
+DAEMON_ENV = []
 BASHRC = "export FROM_BASHRC=yes"
 # Where cases are submitted. All but the first join the mesh with their first case, and stay.
 MACHINES = ["n0", "laptop", "desktop"]
@@ -134,7 +137,7 @@ def isolate():
     # Shared mounts are systemd's default. Without them, a supervisor that already waits for a
     # task would miss later mounts.
     call("mount", "--make-rshared", "/")
-    for folder in (ROOT, "/run"):
+    for folder in (ROOT, "/run", "/usr/local/bin"):
         call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", folder)
     for folder in (HOME, BIN, LOGS, WORK):
         folder.mkdir()
@@ -185,7 +188,8 @@ def start_slurm():
 
 
 def gpuvine():
-    return [*AS_USER, "env", "-i", *(f"{name}={value}" for name, value in ENV.items()), "gpuvine"]
+    variables = [f"{name}={value}" for name, value in ENV.items()]
+    return [*AS_USER, "env", "-i", *variables, *DAEMON_ENV, "gpuvine"]
 
 
 def start_node(name, prefix, *options):
@@ -226,11 +230,26 @@ def entering(name, pid, folder):
     return [*enter, *AS_USER, "env", "-C", folder, f"GPUVINE_DIR={HOME / name}"]
 
 
-def start_gpuvine(program):
-    # Hide a Slurm that is installed on this machine.
-    for name in ("sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"):
-        if Path("/usr/bin", name).exists():
-            call("mount", "--bind", "/dev/null", f"/usr/bin/{name}")
+def start_gpuvine(program, generated):
+    commands = [
+        "sacct",
+        "sacctmgr",
+        "salloc",
+        "sbatch",
+        "scancel",
+        "scontrol",
+        "sinfo",
+        "squeue",
+        "srun",
+    ]
+    if generated:
+        site.imitate_former_slurm_nodes(commands)
+        DAEMON_ENV.extend(site.DAEMON_ENV)
+    else:
+        # Hide a Slurm that is installed on this machine.
+        for name in commands:
+            if Path("/usr/bin", name).exists():
+                call("mount", "--bind", "/dev/null", f"/usr/bin/{name}")
     (BIN / "gpuvine").touch()
     call("mount", "--bind", program, BIN / "gpuvine")
     ENV["GPUVINE_DIR"] = str(HOME / "n0")
@@ -241,10 +260,14 @@ def start_gpuvine(program):
         write(HOME / node / "config.toml", 'kill_grace = "2s"\n')
         options = ["--gpus", "sim:4xA100-80G", "--always-on", "true"]
         start_node(node, on(node), *options, *(f"--label={label}" for label in own_labels))
-    call(*gpuvine(), "slurm", "install", "--to", BIN)
-    # A login shell resets PATH. It finds the commands where root installs them.
-    call("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/usr/local/bin")
-    call(BIN / "gpuvine", "slurm", "install", "--to", "/usr/local/bin", "--hide-slurm")
+    call(*gpuvine(), "slurm", "install", "--to", BIN, "--hide-slurm")
+    if generated:
+        if call(*AS_USER, "env", f"GPUVINE_DIR={HOME}/n0", BIN / "sinfo", "-ho", "%c") != "8\n":
+            sys.exit("the nodes do not have 8 CPUs; use a dynamically linked gpuvine")
+        personal_machine("laptop")
+    else:
+        # A login shell resets PATH. It finds the commands where root installs them.
+        call(BIN / "gpuvine", "slurm", "install", "--to", "/usr/local/bin", "--hide-slurm")
 
 
 def shell(script, prefix, seconds):
@@ -295,9 +318,16 @@ def run_case(name, script, seconds, machine):
 
 
 @contextlib.contextmanager
-def started(side):
-    """Starts a cluster, and gives the function that runs a script in it."""
-    command = [*NAMESPACES, sys.executable, "-B", __file__, side]
+def started(side, generated=False):
+    """Gives the function that runs a script in a new cluster, which starts with the first one."""
+    command = [
+        *NAMESPACES,
+        sys.executable,
+        "-B",
+        __file__,
+        side,
+        "generated" if generated else "cases",
+    ]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with contextlib.ExitStack() as stack:
         if side == "gpuvine":
@@ -327,6 +357,8 @@ def main():
         while os.wait()[0] != child:
             pass
         return
+    if not (first := sys.stdin.readline()):
+        return
     os.umask(0o022)
     helpers = Path(__file__).with_name("helpers.sh").read_text()
     os.environ.clear()
@@ -334,11 +366,13 @@ def main():
     os.chdir("/")
     isolate()
     write(ROOT / "helpers.sh", helpers)
+    if generated := sys.argv[2] == "generated":
+        site.install_probes()
     if sys.argv[1] == "gpuvine":
-        start_gpuvine(sys.argv[2])
+        start_gpuvine(sys.argv[3], generated)
     else:
         start_slurm()
-    for line in sys.stdin:
+    for line in itertools.chain([first], sys.stdin):
         print(json.dumps(run_case(**json.loads(line))), flush=True)
 
 

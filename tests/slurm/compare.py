@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import bench
 import cluster
+from generator import recorded
 
 HERE = Path(__file__).resolve().parent
 FOLDERS = [HERE, HERE.parent / "real" / "slurm"]
@@ -181,7 +182,7 @@ def main():
     if mode == "record-ours":
         names = names or list(known)
     cases, goldens = load_cases(), load_goldens()
-    for name in [*names, *known]:
+    for name in {*names, *known} - {"generated"}:
         if not any(name in (case.name, case.name.split("/")[0]) for case in cases):
             parser.error(f"no case or subject is named {name}")
     if os.geteuid() != 0:
@@ -195,10 +196,12 @@ def main():
         print(f"{len(results)} recorded")
     elif mode == "record-ours":
         record_known(known, results)
-    elif not report(
-        chosen, goldens, results, known if side == "gpuvine" else {}, None if options.v else 8
-    ):
-        sys.exit(1)
+    else:
+        known = known if side == "gpuvine" else {}
+        passed = report(chosen, goldens, results, known, None if options.v else 8)
+        if mode == "check" and (not names or "generated" in names):
+            passed &= recorded.replay(options.j)
+        sys.exit(not passed)
 
 
 if __name__ == "__main__":

@@ -84,6 +84,7 @@ hide_seconds() { sed -E 's/\b(00:00|0):[0-5][0-9]\b/\1:ss/g'; }
 
 # Runs after each case, so that the next one finds an idle cluster.
 clear_queue() {
-    prints "" squeue -h -o %i || scancel -u "$USER"
+    prints "" squeue -h -o %i && return
+    scancel -u "$USER"
     eventually prints "" squeue -h -o %i
 }

@@ -1,0 +1,1 @@
+"""Generates batch scripts, and compares what Slurm and gpuvine make of them."""

@@ -1,0 +1,42 @@
+# shellcheck shell=bash
+# Runs job.sh in one way. Prints what was observed, as sections that each end with a form feed.
+
+# Slurm's `sbatch --wait` looks only every few seconds.
+wait_for_slurm() {
+    local reasons
+    while reasons=$(squeue -h -j "$job" -o %r) && [[ $reasons ]] && ((SECONDS < limit)); do
+        # A job with several partitions can have such a reason for a moment.
+        [[ ! $reasons =~ Partition|BadConstraints ]] || ((SECONDS < 3)) || return
+        sleep 0.3
+    done
+}
+
+# trial WAY WAITS COMMAND...
+trial() {
+    local way=$1 waits=$2 limit=20 job="" code
+    rm -f /srv/probes/*
+    mkdir logs
+    echo n1 >hosts.txt
+    echo "said: old" | tee old.log input.txt >logs/old.log
+    printf '#!/bin/sh\nexec /srv/bin/probe "$@"\n' >train.sh
+    chmod +x train.sh job.sh
+
+    FROM_SHELL=yes timeout -k 2 $limit "${@:3}" >~/answer
+    code=$?
+    if [[ $way = run && $waits = False ]]; then
+        [[ ! -e /srv/probes/job ]] || job=$(</srv/probes/job)
+    elif [[ $(<~/answer) =~ (job |^|\"number\":\ ?)([0-9]+) ]]; then
+        job=${BASH_REMATCH[2]}
+        if [[ $waits = True ]]; then
+            sleep 1.5
+        elif [[ $way = slurm ]]; then
+            wait_for_slurm
+        else
+            timeout $limit gpuvine wait "$job" &>/dev/null
+        fi
+    fi
+    printf '%s\f' "$code" "$job" "$(<~/answer)" "$([[ $job ]] && scontrol -o show job "$job")"
+    for file in /srv/probes/*-*; do
+        [[ ! -e $file ]] || printf '%s\f' "$(<"$file")"
+    done
+}

@@ -1,0 +1,129 @@
+"""Decides whether gpuvine's result equals Slurm's, and whether the user was told if not."""
+
+import re
+from typing import NamedTuple
+
+from .facts import UNSET, Facts, Observation
+from .options import OPTIONS
+from .script import STEPS, Part, Script
+
+# From best to worst.
+VERDICTS = ["equal", "warned", "refused", "SILENT"]
+# Notes that do not depend on the options of a script.
+GENERIC = re.compile(
+    r"no node sees|a copy of the project|may not work there|not enforced|runs on"
+    r"|only what -e names|^gpuvine: (sent|received|nothing to send|no results|the job starts with)"
+)
+
+
+class Difference(NamedTuple):
+    verdict: str
+    # The same for differences that probably need the same fix.
+    cause: str
+    fact: str
+    slurm: str
+    ours: str
+
+
+def as_promised(script: Script, way: str, facts: Facts) -> Facts:
+    """Removes the differences between the ways that releases have promised."""
+    facts, options = dict(facts), script.options()
+    if way != "in-place" and "FROM_SHELL" not in script.text:
+        facts = {name: value for name, value in facts.items() if "FROM_SHELL" not in name}
+    if way == "run" and "terminal" in facts:
+        usual = [name for name in facts if re.fullmatch(r"file (logs/)?slurm-JOB.*", name)]
+        lines = [line for name in [*usual, "terminal"] for line in facts.pop(name).splitlines()]
+        facts["file (terminal)"] = "" if "array" in options else "\n".join(sorted(lines))
+        if "chdir" in options:
+            facts = {name: value for name, value in facts.items() if "result-" not in name}
+    return facts
+
+
+def differing(slurm: Facts, ours: Facts) -> list[str]:
+    """The facts that differ, without those that follow from a process that is missing or failed."""
+    names = [name for name in slurm | ours if slurm.get(name) != ours.get(name)]
+    for first in ("accepted", "batch processes"):
+        if first in names:
+            return [first]
+    for index, step in enumerate(STEPS):
+        for fact in (f"{step} exit", f"{step} processes"):
+            if fact in names:
+                return [it for it in names if it.startswith(("batch", *STEPS[:index]))] + [fact]
+    return names
+
+
+def is_named(part: Part, message: str) -> bool:
+    letter = OPTIONS[part.option].letter
+    typed = re.findall(r"--[\w-]+", part.text)[:1]
+    spellings = [f"--{part.option}", *typed, *([f"-{letter}"] if letter else [])]
+    return bool(re.search(rf"(?<![\w-])({'|'.join(spellings)})(?![a-zA-Z-])", message))
+
+
+def explains(part: Part, fact: str) -> bool:
+    place = fact.split()[0]
+    if place in ("batch", *STEPS) and part.place not in ("batch", place):
+        return False
+    is_default = (part.option, part.value) == ("partition", "all")
+    affects = "" if is_default else OPTIONS[part.option].affects
+    return part.option.upper().replace("-", "_") in fact or bool(
+        affects and re.search(affects, fact)
+    )
+
+
+def errors(observation: Observation) -> list[str]:
+    """The lines that can be the reason of a failure."""
+    lines = [it for it in observation.messages if not GENERIC.search(it) and "ignored" not in it]
+    return [it for it in lines if re.search("error|fatal|rejected|^srun:|^sbatch:", it)] or lines
+
+
+def gist(lines: list[str]) -> str:
+    line = re.sub(r"^(\w+: )+|job.sh:? (line \d+: )?|\b[0-9a-z]{12} ", "", "".join(lines[:1]))
+    return re.sub(r"\d+", "N", line)[:90]
+
+
+def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> Difference:
+    expected, found = slurm.facts.get(fact, UNSET), ours.facts.get(fact, UNSET)
+    subject = "file" if fact.startswith("file") else re.sub(r"^step\d", "step", fact)
+    parts = [part for part in script.parts if part.option]
+    notes = [line for line in ours.messages if not GENERIC.search(line)]
+    if found == "no" and fact == "accepted" or subject == "step exit" and expected == UNSET:
+        told, notes = "refused", errors(ours)
+        parts = [part for part in parts if part.place in ("batch", fact.split()[0])]
+        cause = f"only gpuvine fails: {gist(notes)}"
+    elif expected == "no" and fact == "accepted" or subject == "step exit" and found == UNSET:
+        told, reason = "warned", " ".join(errors(slurm)).replace("error:", "")
+        parts = [
+            it for it in parts if it.option.rstrip("s") in reason.lower() or explains(it, fact)
+        ]
+        cause = f"only Slurm fails: {gist(errors(slurm))}"
+    else:
+        told, parts = "warned", [part for part in parts if explains(part, fact)]
+        kind = "is missing" if found == UNSET else "is extra" if expected == UNSET else "differs"
+        cause = f"{subject} {kind}"
+    is_told = any(is_named(part, line) for part in parts for line in notes)
+    return Difference(told if is_told else "SILENT", cause, fact, expected, found)
+
+
+def compare(script: Script, way: str, slurm: Observation, ours: Observation) -> list[Difference]:
+    slurm, ours = (it._replace(facts=as_promised(script, way, it.facts)) for it in (slurm, ours))
+    return [judge(script, fact, slurm, ours) for fact in differing(slurm.facts, ours.facts)]
+
+
+class Trial(NamedTuple):
+    script: Script
+    way: str
+    slurm: Observation
+    ours: Observation
+    differences: list[Difference]
+
+    @classmethod
+    def of(cls, script: Script, way: str, slurm: Observation, ours: Observation) -> "Trial":
+        return cls(script, way, slurm, ours, compare(script, way, slurm, ours))
+
+    @property
+    def verdict(self) -> str:
+        return max((it.verdict for it in self.differences), key=VERDICTS.index, default="equal")
+
+    @property
+    def causes(self) -> dict[str, Difference]:
+        return {f"{it.verdict}: {it.cause}": it for it in self.differences}
