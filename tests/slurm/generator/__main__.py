@@ -24,7 +24,7 @@ def arguments() -> argparse.Namespace:
     add("--shrink", type=int, default=60, metavar="SECONDS", help="time limit (default: 60)")
     add("--save", action="store_true", help="record the examples of silent and refused causes")
     add("--again", action="store_true", help="do not use the cached results of these scripts")
-    add("-j", type=int, default=6, metavar="N", help="clusters of each side (default: 6)")
+    add("-j", type=int, default=3, metavar="N", help="clusters of each side (default: 3)")
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("the namespaces of the clusters need root; use sudo")

@@ -112,14 +112,14 @@ def observe(script: Script, way: str, result: dict[str, Any]) -> Observation:
         return Observation({"accepted": "no answer"}, [])
     code, job, answer, shown, *probes = result["stdout"].split("\f")[:-1]
     records = [dict(re.findall(r"(?m)^(\w+)=(.*)", text)) for text in probes]
-    ids = job_ids(job, records)
+    ids, is_attached = job_ids(job, records), way == "run" and not script.detaches
 
     def general(text: str) -> str:
         text = text.replace(result["folder"], "DIR")
         return re.sub(r"\d{7,}", lambda number: ids.get(number[0], number[0]), text)
 
     texts = {f"file {name}": it for name, it in result["files"].items() if name not in GIVEN_FILES}
-    texts["terminal"] = f"{result['stderr']}\n{answer if way == 'run' and not script.waits else ''}"
+    texts["terminal"] = f"{result['stderr']}\n{answer if is_attached else ''}"
     lines = [general(line) for text in texts.values() for line in text.splitlines()]
     messages = list(dict.fromkeys(line for line in lines if line and not is_output(line)))
     if not job and " runs on " not in result["stderr"]:
@@ -134,7 +134,7 @@ def observe(script: Script, way: str, result: dict[str, Any]) -> Observation:
     for field in ("JobState", "TimeLimit"):
         facts[field] = joined(sorted(re.findall(rf"\b{field}=(\S+)", shown)))
     facts["exit"] = joined(sorted(re.findall(r"\bExitCode=(\d+)", shown)))
-    if way == "run":
+    if is_attached:
         facts["exit"] = code
     if script.waits and (begin := re.search(r"EligibleTime=(2099\S+)", shown)):
         facts["EligibleTime"] = begin[1]

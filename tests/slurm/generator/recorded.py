@@ -14,7 +14,7 @@ from .verdict import Trial
 
 FILE = Path(__file__).with_name("recorded.jsonl")
 # Keeps the replay below a minute.
-SCRIPTS_MAX = 60
+SCRIPTS_MAX = 50
 
 
 def load() -> dict[Script, Observation]:

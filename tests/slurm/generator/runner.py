@@ -25,7 +25,7 @@ TRIAL = Path(__file__).with_name("trial.sh").read_text()
 def case(script: Script, way: str) -> str:
     command = "sbatch"
     if way == "run":
-        command = "gpuvine --json submit" if script.waits else "gpuvine run"
+        command = "gpuvine submit" if script.detaches else "gpuvine run"
         command += "" if "chdir" in script.options() else " --out ."
     call = " ".join([f"trial {way} {script.waits} {command} job.sh", *script.texts("arguments")])
     return f"{TRIAL}\nprintf %s {shlex.quote(script.text)} >job.sh\n{call}"

@@ -51,6 +51,11 @@ class Script(NamedTuple):
         return "hold" in self.options() or self.options().get("begin") in LATER.split()
 
     @property
+    def detaches(self) -> bool:
+        """Whether `gpuvine submit` takes the place of `gpuvine run`."""
+        return self.waits or "array" in self.options()
+
+    @property
     def is_comparable(self) -> bool:
         """False if Slurm's result depends on a race, or if srun's messages are thrown away."""
         job, steps = self.options(), [self.options(it) for it in STEPS if self.texts(it)]

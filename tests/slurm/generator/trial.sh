@@ -23,10 +23,11 @@ trial() {
 
     FROM_SHELL=yes timeout -k 2 $limit "${@:3}" >~/answer
     code=$?
-    if [[ $way = run && $waits = False ]]; then
+    if [[ $4 = run ]]; then
         [[ ! -e /srv/probes/job ]] || job=$(</srv/probes/job)
-    elif [[ $(<~/answer) =~ (job |^|\"number\":\ ?)([0-9]+) ]]; then
+    elif [[ $(<~/answer) =~ ^(Submitted batch job )?([0-9a-z]+) ]]; then
         job=${BASH_REMATCH[2]}
+        [[ $way != run ]] || job=$(gpuvine --json show "$job" | grep -oPm1 '"number": ?\K\d+')
         if [[ $waits = True ]]; then
             sleep 1.5
         elif [[ $way = slurm ]]; then

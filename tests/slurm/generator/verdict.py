@@ -12,7 +12,8 @@ VERDICTS = ["equal", "warned", "refused", "SILENT"]
 # Notes that do not depend on the options of a script.
 GENERIC = re.compile(
     r"no node sees|a copy of the project|may not work there|not enforced|runs on"
-    r"|only what -e names|^gpuvine: (sent|received|nothing to send|no results|the job starts with)"
+    r"|what -e names|^gpuvine: (waiting for the nodes|copying|its results"
+    r"|job \w+ accepted|sent|received|nothing to send|no results|the job starts with)"
 )
 
 
