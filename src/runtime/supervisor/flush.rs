@@ -43,16 +43,22 @@ pub(super) fn results(folder: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     written.open.iter().try_for_each(fsync)?;
-    // A daemon needs the record of the task and its output to hand the results out.
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        let kind = entry.file_type()?;
-        if kind.is_file() || entry.file_name() == WORK {
-            open_read(&entry.path())?.sync_all()?;
-        }
-    }
+    records(fs::read_dir(folder)?)?;
     fsync(task)?;
     File::open(folder.join(".."))?.sync_all().map(|()| true)
+}
+
+/// Flushes the record of a task and its output, which a daemon needs to hand the results out.
+fn records(entries: impl IntoIterator<Item = io::Result<fs::DirEntry>>) -> io::Result<()> {
+    let flush = |entry: fs::DirEntry| {
+        let is_needed = entry.file_type()?.is_file() || entry.file_name() == WORK;
+        if is_needed { open_read(&entry.path())?.sync_all() } else { Ok(()) }
+    };
+    entries.into_iter().try_for_each(|entry| match flush(entry?) {
+        // The daemon renames a file here whenever the job gets another home.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        flushed => flushed,
+    })
 }
 
 /// Flushes the ending that was just saved in the current folder.
@@ -118,4 +124,21 @@ fn file_system(folder: &OwnedFd) -> io::Result<()> {
 fn file_system(_: &OwnedFd) -> io::Result<()> {
     rustix::fs::sync();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::storage::folder::{HOME, save};
+
+    #[test]
+    fn a_new_home_during_the_flush_does_not_fail_the_task() {
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path().join(HOME);
+        fs::write(home.with_extension("new"), "").unwrap();
+        let listed: Vec<_> = fs::read_dir(&folder).unwrap().collect();
+        save(&home, &1).unwrap();
+        assert!(!listed[0].as_ref().unwrap().path().exists());
+        records(listed).unwrap();
+    }
 }
