@@ -10,7 +10,17 @@ from lab import copy_program
 SWEEP = ["with_hydra.py", "--multirun", "hydra/launcher=gpuvine"]
 
 
-@pytest.mark.parametrize("scenario", ["array", "others"])
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        "own_gpus",
+        "array",
+        "other_checkpoint_name",
+        "checkpoint_that_is_no_method",
+        "zeros",
+        "others",
+    ],
+)
 def test_submitit(lab, scenario):
     copy_program("with_submitit.py", "submitit")
     lab.python("with_submitit.py", scenario).output()
@@ -21,6 +31,13 @@ def test_submitit_requeues_with_a_checkpoint_after_its_process_has_ended(lab):
     lab.python("with_submitit.py", "requeue").output()
     failing = lab.python("with_submitit.py", "collect").output().strip()
     assert [job.raw["attempt"] for job in gpuvine.jobs() if job.id == failing] == [1]
+
+
+def test_submitit_saves_a_preemptible_job_without_a_time_limit(lab):
+    copy_program("with_submitit.py", "submitit")
+    program = lab.python("with_submitit.py", "preempted").until_printed("has started")
+    lab.gpuvine("requeue", program.stdout.split()[0]).output()
+    program.output()
 
 
 def test_submitit_with_several_tasks_on_two_nodes(own_lab):

@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import os
 import signal
 import traceback
 import uuid
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar, TypeVar
 
 from submitit.core import core, job_environment, utils
+from submitit.helpers import TorchDistributedEnvironment
 
 from ._errors import Error, JobError, Unreachable
 from ._executor import Executor, future, name_of
@@ -220,12 +223,13 @@ def options_of(parameters: dict[str, Any]) -> dict[str, Any]:
     given = {name: value for name, value in parameters.items() if value is not None}
     given.pop("stderr_to_stdout", None)
     options = {"gpus": given.pop("gpus_per_node", 0)}
+    # A 0 sets no limit.
     for theirs, ours in (("name", "name"), ("timeout_min", "time"), ("cpus_per_task", "cpus")):
-        if theirs in given:
-            options[ours] = given.pop(theirs)
-    if "mem_gb" in given:
-        options["mem"] = f"{round(given.pop('mem_gb') * 1024)}M"
-    nodes, tasks = given.pop("nodes", 1), given.pop("tasks_per_node", 1)
+        if value := given.pop(theirs, None):
+            options[ours] = value
+    if gigabytes := given.pop("mem_gb", None):
+        options["mem"] = f"{math.ceil(gigabytes * 1024)}M"
+    nodes, tasks = given.pop("nodes", 1), max(1, given.pop("tasks_per_node", 1))
     if nodes > 1:
         options["nodes"] = nodes
     if nodes * tasks > 1:
@@ -237,7 +241,8 @@ def options_of(parameters: dict[str, Any]) -> dict[str, Any]:
 
 
 def has_checkpoint(delayed: utils.DelayedSubmission) -> bool:
-    return hasattr(delayed.function, "checkpoint")
+    names = ("__submitit_checkpoint__", "checkpoint")
+    return any(callable(getattr(delayed.function, name, None)) for name in names)
 
 
 def is_lost(error: BaseException | None) -> bool:
@@ -258,8 +263,7 @@ def run(
     if paths.submitted_pickle.exists():
         delayed = utils.DelayedSubmission.load(paths.submitted_pickle)
     environment = GpuvineJobEnvironment()
-    handler = job_environment.SignalHandler(environment, paths, delayed)
-    signal.signal(environment._usr_sig(), handler.checkpoint_and_try_requeue)
+    _save_on_signals(environment, paths, delayed)
     try:
         return "success", delayed.result()
     except Exception:
@@ -269,3 +273,54 @@ def run(
             raise
         traceback.print_exc()
         return "error", traceback.format_exc()
+
+
+def _save_on_signals(
+    environment: GpuvineJobEnvironment, paths: utils.JobPaths, delayed: utils.DelayedSubmission
+) -> None:
+    def checkpoint() -> utils.DelayedSubmission | None:
+        # A preemptible job gets SIGTERM after half of its grace, when it may still be saving.
+        signal.signal(signal.SIGTERM, handler.bypass)
+        return delayed._checkpoint_function()
+
+    # submitit's handler ignores a function that has only `__submitit_checkpoint__`.
+    function: Any = SimpleNamespace(checkpoint=checkpoint)
+    saver = utils.DelayedSubmission(function)
+    saver.set_timeout(delayed._timeout_min, delayed._timeout_countdown)
+    handler = job_environment.SignalHandler(environment, paths, saver)
+    signal.signal(environment._usr_sig(), handler.checkpoint_and_try_requeue)
+    if "GPUVINE_PREEMPTIBLE" in os.environ:
+        # Without a time limit, no other signal comes first.
+        signal.signal(signal.SIGTERM, handler.checkpoint_and_exit)
+        # A forked worker must not save its old state when its pool ends it.
+        os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+
+
+_submitit_export = TorchDistributedEnvironment.export
+
+
+def _export(
+    self: TorchDistributedEnvironment,
+    set_cuda_visible_devices: bool = True,
+    overwrite: bool = False,
+) -> TorchDistributedEnvironment:
+    """Replaces `TorchDistributedEnvironment.export` in a job."""
+    if isinstance(self._job_env, GpuvineJobEnvironment):
+        # The job already has PyTorch's variables, for functions that do not call this.
+        overwrite = True
+        if self.master_addr == self._job_env.hostnames[0]:
+            # The name of a node may not be a host name.
+            self.master_addr = os.environ.get("MASTER_ADDR", "127.0.0.1")
+    visible = os.environ.get("CUDA_VISIBLE_DEVICES")
+    _submitit_export(self, set_cuda_visible_devices, overwrite)
+    if set_cuda_visible_devices and visible is not None:
+        # submitit sets the local rank, which can be another job's GPU unless the node hides those.
+        gpus = visible.split(",")
+        os.environ["CUDA_VISIBLE_DEVICES"] = gpus[self.local_rank % len(gpus)]
+    return self
+
+
+# submitit has no hook for this. It imports its plugins before the first call, so this also covers
+# spawned processes, and jobs of `sbatch` whose environment has this package.
+if "GPUVINE_JOB_ID" in os.environ:
+    TorchDistributedEnvironment.export = _export  # type: ignore[method-assign]

@@ -1,5 +1,6 @@
 """Uses only submitit's own interface. The argument names a scenario."""
 
+import multiprocessing
 import os
 import pickle
 import signal
@@ -42,6 +43,81 @@ class Training(submitit.helpers.Checkpointable):
         return 10 // interruptions, self.attempts
 
 
+class Resuming:
+    """Has only submitit's other name for `checkpoint`."""
+
+    def __call__(self, state):
+        if state == "new":
+            os.kill(os.getpid(), signal.SIGUSR2)
+            time.sleep(600)
+        return state
+
+    def __submitit_checkpoint__(self, state):
+        return submitit.helpers.DelayedSubmission(self, f"{state}, then resumed")
+
+
+class Evaluation:
+    checkpoint = "last.pt"
+
+    def __call__(self, number):
+        return number
+
+
+def export(**options):
+    """Returns the variables before and after."""
+    before = dict(os.environ)
+    submitit.helpers.TorchDistributedEnvironment().export(**options)
+    return before, dict(os.environ)
+
+
+def export_in_child():
+    with multiprocessing.get_context("spawn").Pool(1) as pool:
+        return pool.apply(export)
+
+
+def own_gpus():
+    def visible(executor, function=export, **options):
+        results = executor.submit(function, **options).results()
+        return [after["CUDA_VISIBLE_DEVICES"] for _, after in results]
+
+    other = new_executor(gpus_per_node=2).submit(time.sleep, 600)
+    while other.state == "PENDING":
+        time.sleep(0.05)
+    executor = new_executor(gpus_per_node=2)
+    assert visible(executor, set_cuda_visible_devices=False) == ["2,3"]
+    assert visible(executor) == visible(executor, export_in_child) == ["2"]
+    assert visible(new_executor(gpus_per_node=2, tasks_per_node=3)) == ["2", "3", "2"]
+    assert visible(new_executor()) == ["-1"]
+
+
+def other_checkpoint_name():
+    assert new_executor(timeout_min=60).submit(Resuming(), "new").result() == "new, then resumed"
+
+
+def preempted():
+    class Waiting(Resuming):
+        def __call__(self, state):
+            if os.environ["GPUVINE_ATTEMPT"] == "1":
+                print("started")
+                time.sleep(600)
+            return state
+
+    job = new_executor(gpuvine_options={"preemptible": True}).submit(Waiting(), "new")
+    while not job.stdout():
+        time.sleep(0.1)
+    print(job.job_id, "has started", flush=True)
+    assert job.result() == "new, then resumed"
+
+
+def checkpoint_that_is_no_method():
+    jobs = new_executor().map_array(Evaluation(), [4, 5])
+    assert [(job.job_id[-2:], job.result()) for job in jobs] == [("_0", 4), ("_1", 5)]
+
+
+def zeros():
+    assert new_executor(mem_gb=0, timeout_min=0, cpus_per_task=0).submit(abs, -1).result() == 1
+
+
 def array():
     executor = new_executor(timeout_min=5, gpus_per_node=2, mem_gb=0.5, cpus_per_task=1)
     good, bad = executor.map_array(divide, [6, 1], [2, 0])
@@ -81,6 +157,9 @@ def tasks():
     executor = new_executor(nodes=2, tasks_per_node=2, timeout_min=5)
     names = ["alpha", "beta"]
     assert executor.submit(place).results() == [(n, n % 2, n // 2, 4, names) for n in range(4)]
+    for rank, (before, after) in enumerate(executor.submit(export).results()):
+        assert after == before and (after["RANK"], after["WORLD_SIZE"]) == (str(rank), "4")
+    assert new_executor(nodes=2, tasks_per_node=0).submit(abs, -1).results() == [1, 1]
     executor.update_parameters(gpuvine_options={"time": "64s", "signal": "B:USR2@60"})
     assert executor.submit(Training(), 1, by_itself=False).results() == [(10, 2)] * 4
 
