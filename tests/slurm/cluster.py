@@ -43,7 +43,7 @@ ENV = {
     "LANG": "C.UTF-8",
     "TZ": "UTC",
 }
-DAEMON_ENV = []
+DAEMON_ENV, INVITE_OPTIONS = [], []
 BASHRC = "export FROM_BASHRC=yes"
 # Where cases are submitted. All but the first join the mesh with their first case, and stay.
 MACHINES = ["n0", "laptop", "desktop"]
@@ -193,16 +193,17 @@ def gpuvine():
 
 
 def start_node(name, prefix, *options):
-    def is_serving():
+    def is_up():
         nodes = json.loads(call(*gpuvine(), "--json", "nodes", check=False) or "[]")
         # Until the daemon listens, the answer is an error.
         nodes = nodes if isinstance(nodes, list) else []
-        return any(node["name"] == name and node["state"] == "serving" for node in nodes)
+        states = [node["state"] for node in nodes if node["name"] == name]
+        return "serving" in states or (states and "--role=submit" in INVITE_OPTIONS)
 
     if name != "n0":
-        options += ("--join", call(*gpuvine(), "invite", "--user", "ada").strip())
+        options += ("--join", call(*gpuvine(), "invite", "--user", "ada", *INVITE_OPTIONS).strip())
     daemon = start(name, *prefix, *gpuvine(), "--dir", HOME / name, *up_arguments(name, *options))
-    until(f"{name} is up", is_serving)
+    until(f"{name} is up", is_up)
     return daemon
 
 
@@ -264,6 +265,7 @@ def start_gpuvine(program, generated):
     if generated:
         if call(*AS_USER, "env", f"GPUVINE_DIR={HOME}/n0", BIN / "sinfo", "-ho", "%c") != "8\n":
             sys.exit("the nodes do not have 8 CPUs; use a dynamically linked gpuvine")
+        INVITE_OPTIONS.append("--role=submit")
         personal_machine("laptop")
     else:
         # A login shell resets PATH. It finds the commands where root installs them.

@@ -52,7 +52,7 @@ def main() -> bool:
         for trial in trials:
             examples.add(trial)
         report.counts(trials)
-        causes = [cause for cause in report.causes(trials) if not cause.startswith("warned")]
+        causes = report.causes(trials)
         deadline = time.monotonic() + options.shrink
         list(pool.map(lambda cause: examples.shrink(cause, run, deadline), causes))
         report.examples(trials, examples.best, dict(zip(scripts, seeds)))

@@ -19,6 +19,8 @@ class Option(NamedTuple):
 GPUS = "GPU"
 MEMORY = "_MEM_"
 CPUS = "CPU|_MEM_"
+# Together with --nodes, a number of threads makes Slurm set a number of tasks.
+THREADS = "CPU|THREADS|_CORE|NTASKS$|NPROCS"
 FILES = "^file"
 LAYOUT = "processes|host|NODE|TASK|PROC|LOCALID|GTIDS|DIST|CPU|GPU|_MEM_|^file|exit|State"
 RARE = 0.15
@@ -79,7 +81,7 @@ OPTIONS = {option.name: option for option in [
     Option("dependency", "d", 1, 0, "singleton", "SINGLETON"),
     Option("distribution", "m", 1, 2, "block cyclic", "block:block cyclic:cyclic plane=2 * BLOCK",
            LAYOUT),
-    Option("hint", "", 2, 1, "nomultithread", "multithread compute_bound", "CPU|THREADS|_CORE"),
+    Option("hint", "", 2, 1, "nomultithread", "multithread compute_bound", THREADS),
     Option("nice", "", 1, RARE, "_ 100 0", "10000"),
     Option("hold", "H", 0.5, 0),
     Option("overcommit", "O", 0.5, 0.7, affects=LAYOUT),
@@ -143,7 +145,7 @@ OPTIONS = {option.name: option for option in [
     Option("task-epilog", "", 0, RARE, "/bin/true"),
     Option("task-prolog", "", 0, RARE, "/bin/true"),
     Option("threads", "T", 0, RARE, "4"),
-    Option("threads-per-core", "", 0.5, RARE, "1", "", CPUS),
+    Option("threads-per-core", "", 0.5, RARE, "1", "", THREADS),
     Option("time-min", "", RARE, RARE, "2", "", "TimeLimit"),
     Option("tmp", "", RARE, RARE, "0"),
     Option("use-min-nodes", "", RARE, 0, affects=LAYOUT),

@@ -14,11 +14,15 @@ def counts(trials: list[Trial]) -> None:
         print(f"| {way} |", " | ".join(str(found[way, it]) for it in VERDICTS), "|")
     refused = {it.script for it in trials if it.slurm.facts["accepted"] == "no"}
     print(f"\nSlurm refuses {len(refused)} of the scripts.", flush=True)
+    warned = Counter(it for trial in trials for it in trial.causes if it.startswith("warned"))
+    for cause, count in warned.most_common():
+        print(f"- {cause} ({count})")
 
 
 def causes(trials: list[Trial]) -> list[str]:
-    """The most frequent first."""
-    return [it for it, _ in Counter(it for trial in trials for it in trial.causes).most_common()]
+    """The most frequent first, without those that are warned about."""
+    found = Counter(cause for trial in trials for cause in trial.causes)
+    return [cause for cause, _ in found.most_common() if not cause.startswith("warned")]
 
 
 def examples(trials: list[Trial], best: dict[str, Trial], seeds: dict[Script, int]) -> None:

@@ -43,7 +43,9 @@ class Script(NamedTuple):
         if "python" in shell:
             command = ["/bin/bash", "-c", "\n".join(body)]
             body = ["import subprocess, sys", f"sys.exit(subprocess.call({command} + sys.argv))"]
-        return "\n".join([shell, *self.texts("batch"), *body, ""])
+        # For `gpuvine run`, a script without options is an ordinary command.
+        header = self.texts("batch") + ([] if self.options() else ["#SBATCH -J plain"])
+        return "\n".join([shell, *header, *body, ""])
 
     @property
     def waits(self) -> bool:
@@ -57,9 +59,12 @@ class Script(NamedTuple):
 
     @property
     def is_comparable(self) -> bool:
-        """False if Slurm's result depends on a race, or if srun's messages are thrown away."""
+        """False if the result depends on a race or the choice of a node, or hides srun's errors."""
         job, steps = self.options(), [self.options(it) for it in STEPS if self.texts(it)]
         if steps and job.get("error", job.get("output")) in ("/dev/null", "none"):
+            return False
+        has_known_nodes = "nodelist" in job or job.get("nodes") == "2" and job.get("ntasks") != "1"
+        if not has_known_nodes and any({"nodelist", "exclude"} & set(it) for it in steps):
             return False
         names: list[str] = []
         for options in [job, *steps]:

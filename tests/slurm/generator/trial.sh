@@ -11,6 +11,8 @@ wait_for_slurm() {
     done
 }
 
+first_index() { grep -shoP '^SLURM_ARRAY_TASK_MIN=\K\d+' /srv/probes/* | head -n 1; }
+
 # trial WAY WAITS COMMAND...
 trial() {
     local way=$1 waits=$2 limit=20 job="" code
@@ -34,6 +36,8 @@ trial() {
             wait_for_slurm
         else
             timeout $limit gpuvine wait "$job" &>/dev/null
+            # Without --output, the messages of an array are only in its logs.
+            [[ $way != run ]] || gpuvine logs "$job.$(first_index)" >&2
         fi
     fi
     printf '%s\f' "$code" "$job" "$(<~/answer)" "$([[ $job ]] && scontrol -o show job "$job")"

@@ -74,6 +74,7 @@ def explains(part: Part, fact: str) -> bool:
 def errors(observation: Observation) -> list[str]:
     """The lines that can be the reason of a failure."""
     lines = [it for it in observation.messages if not GENERIC.search(it) and "ignored" not in it]
+    lines = [it for it in lines if not re.search("Exited with|lacks support|Warning", it)]
     return [it for it in lines if re.search("error|fatal|rejected|^srun:|^sbatch:", it)] or lines
 
 
