@@ -169,9 +169,22 @@ def candidate(random: Random) -> Script:
     return Script((*parts, *some(random, "after", AFTER), *some(random, "arguments", ARGUMENTS)))
 
 
+def with_task_per_gpu(random: Random, script: Script) -> Script:
+    """The kind of job in which people bind GPUs. Independent options rarely make one."""
+    gpus = random.choice([2, 2, 4])
+    values = {"ntasks-per-node": str(gpus), "gres": f"gpu:{gpus}"}
+    replaced = ALTERNATIVES[0] | ALTERNATIVES[2] | ALTERNATIVES[3]
+    parts = [it for it in script.parts if it.place != "batch" or it.option not in replaced]
+    for name, value in values.items():
+        parts.append(Part("batch", f"#SBATCH {spell(random, OPTIONS[name], value)}", name, value))
+    return Script(tuple(parts))
+
+
 def draw(seed: int) -> Script:
     random = Random(seed)
     while True:
         script = candidate(random)
+        if any(part.option == "gpu-bind" for part in script.parts) and random.random() < 0.8:
+            script = with_task_per_gpu(random, script)
         if script.is_comparable and (not is_oversized(script.options()) or random.random() < 0.25):
             return script
