@@ -49,9 +49,14 @@ def names_nodes(script: Script, place: str) -> bool:
 
 
 def gpus(record: Record) -> list[str]:
-    # With `--gpu-bind=none`, Slurm leaves it to a site's control groups to hide other GPUs.
-    visible = record.get("CUDA_VISIBLE_DEVICES", record.get("SLURM_STEP_GPUS", ""))
-    return re.findall(r"(?<!-)\b\d+", visible)
+    return re.findall(r"(?<!-)\b\d+", record.get("CUDA_VISIBLE_DEVICES", ""))
+
+
+def with_unbound_gpus(record: Record) -> Record:
+    """With `--gpu-bind=none`, Slurm lists no GPUs, and a site's control groups hide the others."""
+    own = ",".join(map(str, range(int(record.get("SLURM_GPUS_ON_NODE", 0)))))
+    is_unbound = own and "none" in record.get("SLURMD_TRES_BIND", "").lower()
+    return {"CUDA_VISIBLE_DEVICES": own, "SLURM_STEP_GPUS": own} | record if is_unbound else record
 
 
 def without_choices(script: Script, record: Record, step: list[Record]) -> Record:
@@ -76,7 +81,9 @@ def without_choices(script: Script, record: Record, step: list[Record]) -> Recor
 
 
 def of_processes(script: Script, label: str, records: list[Record]) -> Facts:
-    step = [it | {"node": it["host"]} for it in records if it.get("label") == label]
+    step = [
+        with_unbound_gpus(it) | {"node": it["host"]} for it in records if it.get("label") == label
+    ]
     step.sort(
         key=lambda it: [it.get(f"SLURM_{k}", "").zfill(3) for k in ("ARRAY_TASK_ID", "PROCID")]
     )

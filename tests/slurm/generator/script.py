@@ -66,6 +66,10 @@ class Script(NamedTuple):
         has_known_nodes = "nodelist" in job or job.get("nodes") == "2" and job.get("ntasks") != "1"
         if not has_known_nodes and any({"nodelist", "exclude"} & set(it) for it in steps):
             return False
+        # Without control groups, Slurm reads these as indices of the node, not of the step.
+        has_indices = any("_gpu:" in part.value for part in self.parts)
+        if has_indices and ("array" in job or self.texts("parallel")):
+            return False
         names: list[str] = []
         for options in [job, *steps]:
             own = {options[it] for it in ("output", "error") if it in options}
