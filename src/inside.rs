@@ -102,7 +102,7 @@ async fn serve(place: Option<Place>) -> Result<(), StreamError> {
             Ok(ssh::serve(program, &place, &key, &stream.into())?)
         }
         ToTask::Steps => {
-            let Ok(keeper) = connect_to_keeper(&steps_folder()).await else {
+            let Ok(keeper) = connect_to_keeper(&place.find(steps_folder())).await else {
                 return writer.message(&ToUser::Failed("it has no steps".into())).await;
             };
             writer.message(&ToUser::Ready).await?;

@@ -23,7 +23,7 @@ pub(crate) use self::backend::task::{Event, StartError, Task, TaskControl};
 pub(crate) use self::os::account::{Account, OwnId};
 pub(crate) use self::os::control_groups::ControlGroups;
 pub(crate) use self::os::owner::task_above;
-pub(crate) use self::os::processes::{ForeignProcess, to_pid, user_of};
+pub(crate) use self::os::processes::{ForeignProcess, descendants, to_pid, user_of};
 pub(crate) use self::os::programs::{
     find_program, installed_program, is_for_this_machine, not_started, only_root_can_replace,
     running_program, shown_program,
@@ -82,6 +82,12 @@ pub(crate) fn decode_task_folder(path: &std::path::Path) -> bool {
 /// start a command on another node for `mpirun`.
 pub(crate) const STEPS: &str = "__steps";
 pub(crate) const REMOTE: &str = "__remote";
+
+/// The commands of Slurm that this program can be.
+pub(crate) const SLURM_COMMANDS: [&str; 10] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun",
+    "sshare",
+];
 
 /// The signals that tell a keeper that its job is being ended, and that the time limit is the
 /// reason. `--signal` can choose neither.

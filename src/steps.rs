@@ -12,13 +12,18 @@
 //! Between machines, everything travels on the access streams of the mesh. A [`link`] resumes
 //! where it was when such a stream breaks, so steps outlive restarts of the daemons.
 
+pub(crate) mod binding;
 pub(crate) mod client;
+mod commands;
 mod keeper;
 mod layout;
 pub(crate) mod link;
+mod memory;
 pub(crate) mod messages;
 mod part;
 mod place;
+mod printer;
+mod remote;
 mod router;
 mod variables;
 
@@ -26,16 +31,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use rustix::process::Signal;
-use serde_bytes::ByteBuf;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::task::LocalSet;
 
-use self::client::{Connection, Wishes};
-use self::link::Route;
-use self::messages::{Shape, Step};
-pub(crate) use self::part::status_of;
-pub(crate) use self::place::{host_of, task_client};
-use crate::inside::steps_folder;
+pub(crate) use self::place::{OF_RUN, host_of, task_client};
+use crate::model::exit_status::ExitStatus;
+use crate::runtime::environment::PRELOAD;
 
 /// The signals that `srun` passes on to its processes, with their numbers on Linux: those of a Mac
 /// differ. They do not end a keeper, because a terminal sends them to its script, too.
@@ -59,22 +60,7 @@ pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
 
 /// Runs a line for a shell on a node of this job, as `ssh` would for `mpirun`.
 pub(crate) fn remote_main(arguments: &[OsString]) -> ExitCode {
-    run(async {
-        let words: Vec<_> = arguments.iter().map(|word| word.to_string_lossy()).collect();
-        let (node, line) = words.split_first().ok_or("a node is missing")?;
-        // Open MPI writes the line for the shell of the user. Its daemon must not leave the job.
-        let is_csh = std::env::var("SHELL").is_ok_and(|shell| shell.ends_with("csh"));
-        let line = line.join(" ").replace(" --daemonize", "");
-        let command = [if is_csh { "csh" } else { "sh" }, "-c", &line].map(ByteBuf::from).into();
-        let shape = Shape { named: vec![node.to_string()], overlaps: true, ..Shape::default() };
-        let step =
-            Step { command, shape, is_plain: true, has_input: false, ..client::step_here()? };
-        let mut keeper = Connection::open(Route::Socket(steps_folder()));
-        match keeper.run(step, Wishes::default()).await? {
-            127 => Err(format!("{node} needs the same version of MPI as the first node")),
-            code => Ok(code),
-        }
-    })
+    run(remote::run(arguments))
 }
 
 /// Runs something that starts local tasks, as links do.
@@ -99,6 +85,16 @@ fn run(work: impl Future<Output = Result<u8, String>>) -> ExitCode {
         tell(&format!("gpuvine: {why}"));
         1
     }))
+}
+
+pub(crate) fn status_of(status: std::process::ExitStatus) -> ExitStatus {
+    ExitStatus::from(&crate::inside::outcome(status))
+}
+
+/// The variables that this process was called with.
+fn own_variables() -> impl Iterator<Item = (OsString, OsString)> {
+    let restore = |name: OsString| if name == PRELOAD { "LD_PRELOAD".into() } else { name };
+    std::env::vars_os().map(move |(name, value)| (restore(name), value))
 }
 
 /// Prints a line on standard error, in one write.

@@ -22,6 +22,7 @@ use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
 use super::output::Printer;
+use super::slurm::allocation;
 use super::{attach, secret, terminal};
 use crate::api::client::Client;
 use crate::client::job::{Job, JobOptions, Merge as _, merge_fields};
@@ -92,7 +93,7 @@ impl Args {
             self = merged;
         }
         let mut job = sources::complete(self.job, is_detached, printer, self.view.quiet)?;
-        if self.view.label && job.options.nodes.is_none() {
+        if self.view.label && job.options.nodes.is_none() && !job.is_for_slurm {
             return Err(Failure::usage("--label needs --nodes"));
         }
         if !self.view.port.is_empty() && job.options.array.is_some() {
@@ -120,6 +121,11 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     if job.options.tty {
         terminal::require("--tty")?;
+    }
+    if job.is_for_slurm && !job.setup.is_slurm {
+        Box::pin(allocation::resolve(&mut job, client)).await?;
+        job.differences.iter().filter(|_| !view.quiet).for_each(|warning| printer.message(warning));
+        view.explain |= job.is_test;
     }
     let (quiet, ports) = (view.quiet, take(&mut view.port));
     let files = job.options.files.clone();

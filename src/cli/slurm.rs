@@ -3,12 +3,14 @@
 //! Other programs parse what they print, so they follow Slurm 22.05 and not the manners of
 //! `gpuvine`. `tests/slurm` compares them with the real ones.
 
-mod allocation;
+mod accounts;
+pub(super) mod allocation;
 mod columns;
 mod fields;
 pub(super) mod install;
 mod jobs;
 mod nodes;
+mod place;
 mod sacct;
 mod salloc;
 mod sbatch;
@@ -18,6 +20,7 @@ mod sinfo;
 mod squeue;
 mod srun;
 mod step;
+mod table;
 mod update;
 
 use std::ffi::OsString;
@@ -32,14 +35,15 @@ use super::output::Printer;
 use super::wait;
 use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
-use crate::client::slurm::PROGRAMS;
 use crate::client::slurm::getopt::{Given, scan_all};
 use crate::model::text::printable;
+use crate::runtime::SLURM_COMMANDS;
 use crate::steps::{locally, task_client};
 
-/// An example for each of [`PROGRAMS`].
-const EXAMPLES: [&str; PROGRAMS.len()] = [
+/// An example for each of [`SLURM_COMMANDS`].
+const EXAMPLES: [&str; SLURM_COMMANDS.len()] = [
     "sacct -j 1234567890 -o JobID,State,Elapsed",
+    "sacctmgr show qos format=Name",
     "salloc --gres=gpu:1 --time=1:00:00",
     "sbatch --gres=gpu:1 --time=2:00:00 train.sh",
     "scancel 1234567890",
@@ -47,6 +51,7 @@ const EXAMPLES: [&str; PROGRAMS.len()] = [
     "sinfo -N -o '%N %G %T'",
     "squeue --me",
     "srun --gres=gpu:1 nvidia-smi",
+    "sshare -U",
 ];
 
 /// The version of Slurm whose behaviour they have. Programs choose their options by it.
@@ -63,7 +68,8 @@ struct Context {
 pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
     let (program, words) = arguments.split_first()?;
     let program = Path::new(program).file_name()?;
-    let (name, example) = PROGRAMS.into_iter().zip(EXAMPLES).find(|(name, _)| program == *name)?;
+    let (name, example) =
+        SLURM_COMMANDS.into_iter().zip(EXAMPLES).find(|(name, _)| program == *name)?;
     let done = match words.first().and_then(|word| word.to_str()) {
         Some("--version" | "-V") => print(&[format!("slurm {VERSION}")]),
         Some("--help" | "--usage") => {
@@ -80,6 +86,8 @@ pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
 fn options_of(program: &str) -> &'static [&'static str] {
     match program {
         "sacct" => &[sacct::OPTIONS],
+        "sacctmgr" => &[accounts::SACCTMGR],
+        "sshare" => &[accounts::SSHARE],
         "salloc" => &crate::client::slurm::SALLOC,
         "sbatch" => &crate::client::slurm::SBATCH,
         "scancel" => &[scancel::OPTIONS],
@@ -109,6 +117,8 @@ fn run(name: &str, words: &[OsString]) -> Result<Exit, Failure> {
     let client = &context.client;
     match name {
         "sacct" => wait(locally(sacct::run(words, client))),
+        "sacctmgr" => accounts::sacctmgr(words),
+        "sshare" => accounts::sshare(words),
         "salloc" => wait(locally(salloc::run(words, &context))),
         "sbatch" => wait(sbatch::run(words, &context)),
         "scancel" => wait(locally(scancel::run(words, client))),

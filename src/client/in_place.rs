@@ -4,7 +4,6 @@
 //! creates a file with a random name, and only the nodes that find it get the job.
 
 use std::ffi::{OsStr, OsString};
-use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -12,10 +11,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::Error;
-use super::job::output::{NO_INDEX, OutputOptions, Piece, pieces};
+use super::job::output::{OutputOptions, shell_word};
 use super::job::{Job, JobOptions};
 use super::slurm::{one_of, require};
 use super::sources::FUNCTIONS;
+use crate::api::Submit;
 use crate::api::client::Client;
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::model::files::proof_name;
@@ -29,15 +29,23 @@ const OF_SESSION: [&str; 6] =
     ["_", "CUDA_VISIBLE_DEVICES", "OLDPWD", "PWD", "TMPDIR", "XDG_RUNTIME_DIR"];
 const OF_JOB: [&str; 4] = ["GPUVINE_", "SLURM_", "SLURMD_", "SRUN_"];
 
+/// As much of a job as chooses its nodes: not its script, its variables or the jobs before it.
+pub(crate) fn outline(job: &Job, folder: &Path) -> Result<Submit, Error> {
+    let options = JobOptions {
+        command: vec!["true".into()],
+        chdir: Some(folder.into()),
+        env: Vec::new(),
+        after: Vec::new(),
+        ..job.options.clone()
+    };
+    Job { options, ..Job::default() }.request()
+}
+
 /// Asks which nodes could run a job, and which of them see `folder`. None does if this user cannot
 /// create a file there.
 pub(crate) async fn find(job: &Job, folder: &Path, client: &Client) -> Result<InPlaceNodes, Error> {
-    // The nodes need neither its script nor its variables, nor the jobs that it waits for.
-    let mut job = Job { options: job.options.clone(), ..Job::default() };
-    let options = &mut job.options;
-    (options.command, options.chdir) = (vec!["true".into()], Some(folder.into()));
-    (options.env, options.after) = (Vec::new(), Vec::new());
-    let (job, token) = (job.request()?, rand::random());
+    let job = outline(job, folder)?;
+    let token = rand::random();
     let proof = folder.join(proof_name(token));
     let created = File::create_new(&proof);
     let found = fs::metadata(folder).ok().filter(|_| created.is_ok());
@@ -86,18 +94,6 @@ pub(crate) fn is_sent(name: &OsStr) -> bool {
     !is_other && !name.is_empty() && !name.contains('=')
 }
 
-/// The umask of this process. It can be read only by changing it.
-pub(crate) fn own_umask() -> u32 {
-    let mask = rustix::process::umask(rustix::fs::Mode::empty());
-    rustix::process::umask(mask);
-    u32::from(mask.bits() as u16)
-}
-
-/// A line for `sh` that takes its input from this file.
-pub(crate) fn input_from(file: &str) -> Result<String, Error> {
-    Ok(format!("exec <{}", shell_word(file)?))
-}
-
 /// A line for `sh` that sends its output to these files. The job opens them itself, so they do not
 /// depend on the submitter's machine.
 pub(crate) fn redirection(files: &OutputOptions) -> Result<String, Error> {
@@ -108,36 +104,6 @@ pub(crate) fn redirection(files: &OutputOptions) -> Result<String, Error> {
         Some(error) => format!("exec {arrow}{output} 2{arrow}{error}"),
         None => format!("exec {arrow}{output} 2>&1"),
     })
-}
-
-/// The name of a file as one word for `sh`, which takes the values of patterns from variables.
-fn shell_word(pattern: &str) -> Result<String, Error> {
-    let mut word = String::from('"');
-    for piece in pieces(pattern).map_err(Error::usage)? {
-        let (letter, width) = match piece {
-            Piece::Value { letter, width } => (letter, width),
-            Piece::Text(text) => {
-                word.extend("\"$`\\".contains(text).then_some('\\').into_iter().chain([text]));
-                continue;
-            }
-        };
-        let index = format!("${{SLURM_ARRAY_TASK_ID-{NO_INDEX}}}");
-        let (value, is_number) = match letter {
-            'A' => ("${SLURM_ARRAY_JOB_ID-$SLURM_JOB_ID}", true),
-            'a' => (index.as_str(), true),
-            'j' | 'J' => ("${SLURM_JOB_ID}", true),
-            'N' => ("${SLURMD_NODENAME}", false),
-            's' => ("batch", false),
-            'u' => ("${SLURM_JOB_USER}", false),
-            'x' => ("${SLURM_JOB_NAME}", false),
-            _ => ("0", true),
-        };
-        let _ = match is_number && width > 0 {
-            true => write!(word, "$(printf %0{width}d {value})"),
-            false => write!(word, "{value}"),
-        };
-    }
-    Ok(word + "\"")
 }
 
 #[cfg(test)]

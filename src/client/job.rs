@@ -1,5 +1,6 @@
 //! One typed description of a job, whichever source or front end it comes from.
 
+pub(crate) mod limits;
 mod merge;
 pub(crate) mod notify;
 pub(crate) mod output;
@@ -50,9 +51,13 @@ pub(crate) struct Job {
     pub(crate) starts_steps: bool,
     /// What the keeper of its steps is told.
     pub(crate) setup: steps::Setup,
-    /// A line for `sh` that runs first on the first node.
-    pub(crate) prelude: String,
+    /// Lines for `sh` that run first on the first node.
+    pub(crate) prelude: Vec<String>,
+    /// Whether it is only checked: `--test-only`.
+    pub(crate) is_test: bool,
     pub(crate) details: Details,
+    /// What Slurm would do differently, for the user.
+    pub(crate) differences: Vec<String>,
 }
 
 // What one source says about a job. All fields are optional, so that sources can be merged. No
@@ -272,8 +277,16 @@ impl JobOptions {
         self.nodes.is_some_and(|nodes| nodes > 1)
     }
 
+    /// Whether an option may give a node several processes of the command.
+    pub(crate) fn names_processes(&self) -> bool {
+        let Shares { ntasks, ntasks_per_gpu, gpus_per_task, .. } = &self.shares;
+        self.ntasks_per_node.is_some()
+            || ntasks.or(*ntasks_per_gpu).is_some()
+            || gpus_per_task.is_some()
+    }
+
     /// The least number of GPUs on each node.
-    fn gpu_count(&self) -> u32 {
+    pub(crate) fn gpu_count(&self) -> u32 {
         self.gpus.as_ref().map_or(1, |gpus| gpus.count)
     }
 }

@@ -1,27 +1,29 @@
 //! The options of Slurm: one table for `#SBATCH` lines, `sbatch`, `srun` and `salloc`.
 
+pub(crate) mod differences;
 pub(crate) mod getopt;
 pub(crate) mod hostlist;
+pub(crate) mod job;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt::Display;
+use std::fs::File;
+use std::io::Read as _;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
 use self::getopt::Given;
 use super::job::output::{OpenMode, pattern};
 use super::job::time_limit::{duration, grace, warning};
-use super::job::{JobOptions, awaited, merge_fields};
+use super::job::{JobOptions, awaited};
 use super::when;
 use crate::model::filter::{Comparison, Filter, Text};
 use crate::model::gang::NODES_MAX;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
 use crate::model::request::PRIORITY_MAX;
-
-/// The commands of Slurm that this program can be.
-pub(crate) const PROGRAMS: [&str; 8] =
-    ["sacct", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun"];
+use crate::model::saved_text::plain;
 
 /// The options of all three programs, and of Pyxis, their plugin for containers. See
 /// [`getopt::scan`].
@@ -47,14 +49,18 @@ pub(crate) const SBATCH: [&str; 2] = [
 pub(crate) const SRUN: [&str; 2] = [
     COMMON,
     "cpu-bind= cpu_bind= exact immediate:I? jobid= kill-on-bad-exit:K? label:l mpi= multi-prog overlap \
-     preserve-env:E pty relative:r= unbuffered:u wait:W=",
+     preserve-env:E pty relative:r= unbuffered:u wait:W= compress? disable-status:X msg-timeout= \
+     quit-on-interrupt slurmd-debug= threads:T=",
 ];
 
 pub(crate) const SALLOC: [&str; 2] =
     [COMMON, "bell immediate:I? kill-command:K? no-bell no-shell wait-all-nodes="];
 
-/// Options that only `sbatch` and `srun` can follow. `gpuvine run` refuses a script that has one.
-pub(crate) const OF_COMMANDS: [&str; 3] = ["input", "jobid", "test-only"];
+/// Most bytes of a file with names of nodes.
+const NODE_FILE_MAX: u64 = 1 << 20;
+
+/// The ways to ask for memory, of which a job uses one.
+const MEMORY: [&str; 3] = ["mem", "mem-per-cpu", "mem-per-gpu"];
 
 /// What one source of Slurm's options says.
 #[derive(Clone, Debug, Default)]
@@ -68,8 +74,6 @@ pub(crate) struct SlurmOptions {
     pub(crate) ignored: Vec<Given>,
 }
 
-merge_fields!(SlurmOptions: job exports_all given ignored);
-
 impl SlurmOptions {
     /// The meaning of options.
     ///
@@ -77,7 +81,11 @@ impl SlurmOptions {
     /// If a value is wrong, or the job would do something else without an option.
     pub(crate) fn new(given: &[Given]) -> Result<Self, String> {
         let mut options = Self { given: given.to_vec(), ..Self::default() };
-        for option in given {
+        for (position, option) in given.iter().enumerate() {
+            // As in Slurm, only the last value of an option counts, also if it is a list.
+            if given[position + 1..].iter().any(|later| later.name == option.name) {
+                continue;
+            }
             let value = option.value.to_string_lossy();
             let is_known = options.set(option, &value).and_then(|is_known| {
                 Ok(is_known || set_resources(&mut options.job, option.name, &value)?)
@@ -90,19 +98,21 @@ impl SlurmOptions {
         Ok(options)
     }
 
+    /// These options, overridden by those of another source.
+    pub(crate) fn with(&self, later: &Self) -> Result<Self, String> {
+        let is_memory = |option: &Given| MEMORY.contains(&option.name);
+        let has_memory = later.given.iter().any(is_memory);
+        let kept = self.given.iter().filter(|option| !(has_memory && is_memory(option)));
+        Self::new(&kept.chain(&later.given).cloned().collect::<Vec<_>>())
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
     /// The last value of an option; empty for one that takes none.
     pub(crate) fn get(&self, name: &str) -> Option<&OsString> {
         self.given.iter().rfind(|option| option.name == name).map(|option| &option.value)
-    }
-
-    /// The first option that `gpuvine run` cannot follow.
-    pub(crate) fn only_for_commands(&self) -> Option<&Given> {
-        let looks_at_queue = |it: &Given| {
-            let value = it.value.to_string_lossy();
-            let mut kinds = value.split(',').filter_map(|condition| condition.split(':').next());
-            it.name == "dependency" && kinds.any(|kind| BY_QUEUE.contains(&kind))
-        };
-        self.given.iter().find(|it| OF_COMMANDS.contains(&it.name) || looks_at_queue(it))
     }
 
     /// The same as text; also empty if the option is missing.
@@ -113,18 +123,22 @@ impl SlurmOptions {
     /// Sets an option that is not about resources. Returns whether it is one.
     fn set(&mut self, option: &Given, value: &str) -> Result<bool, String> {
         let job = &mut self.job;
+        let file = || pattern(if value.eq_ignore_ascii_case("none") { "/dev/null" } else { value });
         match option.name {
             "array" => job.array = Some(parse(value)?),
+            "begin" if value.eq_ignore_ascii_case("now") => {}
             "begin" => job.begin = Some(when::future(value)?),
             "chdir" => job.chdir = Some(option.value.clone()),
             // Pyxis separates the registry with `#`.
             "container-image" => job.image = Some(value.replace('#', "/")),
             "dependency" => dependency(job, value)?,
-            "error" => job.files.error = Some(pattern(value)?),
+            "error" => job.files.error = Some(file()?),
             "export" => {
-                self.exports_all = Some(value.split(',').any(|name| name == "ALL"));
-                let named = value.split(',').filter(|name| !["ALL", "NIL", "NONE"].contains(name));
-                job.env.extend(named.map(OsString::from));
+                let words = exported(value);
+                self.exports_all = Some(words.iter().any(|word| word.eq_ignore_ascii_case("all")));
+                // Other words are `ALL` and `NONE`, or variables that Slurm would skip, too.
+                let is_set = |word: &String| word.contains('=') || std::env::var_os(word).is_some();
+                job.env.extend(words.into_iter().filter(is_set).map(OsString::from));
             }
             "hold" => job.hold = true,
             "grace" => job.grace = Some(grace(value)?),
@@ -133,15 +147,19 @@ impl SlurmOptions {
             // A higher value means a lower priority.
             "nice" => job.priority = Some(priority(-i64::from(nice(value)?))),
             "priority" => job.priority = Some(priority(parse(value)?)),
-            "kill-on-invalid-dep" if value != "yes" => {
+            "kill-on-invalid-dep" if !value.eq_ignore_ascii_case("yes") => {
                 return Err("a job that can never start is always cancelled".into());
             }
             "kill-on-invalid-dep" => {}
-            name if OF_COMMANDS.contains(&name) => {}
-            "open-mode" if value.starts_with('a') => job.files.open_mode = Some(OpenMode::Append),
-            "open-mode" if value.starts_with('t') => job.files.open_mode = Some(OpenMode::Truncate),
+            "input" | "jobid" | "propagate" | "test-only" => {}
+            "open-mode" if value.starts_with(['a', 'A']) => {
+                job.files.open_mode = Some(OpenMode::Append)
+            }
+            "open-mode" if value.starts_with(['t', 'T']) => {
+                job.files.open_mode = Some(OpenMode::Truncate)
+            }
             "open-mode" => return Err("it is neither append nor truncate".into()),
-            "output" => job.files.output = Some(pattern(value)?),
+            "output" => job.files.output = Some(file()?),
             "pty" => job.tty = true,
             "signal" => job.signal = Some(warning(value)?),
             "time" => job.time = Some(time_limit(value)?),
@@ -167,18 +185,18 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
         }
         "cpus-per-gpu" => shares.cpus_per_gpu = Some(count(value)?.get()),
         "cpus-per-task" => job.cpus = Some(count(value)?.get()),
-        "exclude" => job.exclude.extend(hostlist::expand(value)?),
+        "exclude" => job.exclude.extend(node_list(value)?),
         "exclusive" if value.is_empty() => job.exclusive = true,
         "gpus" => shares.gpus_in_all = Some(parse(value)?),
         "gpus-per-node" => job.gpus = Some(parse(value)?),
         "gpus-per-task" => shares.gpus_per_task = Some(parse(value)?),
-        "gres" if value == "none" => job.gpus = Some(GpuSpec::default()),
+        "gres" if value.eq_ignore_ascii_case("none") => job.gpus = Some(GpuSpec::default()),
         "gres" if value.split(':').next() == Some("gpu") => job.gpus = Some(parse(value)?),
         "gres" => return Err("a job gets GPUs and nothing else".into()),
         "mem" => job.mem = memory(value)?,
         "mem-per-cpu" => shares.mem_per_cpu = memory(value)?,
         "mem-per-gpu" => shares.mem_per_gpu = memory(value)?,
-        "nodelist" => match &hostlist::expand(value)?[..] {
+        "nodelist" => match &node_list(value)?[..] {
             [name] => job.node = Some(name.clone()),
             names => {
                 job.nodes = job.nodes.or(Some(node_count(&names.len().to_string())?));
@@ -193,6 +211,37 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// The entries of a value of `--export`. A comma between quotes belongs to its entry.
+pub(crate) fn exported(value: &str) -> Vec<String> {
+    let mut quote = None;
+    let entries = value.split(|next| {
+        match quote {
+            None if "\"'".contains(next) => quote = Some(next),
+            Some(open) if open == next => quote = None,
+            _ => {}
+        }
+        next == ',' && quote.is_none()
+    });
+    entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+}
+
+/// The names in a value of `--nodelist` or `--exclude`. One with a `/` is a file that has them.
+pub(crate) fn node_list(value: &str) -> Result<Vec<String>, String> {
+    if !value.contains('/') {
+        return hostlist::expand(value);
+    }
+    let mut saved = Vec::new();
+    let read =
+        File::open(value).and_then(|file| file.take(NODE_FILE_MAX + 1).read_to_end(&mut saved));
+    if read.map_err(|error| format!("cannot read {value}: {error}"))? as u64 > NODE_FILE_MAX {
+        return Err(format!("{value} is longer than {NODE_FILE_MAX} bytes: name each node once"));
+    }
+    let text = String::from_utf8_lossy(&plain(&saved)).into_owned();
+    let lines = text.lines().filter_map(|line| line.split('#').next());
+    let names: BTreeSet<&str> = lines.flat_map(str::split_whitespace).collect();
+    hostlist::expand(&Vec::from_iter(names).join(","))
 }
 
 /// Adds a condition on the nodes of a job.
@@ -244,7 +293,7 @@ fn node_count(value: &str) -> Result<u32, String> {
 /// A number without a unit is in MiB. `None` for 0, which means all memory of the node.
 fn memory(value: &str) -> Result<Option<u64>, String> {
     let unit = if value.bytes().all(|byte| byte.is_ascii_digit()) { "M" } else { "" };
-    if !value.is_empty() && value.bytes().all(|byte| byte == b'0') {
+    if value.trim_end_matches(char::is_alphabetic).parse() == Ok(0) {
         return Ok(None);
     }
     memory_size::parse(&format!("{value}{unit}")).map(Some)
@@ -261,6 +310,7 @@ fn dependency(job: &mut JobOptions, value: &str) -> Result<(), String> {
             None if condition.bytes().all(|byte| byte.is_ascii_digit()) => ("afterany", condition),
             None => (condition, ""),
         };
+        let kind = &*kind.to_lowercase();
         if jobs.contains(['?', '+']) || kind == "aftercorr" {
             return Err("aftercorr, `?` and `+MINUTES` do not work here".into());
         }

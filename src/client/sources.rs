@@ -8,18 +8,20 @@ mod usual;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use self::interpreter::{run_file, warning};
 pub(crate) use self::script::{FUNCTIONS, STDIN, Script};
 use super::Error;
-use super::job::steps::{Receivers, Setup};
-use super::job::{Job, JobOptions, Merge as _, notify, processes, steps};
+use super::job::output::shell_word;
+use super::job::{Job, JobOptions, Merge as _, notify, steps};
 use super::progress::Progress;
 use super::project::{NO_PROJECT, Project};
-use super::slurm::SlurmOptions;
-use super::slurm::getopt::Given;
+use super::slurm::{self, SlurmOptions};
 use crate::model::text::printable;
+
+/// Options in a script that only `sbatch` follows.
+const OF_SBATCH: [&str; 5] = ["parsable", "partition", "requeue", "wait", "wrap"];
 
 /// Adds the options of its script to those of a job, and puts a script that no node has into the
 /// command. `is_detached`: the subcommand detaches the job later.
@@ -57,18 +59,16 @@ pub(crate) fn complete(
             let mut slurm = script.options()?;
             usual.merge(slurm.job);
             slurm.job = usual;
-            if let Some(Given { typed, value, .. }) = slurm.only_for_commands() {
-                let told = format!(
-                    "{}: {typed} {} works only with `sbatch`",
-                    script.path.display(),
-                    value.display()
-                );
-                return Err(Error::usage(told).hint("get it with `gpuvine slurm install`"));
-            }
             if !quiet {
-                tell_lost(&script, &slurm, progress);
+                tell_lost(&script, &slurm, progress)?;
             }
-            return for_slurm(script, slurm, typed, project.is_some());
+            // A directory that only the node has cannot get files from this machine.
+            if slurm.job.chdir.as_ref().is_some_and(|folder| Path::new(folder).is_dir()) {
+                slurm::job::anchor_files(&mut slurm.job);
+            }
+            let mut job = for_slurm(script, &slurm, typed)?;
+            slurm::job::use_copy(&mut job, project.as_ref());
+            return Ok(job);
         }
         Some(script) => {
             job.script_name = Some(script.name());
@@ -98,42 +98,35 @@ pub(crate) fn complete(
     Ok(Job { options, ..job })
 }
 
-/// The job of a script for Slurm. `later` has its command, and options that come before `slurm`.
-/// Without a project, the node is expected to have the current folder, too.
+/// The job of a script for Slurm, by whichever command it is submitted. `later` has its command, and
+/// options that come before `slurm`.
 pub(crate) fn for_slurm(
     script: Script,
-    slurm: SlurmOptions,
+    slurm: &SlurmOptions,
     later: JobOptions,
-    has_project: bool,
 ) -> Result<Job, Error> {
-    let mut options = JobOptions { name: Some(script.name()), ..JobOptions::default() };
-    if !has_project {
-        let mut folder = OsString::from("SLURM_SUBMIT_DIR=");
-        folder.push(std::env::current_dir()?);
-        options.env.push(folder);
-    }
+    let mut job = slurm::job::describe(slurm, later, script.calls_srun())?;
+    let options = &mut job.options;
+    options.name.get_or_insert_with(|| script.name());
     if slurm.exports_all != Some(false) {
-        options.env.extend(script.named_variables().into_iter().map(OsString::from));
+        options.env.splice(..0, script.named_variables().into_iter().map(OsString::from));
     }
-    let mut from_slurm = slurm.job;
-    from_slurm.nodes = from_slurm.nodes.filter(|nodes| *nodes > 1);
-    let is_in_project = |folder: &mut OsString| has_project && Path::new(folder).is_relative();
-    let start_in = from_slurm.chdir.take_if(is_in_project).map(PathBuf::from).unwrap_or_default();
-    if later.time.or(from_slurm.time).is_none() {
-        // As in Slurm, a job without a time limit never gets the signal.
-        from_slurm.signal = None;
+    if slurm.has("overcommit") {
+        job.differences.push("ignored --overcommit".into());
     }
-    // As in Slurm, the signal is for the steps. That of `gpuvine run --signal` is for all.
-    let for_steps = from_slurm.signal.filter(|it| !it.command_only && later.signal.is_none());
-    options.merge(from_slurm);
-    options.merge(later);
-    processes::divide(&mut options)?;
-    options.check()?;
-    let typed = options.command.clone();
-    options.command = script.command(options.command);
-    let warning = for_steps.map(|it| (it.signal, Receivers::Steps));
-    let setup = Setup { warning, ..Setup::default() };
-    Ok(Job { options, start_in, typed, is_for_slurm: true, setup, ..Job::default() })
+    if script.is_converted {
+        let path = script.path.display();
+        job.differences.push(format!("{path} was saved for Windows, and runs as plain text"));
+    }
+    if script.path.is_file() {
+        job.details.script = std::path::absolute(&script.path)?.to_string_lossy().into_owned();
+    }
+    if slurm.has("input") && !slurm.text("input").eq_ignore_ascii_case("none") {
+        job.prelude.push(format!("exec <{}", shell_word(&slurm.text("input"))?));
+    }
+    job.typed = std::mem::take(&mut options.command);
+    options.command = script.command(job.typed.clone());
+    Ok(job)
 }
 
 /// Adds the user's secrets to the variables of a job. Those of `-e` win. The default of
@@ -158,10 +151,11 @@ pub(crate) fn add_secrets(args: &mut JobOptions, secrets: Vec<(String, OsString)
 }
 
 /// Tells the user what a script for Slurm does not get here.
-fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) {
+fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) -> Result<(), Error> {
     let path = script.path.display();
-    if !slurm.ignored.is_empty() {
-        let ignored: Vec<&str> = slurm.ignored.iter().map(|option| option.typed.as_str()).collect();
+    let ignored = slurm.ignored.iter().filter(|option| OF_SBATCH.contains(&option.name));
+    let ignored: Vec<&str> = ignored.map(|option| option.typed.as_str()).collect();
+    if !ignored.is_empty() {
         progress.message(&format!("{path}: ignored {}", ignored.join(", ")));
     }
     if slurm.exports_all != Some(false) {
@@ -170,6 +164,8 @@ fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) {
         let told = format!("{path}: only {sent}what -e names is sent from your environment");
         progress.message(&told);
     }
+    script.lines_of_site(&std::env::current_dir()?).iter().for_each(|line| progress.message(line));
+    Ok(())
 }
 
 /// Refuses a script that does not exist: no node has it either. A name without a folder may be a

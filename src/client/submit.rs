@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use data_encoding::BASE64;
 use futures::future::OptionFuture;
 
-use super::in_place::own_umask;
 use super::job::Job;
+use super::job::limits::own_umask;
 use super::pipeline::{self, Asked, Planner};
 use super::progress::{Notice, Progress, when_ready};
 use super::project::data::{self, Data};
@@ -80,7 +80,9 @@ impl Sender<'_> {
         let past = job.options.begin.take_if(|begin| *begin < clock::wall());
         job.setup.uses_scripts = self.needs_scripts(&job).await?;
         let options = &job.options;
-        if let Some(begin) = past.filter(|_| !self.quiet) {
+        if let Some(begin) =
+            past.filter(|begin| !self.quiet && clock::wall().secs() - begin.secs() > 60)
+        {
             let told = format!("--begin: {begin} has passed, so the job does not wait for it");
             self.progress.message(&told);
         }
@@ -115,6 +117,11 @@ impl Sender<'_> {
                 "without {lacks}, the job begins from the start after each interruption"
             ));
         }
+        if job.is_for_slurm && options.has_several_nodes() && results.is_some() {
+            self.progress.message(
+                "each of the --nodes has its own copy of the project, and only files of the first come back",
+            );
+        }
         let has_folder = project.is_some() || options.chdir.is_some();
         let mut draft = Draft {
             earlier: results::earlier(options, project.as_ref(), results.as_ref())?,
@@ -134,22 +141,31 @@ impl Sender<'_> {
         Ok(draft)
     }
 
-    /// Whether the steps of a job may run where this program is missing, or has no keeper.
+    /// Whether the steps of a job may run on a node whose version has no keeper for them.
     async fn needs_scripts(&self, job: &Job) -> Result<bool, Error> {
-        if !job.is_for_slurm && !job.starts_steps {
+        let options = &job.options;
+        let has_steps = job.is_for_slurm || job.starts_steps;
+        let is_new = options.image.is_some() || !has_steps;
+        // A node that says that it sees a folder has a keeper.
+        if !has_steps && !options.names_processes() || job.setup.is_in_place && !is_new {
             return Ok(false);
         }
-        let is_earlier = |node: &NodeView| !node.runs_steps && !node.state.has_left();
-        let nodes = async || self.client.until_answered(async |it| it.nodes().await).await;
-        // Earlier versions do not say that they see a folder.
-        let needs = job.options.image.is_some()
-            || !job.setup.is_in_place && nodes().await?.iter().any(is_earlier);
-        if needs && job.setup.allocation.is_some() {
-            let told =
-                "a job without a script needs this version of gpuvine on all nodes, and no image";
-            return Err(Error::usage(told).hint("use `gpuvine shell`"));
+        let nodes = self.client.until_answered(async |it| it.nodes().await).await?;
+        let is_earlier = |node: &&NodeView| node.holds_back_jobs() && (is_new || !node.runs_steps);
+        let Some(earlier) = nodes.iter().find(is_earlier) else { return Ok(false) };
+        let cause = format!("{} has an earlier version of gpuvine", printable(&earlier.name));
+        if job.setup.allocation.is_some() {
+            let told = format!("{cause}, which cannot run this job without a script");
+            return Err(Error::usage(told).hint("upgrade it, or use `gpuvine shell`"));
         }
-        Ok(needs)
+        let is_exposed = has_steps && options.has_several_nodes();
+        if is_exposed || !self.quiet {
+            let lacks = if is_exposed { "is not encrypted" } else { "may mix lines" };
+            self.progress.message(&format!(
+                "{cause}, so `srun` is a script that has fewer options and {lacks}: upgrade that node"
+            ));
+        }
+        Ok(true)
     }
 
     /// Asks where a job would run, and sends no files.

@@ -5,7 +5,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::clock;
-use crate::model::time::{WallTime, parse_duration};
+use crate::model::time::{Duration, WallTime, parse_duration};
 
 /// Parses a time in the past: `2h` is two hours ago, and `18:00` the last time it was 18:00.
 pub(crate) fn past(text: &str) -> Result<WallTime, String> {
@@ -51,8 +51,12 @@ fn span(text: &str, is_past: bool) -> &str {
 
 fn parse(text: &str, now: &ZonedDateTime, is_past: bool) -> Option<WallTime> {
     let text = text.trim();
-    let span = span(text, is_past);
-    let found = if let Ok(span) = humantime::parse_duration(&span.to_ascii_lowercase()) {
+    let lower = text.to_ascii_lowercase();
+    let span = span(&lower, is_past).trim();
+    // Slurm's `now` and `now+90`, in seconds.
+    let secs = format!("0{span}").parse().ok().filter(|_| lower.starts_with("now"));
+    let span = secs.map(Duration::from_secs).or_else(|| humantime::parse_duration(span).ok());
+    let found = if let Some(span) = span {
         if is_past { now.checked_sub(span).ok()? } else { now.checked_add(span).ok()? }
     } else if let Ok(time) = text.parse::<Timestamp>() {
         time.to_zoned_datetime(TimeZone::UTC)
@@ -66,7 +70,7 @@ fn parse(text: &str, now: &ZonedDateTime, is_past: bool) -> Option<WallTime> {
             _ => today,
         }
     } else {
-        let day = match text {
+        let day = match &*lower {
             "today" => now.clone(),
             "tomorrow" => now.tomorrow().ok()?,
             "yesterday" => now.yesterday().ok()?,

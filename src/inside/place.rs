@@ -6,6 +6,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::PathBuf;
 use std::process::Command;
 
 /// Variables that lead to installed packages.
@@ -49,6 +50,17 @@ impl Place {
         let mut variables = command.to_str().map(environ).unwrap_or_default();
         variables.retain(|(name, _)| OF_PACKAGES.iter().any(|it| name == it));
         Some(Self::Here(variables))
+    }
+
+    /// The path by which this process reaches a folder of the task's command. A container may have
+    /// a `/tmp` of its own.
+    pub(super) fn find(&self, folder: PathBuf) -> PathBuf {
+        match self {
+            Self::Container(process, _) if !folder.exists() => {
+                format!("/proc/{process}/root{}", folder.display()).into()
+            }
+            _ => folder,
+        }
     }
 
     /// A command that starts this program there.

@@ -37,6 +37,9 @@ pub struct JobChange {
     #[serde(skip_serializing_if = "is_default")]
     #[cfg_attr(feature = "daemon", schema(value_type = Option<Vec<Object>>))]
     pub steps: Option<Vec<StepView>>,
+    /// The most memory that its script has used.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) max_rss_bytes: Option<u64>,
 }
 
 /// What a home tells the node of a running task.

@@ -103,6 +103,9 @@ pub struct Details {
     /// The steps that it has run, once its script has ended.
     #[serde(skip_serializing_if = "is_default")]
     pub steps: Vec<StepView>,
+    /// The most memory that its script has used, without its steps.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) max_rss_bytes: Option<u64>,
     /// The jobs whose results it gets, and the paths that it shares.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pipeline: Option<Box<Pipeline>>,
@@ -135,6 +138,9 @@ pub struct StepView {
     pub ended: Option<WallTime>,
     /// How its worst process ended.
     pub status: Option<ExitStatus>,
+    /// The most memory that one of its processes has used, with the children of that process.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) max_rss_bytes: Option<u64>,
 }
 
 #[cfg(feature = "daemon")]

@@ -129,9 +129,14 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
 }
 
 /// A job that sets this variable gets [`PROGRAM`] and [`TASK_KEY`]. With the value [`IN_PLACE`], it
-/// also asks to use the API as its account.
+/// also asks to use the API as its account. With [`ON_OWN_NODE`], its nodes cannot start processes
+/// on each other.
 pub(crate) const USES_STEPS: &str = "GPUVINE_USES_STEPS";
 pub(crate) const IN_PLACE: &str = "in-place";
+pub(crate) const ON_OWN_NODE: &str = "on-own-node";
+
+/// Has the value of `LD_PRELOAD` while this program runs in a container.
+pub(crate) const PRELOAD: &str = "GPUVINE_PRELOAD";
 
 /// The path of this program in a task. The socket for tasks is beside it.
 pub(crate) const PROGRAM: &str = "GPUVINE_PROGRAM";

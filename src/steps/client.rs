@@ -1,16 +1,15 @@
 //! The client of a keeper: runs one step, with its input, its output and its signals.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::Path;
 
 use futures::stream::{StreamExt as _, select_all, unfold};
 use rustix::process::Signal;
 use serde_bytes::ByteBuf;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_local;
@@ -19,25 +18,22 @@ use tokio::time::{Instant, sleep, timeout};
 use super::link::{self, Link, Route};
 use super::messages::{Answer, Order, Report, Request, Started, Step};
 use super::place::identity;
-use super::{GRACE_SECS, PASSED_ON, part, tell};
-use crate::client::in_place::own_umask;
+use super::printer::Printer;
+use super::{GRACE_SECS, PASSED_ON, tell};
+use crate::client::job::limits::Limits;
+use crate::client::job::limits::own_umask;
 use crate::client::job::output::{Piece, pieces};
 use crate::model::exit_status::ExitStatus;
-use crate::model::stream::Output;
 use crate::model::time::Duration;
 
 /// A second Ctrl-C within this time kills the processes.
 const TWICE_WITHIN: Duration = Duration::from_secs(1);
-
-/// Most bytes of a line that wait for its end.
-const LINE_MAX: usize = 64 * 1024;
 
 /// The options of a step that only its client needs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wishes {
     /// Whether each line begins with the number of its process.
     pub(crate) labels: bool,
-    pub(crate) is_unbuffered: bool,
     pub(crate) is_quiet: bool,
     /// Whether it fails if it would have to wait.
     pub(crate) is_immediate: bool,
@@ -53,9 +49,12 @@ pub(crate) fn step_here() -> Result<Step, String> {
         std::env::current_dir().map_err(|error| format!("no current directory: {error}"))?;
     let null = File::open("/dev/null").ok().and_then(identity);
     Ok(Step {
-        variables: std::env::vars_os().map(|(name, value)| (bytes(name), bytes(value))).collect(),
+        variables: super::own_variables()
+            .map(|(name, value)| (bytes(name), bytes(value)))
+            .collect(),
         folder: bytes(folder.into()),
         umask: own_umask(),
+        limits: Limits::own(None)?,
         has_input: identity(io::stdin()).is_some_and(|input| Some(input) != null),
         outputs: [identity(io::stdout()), identity(io::stderr())],
         ..Step::default()
@@ -103,6 +102,7 @@ impl Connection {
     /// Runs a step to its end. Returns its exit code.
     pub(crate) async fn run(&mut self, step: Step, wishes: Wishes) -> Result<u8, String> {
         let (has_input, appends, is_plain) = (step.has_input, step.appends, step.is_plain);
+        let is_unbuffered = step.is_unbuffered;
         let folder = std::path::PathBuf::from(std::ffi::OsString::from_vec(step.folder.to_vec()));
         let patterns = step.is_outside.then(|| step.patterns().map(|it| it.cloned()));
         let mut signals = signals(step.is_outside).map_err(|error| error.to_string())?;
@@ -148,7 +148,11 @@ impl Connection {
                 stop(Order::Stop(kill_wait()));
             });
         }
-        let printer = Printer::new(&started, &folder, appends, &wishes)?;
+        started.warnings.iter().for_each(|warning| tell(&format!("srun: warning: {warning}")));
+        let mut printer = Printer::new(&started.files, &folder, appends)?;
+        let count = started.nodes.len();
+        printer.label = wishes.labels.then(|| count.saturating_sub(1).to_string().len());
+        printer.waits_for_lines = wishes.labels || count > 1 && !is_unbuffered;
         let follower =
             Follower { ends_all: wishes.ends_all.unwrap_or(!started.is_slurm), is_plain, started };
         match follower.follow(self, printer, has_input).await {
@@ -261,8 +265,9 @@ impl Follower {
         if self.ends_all && code == 0 {
             keeper.send(Request::Order(Order::Stop(kill_wait())));
         }
-        if !self.started.is_slurm || self.is_plain {
-            return if code == 0 { status.exit_code() } else { code };
+        let first = if code == 0 { status.exit_code() } else { code };
+        if self.is_plain || !self.started.is_slurm && !self.started.is_batch {
+            return first;
         }
         let how = match status {
             ExitStatus::Signal(2) => "Interrupt".into(),
@@ -275,83 +280,7 @@ impl Follower {
         };
         let node = self.started.nodes.get(task as usize).map_or("", |it| &it.1);
         tell(&format!("srun: error: {node}: task {task}: {how}"));
-        code.max(status.exit_code())
-    }
-}
-
-/// Writes the output of all processes, so that their lines do not mix.
-struct Printer {
-    files: [tokio::fs::File; 2],
-    /// The number of digits in a label, if lines get one.
-    label: Option<usize>,
-    waits_for_lines: bool,
-    /// The beginning of the line that each output of each process is writing.
-    begun: BTreeMap<(u32, usize), Vec<u8>>,
-}
-
-impl Printer {
-    fn new(
-        started: &Started,
-        folder: &Path,
-        appends: bool,
-        wishes: &Wishes,
-    ) -> Result<Self, String> {
-        let open = |at: usize| {
-            let file = match &started.files[at] {
-                Some(name) => part::open(&folder.join(name), appends),
-                None if at == 0 => io::stdout().as_fd().try_clone_to_owned().map(File::from),
-                None => io::stderr().as_fd().try_clone_to_owned().map(File::from),
-            };
-            let name = started.files[at].as_deref().unwrap_or("the output");
-            file.map(tokio::fs::File::from_std)
-                .map_err(|error| format!("cannot write {name}: {error}"))
-        };
-        let count = started.nodes.len();
-        Ok(Self {
-            files: [open(0)?, open(1)?],
-            label: wishes.labels.then(|| count.saturating_sub(1).to_string().len()),
-            waits_for_lines: wishes.labels || count > 1 && !wishes.is_unbuffered,
-            begun: BTreeMap::new(),
-        })
-    }
-
-    async fn print(&mut self, task: u32, output: Output, bytes: &[u8]) -> io::Result<()> {
-        let (at, has_label) = (output as usize, self.label.is_some());
-        let begun = self.begun.entry((task, at)).or_default();
-        begun.extend_from_slice(bytes);
-        // A progress bar never ends its line.
-        let is_end = |byte: &u8| *byte == b'\n' || *byte == b'\r' && !has_label;
-        let whole = match self.waits_for_lines && begun.len() <= LINE_MAX {
-            true => begun.iter().rposition(is_end).map_or(0, |last| last + 1),
-            false => begun.len(),
-        };
-        let lines: Vec<u8> = begun.drain(..whole).collect();
-        self.write(task, at, lines).await
-    }
-
-    /// Writes what a process has left without the end of its line.
-    async fn finish(&mut self, task: u32) -> io::Result<()> {
-        for at in [0, 1] {
-            let rest = self.begun.remove(&(task, at)).unwrap_or_default();
-            self.write(task, at, rest).await?;
-        }
-        Ok(())
-    }
-
-    async fn write(&mut self, task: u32, at: usize, mut lines: Vec<u8>) -> io::Result<()> {
-        if let Some(width) = self.label {
-            let label = format!("{task:width$}: ");
-            let labelled = |line: &[u8]| {
-                [label.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat()
-            };
-            lines = lines.split_inclusive(|byte| *byte == b'\n').flat_map(labelled).collect();
-        }
-        if lines.is_empty() {
-            return Ok(());
-        }
-        let file = &mut self.files[at];
-        let written = async { file.write_all(&lines).await.and(file.flush().await) }.await;
-        written.map_err(|it| io::Error::new(it.kind(), format!("cannot write the output: {it}")))
+        if self.started.is_slurm { code.max(status.exit_code()) } else { first }
     }
 }
 

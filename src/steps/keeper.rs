@@ -21,10 +21,11 @@ use tokio::time::{sleep, timeout};
 
 use super::link::{self, Accepted, Hello, Link, OUTSIDE_PATIENCE, Route};
 use super::messages::{Answer, Order, Report, Request};
-use super::part::{Running, status_of};
+use super::part::Running;
 use super::place::{Place, task_client};
 use super::router::{Effect, Router};
-use super::{PASSED_ON, tell};
+use super::{PASSED_ON, memory, tell};
+use crate::api::client::ClientError;
 use crate::client::job::steps::{Allocation, Receivers};
 use crate::client::when;
 use crate::clock;
@@ -47,7 +48,8 @@ enum Event {
     /// this keeper.
     Report(Option<u64>, u64, Report),
     Request(u64, Result<Request, String>),
-    ScriptEnded(ExitStatus),
+    /// With the most bytes of memory that it has used.
+    ScriptEnded((ExitStatus, u64)),
     Signal(Signal),
     Stream(Hello, Ends),
 }
@@ -65,6 +67,7 @@ struct Keeper {
     /// The command of the job, until it is started.
     command: Vec<OsString>,
     script: Option<Pid>,
+    script_bytes: Option<u64>,
     holder: Option<u64>,
     /// Whether the supervisor is ending the task.
     is_ending: bool,
@@ -88,6 +91,7 @@ pub(super) async fn run(arguments: &[OsString]) -> Result<u8, String> {
         parts: BTreeMap::new(),
         command: command.to_vec(),
         script: None,
+        script_bytes: None,
         holder: None,
         is_ending: false,
         status: None,
@@ -151,7 +155,8 @@ impl Keeper {
     /// The first keeper waits for all others: some may still be installing packages.
     fn begin(&mut self) {
         self.router.nodes.insert(self.place.rank, self.place.facts());
-        let client = task_client().filter(|_| self.place.rank == 0);
+        let client =
+            task_client().filter(|_| self.place.rank == 0 && self.place.setup.copies.is_none());
         for (rank, client) in
             (1..self.place.hosts.len()).filter_map(|it| Some((it, client.clone()?)))
         {
@@ -170,7 +175,7 @@ impl Keeper {
         self.router.is_ready = true;
         self.router.start_from(0, &self.place);
         match self.place.setup.allocation {
-            _ if self.place.rank > 0 => {}
+            _ if !self.place.has_script() => {}
             Some(Allocation::Held) => {
                 let send = self.sender(|()| Event::NoHolder);
                 spawn_local(sleep(OUTSIDE_PATIENCE).map(send));
@@ -191,15 +196,15 @@ impl Keeper {
         if !io::stdin().is_terminal() {
             script.process_group(0);
         }
-        match script.spawn() {
+        match self.place.setup.limits.apply(|| script.spawn()) {
             Ok(mut child) => {
                 self.script = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
                 let send = self.sender(Event::ScriptEnded);
                 spawn_local(async move {
-                    let status = child.wait().await.map_or(ExitStatus::Lost, status_of);
+                    let ending = memory::wait(&mut child).await;
                     // The supervisor's signal came first, and its event has to come first, too.
                     tokio::task::yield_now().await;
-                    send(status);
+                    send(ending);
                 });
             }
             Err(error) => {
@@ -250,7 +255,8 @@ impl Keeper {
                     self.end(ExitStatus::Code(1));
                 }
             }
-            Event::ScriptEnded(status) => {
+            Event::ScriptEnded((status, bytes)) => {
+                self.script_bytes = Some(bytes);
                 self.script = None;
                 self.end(status);
             }
@@ -320,15 +326,16 @@ impl Keeper {
 
     fn on_signal(&mut self, signal: Signal) {
         if signal != JOB_ENDS && signal != TIME_IS_OVER {
-            // Each node gets the warning before the time limit, but only the first passes it on.
-            let warning = self.place.setup.warning.filter(|_| self.place.rank == 0);
+            // Each node gets the warning before the time limit, and must not repeat it.
+            let warning = self.place.setup.warning.filter(|_| self.place.has_script());
             if let Some((number, receivers)) = warning.filter(|it| it.0 == signal.as_raw()) {
                 self.signal(receivers, number);
             }
             return;
         }
+        self.parts.values().for_each(|part| part.is_stopped.set(true));
         let Place { setup, rank, .. } = &self.place;
-        if !std::mem::replace(&mut self.is_ending, true) && setup.is_slurm && *rank == 0 {
+        if !std::mem::replace(&mut self.is_ending, true) && setup.follows_slurm() && *rank == 0 {
             let (job, node) = (self.place.text("SLURM_JOB_ID"), self.place.text("GPUVINE_NODE"));
             let at = when::local(clock::wall()).strftime("%Y-%m-%dT%H:%M:%S").to_string();
             let why = if signal == TIME_IS_OVER { " DUE TO TIME LIMIT" } else { "" };
@@ -370,7 +377,17 @@ impl Keeper {
 
     /// Ends the other tasks, and tells the home which steps there were.
     async fn finish(self, mut events: UnboundedReceiver<Event>) {
-        let Self { place, router, clients, others, is_ending, mut accepted, status, .. } = self;
+        let Self {
+            place,
+            router,
+            clients,
+            others,
+            is_ending,
+            mut accepted,
+            status,
+            script_bytes,
+            ..
+        } = self;
         let others = others.into_values().map(|Link { sender, task }| {
             let _ = sender.send(Request::Release(0));
             task
@@ -378,11 +395,16 @@ impl Keeper {
         let others = join_all(others.collect::<Vec<_>>());
         let clients = join_all(clients.into_values().map(|link| link.task).collect::<Vec<_>>());
         let stored = async {
-            let is_shown = place.setup.is_slurm && place.text("GPUVINE_ARRAY_ID").is_empty();
-            let client = task_client()
-                .filter(|_| is_shown && place.rank == 0 && !router.ended.is_empty())?;
+            let is_shown = place.setup.follows_slurm() && place.text("GPUVINE_ARRAY_ID").is_empty();
+            let client = task_client().filter(|_| is_shown && place.rank == 0)?;
             let change = JobChange { steps: Some(router.list()), ..JobChange::default() };
-            client.update(&place.text("GPUVINE_JOB_ID"), &change).await.ok()
+            let job = place.text("GPUVINE_JOB_ID");
+            let measured = JobChange { max_rss_bytes: script_bytes, ..change.clone() };
+            match client.update(&job, &measured).await {
+                // A home before 0.2 refuses the field.
+                Err(ClientError::Api(_)) => client.update(&job, &change).await.ok(),
+                stored => stored.ok(),
+            }
         };
         // After a success, nobody else ends the other tasks: they would keep their GPUs for ever.
         let is_up_to_it = !is_ending && status == Some(ExitStatus::SUCCESS);

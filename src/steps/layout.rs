@@ -65,10 +65,10 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
     let nodes = shape.nodes.or(needed).unwrap_or_else(|| most.max(1));
     let tasks =
         shape.tasks.unwrap_or_else(|| nodes.saturating_mul(shape.tasks_per_node.unwrap_or(1)));
+    let nodes = nodes.min(tasks);
     if nodes > most {
         return Err(format!("the command needs {nodes} nodes, and the job has {most}"));
     }
-    let nodes = nodes.min(tasks);
     let each = tasks.div_ceil(nodes);
     if each > PER_NODE_MAX {
         return Err(format!("{each} processes on one node are more than {PER_NODE_MAX}"));

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::binding::Binding;
+use crate::client::job::limits::Limits;
 use crate::client::job::steps::Receivers;
 use crate::model::command_line::StepView;
 use crate::model::exit_status::ExitStatus;
@@ -69,6 +71,9 @@ pub(crate) enum Report {
     /// The process with this number has ended, after all of its output.
     Exited(u32, ExitStatus),
     InputTaken,
+    /// A process that is about to be reported as exited has used so many bytes. Only for a first
+    /// keeper that has set [`Part::reports_memory`]: earlier versions cannot read this.
+    Memory(u64),
     Output(u32, Output, ByteBuf),
 }
 
@@ -90,14 +95,19 @@ pub(crate) struct Step {
     pub(crate) name: String,
     pub(crate) command: Vec<ByteBuf>,
     pub(crate) shape: Shape,
+    /// The options that choose its processes and nodes, as they were typed.
+    pub(crate) layout_options: String,
     pub(crate) variables: Vec<(ByteBuf, ByteBuf)>,
     pub(crate) folder: ByteBuf,
     pub(crate) umask: u32,
+    pub(crate) limits: Limits,
     /// Whether `srun` is not a process of the job.
     pub(crate) is_outside: bool,
     /// Whether it gets neither a number nor the variables of a step.
     pub(crate) is_plain: bool,
     pub(crate) has_input: bool,
+    /// Whether output is passed on before the end of its line.
+    pub(crate) is_unbuffered: bool,
     /// The only process that gets the input.
     pub(crate) reader: Option<u32>,
     /// The device and the inode of each output of `srun`. If that is the output of the task, the
@@ -131,6 +141,8 @@ pub(crate) struct Shape {
     pub(crate) gpus_in_all: Option<u32>,
     pub(crate) gpus_per_node: Option<u32>,
     pub(crate) gpus_per_task: Option<u32>,
+    pub(crate) tasks_per_gpu: Option<u32>,
+    pub(crate) binding: Option<Binding>,
     pub(crate) cpus_per_task: Option<u32>,
     /// Whether it waits until other steps leave it CPUs.
     pub(crate) is_exact: bool,
@@ -149,6 +161,10 @@ pub(crate) struct Started {
     pub(crate) files: [Option<String>; 2],
     /// Whether the job came through one of Slurm's commands.
     pub(crate) is_slurm: bool,
+    /// Whether the job was described with Slurm's options.
+    pub(crate) is_batch: bool,
+    /// What Slurm would have done differently.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Started {
@@ -167,10 +183,14 @@ pub(crate) struct Part {
     pub(crate) changes: Vec<(ByteBuf, Change)>,
     pub(crate) folder: Folder,
     pub(crate) umask: u32,
+    pub(crate) limits: Limits,
     pub(crate) has_input: bool,
     pub(crate) reader: Option<u32>,
     /// For each output, whether it is that of the keeper.
     pub(crate) inherits: [bool; 2],
+    /// Whether the keeper writes those outputs itself, in whole lines.
+    pub(crate) joins_lines: bool,
+    pub(crate) reports_memory: bool,
     pub(crate) appends: bool,
     pub(crate) processes: Vec<Process>,
 }

@@ -3,8 +3,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -12,21 +10,23 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 use rustix::fs::Mode;
-use rustix::process::{Pid, Signal, kill_process_group, umask};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group, umask};
 use serde_bytes::ByteBuf;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::memory;
 use super::messages::{Order, Part, Process, Report};
 use super::place::Place;
+use super::printer::{Printer, open};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::Output;
 use crate::model::time::Duration;
-use crate::runtime::not_started;
+use crate::runtime::{find_program, not_started};
 
 /// Bytes of output that may be on their way to `srun`. Processes go on while a daemon restarts,
 /// until they have written so much.
@@ -49,7 +49,11 @@ pub(super) struct Running {
     groups: RefCell<BTreeMap<u32, Pid>>,
     unreported: Cell<usize>,
     /// Whether they have got SIGTERM. A second one could interrupt their cleanup.
-    is_stopped: Cell<bool>,
+    pub(super) is_stopped: Cell<bool>,
+    reports_memory: bool,
+    /// Writes the outputs that stay on this node, if several processes share them.
+    printer: Option<Mutex<Printer>>,
+    inherits: [bool; 2],
     /// Whether what a process leaves behind is killed, as in Slurm.
     kills_rest: bool,
     window: Semaphore,
@@ -61,11 +65,15 @@ impl Running {
     /// Starts the processes. Each is reported as exited in the end, also if it cannot start.
     pub(super) fn start(part: &Part, place: &Place, report: impl Fn(Report) + 'static) -> Rc<Self> {
         let (input, pieces) = super::queue();
+        let printer = part.joins_lines.then(|| Printer::new(&[None, None], Path::new(""), true));
         let running = Rc::new(Self {
             report: Box::new(report),
             groups: RefCell::default(),
             unreported: Cell::new(part.processes.len()),
             is_stopped: Cell::new(false),
+            reports_memory: part.reports_memory,
+            printer: printer.and_then(Result::ok).map(Mutex::new),
+            inherits: part.inherits,
             kills_rest: place.setup.is_slurm,
             window: Semaphore::new(WINDOW),
             input,
@@ -135,12 +143,21 @@ impl Running {
     async fn follow(self: Rc<Self>, task: u32, mut child: Child) {
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let (end, ended) = watch::channel(false);
+        let group = self.groups.borrow().get(&task).copied();
         let wait = async {
-            let status = child.wait().await;
+            let ending = memory::wait(&mut child).await;
+            // The notice that the job ends may be ready together with the end of this process.
+            tokio::task::yield_now().await;
+            // A shell ends at once, while the program that it has started saves its work.
+            while self.is_stopped.get()
+                && group.is_some_and(|id| test_kill_process_group(id).is_ok())
+            {
+                sleep(REST_WITHIN).await;
+            }
             end.send_replace(true);
-            status.map_or(ExitStatus::Lost, status_of)
+            ending
         };
-        let (status, (), ()) = tokio::join!(
+        let ((status, bytes), (), ()) = tokio::join!(
             wait,
             self.copy(task, Output::Stdout, stdout, ended.clone()),
             self.copy(task, Output::Stderr, stderr, ended),
@@ -148,6 +165,13 @@ impl Running {
         if let Some(group) = self.groups.borrow_mut().remove(&task).filter(|_| self.kills_rest) {
             // Fails if nothing is left.
             let _ = kill_process_group(group, Signal::KILL);
+        }
+        if let Some(printer) = &self.printer {
+            // Fails only if the supervisor is gone, which ends the task.
+            let _ = printer.lock().await.finish(task).await;
+        }
+        if self.reports_memory {
+            (self.report)(Report::Memory(bytes));
         }
         (self.report)(Report::Exited(task, status));
     }
@@ -178,6 +202,11 @@ impl Running {
             if len == 0 {
                 return;
             }
+            if let Some(printer) = self.printer.as_ref().filter(|_| self.inherits[output as usize])
+            {
+                let _ = printer.lock().await.print(task, output, &buffer[..len]).await;
+                continue;
+            }
             // Without a reader, it is dropped: the process may be saving its work.
             if let Ok(room) = self.window.acquire_many(len as u32).await {
                 room.forget();
@@ -199,10 +228,6 @@ async fn feed(
         inputs.retain(|_| written.next().is_some_and(|it| it.is_ok()));
         running.upgrade().into_iter().for_each(|it| (it.report)(Report::InputTaken));
     }
-}
-
-pub(crate) fn status_of(status: std::process::ExitStatus) -> ExitStatus {
-    ExitStatus::from(&crate::inside::outcome(status))
 }
 
 /// Starts one process in a group of its own. `emptied` has the files that earlier ones have opened.
@@ -236,27 +261,26 @@ fn spawn(
             let file = open(&path, appends);
             file.map(Stdio::from).map_err(|error| (format!("cannot write {name}: {error}"), 1))
         }
-        None if part.inherits[at] => Ok(Stdio::inherit()),
+        None if part.inherits[at] && !part.joins_lines => Ok(Stdio::inherit()),
         None => Ok(Stdio::piped()),
     };
-    let mut command = Command::new(os(program));
+    let path = variables.get(OsStr::new("PATH")).cloned().unwrap_or_default();
+    // As in Slurm, a program that is not in PATH is looked for in the working directory.
+    let is_here = !program.contains(&b'/')
+        && folder.join(os(program)).is_file()
+        && find_program(os(program), &path).is_none();
+    let mut command =
+        Command::new(if is_here { folder.join(os(program)) } else { os(program).into() });
     command.args(args.iter().map(|arg| os(arg))).current_dir(&folder).process_group(0);
     command.env_clear().envs(variables).envs(process.variables.iter().cloned());
     let has_input = part.has_input && part.reader.is_none_or(|task| task == process.task);
     command.stdin(if has_input { Stdio::piped() } else { Stdio::null() });
-    command.stdout(output(0)?).stderr(output(1)?).spawn().map_err(|error| {
+    command.stdout(output(0)?).stderr(output(1)?);
+    part.limits.apply(|| command.spawn()).map_err(|error| {
         let (code, why) = not_started(&error)
             .map_or_else(|| (1, error.to_string()), |it| (it.0.into(), it.1.into()));
         // Slurm reports the number of the error, and a shell 126 or 127.
         let code = error.raw_os_error().filter(|_| place.setup.is_slurm).unwrap_or(code);
         (format!("{}: {why}", String::from_utf8_lossy(program)), code)
     })
-}
-
-/// Opens a file for output. It is always written at its end, because others may share it.
-pub(super) fn open(path: &Path, appends: bool) -> io::Result<File> {
-    if !appends {
-        File::create(path)?;
-    }
-    File::options().create(true).append(true).open(path)
 }

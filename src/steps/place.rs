@@ -8,16 +8,17 @@ use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_bytes::ByteBuf;
 
+use super::commands::{self, quoted, script};
 use super::messages::{Folder, NodeFacts};
 use crate::api::client::Client;
 use crate::client::job::processes::TASKS;
 use crate::client::job::steps::Setup;
-use crate::client::slurm::{PROGRAMS, hostlist};
+use crate::client::slurm::hostlist;
 use crate::inside::{STEPS_FOLDER, steps_folder};
 use crate::model::files::PROJECT_DIR;
 use crate::runtime::environment::{PROGRAM, TASK_KEY, TASK_SOCKET, USES_STEPS};
@@ -26,6 +27,12 @@ use crate::wire::short_path::ShortPath;
 
 /// The variable with the names of a job's nodes, by rank and without ranges.
 const NODES: &str = "GPUVINE_NODES";
+
+/// Set in a job of `gpuvine run`, whose `srun` has the exit codes of gpuvine.
+pub(crate) const OF_RUN: &str = "GPUVINE_OF_RUN";
+
+/// The address at which the other nodes of the job reach this one.
+pub(super) const ADDRESS: &str = "GPUVINE_NODE_ADDRESS";
 
 /// What `mpirun` is told: that of Open MPI 4, of Open MPI 5, and of MPICH. `@` is the folder of the
 /// commands.
@@ -85,7 +92,7 @@ impl Place {
         let mut place = Self {
             setup,
             folder: steps_folder(),
-            variables: std::env::vars_os().collect(),
+            variables: super::own_variables().collect(),
             rank: 0,
             hosts: hosts("SLURM_JOB_NODELIST"),
             roots: vec![real(path(PROJECT_DIR)), real(private)],
@@ -93,15 +100,46 @@ impl Place {
         };
         place.rank = place.number("SLURM_NODEID").unwrap_or(0) as usize;
         place.link_commands()?;
+        if !place.setup.is_slurm {
+            place.set(OF_RUN, "1");
+        }
+        if place.setup.copies.is_some() {
+            return Ok(place);
+        }
+        if let Some((root, folder)) = path(PROJECT_DIR).zip(place.setup.submitted_in.clone()) {
+            place.set("SLURM_SUBMIT_DIR", root.join(folder).components().as_path());
+        }
         place.count_processes();
         if place.hosts.len() > 1 {
             place.prepare_mpi()?;
             place.use_common_path();
         }
-        if place.setup.is_slurm {
+        if place.setup.follows_slurm() {
             place.follow_slurm();
         }
         Ok(place)
+    }
+
+    /// Whether the command of the job runs on this node.
+    pub(super) fn has_script(&self) -> bool {
+        self.rank == 0 || self.setup.copies.is_some()
+    }
+
+    /// How many copies of the command `--ntasks-per-node` starts on each node.
+    pub(super) fn copies(&self) -> Option<Vec<u32>> {
+        let copies = self.setup.copies?;
+        let own = self.number("GPUVINE_GPU_COUNT").unwrap_or(0);
+        Some(
+            self.hosts
+                .iter()
+                .map(|host| copies.number(host.slots.parse().unwrap_or(own)))
+                .collect(),
+        )
+    }
+
+    /// A list of nodes for a variable. Scripts of `gpuvine run` may split it at commas.
+    pub(super) fn list(&self, names: &[&str]) -> String {
+        if self.setup.is_slurm { hostlist::compress(names) } else { names.join(",") }
     }
 
     pub(super) fn text(&self, name: &str) -> String {
@@ -109,7 +147,7 @@ impl Place {
         value.map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
     }
 
-    fn number(&self, name: &str) -> Option<u32> {
+    pub(super) fn number(&self, name: &str) -> Option<u32> {
         self.text(name).parse().ok()
     }
 
@@ -136,7 +174,7 @@ impl Place {
         // Fails if somebody else has created it.
         DirBuilder::new().mode(0o700).create(&self.folder)?;
         fs::create_dir(&bin)?;
-        PROGRAMS.iter().try_for_each(|name| symlink(&program, bin.join(name)))?;
+        let commands = commands::link(&self.folder, program.as_ref())?;
         // Debian has no `python` but `python3`.
         let find = |name: &str| find_program(name.as_ref(), &self.search_path());
         if let (None, Some(python3)) = (find("python"), find("python3")) {
@@ -152,7 +190,8 @@ impl Place {
                 format!("case $1 in {asks}) exec echo {address} ;; esac; exec {real} \"$@\"");
             script(&bin.join("hostname"), &line)?;
         }
-        let path = [bin.into_os_string(), self.search_path()].join(OsStr::new(":"));
+        let path =
+            [commands.into(), bin.into_os_string(), self.search_path()].join(OsStr::new(":"));
         self.set("PATH", path);
         self.set(STEPS_FOLDER, self.folder.clone());
         self.set(NODES, self.text("SLURM_JOB_NODELIST"));
@@ -203,6 +242,8 @@ impl Place {
             // Nodes that are all on this machine would share names in /dev/shm.
             self.set("OMPI_MCA_btl", "^vader");
         }
+        let own = self.hosts.get(self.rank).map(|host| host.address.clone());
+        self.set(ADDRESS, own.unwrap_or_default());
         OF_STEPS.iter().for_each(|name| self.unset(name));
         Ok(())
     }
@@ -227,7 +268,7 @@ impl Place {
 
     fn follow_slurm(&mut self) {
         let names: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
-        let list = hostlist::compress(&names);
+        let list = self.list(&names);
         self.set("SLURM_JOB_NODELIST", &list);
         self.set("SLURM_NODELIST", list);
         // Otherwise that variable makes MPICH start its processes with options that `srun` lacks.
@@ -237,22 +278,35 @@ impl Place {
         }
         if self.facts().gpus.is_empty() {
             self.unset("SLURM_GPUS_ON_NODE");
-            if !can_open_a_gpu() {
+            self.unset("SLURM_JOB_GPUS");
+            if self.setup.is_slurm && !can_open_a_gpu() {
                 self.unset("CUDA_VISIBLE_DEVICES");
             }
         }
-        for (name, value) in self.setup.variables.clone() {
+        for (name, value) in [&self.setup.variables[..], &self.setup.hidden].concat() {
             match value {
                 Some(value) => self.set(&name, value),
                 None => self.unset(&name),
             }
         }
-        let cpus = vec![self.number("SLURM_CPUS_ON_NODE").unwrap_or(1); self.hosts.len()];
-        self.set("SLURM_JOB_CPUS_PER_NODE", counts(&cpus));
+        let of_node = || std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32);
+        let cpus = self.number("SLURM_CPUS_ON_NODE").unwrap_or_else(of_node);
+        self.set("SLURM_CPUS_ON_NODE", cpus.to_string());
+        let on_each_node = |count| counts(&vec![count; self.hosts.len()]);
+        let fitting = on_each_node(cpus / self.number("SLURM_CPUS_PER_TASK").unwrap_or(1).max(1));
+        self.set("SLURM_JOB_CPUS_PER_NODE", on_each_node(cpus));
+        if self.number("SLURM_NTASKS").is_none() {
+            self.set("SLURM_TASKS_PER_NODE", fitting);
+        }
     }
 
     pub(super) fn facts(&self) -> NodeFacts {
-        let listed = self.text("CUDA_VISIBLE_DEVICES");
+        let mut listed = self.text("CUDA_VISIBLE_DEVICES");
+        if listed.is_empty() {
+            // A container has only the GPUs of its job, and no list of them.
+            let all = 0..self.number("GPUVINE_GPU_COUNT").unwrap_or(0);
+            listed = all.map(|gpu| gpu.to_string()).collect::<Vec<_>>().join(",");
+        }
         let gpus = listed.split(',').filter(|gpu| !["", "-1"].contains(gpu)).map(str::to_owned);
         let names = self.variables.keys().filter_map(|name| name.to_str());
         let of_job = names.filter(|name| name.starts_with("SLURM_"));
@@ -359,14 +413,4 @@ fn can_open_a_gpu() -> bool {
     };
     let mut files = fs::read_dir("/dev").into_iter().flatten().flatten();
     files.any(|it| is_gpu(&it.file_name().to_string_lossy()) && File::open(it.path()).is_ok())
-}
-
-fn script(path: &Path, line: &str) -> io::Result<()> {
-    fs::write(path, format!("#!/bin/sh\n{line}\n"))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o700))
-}
-
-fn quoted(word: &Path) -> String {
-    // Fails only for a NUL, which no path has.
-    shlex::try_quote(&word.to_string_lossy()).unwrap_or_default().into_owned()
 }

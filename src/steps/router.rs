@@ -175,6 +175,10 @@ impl Router {
 
     pub(super) fn on_report(&mut self, key: u64, rank: usize, report: Report, place: &Place) {
         let Some(active) = self.active.get_mut(&key) else { return };
+        if let Report::Memory(bytes) = report {
+            active.view.max_rss_bytes = active.view.max_rss_bytes.max(Some(bytes));
+            return;
+        }
         if let Report::Exited(task, status) = report
             && active.left.remove(&task).is_some()
         {

@@ -1,5 +1,7 @@
 //! Turns a step that was placed into the processes of each node, with their variables and files.
 
+mod shape;
+
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::net::{Ipv4Addr, TcpListener};
@@ -8,14 +10,17 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use serde_bytes::ByteBuf;
 
 use super::layout::Share;
-use super::messages::{Change, Folder, NodeFacts, Part, Process, Shape, Started, Step};
+use super::messages::{Change, Folder, NodeFacts, Part, Process, Started, Step};
 use super::place::{Place, counts};
 use crate::client::job::output::{NO_INDEX, Piece, pieces};
 use crate::client::job::processes::TASKS;
-use crate::client::slurm::hostlist;
 
 /// The ports from which a step takes one. The system gives none of them to outgoing connections.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
+
+/// submitit sets these itself, and refuses to run if they exist.
+const OF_PYTORCH: [&str; 6] =
+    ["LOCAL_RANK", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "RANK", "WORLD_SIZE"];
 
 impl Change {
     /// The value of a variable that has this one on a node.
@@ -65,28 +70,6 @@ impl Context<'_> {
         self.text(name).parse().ok()
     }
 
-    /// The options of the step, with those of the job as defaults.
-    pub(super) fn shape(&self) -> Shape {
-        let mut shape = self.step.shape.clone();
-        let positive = |name| self.number(name).filter(|count| *count > 0);
-        if self.step.is_plain {
-            return shape;
-        }
-        if shape.tasks.or(shape.tasks_per_node).is_none() {
-            let has_all_nodes = shape.nodes.is_none() && shape.named.is_empty();
-            shape.tasks = positive(TASKS).filter(|_| has_all_nodes);
-            shape.tasks_per_node =
-                positive("SLURM_NTASKS_PER_NODE").filter(|_| shape.tasks.is_none());
-        }
-        if shape.gpus_in_all.or(shape.gpus_per_node).is_none() {
-            shape.gpus_per_task =
-                shape.gpus_per_task.or_else(|| self.number("SLURM_GPUS_PER_TASK"));
-        }
-        // A step inside of another one would wait for that.
-        shape.overlaps |= self.number("SLURM_STEP_ID").is_some();
-        shape
-    }
-
     /// How the variables of the processes differ from those of the job.
     fn changes(&self) -> Vec<(ByteBuf, Change)> {
         let Self { place, step } = self;
@@ -112,7 +95,13 @@ impl Context<'_> {
         facts: impl Fn(usize) -> NodeFacts,
     ) -> (Vec<Part>, Started) {
         let Self { place, step } = self;
-        let (mut changes, common) = (self.changes(), self.of_step(id, shares));
+        let whole = self.with_other_nodes(shares);
+        let skipped = if self.copies().is_some() { place.rank } else { 0 };
+        let common = self.of_step(id, &whole);
+        let left_out = if self.is_of_submitit() { &OF_PYTORCH[..] } else { &[] };
+        let mut changes: Vec<_> =
+            left_out.iter().map(|name| (ByteBuf::from(*name), Change::Unset)).collect();
+        changes.extend(self.changes());
         changes.push((ByteBuf::from(TASKS), Change::Unset));
         let folder = match step.is_outside && !place.setup.is_in_place {
             true => Folder::First,
@@ -123,7 +112,12 @@ impl Context<'_> {
             let is_own = |it: &Piece| matches!(it, Piece::Value { letter: 'N' | 'n' | 't', .. });
             !pieces(pattern).is_ok_and(|pieces| pieces.iter().any(is_own))
         };
-        let mut started = Started { is_slurm: place.setup.is_slurm, ..Started::default() };
+        let mut started = Started {
+            is_slurm: place.setup.is_slurm,
+            is_batch: place.setup.is_batch,
+            warnings: self.warnings(shares, &facts),
+            ..Started::default()
+        };
         started.files =
             patterns.map(|it| it.filter(is_shared).map(|it| self.file(it, id, (0, ""), 0)));
         let mut nodes = BTreeMap::new();
@@ -131,21 +125,19 @@ impl Context<'_> {
             let (name, facts) = (&place.hosts[share.rank].name, facts(share.rank));
             nodes.extend(share.tasks.iter().map(|task| (*task, (share.rank, name.clone()))));
             let process = |(local, task): (usize, &u32)| {
-                let own = self.of_process(shares, index, local, &facts);
+                let mut variables = common.clone();
+                variables.extend(self.of_process(&whole, skipped + index, local, &facts));
+                variables.retain(|(name, _)| !step.is_plain && !left_out.contains(&name.as_str()));
                 let file = |pattern: &String| self.file(pattern, id, (index, name), *task);
                 Process {
                     task: *task,
-                    variables: if step.is_plain {
-                        Vec::new()
-                    } else {
-                        [common.clone(), own].concat()
-                    },
+                    variables,
                     files: patterns.map(|it| it.filter(|it| !is_shared(it)).map(file)),
                 }
             };
-            // The lines of processes that write to one file would mix, unless `srun` joins them.
+            // The file of `sbatch` has all lines in the order of the script, so `srun` writes them.
             let is_alone = shares.len() == 1 && share.tasks.len() == 1;
-            let is_gathered = place.setup.is_in_place && (share.rank != place.rank || !is_alone);
+            let is_gathered = place.setup.is_slurm && (share.rank != place.rank || !is_alone);
             let inherits = [0, 1].map(|at| {
                 let is_of_task =
                     step.outputs[at].is_some() && step.outputs[at] == place.outputs[at];
@@ -159,6 +151,9 @@ impl Context<'_> {
                 has_input: step.has_input,
                 reader: step.reader,
                 inherits,
+                joins_lines: share.tasks.len() > 1 && !step.is_unbuffered,
+                reports_memory: true,
+                limits: step.limits.clone(),
                 appends: step.appends,
                 processes: share.tasks.iter().enumerate().map(process).collect(),
             }
@@ -168,25 +163,49 @@ impl Context<'_> {
         (parts, started)
     }
 
+    fn is_of_submitit(&self) -> bool {
+        self.text("SUBMITIT_EXECUTOR") == "slurm"
+    }
+
+    /// The processes on each node, if this step is the command of `--ntasks-per-node`.
+    fn copies(&self) -> Option<Vec<u32>> {
+        self.place
+            .copies()
+            .filter(|_| !self.step.is_outside && self.text("SLURM_STEP_ID").is_empty())
+    }
+
+    /// The step as its processes see it. With `--ntasks-per-node`, each node starts only its own.
+    fn with_other_nodes(&self, shares: &[Share]) -> Vec<Share> {
+        let (Some(copies), [own]) = (self.copies(), shares) else { return shares.to_vec() };
+        let mut numbers = 0..;
+        let share = |(rank, count)| Share {
+            rank,
+            tasks: numbers.by_ref().take(count as usize).collect(),
+            ..own.clone()
+        };
+        copies.into_iter().enumerate().map(share).collect()
+    }
+
     /// The variables that all processes of the step have.
     fn of_step(&self, id: u32, shares: &[Share]) -> Vec<(String, String)> {
         let hosts = &self.place.hosts;
         let each: Vec<u32> = shares.iter().map(|share| share.tasks.len() as u32).collect();
         let (tasks, nodes) = (each.iter().sum::<u32>().to_string(), shares.len().to_string());
         let names: Vec<&str> = shares.iter().map(|it| hosts[it.rank].name.as_str()).collect();
-        let is_slurm = self.place.setup.is_slurm;
         let mut all = Variables::default();
         all.set(&["SLURM_STEP_ID", "SLURM_STEPID"], id);
         all.set(&["SLURM_NNODES", "SLURM_STEP_NUM_NODES"], &nodes);
         all.set(&["SLURM_STEP_NUM_TASKS"], &tasks);
         all.set(&["SLURM_TASKS_PER_NODE", "SLURM_STEP_TASKS_PER_NODE"], counts(&each));
         // JAX and Lightning look for the first node in these.
-        let listed = if is_slurm { hostlist::compress(&names) } else { names.join(",") };
-        all.set(&["SLURM_STEP_NODELIST"], listed);
+        all.set(&["SLURM_STEP_NODELIST"], self.place.list(&names));
         all.set(&["SLURM_NODELIST"], self.text("SLURM_JOB_NODELIST"));
+        if self.text("SLURM_DISTRIBUTION").is_empty() && self.place.setup.is_batch {
+            all.set(&["SLURM_DISTRIBUTION"], if tasks == nodes { "cyclic" } else { "block" });
+        }
         let is_alone = tasks == "1";
         // Without them, Lightning starts its processes itself.
-        if is_slurm || !is_alone || hosts.len() > 1 {
+        if self.place.setup.follows_slurm() || !is_alone || hosts.len() > 1 {
             all.set(&["SLURM_NTASKS", "SLURM_NPROCS"], &tasks);
         }
         // A process that is alone may belong to others that the script starts.
@@ -240,14 +259,26 @@ impl Context<'_> {
         let divided = of_job.filter(|cpus| Some(*cpus) == self.number("SLURM_CPUS_ON_NODE"));
         let divided = divided.map(|cpus| (cpus / tasks.len() as u32).max(1));
         if let Some(cpus) = self.step.shape.cpus_per_task.or(divided) {
-            own.set(&["SLURM_CPUS_PER_TASK"], cpus);
+            if self.step.shape.cpus_per_task.is_some() || !self.place.setup.is_batch {
+                own.set(&["SLURM_CPUS_PER_TASK"], cpus);
+            }
             if of_job.is_some() && of_job == self.number("OMP_NUM_THREADS") {
                 own.set(&["OMP_NUM_THREADS"], cpus);
             }
         }
-        let each = self.shape().gpus_per_task.map(|each| each as usize);
-        let seen = gpus.iter().skip(each.unwrap_or(0) * local).take(each.unwrap_or(usize::MAX));
-        let seen: Vec<&str> = seen.map(|gpu| facts.gpus[*gpu].as_str()).collect();
+        if self.step.shape.is_exact && self.place.setup.is_batch {
+            own.set(&["SLURM_CPUS_ON_NODE"], shares[index].cpus);
+        }
+        let mut seen = self.binding().choose(gpus, local);
+        if seen.is_empty() && self.shape().gpus_per_task != Some(0) {
+            seen.extend(gpus.first());
+        }
+        let of_job = facts.variables.iter().find(|(name, _)| name == "SLURM_JOB_GPUS");
+        if let Some((_, indices)) = of_job.filter(|_| !seen.is_empty()) {
+            let indices = seen.iter().filter_map(|gpu| indices.split(',').nth(*gpu));
+            own.set(&["SLURM_STEP_GPUS"], indices.collect::<Vec<_>>().join(","));
+        }
+        let seen: Vec<&str> = seen.iter().map(|gpu| facts.gpus[*gpu].as_str()).collect();
         // With all GPUs, it keeps a choice that the script has made.
         if seen.len() < facts.gpus.len() {
             own.set(

@@ -17,9 +17,9 @@ use crate::support::host::with_devices;
 use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, on_all_nodes, program};
 use crate::support::{skipped, text};
 
-/// Creates an image with busybox in the current folder.
+/// Creates an image in the current folder, with busybox and the programs that the arguments name.
 const IMAGE: &str = r#"
-import hashlib, io, json, tarfile
+import hashlib, io, json, re, subprocess, sys, tarfile
 def archive(files):
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w") as tar:
@@ -33,9 +33,11 @@ def archive(files):
                 entry.size = len(content)
                 tar.addfile(entry, io.BytesIO(content))
     return data.getvalue()
-tools = ["sh", "cat", "df", "env", "id", "ls", "readlink", "sleep", "touch"]
+tools = ["sh", "cat", "df", "env", "id", "ls", "readlink", "sleep", "touch", "chmod", "sort"]
+needed = subprocess.run(["ldd", *sys.argv[1:]], capture_output=True, text=True).stdout
+programs = {path[1:]: open(path, "rb").read() for path in re.findall(r"/[^\s:]+", needed)}
 layer = archive({"bin/busybox": open("/bin/busybox", "rb").read(), "secret": b"of the image",
-                 **{"bin/" + tool: "busybox" for tool in tools}})
+                 **{"bin/" + tool: "busybox" for tool in tools}, **programs})
 config = json.dumps({"architecture": "amd64", "os": "linux", "config": {"Env": ["IN_IMAGE=yes"]},
     "rootfs": {"type": "layers", "diff_ids": ["sha256:" + hashlib.sha256(layer).hexdigest()]}})
 manifest = json.dumps([{"Config": "config.json", "RepoTags": None, "Layers": ["layer.tar"]}])
@@ -380,5 +382,73 @@ async fn a_container_ends_with_its_job() {
         assert!(!run.wait().await.unwrap().success());
         assert_eq!(process(&named), None);
     }
+    mesh.stop().await.unwrap();
+}
+
+/// The image has no C library, and preloads one that does not exist.
+#[deadline::test]
+async fn srun_is_the_same_in_a_container() {
+    let mesh = mesh(&[("alpha", "cpu")]).await;
+    let alpha = &mesh.nodes[0];
+    let Some(root) = project(&mesh) else { return };
+    let script = "#!/bin/sh\n#SBATCH -n 2\nexport PATH=/bin LD_PRELOAD=/x\n\
+                  srun --label --time=5 sh -c 'echo $(cat /secret) $LD_PRELOAD' | sort\n\
+                  squeue -h -j $SLURM_JOB_ID -o %j";
+    fs::write(root.join("job.sh"), script).unwrap();
+    let (code, output, errors) = run(alpha, &root, &["job.sh"], b"").await;
+    let expected = "0: of the image /x\n1: of the image /x\njob.sh\n";
+    assert_eq!((code, &*output, &*errors), (0, expected, ""));
+    let saves = "trap 'sleep 1; echo saved $RANK; exit' TERM; sleep 1000 & wait";
+    let line = ["--ntasks-per-node=2", "-t5s", "--", "sh", "-c", saves];
+    let (code, output, errors) = run(alpha, &root, &line, b"").await;
+    assert_eq!((code, output.matches("saved").count()), (124, 2), "{output}{errors}");
+    mesh.stop().await.unwrap();
+}
+
+/// Prints a line, and then all packets of `eth0` until one has `THE-END`.
+const CAPTURE: &str = r#"
+import socket, sys
+wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+wire.setsockopt(socket.SOL_SOCKET, 33, 1 << 28)  # SO_RCVBUFFORCE: no packet is dropped
+wire.bind(("eth0", 0))
+print(flush=True)
+packets = [b""]
+while b"THE-END" not in packets[-1]:
+    packets.append(wire.recv(1 << 17))
+sys.stdout.buffer.write(b"".join(packets))
+"#;
+
+#[deadline::test]
+async fn the_network_sees_neither_the_commands_of_srun_and_mpirun_nor_their_output() {
+    let Some(lan) = crate::lan::lan(2) else { return };
+    if !["mpirun.mpich", "mpirun.openmpi"].into_iter().all(on_all_nodes) {
+        return skipped("a test of MPI: it needs mpich and openmpi-bin");
+    }
+    let listen = testnet::live::port::listen("10.77.0.N", 0);
+    let mesh = crate::lan::mesh(&lan, &listen, &[], &["sim:1xA100-80G"; 2]).await;
+    let Some(root) = project(&mesh) else { return };
+    let python = |host, script| {
+        let mut python =
+            lan.on(host, &Program { path: "python3".into(), prefix: Vec::new() }).command();
+        python.args(["-c", script]).current_dir(&root);
+        python
+    };
+    let mpich = ["/usr/bin/mpiexec.hydra", "/usr/bin/hydra_pmi_proxy"];
+    assert!(python(0, IMAGE).args(mpich).status().await.unwrap().success());
+    let mut capture = python(1, CAPTURE).stdout(Stdio::piped()).spawn().unwrap();
+    BufReader::new(capture.stdout.as_mut().unwrap()).read_line(&mut String::new()).await.unwrap();
+
+    let starters = [(&OPTION[..], "srun"), (&OPTION, mpich[0]), (&[], "mpirun.openmpi")];
+    for (image, starter) in starters {
+        let script = format!("srun true && {starter} sh -c 'echo private-$((6 * 7))'");
+        let line = [&["run", "-q", "-N2"], image, &["--", "sh", "-c", &script]].concat();
+        let output = call(mesh.nodes[0].gpuvine(&line).current_dir(&root), b"").await.unwrap();
+        let expected = "private-42\n".repeat(2);
+        assert_eq!((code(&output), text(&output.stdout)), (0, expected), "{starter}: {output:?}");
+    }
+    let end = "import socket; socket.socket(type=2).sendto(b'THE-END', ('10.77.0.2', 9))";
+    assert!(python(0, end).status().await.unwrap().success());
+    let packets = capture.wait_with_output().await.unwrap().stdout;
+    assert!(contains(&packets, b"THE-END") && !contains(&packets, b"private-"));
     mesh.stop().await.unwrap();
 }

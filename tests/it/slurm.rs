@@ -4,6 +4,7 @@ use std::fs;
 
 use crate::lan::lan;
 use crate::support::host::Host;
+use crate::support::lan::Lan;
 use crate::support::{code, text};
 
 const SCRIPT: &str = r#"printf '%s\n' '#!/bin/bash' '#SBATCH --gres=gpu:1' \
@@ -66,4 +67,68 @@ async fn the_links_hide_no_slurm_and_replace_no_file() {
     assert!(host.run_as("ada", &twice).await.ends_with("slurm 22.05.8\n"));
     let left = host.run_as("ada", "gpuvine slurm uninstall >/dev/null; ls .local/bin; sbatch");
     assert_eq!(left.await, "real\n");
+}
+
+/// A server whose daemon is root's, and a machine of ada with these GPUs.
+async fn office(lan: &Lan, gpus: &str) -> (Host, Host) {
+    let (desk, server) = tokio::join!(Host::boot(lan, 0, "desk"), Host::boot(lan, 1, "server"));
+    server.run_as("root", "gpuvine start --new --gpus sim:2xA100-80G").await;
+    let ticket = server.run_as("root", "gpuvine invite --user ada").await;
+    desk.run_as("root", "gpuvine slurm install --hide-slurm").await;
+    desk.run_as("ada", &format!("mkdir work; gpuvine start --gpus {gpus} --join {ticket}")).await;
+    desk.run_as("ada", "gpuvine run --node server true").await;
+    (desk, server)
+}
+
+/// Returns what the job of this command line has printed, and what `sbatch` has said.
+async fn finish(host: &Host, sbatch: &str) -> (String, String) {
+    let script = format!(
+        "cd work; rm -f out; {sbatch} -Q --wait -o out; \
+                          until [ -s out ]; do sleep 0.05; done; cat out"
+    );
+    let output = host.try_as("ada", &script).await;
+    assert_eq!(code(&output), 0, "{output:?}");
+    (text(&output.stdout), text(&output.stderr))
+}
+
+#[deadline::test]
+async fn a_busy_workstation_sends_a_copy_or_says_why_the_job_waits() {
+    let Some(lan) = lan(2) else { return };
+    let (desk, _server) = office(&lan, "sim:1xA100-80G").await;
+    let sbatch = "sbatch --gres=gpu:1 --wrap hostname";
+    let (printed, told) = finish(&desk, sbatch).await;
+    assert!(printed == "desk\n" && told.contains("only this machine sees"), "{printed}{told}");
+    let occupy = "gpuvine submit -J busy --node desk sleep 1000; gpuvine exec busy true";
+    desk.run_as("ada", occupy).await;
+    let (printed, told) = finish(&desk, sbatch).await;
+    assert!(printed == "server\n" && told.contains("it is busy"), "{printed}{told}");
+    let waiting = desk.try_as("ada", &format!("cd work; VIRTUAL_ENV=/env {sbatch}")).await;
+    assert!(text(&waiting.stderr).contains("waits beside a free node"), "{waiting:?}");
+}
+
+#[deadline::test]
+async fn a_desktop_submits_with_a_copy_and_in_the_folder_of_a_group() {
+    let Some(lan) = lan(2) else { return };
+    let (desk, server) = office(&lan, "auto").await;
+    let sbatch = "sbatch --gres=gpu:1 --wrap 'set -e; . ~/.bashrc; hostname'";
+    assert_eq!(finish(&desk, sbatch).await.0, "server\n");
+
+    let prepare = "echo lab:x:61005:ada >>/etc/group; install -d -m 2770 -g lab /home/lab
+        ln -s /home/lab /home/ada/work; gpuvine slurm install --hide-slurm
+        echo 'owner_accounts = true' >>/var/lib/gpuvine/config.toml; gpuvine start --restart
+        usermod -aG gpuvine ada";
+    server.run_as("root", prepare).await;
+    let in_place = finish(&server, "sbatch --gres=gpu:1 --wrap 'id -un'").await;
+    assert_eq!(in_place, ("ada\n".into(), String::new()));
+}
+
+#[deadline::test]
+async fn sacct_has_the_memory_of_the_script_and_of_each_step() {
+    let Some(lan) = lan(2) else { return };
+    let (desk, _server) = office(&lan, "auto").await;
+    let take = "dd if=/dev/zero of=/dev/null count=1";
+    finish(&desk, &format!("sbatch --wrap 'srun {take} bs=200M; {take} bs=400M'")).await;
+    let listed = desk.run_as("ada", "sacct -nP --name wrap -o MaxRSS --noconvert").await;
+    let bytes = listed.split_whitespace().map(|bytes| bytes.parse::<u64>().unwrap());
+    assert_eq!(bytes.map(|bytes| (bytes >> 20) / 100).collect::<Vec<_>>(), [4, 2], "{listed}");
 }

@@ -113,3 +113,20 @@ async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again()
     server.until("the GPU is free", crate::support::all_free).await.unwrap();
     mesh.stop().await.unwrap();
 }
+
+/// Each process begins its line before any ends one.
+#[deadline::test]
+async fn the_lines_of_processes_on_one_node_do_not_mix() {
+    let mesh = mesh(&TWO).await;
+    let script = "printf $RANK/; touch $LOCAL_RANK; until [ -e 0 -a -e 1 ]; do sleep 0.01; done; \
+                  echo $WORLD_SIZE";
+    for starter in [&[][..], &["srun"]] {
+        let options = ["run", "-q", "--no-upload", "-N2", "--label", "--ntasks-per-node=2", "--"];
+        let line = [&options, starter, &["sh", "-c", script]].concat();
+        let printed = mesh.nodes[0].output(&line).await.unwrap();
+        let mut lines: Vec<&str> = printed.lines().collect();
+        lines.sort_unstable();
+        assert_eq!(lines, ["0: 0/4", "0: 1/4", "1: 2/4", "1: 3/4"]);
+    }
+    mesh.stop().await.unwrap();
+}

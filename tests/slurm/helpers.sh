@@ -37,6 +37,18 @@ ended() { eventually prints "" squeue -h -j "${1:-$job}" -o %i; }
 # finish ARGUMENT...: submits a job and waits for its end.
 finish() { submit "$@" && ended; }
 
+# Prints the output of job.sh three times: on gpuvine in place, with a copy, and through `run`.
+all_ways() {
+    local out=~/out-$$
+    finish -o "$out" job.sh && cat "$out"
+    if command -v gpuvine >/dev/null; then
+        GPUVINE_IN_PLACE=0 finish -o /dev/null job.sh 2>/dev/null && gpuvine logs "$job"
+        gpuvine run -q job.sh
+    else
+        cat "$out" "$out"
+    fi
+}
+
 # running OPTION...: submits a job that runs until it is cancelled, and waits for its start.
 running() {
     submit -J sleeper -o /dev/null "$@" --wrap "touch ~/started-\$SLURM_JOB_ID; exec sleep 600"

@@ -19,6 +19,7 @@ use crate::cli::run::output_files::{CommonFiles, OutputFiles};
 use crate::cli::run::session::Session;
 use crate::client::job::output::OutputOptions;
 use crate::clock;
+use crate::model::array::Array;
 use crate::model::stream::{Offsets, Output};
 use crate::signals::Signals;
 
@@ -58,7 +59,7 @@ impl Follower {
             }
             let mut is_all = true;
             for (index, _) in run {
-                let (files, signals) = (self.files(common.as_ref()), Signals::default());
+                let (files, signals) = (self.files(index, common.as_ref()), Signals::default());
                 let element = Session::new(home, folder.clone(), &text, true, files, signals);
                 is_all &= element.attach(self.element(index), None).await?.1;
             }
@@ -118,8 +119,14 @@ impl Follower {
     }
 
     /// The files of one element.
-    fn files(&self, common: Option<&CommonFiles>) -> OutputFiles {
-        OutputFiles::new(self.files.clone(), self.is_background).in_common(common.cloned())
+    fn files(&self, index: u32, common: Option<&CommonFiles>) -> OutputFiles {
+        let array = self.array.array.as_ref().and_then(|array| array.spec.parse::<Array>().ok());
+        // With `sbatch`, the element with the highest index has the id of its array.
+        let has_id_of_array = !self.array.details.output.is_empty()
+            && array.is_some_and(|array| array.indexes.max() == index);
+        let files =
+            if has_id_of_array { self.files.with_id_of_array() } else { self.files.clone() };
+        OutputFiles::new(files, self.is_background).in_common(common.cloned())
     }
 
     /// Writes the output of elements that have ended in one task. Returns false if not all of it
@@ -152,7 +159,7 @@ impl Follower {
             return Ok(false);
         }
         for (index, written) in run {
-            let mut files = self.files(common);
+            let mut files = self.files(*index, common);
             files.open(&JobView { id: self.element(*index).id, ..job.as_ref().clone() })?;
             for (output, left) in Output::ALL.into_iter().zip(&mut parts) {
                 let (part, rest) = left.split_at(written.get(output) as usize);

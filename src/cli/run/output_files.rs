@@ -16,7 +16,7 @@ use crate::api::disk::OutputFollower;
 use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
 use crate::cli::logs::write;
-use crate::client::in_place::own_umask;
+use crate::client::job::limits::own_umask;
 use crate::client::job::output::{OutputOptions, expand};
 use crate::model::stream::Output;
 

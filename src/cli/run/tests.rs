@@ -115,8 +115,8 @@ fn options_of_slurm_work_on_the_command_line() {
     let submit = submit(plain(args)).unwrap();
     assert_eq!((submit.name.as_str(), submit.node.as_deref()), ("b", Some("n1")));
     assert_eq!(submit.filter.unwrap().to_string(), "rack = a");
-    let text = BASE64.decode(submit.args[4].as_bytes()).unwrap();
-    assert_eq!(text, b"--ntasks-per-node=2");
+    let copies = (BASE64.encode(b"GPUVINE_NTASKS_PER_NODE"), BASE64.encode(b"2"));
+    assert!(submit.env.contains(&copies));
     let told = submission(&["-N2", "-n3", "true"]).unwrap_err().error.message;
     assert_eq!(told, "3 processes cannot be divided equally among 2 nodes");
     let told = Line::try_parse_from(["run", "--nodelist=a,b", "true"]).err().unwrap().to_string();
@@ -234,7 +234,11 @@ fn complete(line: &[&str]) -> Result<Job, Failure> {
     let args = Line::try_parse_from([&["run"], line].concat()).unwrap().args;
     let color = super::super::args::Color::Never;
     let globals = Globals { dir: None, socket: None, json: false, verbose: 0, color };
-    Ok(args.complete(false, &Printer::new(&globals))?.0)
+    let (mut job, _) = args.complete(false, &Printer::new(&globals))?;
+    if job.is_for_slurm {
+        crate::client::slurm::job::lay_out(&mut job)?;
+    }
+    Ok(job)
 }
 
 #[test]

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
-use crate::client::slurm::PROGRAMS;
+use crate::runtime::SLURM_COMMANDS;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine slurm install\n  sbatch train.sh")]
@@ -56,7 +56,7 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
         Action::Install { folder, hide_slurm } => (folder.path()?, Some(hide_slurm)),
         Action::Uninstall(folder) => (folder.path()?, None),
     };
-    let links = PROGRAMS.map(|name| folder.join(name));
+    let links = SLURM_COMMANDS.map(|name| folder.join(name));
     let failed = |error| {
         let told = Failure::usage(format!("cannot change {}: {error}", folder.display()));
         told.hint("choose another folder with --to, or use sudo")
@@ -77,7 +77,7 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
             printer.message(&format!("add {} to your PATH", folder.display()));
         }
     }
-    let names = PROGRAMS;
+    let names = SLURM_COMMANDS;
     let done = if hides.is_some() { "linked" } else { "removed" };
     printer.value(&json!({ "folder": folder.to_string_lossy(), "commands": names }), |_| {
         format!("{done} {} in {}", names.join(", "), folder.display())
@@ -90,7 +90,7 @@ fn check(links: &[PathBuf], searched: &[PathBuf]) -> Result<(), Failure> {
         let told = Failure::usage(format!("{} exists and is not gpuvine's", other.display()));
         return Err(told.hint("choose another folder with --to"));
     }
-    let mut programs = searched.iter().flat_map(|it| PROGRAMS.map(|name| it.join(name)));
+    let mut programs = searched.iter().flat_map(|it| SLURM_COMMANDS.map(|name| it.join(name)));
     match programs.find(|program| program.is_file() && !is_ours(program)) {
         Some(real) => {
             let told = Failure::usage(format!("this machine has Slurm's {}", real.display()));

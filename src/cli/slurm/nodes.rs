@@ -6,13 +6,11 @@ use crate::api::client::Client;
 use crate::api::{GpuStatus, GpuView, NodeStatus, NodeView};
 use crate::cli::exit::Failure;
 use crate::client::slurm::hostlist;
+pub(super) use crate::client::slurm::job::ALL;
 use crate::model::text::name_order;
 
 /// The label that names the partition of a node.
 pub(super) const PARTITION: &str = "partition";
-
-/// The default partition, which has all nodes.
-pub(super) const ALL: &str = "all";
 
 pub(super) struct Node {
     pub(super) view: NodeView,

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use super::fields::{self, Row, Style, wall};
 use super::jobs::{self, Elements, Filter, Id};
+use super::table::Table;
 use super::{Options, print, split_list};
 use crate::api::client::Client;
 use crate::api::{JobStatus, JobView};
@@ -16,14 +17,14 @@ use crate::model::time::WallTime;
 
 pub(super) const OPTIONS: &str = "accounts:A= allclusters:L allocations:X allusers:a brief:b clusters:M= \
     delimiter= duplicates:D endtime:E= fields= format:o= jobs:j= name= noconvert nodelist:N= \
-    noheader:n parsable:p parsable2:P partition:r= starttime:S= state:s= user:u= verbose:v";
+    noheader:n parsable:p parsable2:P partition:r= starttime:S= state:s= units= user:u= verbose:v";
 
 const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF: &str = "JobID,State,ExitCode";
 
 /// The fields with their widths. A negative one is aligned on the left. Those that gpuvine does not
 /// measure are empty, as in a Slurm that gathers no statistics.
-const FIELDS: [(&str, i32); 32] = [
+const FIELDS: [(&str, i32); 33] = [
     ("Account", 10),
     ("AllocCPUS", 10),
     ("AllocTRES", 10),
@@ -54,6 +55,7 @@ const FIELDS: [(&str, i32); 32] = [
     ("Submit", 19),
     ("Timelimit", 10),
     ("TimelimitRaw", 12),
+    ("TotalCPU", 10),
     ("User", 9),
     ("WorkDir", 20),
 ];
@@ -63,12 +65,14 @@ const STYLE: Style = Style { no_time: "Unknown", no_text: "", pads_durations: tr
 /// Most running jobs whose nodes are asked for their steps.
 const ASKED_MAX: usize = 8;
 
-/// Most characters of a column.
-const WIDTH_MAX: i32 = 4_096;
-
 pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Failure> {
     let (mut options, _) = Options::parse(OPTIONS, words)?;
-    let table = Table::new(&options)?;
+    let mut names = options.list(&["format", "fields"]);
+    if names.is_empty() {
+        let usual = std::env::var("SACCT_FORMAT").unwrap_or_else(|_| USUAL.into());
+        names = split_list(if options.has("brief") { BRIEF } else { &usual });
+    }
+    let table = Table::new(&FIELDS, &names, &options)?;
     let ids = Id::parse_all(&options.list(&["jobs"]))?;
     let is_root = rustix::process::geteuid().is_root();
     if ids.is_empty() && !options.has("allusers") && !options.has("user") && !is_root {
@@ -91,6 +95,8 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
     let how = Elements { are_joined: true, with_ended: true };
     let rows = jobs::rows(client, found, &ids, how).await;
     let mut lines = if options.has("noheader") { Vec::new() } else { table.header() };
+    let memory =
+        |bytes: Option<u64>| bytes.map(|bytes| amount(bytes, &options)).unwrap_or_default();
     let running = rows.iter().filter(|row| row.job.state == JobStatus::Running).count();
     let asks = !ids.is_empty() && running <= ASKED_MAX;
     for row in rows.iter().filter(|row| filter.allows_row(row)) {
@@ -99,14 +105,24 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
         if step.is_none() {
             lines.push(table.line(|name| of_job(row, name)));
         }
-        let has_script = !row.job.details.output.is_empty() && !fields::nodes(&row.job).is_empty();
+        let details = &row.job.details;
+        let has_script = !(details.output.is_empty() && details.script.is_empty())
+            && !fields::nodes(&row.job).is_empty();
         if has_script && !options.has("allocations") && step.is_none_or(|step| step == "batch") {
-            lines.push(table.line(|name| of_script(row, name)));
+            lines.push(table.line(|name| match name {
+                "maxrss" => memory(details.max_rss_bytes),
+                _ => of_script(row, name),
+            }));
         }
         if !options.has("allocations") {
             let steps = super::step::list(client, &row.job, asks).await.into_iter();
             let steps = steps.filter(|it| step.is_none_or(|step| step == it.id.to_string()));
-            lines.extend(steps.map(|step| table.line(|name| of_step(row, &step, name, STYLE))));
+            lines.extend(steps.map(|step| {
+                table.line(|name| match name {
+                    "maxrss" => memory(step.max_rss_bytes),
+                    _ => of_step(row, &step, name, STYLE),
+                })
+            }));
         }
     }
     print(&lines)
@@ -114,7 +130,6 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
 
 fn time(text: &str) -> Result<WallTime, Failure> {
     match text {
-        "now" => Ok(crate::clock::wall()),
         "today" | "midnight" => when::past("00:00").map_err(Failure::usage),
         _ => when::past(text).map_err(Failure::usage),
     }
@@ -177,70 +192,20 @@ pub(super) fn of_script(row: &Row, name: &str) -> String {
     }
 }
 
+/// An amount of memory in the unit of `--units`.
+fn amount(bytes: u64, options: &Options) -> String {
+    let unit = options.get("units").and_then(|unit| unit.to_uppercase().chars().next());
+    match unit.and_then(|unit| Some((unit, "MGTP".find(unit)?))) {
+        Some((unit, power)) => {
+            format!("{:.2}{unit}", bytes as f64 / 1024_f64.powi(power as i32 + 2))
+        }
+        None if options.has("noconvert") => bytes.to_string(),
+        None => format!("{}K", bytes >> 10),
+    }
+}
+
 /// The id of the account with the name of a job's owner on this machine, or 0.
 pub(super) fn uid(job: &JobView) -> u32 {
     let user = nix::unistd::User::from_name(&job.owner).ok().flatten();
     user.map_or(0, |user| user.uid.as_raw())
-}
-
-struct Table {
-    columns: Vec<(&'static str, i32)>,
-    /// What separates the fields for programs, and whether it also follows the last one.
-    parsable: Option<(String, bool)>,
-}
-
-impl Table {
-    fn new(options: &Options) -> Result<Self, Failure> {
-        let mut names = options.list(&["format", "fields"]);
-        if names.is_empty() {
-            let usual = std::env::var("SACCT_FORMAT").unwrap_or_else(|_| USUAL.into());
-            names = split_list(if options.has("brief") { BRIEF } else { &usual });
-        }
-        let column = |text: &String| {
-            let (name, width) = text.split_once('%').unwrap_or((text, ""));
-            let lower = name.trim().to_ascii_lowercase();
-            let field = FIELDS.iter().find(|it| it.0.to_ascii_lowercase().starts_with(&lower));
-            let unknown = || Failure::usage(format!("Invalid field requested: \"{name}\""));
-            let (name, usual) = field.ok_or_else(unknown)?;
-            let width = width.parse().ok().filter(|width| *width != 0).unwrap_or(*usual);
-            Ok((*name, width.clamp(-WIDTH_MAX, WIDTH_MAX)))
-        };
-        let delimiter = options.get("delimiter").unwrap_or_else(|| "|".into());
-        let is_parsable = options.has("parsable") || options.has("parsable2");
-        Ok(Self {
-            columns: names.iter().map(column).collect::<Result<_, Failure>>()?,
-            parsable: is_parsable.then(|| (delimiter, !options.has("parsable2"))),
-        })
-    }
-
-    fn header(&self) -> Vec<String> {
-        let width = |width: i32| width.unsigned_abs() as usize;
-        let names = self.columns.iter().map(|&(name, most)| match self.parsable {
-            Some(_) => name.to_owned(),
-            None => name.chars().take(width(most)).collect(),
-        });
-        let rule = self.columns.iter().map(|(_, most)| "-".repeat(width(*most)));
-        let rule = self.parsable.is_none().then(|| self.join(rule));
-        [self.join(names)].into_iter().chain(rule).collect()
-    }
-
-    /// One line. `value` gets the name of a field in lower case.
-    fn line(&self, value: impl Fn(&str) -> String) -> String {
-        self.join(self.columns.iter().map(|(name, _)| value(&name.to_ascii_lowercase())))
-    }
-
-    fn join(&self, values: impl Iterator<Item = String>) -> String {
-        if let Some((delimiter, is_at_end)) = &self.parsable {
-            let line = values.collect::<Vec<_>>().join(delimiter);
-            return if *is_at_end { line + delimiter } else { line };
-        }
-        let cell = |(mut value, (_, signed)): (String, &(&str, i32))| {
-            let width = signed.unsigned_abs() as usize;
-            if value.chars().count() > width {
-                value = value.chars().take(width - 1).chain(['+']).collect();
-            }
-            if *signed < 0 { format!("{value:<width$} ") } else { format!("{value:>width$} ") }
-        };
-        values.zip(&self.columns).map(cell).collect()
-    }
 }

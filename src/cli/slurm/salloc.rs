@@ -6,15 +6,16 @@ use std::os::unix::process::ExitStatusExt as _;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::{Context, allocation, fields};
+use super::{Context, allocation, fields, place};
 use crate::api::{JobReason, JobStatus};
 use crate::cli::cancel::cancel;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::secret;
 use crate::client::job::output::OutputOptions;
 use crate::client::job::steps::Allocation;
-use crate::client::job::{Job, processes};
-use crate::client::slurm::{SALLOC, SlurmOptions};
+use crate::client::job::{Job, JobOptions};
+use crate::client::project::Project;
+use crate::client::slurm::{self, SALLOC, SlurmOptions};
 use crate::client::sources;
 use crate::client::submit::Sender;
 use crate::model::backoff::Backoff;
@@ -56,7 +57,7 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
         slurm.job.name.get_or_insert_with(|| "interactive".into());
     }
     let command = if command.is_empty() { &shell } else { command };
-    let mut job = describe(&mut slurm, command, context).await?;
+    let mut job = describe(&slurm, command, context).await?;
     if !job.setup.is_in_place {
         let told = "no node sees this directory as you: the steps get a copy of the project, and \
                     only the variables of --export; `gpuvine pull` gets what they write";
@@ -101,26 +102,26 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
 
 /// The job for a command of `srun` or `salloc`, in place if nodes see the directory.
 pub(super) async fn describe(
-    slurm: &mut SlurmOptions,
+    slurm: &SlurmOptions,
     command: &[OsString],
     context: &Context,
 ) -> Result<Job, Failure> {
-    let mut details = allocation::apply(slurm, context).await?;
+    let mut job = slurm::job::describe(slurm, JobOptions::default(), false)?;
+    job.setup.is_slurm = true;
     // As in Slurm: a second run would have no command.
-    details.forbids_requeue = true;
-    let mut options = slurm.job.clone();
-    options.files = OutputOptions::default();
-    options.nodes = options.nodes.filter(|nodes| *nodes > 1);
+    job.details.forbids_requeue = true;
+    job.options.files = OutputOptions::default();
+    job.typed = command.to_vec();
     let program = command.first().map(std::path::Path::new).and_then(|it| it.file_name());
-    options.name.get_or_insert_with(|| program.unwrap_or_default().to_string_lossy().into());
-    processes::divide(&mut options)?;
-    let typed = command.to_vec();
-    let mut job = Job { options, typed, details, is_for_slurm: true, ..Job::default() };
-    allocation::follow_slurm(&mut job);
-    if allocation::try_in_place(&mut job, slurm.exports_all != Some(false), context).await? {
-        let mut folder = OsString::from("SLURM_SUBMIT_DIR=");
-        folder.push(std::env::current_dir()?);
-        job.options.env.push(folder);
+    job.options.name.get_or_insert_with(|| program.unwrap_or_default().to_string_lossy().into());
+    allocation::resolve(&mut job, &context.client).await?;
+    job.differences.iter().for_each(|warning| context.printer.message(warning));
+    if place::choose(&mut job, slurm.exports_all != Some(false), None, false, context)
+        .await?
+        .is_some()
+    {
+        let project = Project::find(&JobOptions::default(), "".as_ref())?;
+        slurm::job::use_copy(&mut job, project.as_ref());
     }
     sources::add_secrets(&mut job.options, secret::all()?);
     Ok(job)

@@ -10,6 +10,7 @@ use super::{Options, VERSION, allows, print, sacct, update, verbatim};
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
 use crate::client::slurm::hostlist;
+use crate::client::slurm::job::CLUSTER;
 use crate::model::array::ELEMENTS_MAX;
 use crate::steps::{host_of, tell};
 
@@ -197,7 +198,7 @@ fn partition(name: &str, all: &[Node]) -> Vec<String> {
 /// The settings that programs read.
 fn config() -> Vec<String> {
     let settings = [
-        ("ClusterName", "gpuvine".to_owned()),
+        ("ClusterName", CLUSTER.to_owned()),
         ("MaxArraySize", ELEMENTS_MAX.to_string()),
         ("MinJobAge", format!("{LISTED_FOR} sec")),
         ("SLURM_VERSION", VERSION.into()),

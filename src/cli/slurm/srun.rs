@@ -11,22 +11,26 @@ use crate::cli::exec;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::run::{self, View};
 use crate::client::job::steps::Allocation;
+use crate::client::slurm::job::folder;
 use crate::client::slurm::{SRUN, getopt};
 use crate::inside::steps_folder;
 use crate::signals::Signals;
+use crate::steps::OF_RUN;
 use crate::steps::client::Connection;
 use crate::steps::link::{OUTSIDE_PATIENCE, Route};
 
 /// Options of a new job that are for its step.
-const OF_STEP: [&str; 9] = [
+const OF_STEP: [&str; 11] = [
     "distribution",
     "error",
     "export",
+    "gpu-bind",
     "input",
     "kill-on-bad-exit",
     "label",
     "open-mode",
     "output",
+    "propagate",
     "unbuffered",
 ];
 
@@ -35,7 +39,7 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     let own = std::env::var("SLURM_JOB_ID").ok().filter(|id| !id.is_empty());
     let is_inside = context.client.is_of_task();
     // A script of `gpuvine run` sees the exit code 2 of a wrong command line.
-    let is_plain = is_inside && std::env::var_os("SLURM_JOB_UID").is_none();
+    let is_plain = is_inside && std::env::var_os(OF_RUN).is_some();
     let failed = |failure: Failure| {
         if is_plain { Failure { exit: Exit::Task(2), ..failure } } else { failure }
     };
@@ -101,8 +105,8 @@ async fn in_new_job(
     options: Options,
     context: &Context,
 ) -> Result<Exit, Failure> {
-    let (mut slurm, command) = allocation::parse(&SRUN, "SLURM_", words)?;
-    let mut job = salloc::describe(&mut slurm, command, context).await?;
+    let (slurm, command) = allocation::parse(&SRUN, "SLURM_", words)?;
+    let mut job = salloc::describe(&slurm, command, context).await?;
     let is_for_step = |it: &getopt::Given| OF_STEP.contains(&it.name);
     if job.setup.is_in_place && !job.options.tty && job.options.image.is_none() {
         let given = options.0.into_iter().filter(|it| is_for_step(it) || it.name == "test-only");
@@ -111,7 +115,7 @@ async fn in_new_job(
         job.setup.allocation = Some(Allocation::Held);
         let mut signals = Signals::new()?;
         let mut granted = salloc::allocate("srun", job, &slurm, &mut signals, context).await?;
-        let folder = allocation::folder(&slurm.job)?.into_os_string().into_encoded_bytes().into();
+        let folder = folder(&slurm.job)?.into_os_string().into_encoded_bytes().into();
         let code =
             granted.keeper.run(crate::steps::messages::Step { folder, ..step }, wishes).await;
         granted.release(*code.as_ref().unwrap_or(&1)).await;

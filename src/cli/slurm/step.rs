@@ -11,13 +11,19 @@ use super::Options;
 use crate::api::client::Client;
 use crate::api::{JobStatus, JobView};
 use crate::client::in_place::is_sent;
+use crate::client::job::limits::Limits;
 use crate::client::job::output::pattern;
-use crate::client::slurm::{count, hostlist, time_limit};
+use crate::client::slurm::differences::{self, GPUS};
+use crate::client::slurm::getopt::Given;
+use crate::client::slurm::job::{GPU_MODEL, told};
+use crate::client::slurm::{count, exported, node_list, time_limit};
 use crate::model::command_line::StepView;
+use crate::model::gpu_spec::GpuSpec;
 use crate::model::time::Duration;
 use crate::steps::client::{Connection, Wishes, step_here};
 use crate::steps::link::Route;
 use crate::steps::messages::{Answer, Request, Shape, Step};
+use crate::steps::tell;
 
 /// Options that a step cannot follow, although they would change what it does.
 const REFUSED: [&str; 9] = [
@@ -30,6 +36,28 @@ const REFUSED: [&str; 9] = [
     "test-only",
     "tres-per-task",
     "uid",
+];
+
+/// Options that limit or bind the processes of a step in Slurm, and have no effect here.
+const IGNORED: &str = "constraint cores-per-socket cpu-freq cpus-per-gpu extra-node-info gpu-freq \
+    hint mem mem-bind mem-per-cpu mem-per-gpu mincpus ntasks-per-core ntasks-per-socket preserve-env \
+    sockets-per-node threads-per-core";
+
+const OF_LAYOUT: &str = "cpus-per-task exclude nodelist nodes ntasks ntasks-per-gpu ntasks-per-node \
+    relative tasks-per-node";
+
+/// Variables that are defaults of options.
+const DEFAULTS: [(&str, &str); 10] = [
+    ("SLURM_DISTRIBUTION", "distribution"),
+    ("SLURM_EXACT", "exact"),
+    ("SLURM_GPU_BIND", "gpu-bind"),
+    ("SLURM_KILL_BAD_EXIT", "kill-on-bad-exit"),
+    ("SLURM_LABELIO", "label"),
+    ("SLURM_OPEN_MODE", "open-mode"),
+    ("SLURM_OVERLAP", "overlap"),
+    ("SLURM_UNBUFFEREDIO", "unbuffered"),
+    ("SRUN_CPUS_PER_TASK", "cpus-per-task"),
+    ("SRUN_EXPORT_ENV", "export"),
 ];
 
 /// How long the keeper of a job may take to answer a question.
@@ -54,6 +82,7 @@ pub(super) fn describe(
     command: &[OsString],
     caller: Caller,
 ) -> Result<(Step, Wishes), String> {
+    let options = &with_defaults(options);
     if let Some(option) = options.0.iter().find(|it| REFUSED.contains(&it.name)) {
         return Err(format!("{}: this option does not work here", option.typed));
     }
@@ -62,7 +91,8 @@ pub(super) fn describe(
     }
     let program = command.first().ok_or("No command given to execute.")?;
     let mut step = step_here()?;
-    let (is_outside, exported) = (caller != Caller::Inside, options.list(&["export"]));
+    let (is_outside, exported) =
+        (caller != Caller::Inside, exported(&options.get("export").unwrap_or_default()));
     if caller == Caller::Elsewhere {
         step.variables.retain(|(name, _)| exported.iter().any(|it| name == it.as_bytes()));
     }
@@ -71,6 +101,8 @@ pub(super) fn describe(
         step.variables.retain(|(name, _)| is_sent(std::ffi::OsStr::from_bytes(name)));
         step.outputs = [None; 2];
     }
+    tell_options(&mut step.variables, options);
+    differences(options).iter().for_each(|warning| tell(&format!("srun: warning: {warning}")));
     if let Some(folder) = options.get("chdir") {
         let folder =
             std::fs::canonicalize(&folder).map_err(|error| format!("{folder}: {error}"))?;
@@ -90,21 +122,22 @@ pub(super) fn describe(
         let named = options.get(name).map(|it| if it == "none" { "/dev/null".into() } else { it });
         named.filter(|it| it != "all").map(|it| pattern(&it)).transpose()
     };
-    let mode = options.get("open-mode").or_else(|| std::env::var("SLURM_OPEN_MODE").ok());
     let name = Path::new(program).file_name().unwrap_or_default().to_string_lossy();
     let step = Step {
         name: options.get("job-name").unwrap_or_else(|| name.into()),
         command: command.iter().map(|word| ByteBuf::from(word.as_bytes())).collect(),
         shape: shape(options)?,
+        layout_options: typed(options, OF_LAYOUT),
         is_outside,
+        is_unbuffered: options.has("unbuffered"),
+        limits: Limits::own(options.get("propagate").as_deref())?,
         files: [file("output")?, file("error")?],
-        appends: mode.is_some_and(|mode| mode.starts_with('a')),
+        appends: options.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
         ..step
     };
     let secs = options.get("time").map(|it| time_limit(&it)).transpose()?.filter(|secs| *secs > 0);
     let wishes = Wishes {
         labels: options.has("label"),
-        is_unbuffered: options.has("unbuffered"),
         is_quiet: options.has("quiet"),
         is_immediate: options.has("immediate"),
         ends_all: options.get("kill-on-bad-exit").map(|value| value != "0"),
@@ -114,9 +147,57 @@ pub(super) fn describe(
     Ok((Step { outputs: if wishes.labels { [None; 2] } else { step.outputs }, ..step }, wishes))
 }
 
+/// Those of some options that the user has given, as they were typed.
+fn typed(options: &Options, names: &str) -> String {
+    let is_meant = |option: &&Given| names.split_whitespace().any(|name| name == option.name);
+    options.0.iter().filter(is_meant).map(|option| &*option.typed).collect::<Vec<_>>().join(", ")
+}
+
+/// What Slurm would do differently with these options, whatever the layout of the step is.
+fn differences(options: &Options) -> Vec<String> {
+    let ignored = typed(options, IGNORED);
+    let mut warnings = Vec::from_iter((!ignored.is_empty()).then(|| format!("ignored {ignored}")));
+    warnings.extend(differences::of_any(|name| options.get(name)));
+    let of_job = std::env::var(GPU_MODEL).ok();
+    for option in options.0.iter().filter(|option| GPUS.contains(&option.name)) {
+        let spec = option.value.to_string_lossy().parse::<GpuSpec>().unwrap_or_default();
+        if spec.model.is_some() && of_job.is_some() && spec.model != of_job {
+            warnings.push(format!("{}: a step gets GPUs of its job, of any model", option.typed));
+        }
+    }
+    warnings
+}
+
+/// Repeats options in the variables of a step, as Slurm does.
+fn tell_options(variables: &mut Vec<(ByteBuf, ByteBuf)>, options: &Options) {
+    for option in &options.0 {
+        let value = option.value.to_string_lossy().into_owned();
+        let told = match option.name {
+            "distribution" | "ntasks-per-gpu" | "overcommit" => told(option.name, &value),
+            "job-name" => Some(("JOB_NAME", value)),
+            "ntasks-per-node" | "tasks-per-node" => Some(("NTASKS_PER_NODE", value)),
+            _ => None,
+        };
+        if let Some((name, value)) = told {
+            let name = ByteBuf::from(format!("SLURM_{name}"));
+            variables.retain(|(known, _)| *known != name);
+            variables.push((name, ByteBuf::from(value)));
+        }
+    }
+}
+
+fn with_defaults(options: &Options) -> Options {
+    let default = |(variable, name): (&str, &'static str)| {
+        let value = std::env::var_os(variable).filter(|value| !value.is_empty())?;
+        let is_off = value == "0" && name != "kill-on-bad-exit";
+        (!is_off).then(|| Given { name, typed: variable.into(), value })
+    };
+    Options(DEFAULTS.into_iter().filter_map(default).chain(options.0.iter().cloned()).collect())
+}
+
 /// Applies `--export`. As in Slurm, a variable that is sent anyway keeps its value.
 fn export(variables: &mut Vec<(ByteBuf, ByteBuf)>, words: &[String], is_given: bool) {
-    if is_given && !words.iter().any(|word| word == "ALL") {
+    if is_given && !words.iter().any(|word| word.eq_ignore_ascii_case("all")) {
         let is_kept = |name: &[u8]| {
             let is_of_job = OF_JOB.iter().any(|start| name.starts_with(start.as_bytes()));
             is_of_job || words.iter().any(|word| word.as_bytes() == name)
@@ -147,13 +228,13 @@ fn shape(options: &Options) -> Result<Shape, String> {
             }
             "none" => Ok(0),
             "gpu" => Ok(1),
+            model if name == "gres" && model.starts_with(char::is_alphabetic) => Ok(1),
             last => last.parse().map_err(|_| wrong(name, &value, "it is not a number of GPUs")),
         };
         options.get(name).map(parse).transpose()
     };
-    let nodes = |name| hostlist::expand(&options.list(&[name]).join(","));
-    let distribution =
-        options.get("distribution").or_else(|| std::env::var("SLURM_DISTRIBUTION").ok());
+    let nodes = |name| node_list(&options.get(name).unwrap_or_default());
+    let distribution = options.get("distribution").map(|text| text.to_lowercase());
     Ok(Shape {
         nodes: positive("nodes")?,
         named: nodes("nodelist")?,
@@ -166,6 +247,8 @@ fn shape(options: &Options) -> Result<Shape, String> {
         gpus_in_all: gpus("gpus")?,
         gpus_per_node: gpus("gpus-per-node")?.or(gpus("gres")?),
         gpus_per_task: gpus("gpus-per-task")?,
+        tasks_per_gpu: positive("ntasks-per-gpu")?,
+        binding: options.get("gpu-bind").map(|text| text.parse()).transpose()?,
         cpus_per_task: positive("cpus-per-task")?,
         is_exact: ["cpus-per-task", "exact", "exclusive"].into_iter().any(|it| options.has(it)),
         overlaps: options.has("overlap"),

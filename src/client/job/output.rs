@@ -1,5 +1,6 @@
 //! `--output` and `--error`: the names of the files for the output of a job, with Slurm's patterns.
 
+use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
 
@@ -57,6 +58,19 @@ impl OutputOptions {
     /// Whether each element of an array gets files of its own.
     pub(crate) fn are_for_each_element(&self) -> bool {
         [&self.output, &self.error].into_iter().flatten().all(|text| names_element(text))
+    }
+
+    /// The same files with `%A` in the place of `%j`.
+    pub(crate) fn with_id_of_array(&self) -> Self {
+        let text = |piece| match piece {
+            Piece::Text(text) => String::from(text).replace('%', "%%"),
+            Piece::Value { letter: 'j' | 'J', width } => format!("%{width}A"),
+            Piece::Value { letter, width } => format!("%{width}{letter}"),
+        };
+        let rename = |file: &Option<String>| {
+            Some(pieces(file.as_ref()?).ok()?.into_iter().map(text).collect())
+        };
+        Self { output: rename(&self.output), error: rename(&self.error), ..*self }
     }
 
     /// Creates the folders whose names are known, so that a mistake is noticed before the job waits
@@ -126,6 +140,36 @@ pub(crate) fn expand(text: &str, job: Option<&JobView>) -> Result<String, String
         }
     };
     Ok(pieces(text)?.into_iter().map(expand).collect())
+}
+
+/// The name of a file as one word for `sh`, which takes the values of patterns from variables.
+pub(crate) fn shell_word(pattern: &str) -> Result<String, Error> {
+    let mut word = String::from('"');
+    for piece in pieces(pattern).map_err(Error::usage)? {
+        let (letter, width) = match piece {
+            Piece::Value { letter, width } => (letter, width),
+            Piece::Text(text) => {
+                word.extend("\"$`\\".contains(text).then_some('\\').into_iter().chain([text]));
+                continue;
+            }
+        };
+        let index = format!("${{SLURM_ARRAY_TASK_ID-{NO_INDEX}}}");
+        let (value, is_number) = match letter {
+            'A' => ("${SLURM_ARRAY_JOB_ID-$SLURM_JOB_ID}", true),
+            'a' => (index.as_str(), true),
+            'j' | 'J' => ("${SLURM_JOB_ID}", true),
+            'N' => ("${SLURMD_NODENAME}", false),
+            's' => ("batch", false),
+            'u' => ("${SLURM_JOB_USER}", false),
+            'x' => ("${SLURM_JOB_NAME}", false),
+            _ => ("0", true),
+        };
+        let _ = match is_number && width > 0 {
+            true => write!(word, "$(printf %0{width}d {value})"),
+            false => write!(word, "{value}"),
+        };
+    }
+    Ok(word + "\"")
 }
 
 /// The value of a pattern; empty without a job.

@@ -1,6 +1,7 @@
 //! `--ntasks-per-node`: several processes of one command on each node, and Slurm's options for what
 //! each of them gets.
 
+use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
@@ -13,7 +14,7 @@ use crate::model::memory_size;
 pub(crate) const TASKS: &str = "GPUVINE_NTASKS";
 
 /// How many processes a command has on each node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Processes {
     ForEachGpu,
     Number(NonZeroU32),
@@ -170,6 +171,15 @@ impl FromStr for Processes {
         match text {
             "gpu" => Ok(Self::ForEachGpu),
             _ => text.parse().map(Self::Number).map_err(|_| "neither a number nor `gpu`"),
+        }
+    }
+}
+
+impl fmt::Display for Processes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ForEachGpu => f.write_str("gpu"),
+            Self::Number(number) => number.fmt(f),
         }
     }
 }

@@ -25,7 +25,9 @@ impl Job {
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());
         if is_for_slurm || starts_steps {
-            steps::enable(&mut args, is_for_slurm, self.setup, &self.prelude);
+            steps::enable(&mut args, is_for_slurm, self.setup, &self.prelude.join("; "));
+        } else {
+            steps::start_copies(&mut args, self.setup);
         }
         let gpus = processes::gpus(args.gpus, args.gpu_model, args.gpu_mem)?;
         let name = args.name.or(script_name).or_else(|| {
@@ -35,9 +37,8 @@ impl Job {
         let excluded = |node| Filter::Text(Text::Node, Comparison::Equal, node).negated();
         let conditions = args.filter.into_iter().chain(args.gpu_cap.map(Capability::or_more));
         let conditions = conditions.chain(args.exclude.into_iter().map(excluded));
-        let command = steps::start_copies(args.ntasks_per_node, args.keep_going, args.command);
-        let is_replaced = command != typed;
-        let [command, typed] = [command, typed]
+        let is_replaced = args.command != typed;
+        let [command, typed] = [args.command, typed]
             .map(|words| words.iter().map(|word| encode(word.as_bytes())).collect());
         // Like srun: useful if the nodes share a file system.
         let directory = args.chdir.as_ref().map(std::path::absolute).transpose()?;

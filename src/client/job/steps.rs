@@ -1,7 +1,8 @@
 //! Commands that start processes on all nodes of their job: `srun` and `mpirun`, also in scripts.
 //!
-//! Such a job runs below a keeper (`crate::steps`). Containers and nodes of earlier versions do not
-//! have that program, so they get scripts with fewer options in the job's arguments.
+//! Such a job runs below a keeper (`crate::steps`). So does one with `--ntasks-per-node`.
+
+mod scripts;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -9,13 +10,16 @@ use std::io::Read as _;
 use std::num::NonZeroU32;
 use std::path::Path;
 
-use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use super::JobOptions;
+use super::limits::Limits;
 use super::processes::Processes;
 use crate::runtime::STEPS;
-use crate::runtime::environment::{IN_PLACE, PROGRAM, USES_STEPS};
+use crate::runtime::environment::{IN_PLACE, ON_OWN_NODE, PROGRAM, USES_STEPS};
+
+/// The variable with the value of `--ntasks-per-node`, for `gpuvine show`.
+pub(crate) const COPIES: &str = "GPUVINE_NTASKS_PER_NODE";
 
 /// What the keeper of a job's steps is told.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,8 +28,15 @@ pub(crate) struct Setup {
     /// Whether the job gets scripts in the place of a keeper.
     #[serde(skip)]
     pub(crate) uses_scripts: bool,
-    /// Whether it came through one of Slurm's commands. It then gets Slurm's defaults and messages.
+    /// Whether it came through one of Slurm's commands. `docs/slurm.md` lists what that changes.
     pub(crate) is_slurm: bool,
+    /// Whether Slurm's options describe it, by any command. Earlier versions do not set this.
+    pub(crate) is_batch: bool,
+    /// Set if each node starts so many copies of the command by itself.
+    pub(crate) copies: Option<Processes>,
+    pub(crate) limits: Limits,
+    /// The directory of the project in which it was submitted, if it starts in another one.
+    pub(crate) submitted_in: Option<String>,
     /// Whether it has the folders and the environment of its user.
     pub(crate) is_in_place: bool,
     /// The signal before the time limit.
@@ -33,8 +44,17 @@ pub(crate) struct Setup {
     /// Variables of Slurm that differ from those of the node: their values, or `None` to unset
     /// them.
     pub(crate) variables: Vec<(String, Option<String>)>,
+    /// The same for variables from which a keeper before 0.2 reads the layout of steps.
+    pub(crate) hidden: Vec<(String, Option<String>)>,
     /// Set if the job has no script.
     pub(crate) allocation: Option<Allocation>,
+}
+
+impl Setup {
+    /// Whether the job gets Slurm's variables and messages.
+    pub(crate) fn follows_slurm(&self) -> bool {
+        self.is_batch || self.is_slurm
+    }
 }
 
 /// Which processes of a job get a signal.
@@ -54,21 +74,6 @@ pub(crate) enum Allocation {
     /// When it is cancelled.
     Kept,
 }
-
-/// Starts a command that finds `srun` and `scontrol`. On several nodes, it runs on the first one,
-/// and the others wait for what it starts there.
-const START: &str = include_str!("steps.sh");
-
-const SRUN: &str = include_str!("srun.sh");
-
-const SCONTROL: &str = include_str!("scontrol.sh");
-
-/// How the first node starts commands on the others.
-const NODES: &str = include_str!("nodes.py");
-
-/// The variable with the key by which the nodes of a job know each other. Everybody can see the
-/// arguments of a command, but not its environment.
-const KEY: &str = "GPUVINE_JOB_KEY";
 
 /// Programs that run a script.
 const SHELLS: [&str; 4] = ["sh", "bash", "dash", "zsh"];
@@ -133,12 +138,36 @@ pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool, mut setup: Setup
     // The others only wait for the first one.
     args.keep_going &= !has_several;
     if setup.uses_scripts {
-        return add_scripts(args, &setup, prelude);
+        return scripts::add(args, &setup, prelude);
     }
     let receivers = |only| if only { Receivers::Script } else { Receivers::All };
     setup.warning =
         setup.warning.or_else(|| args.signal.map(|it| (it.signal, receivers(it.command_only))));
-    let asks = if setup.is_in_place { IN_PLACE } else { "1" };
+    add_keeper(args, &setup, prelude);
+}
+
+/// Starts so many copies of a command on each node, if the user wants that.
+pub(crate) fn start_copies(args: &mut JobOptions, setup: Setup) {
+    let Some(copies) = args.ntasks_per_node else { return };
+    args.env.push(format!("{COPIES}={copies}").into());
+    let ends_all = format!("--kill-on-bad-exit={}", u8::from(!args.keep_going));
+    args.command.splice(..0, [&ends_all, "--overlap", "--"].map(OsString::from));
+    if setup.uses_scripts {
+        return scripts::start_copies(args, copies);
+    }
+    let is_alone = copies.number(args.gpu_count()) == 1 && !args.has_several_nodes();
+    let input = if is_alone { "--input=0" } else { "--input=none" };
+    args.command.splice(..0, ["srun", input].map(OsString::from));
+    let warning = args.signal.map(|warning| (warning.signal, Receivers::Steps));
+    add_keeper(args, &Setup { copies: Some(copies), warning, ..setup }, "");
+}
+
+fn add_keeper(args: &mut JobOptions, setup: &Setup, prelude: &str) {
+    let asks = match setup {
+        Setup { is_in_place: true, .. } => IN_PLACE,
+        Setup { copies: Some(_), .. } => ON_OWN_NODE,
+        _ => "1",
+    };
     args.env.push(format!("{USES_STEPS}={asks}").into());
     let first = if prelude.is_empty() {
         String::new()
@@ -147,57 +176,33 @@ pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool, mut setup: Setup
     };
     let missing = "this node has an earlier version of gpuvine: submit the job again";
     let line = format!("{first}exec \"${{{PROGRAM}:?{missing}}}\" {STEPS} \"$@\"");
-    let setup = serde_json::to_string(&setup).unwrap_or_default();
+    let setup = serde_json::to_string(setup).unwrap_or_default();
     args.command.splice(..0, ["sh", "-c", &line, "gpuvine", &setup].map(OsString::from));
 }
 
-fn add_scripts(args: &mut JobOptions, setup: &Setup, prelude: &str) {
-    let has_several = args.has_several_nodes();
-    let variable = |(name, value): &(String, Option<String>)| match value {
-        Some(value) => format!("export {name}={value}"),
-        None => format!("unset {name}"),
-    };
-    let mut lines: Vec<String> =
-        [prelude.to_owned()].into_iter().filter(|it| !it.is_empty()).collect();
-    // The script `srun` reads the others.
-    lines.extend(setup.variables.iter().filter(|it| it.0.starts_with("SLURM_N")).map(variable));
-    if let Some((signal, _)) = setup.warning {
-        // `srun` lets its processes receive it again.
-        lines.push(format!("trap '' {signal}; export SRUN_SIGNAL={signal}"));
-    }
-    if !lines.is_empty() {
-        let line = format!("{}; exec \"$@\"", lines.join("; "));
-        args.command.splice(..0, ["sh", "-c", &line, "sh"].map(OsString::from));
-    }
-    if has_several {
-        let key = HEXLOWER.encode(&rand::random::<[u8; 32]>());
-        args.env.push(format!("{KEY}={key}").into());
-    }
-    args.command.splice(..0, start(has_several).map(OsString::from));
-}
-
-/// The beginning of such a command.
-fn start(has_several: bool) -> [&'static str; 7] {
-    ["sh", "-c", START, "gpuvine", SRUN, SCONTROL, if has_several { NODES } else { "" }]
-}
-
-/// Starts so many copies of a command, if the user wants several.
-pub(crate) fn start_copies(
-    processes: Option<Processes>,
-    keep_going: bool,
-    command: Vec<OsString>,
-) -> Vec<OsString> {
-    let number = match processes {
-        None => return command,
-        // The job may get more GPUs than it needs.
-        Some(Processes::ForEachGpu) => "gpu".to_owned(),
-        Some(Processes::Number(number)) => number.to_string(),
-    };
-    let number = format!("--ntasks-per-node={number}");
-    let end_all = format!("--kill-on-bad-exit={}", u8::from(!keep_going));
-    let start = ["sh", "-c", SRUN, "srun", &number, &end_all, "--overlap", "--"];
-    start.map(OsString::from).into_iter().chain(command).collect()
-}
-
 #[cfg(test)]
-mod tests;
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn commands_that_start_processes_on_all_nodes_are_recognized() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = folder.path().join("job.sh");
+        let text = "#!/bin/bash\n# not with mpirun\nexport OMP=1; time /opt/mpi/bin/mpirun ./x\n";
+        fs::write(&script, text).unwrap();
+        let starts = |command: &[&str]| {
+            are_started_by(&command.iter().map(Into::into).collect::<Vec<_>>(), true)
+        };
+        assert!(starts(&["srun", "x"]) && starts(&["/opt/mpiexec", "x"]));
+        assert!(
+            starts(&["sh", "-c", "cd x && (mpirun ./x)"]) && starts(&[script.to_str().unwrap()])
+        );
+        let script_name = script.to_str().unwrap();
+        assert!(starts(&["bash", "-e", script_name]) && starts(&["bash", "-lc", "srun x"]));
+        fs::write(&script, text.replace("time", "#")).unwrap();
+        assert!(!starts(&[script.to_str().unwrap()]) && !starts(&["sh", "-c", "torchrun x"]));
+        assert!(!starts(&["python", "x.py", "mpirun"]) && !starts(&[]));
+    }
+}

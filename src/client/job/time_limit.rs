@@ -64,10 +64,11 @@ fn number(text: &str) -> Option<u64> {
 
 /// Parses `[B:]SIGNAL[@SECONDS]`. The signal is a name or a number.
 pub(crate) fn warning(text: &str) -> Result<Warning, String> {
-    let (command_only, rest) = match text.strip_prefix("B:") {
-        Some(rest) => (true, rest),
-        None => (false, text),
-    };
+    // Slurm's `R` lets a job overlap a reservation, which no job here does.
+    let is_flag = |flag| "BRbr".contains(flag);
+    let flagged = text.split_once(':').filter(|(flags, _)| flags.chars().all(is_flag));
+    let (flags, rest) = flagged.unwrap_or(("", text));
+    let command_only = flags.contains(['B', 'b']);
     let (name, before) = match rest.split_once('@') {
         Some((name, before)) => (name, number(before)),
         None => (rest, Some(BEFORE_SECS)),

@@ -39,7 +39,7 @@ fn options_of_slurm_mean_the_same() {
     assert_eq!((job("-N 2-4").nodes, job("-c 8").cpus), (Some(2), Some(8)));
     assert_eq!((job("--mem=4000").mem, job("--mem=0").mem), (Some(4000 << 20), None));
     assert_eq!((job("--mem=8GB").mem, job("--time=UNLIMITED").time), (Some(8 << 30), Some(0)));
-    assert_eq!(job("--export=ALL,KEY,A=b").env, ["KEY", "A=b"]);
+    assert_eq!(job("--export=all,PATH,SURELY_NOT_SET,A=b").env, ["PATH", "A=b"]);
     assert_eq!(job("--tasks-per-node 2").ntasks_per_node, "2".parse::<Processes>().ok());
     assert_eq!(job("-x n[1-2],m").exclude, ["n1", "n2", "m"]);
     let named = job("-C [v100] -w n[0-1]");
@@ -71,9 +71,6 @@ fn what_would_change_the_result_is_refused_by_name() {
     ] {
         let told = options(line).unwrap_err();
         assert!(told.starts_with(why), "{told}");
-    }
-    for line in ["-i a.txt", "--test-only", "-d singleton"] {
-        assert!(options(line).unwrap().only_for_commands().is_some(), "{line}");
     }
 }
 

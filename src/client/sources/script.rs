@@ -5,13 +5,12 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::Read as _;
 use std::os::unix::ffi::OsStringExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::client::Error;
-use crate::client::job::Merge as _;
 use crate::client::slurm::{SBATCH, SlurmOptions, getopt};
 use crate::model::saved_text::plain;
-use crate::model::text::printable;
+use crate::model::text::{printable, shorten};
 
 /// The command of a job whose script comes from standard input.
 pub(crate) const STDIN: &str = "/dev/stdin";
@@ -19,12 +18,27 @@ pub(crate) const STDIN: &str = "/dev/stdin";
 /// Longest script in bytes. It is one argument, and Linux allows 128 KiB for each.
 const SCRIPT_MAX: usize = 128 * 1024 - 1;
 
-/// Writes the script to the private folder of the task and runs it there. `$0` is its name, `$1`
-/// its content. `env` gives it the variables in [`FUNCTIONS`], and would take a name with `=` for
-/// another one without `nice`.
-const RUN: &str = r#"f=$TMPDIR/$0 && printf %s "$1" >"$f" && chmod 700 "$f" && shift || exit
-[ "$GPUVINE_FUNCTIONS" ] || exec "$f" "$@"
-eval "exec env -u GPUVINE_FUNCTIONS $GPUVINE_FUNCTIONS"' nice -n 0 "$f" "$@"'"#;
+/// Writes the script to the private folder of the task. `$0` is its name, `$1` its content.
+const WRITE: &str = r#"f=$TMPDIR/$0 && printf %s "$1" >"$f" && chmod 700 "$f" && shift || exit
+set -- "$f" "$@""#;
+
+const FOR_BASH: &str = r#"[ ! -e "$GPUVINE_STEPS/for-bash" ] ||
+export GPUVINE_BASH_ENV="$BASH_ENV" BASH_ENV="$GPUVINE_STEPS/for-bash""#;
+
+const FOR_SH: &str = r#"[ ! -e "$GPUVINE_STEPS/for-sh" ] ||
+set -- SHELL -c '{ . "$GPUVINE_STEPS/for-sh"; } 2>/dev/null; . "$0"' "$@""#;
+
+/// Runs the script. `env` gives it the variables in [`FUNCTIONS`], and would take a name with `=`
+/// for another one without `nice`.
+const RUN: &str = r#"[ "$GPUVINE_FUNCTIONS" ] || exec "$@"
+eval "exec env -u GPUVINE_FUNCTIONS $GPUVINE_FUNCTIONS"' nice -n 0 "$@"'"#;
+
+/// Words in a script that need the files of the submitter's site.
+const OF_SITE: [&str; 7] =
+    ["module ", "ml ", "conda activate", "mamba activate", "source activate", "~/", "$HOME"];
+
+/// Most lines of a script that are named because of those words.
+const LINES_MAX: usize = 5;
 
 /// Carries the functions that bash has exported, such as `module`, as quoted words. `sh` would drop
 /// them, because their names have `%`.
@@ -88,21 +102,71 @@ impl Script {
 
     /// The options of its `#SBATCH` lines.
     pub(crate) fn options(&self) -> Result<SlurmOptions, Error> {
-        let understand = |line: &str| {
-            let words = shlex::split(line).ok_or("a quote is not closed")?;
-            let words: Vec<OsString> = words.into_iter().map(OsString::from).collect();
-            match getopt::scan(&SBATCH, &words)? {
-                (given, []) => SlurmOptions::new(&given),
-                (_, [word, ..]) => Err(format!("`{}` is not an option", word.display())),
-            }
+        let understand = |line: &str| match getopt::scan(&SBATCH, &words(line)?)? {
+            (given, []) => SlurmOptions::new(&given).map(|_| given),
+            (_, [word, ..]) => Err(format!("`{}` is not an option", word.display())),
         };
-        let mut options = SlurmOptions::default();
+        let mut given = Vec::new();
         for (number, line) in directives(&self.text()) {
-            options.merge(understand(line).map_err(|why| {
+            given.extend(understand(line).map_err(|why| {
                 Error::usage(format!("{} line {number}: {why}", self.path.display()))
             })?);
         }
-        Ok(options)
+        SlurmOptions::new(&given).map_err(Error::usage)
+    }
+
+    /// Its lines that are not comments, with their numbers.
+    fn code(&self) -> Vec<(usize, String)> {
+        let text = self.text();
+        let lines = (1..).zip(text.lines().map(|line| line.trim().to_owned()));
+        lines.filter(|(_, line)| !line.starts_with('#')).collect()
+    }
+
+    pub(crate) fn calls_srun(&self) -> bool {
+        self.code().iter().any(|(_, line)| line.contains("srun "))
+    }
+
+    /// Warnings about its lines that need the files of the submitter's site. The job starts in
+    /// `folder`.
+    pub(crate) fn lines_of_site(&self, folder: &Path) -> Vec<String> {
+        let own = folder.to_string_lossy();
+        let home = std::env::var("HOME").ok().filter(|home| home.len() > 1);
+        let is_of_site = |(_, line): &(usize, String)| {
+            let has_word =
+                |word: &&str| line.starts_with(word) || line.contains(&format!(" {word}"));
+            let has_path =
+                line.contains(&*own) || home.as_ref().is_some_and(|home| line.contains(home));
+            OF_SITE.iter().any(has_word) || has_path
+        };
+        let warning = |(number, line)| {
+            format!(
+                "{} line {number} may not work there: {}",
+                self.path.display(),
+                shorten(line, 60)
+            )
+        };
+        self.code().into_iter().filter(is_of_site).take(LINES_MAX).map(warning).collect()
+    }
+
+    /// The lines for `sh` that start it. A shell first reads a file of the keeper, if there is one:
+    /// see `steps/commands.rs`.
+    fn starter(&self) -> String {
+        let text = self.text();
+        let first = text.lines().next().unwrap_or_default().trim_start_matches("#!");
+        let is_shell = |name| first.split_whitespace().any(|word| Path::new(word).ends_with(name));
+        let is_login = first.split(" -").skip(1).any(|flags| flags.contains('l'));
+        let shell = shlex::try_join(first.split_whitespace().filter(|word| *word != "-"));
+        let prepare = match shell {
+            _ if is_shell("bash") => FOR_BASH.to_owned(),
+            Ok(shell)
+                if ["sh", "dash"].into_iter().any(is_shell)
+                    && (is_login || text.contains("PATH=")) =>
+            {
+                FOR_SH.replace("SHELL", &shell)
+            }
+            _ => String::new(),
+        };
+        format!("{WRITE}\n{prepare}\n{RUN}")
     }
 
     /// Its name, as a file in the private folder and as the default name of the job.
@@ -129,15 +193,43 @@ impl Script {
     /// A command that has the script in it, because the node may not have the file. `command` is
     /// the script and its arguments.
     pub(crate) fn command(self, command: Vec<OsString>) -> Vec<OsString> {
-        let run = ["sh".into(), "-c".into(), RUN.into(), self.name().into()];
+        let run = ["sh".into(), "-c".into(), self.starter().into(), self.name().into()];
         let script = OsString::from_vec(self.content);
         run.into_iter().chain([script]).chain(command.into_iter().skip(1)).collect()
     }
 }
 
-fn too_long(path: &std::path::Path) -> Error {
+fn too_long(path: &Path) -> Error {
     let told = format!("{} is longer than {SCRIPT_MAX} bytes", path.display());
     Error::usage(told).hint("move a part of it to a file on the node")
+}
+
+/// The words of an `#SBATCH` line. Unlike in a shell, `#` begins a comment also inside a word, and
+/// a backslash works between any quotes.
+fn words(line: &str) -> Result<Vec<OsString>, String> {
+    // Pyxis separates the registry of an image with `#`.
+    let has_image = line.contains("--container-image");
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut rest = line.chars();
+    while let Some(next) = rest.next() {
+        match (next, quote) {
+            ('\\', _) => word.get_or_insert_default().extend(rest.next()),
+            (_, Some(open)) if open == next => quote = None,
+            ('"' | '\'', None) => {
+                quote = Some(next);
+                word.get_or_insert_default();
+            }
+            ('#', None) if !has_image || word.is_none() => break,
+            (_, None) if next.is_whitespace() => words.extend(word.take()),
+            _ => word.get_or_insert_default().push(next),
+        }
+    }
+    match quote {
+        None => Ok(words.into_iter().chain(word).map(Into::into).collect()),
+        Some(_) => Err("a quote is not closed".into()),
+    }
 }
 
 /// The `#SBATCH` lines before the first command, with their numbers.

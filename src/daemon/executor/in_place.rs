@@ -12,6 +12,7 @@ use super::{Caller, Executor};
 use crate::core::policy::Action;
 use crate::model::files::proof_name;
 use crate::model::time::Duration;
+use crate::runtime::Account;
 
 /// How long a file server may take.
 const FOUND_WITHIN: Duration = Duration::from_secs(4);
@@ -26,9 +27,8 @@ impl Executor {
         // Threads that hang in a dead file system must leave some for the jobs of others.
         let lane = self.launcher.directories.part(&format!("proofs of {}", from.node), 2);
         let look = async {
-            let (uid, gid) = self.launcher.accounts.person_of(owner).await?;
-            let found = lane.run(move || owner_of(&file, uid, gid)).await;
-            Some(found.ok()? == uid)
+            let person = self.launcher.accounts.person_of(owner).await?;
+            lane.run(move || Ok(owner_of(&file, &person)? == person.uid)).await.ok()
         };
         timeout(FOUND_WITHIN, look).await.ok().flatten().unwrap_or_default()
     }
@@ -37,17 +37,26 @@ impl Executor {
 /// Looks with the rights of a user: NFS does not let root into home directories. The ids of file
 /// access belong to one thread, so no other work of the daemon gets them.
 #[cfg(target_os = "linux")]
-fn owner_of(file: &Path, uid: u32, gid: u32) -> io::Result<u32> {
+fn owner_of(file: &Path, person: &Account) -> io::Result<u32> {
     use nix::unistd::{setfsgid, setfsuid};
+    use rustix::process::{Gid, geteuid, getgroups};
+    use rustix::thread::set_thread_groups;
 
-    let (group, user) = (setfsgid(gid.into()), setfsuid(uid.into()));
+    if person.uid == geteuid().as_raw() {
+        return Ok(file.symlink_metadata()?.uid());
+    }
+    let groups = getgroups()?;
+    set_thread_groups(&person.groups.iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
+    let group = setfsgid(person.gid.into());
+    let user = setfsuid(person.uid.into());
     let found = file.symlink_metadata();
     setfsuid(user);
     setfsgid(group);
+    set_thread_groups(&groups)?;
     Ok(found?.uid())
 }
 
 #[cfg(not(target_os = "linux"))]
-fn owner_of(file: &Path, _uid: u32, _gid: u32) -> io::Result<u32> {
+fn owner_of(file: &Path, _: &Account) -> io::Result<u32> {
     Ok(file.symlink_metadata()?.uid())
 }

@@ -44,9 +44,9 @@ use crate::model::id::{GpuUuid, NodeId};
 use crate::model::stream::{Offer, Progress};
 use crate::model::task::{Outcome, TaskId, TaskSpec};
 use crate::model::time::{Duration, Instant, WallTime};
-use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
+use crate::runtime::environment::{ON_OWN_NODE, USES_STEPS};
 use crate::runtime::{
     Backend as _, Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved,
 };
@@ -123,7 +123,10 @@ impl Launcher {
         let port = if is_first { self.ports.reserve(task) } else { None };
         let nodes = accepted.offer.team.iter().flat_map(|team| &team.nodes);
         // Only the nodes of a job with steps may start processes on each other.
-        let has_steps = accepted.offer.command.env.iter().any(|it| it.0 == USES_STEPS.as_bytes());
+        let has_steps =
+            accepted.offer.command.env.iter().any(|(name, value)| {
+                name == USES_STEPS.as_bytes() && value != ON_OWN_NODE.as_bytes()
+            });
         let team = nodes.map_while(|node| node.task.filter(|_| has_steps)).collect();
         let about =
             About::new(LeaseRecord { port, team, ..record }, &accepted.offer, &accepted.user);

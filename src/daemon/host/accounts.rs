@@ -243,12 +243,15 @@ impl Accounts {
 
     /// The user and group id of the tasks of an owner, if that account may be a person's: one that
     /// the operator has allowed with `owner_accounts`, or that of the daemon itself.
-    pub(crate) async fn person_of(&self, owner: &str) -> Option<(u32, u32)> {
-        if let Some(account) = self.of_owner(owner).await.ok()?.and_then(|user| user.account) {
-            return Some((account.uid, account.gid));
-        }
-        let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        self.default.account.is_none().then_some(own)
+    pub(crate) async fn person_of(&self, owner: &str) -> Option<Account> {
+        let daemon = || Account {
+            uid: rustix::process::geteuid().as_raw(),
+            gid: rustix::process::getegid().as_raw(),
+            groups: Vec::new(),
+            own: None,
+        };
+        let of_owner = self.of_owner(owner).await.ok()?.and_then(|user| user.account);
+        of_owner.or_else(|| self.default.account.is_none().then(daemon))
     }
 
     /// Whether the tasks of an owner get the home directory of the account that they run as. They

@@ -4,12 +4,12 @@
 use data_encoding::BASE64;
 
 use crate::api::Submit;
+use crate::client::job::steps::COPIES;
 use crate::core::jobs::ExpectedEnd;
 use crate::model::command_line::CommandLine;
 use crate::model::memory_size;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
-use crate::runtime::environment::JOB_NAME;
 
 /// A variable that `gpuvine run` sets.
 const PROCESSES: &str = "SLURM_NTASKS_PER_NODE";
@@ -25,7 +25,7 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
         flag("detach", submit.detached && submit.array.is_none()),
         option("name", (!submit.name.is_empty()).then(|| submit.name.clone())),
         option("nodes", submit.nodes.map(|nodes| nodes.to_string())),
-        processes(submit),
+        option("ntasks-per-node", processes(submit)),
         flag("keep-going", submit.keep_going),
         option("gpus", Some(submit.gpu_spec().to_string())),
         option("node", submit.node.clone()),
@@ -69,10 +69,9 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     // Without a value, the variable is copied from the environment.
     let env = submit.env.iter().map(|(name, _)| text(name));
     // `gpuvine run` itself sets those.
-    let is_ours =
-        |name: &String| name.starts_with("GPUVINE_") || name == PROCESSES || name == JOB_NAME;
-    // Slurm's commands send hundreds, which would leave no room for the command.
-    let env = env.filter(|_| submit.details.directory.is_empty());
+    let is_ours = |name: &String| name.starts_with("GPUVINE_") || name.starts_with("SLURM_");
+    // A job in place gets hundreds, which would leave no room for the command.
+    let env = env.filter(|_| !submit.details.in_place);
     let env = env.filter(|name| !is_ours(name)).map(|name| format!("--env={name}"));
     let words = if submit.typed.is_empty() { &submit.args } else { &submit.typed };
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));
@@ -84,14 +83,10 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
 }
 
-/// The option `--ntasks-per-node`. `gpuvine run` replaces it by a script that gets it as its first
-/// argument, or by a variable for commands that start the processes themselves.
+/// The value of `--ntasks-per-node`.
 fn processes(submit: &Submit) -> Option<String> {
-    if let Some((_, number)) = submit.env.iter().find(|(name, _)| text(name) == PROCESSES) {
-        return Some(format!("--ntasks-per-node={}", text(number)));
-    }
-    let option = submit.args.get(4).filter(|_| !submit.typed.is_empty()).map(text)?;
-    option.starts_with("--ntasks-per-node=").then_some(option)
+    let found = submit.env.iter().find(|(name, _)| [PROCESSES, COPIES].contains(&&*text(name)));
+    found.map(|(_, number)| text(number))
 }
 
 fn text(encoded: &String) -> String {

@@ -104,7 +104,11 @@ pub(super) async fn nodes(
     // A laptop always sees its own directory, but gets only jobs that no server can run.
     let count = draft.gang.map_or(1, |gang| gang.nodes as usize);
     let needs_server = fits_always_on(&need, count, known.iter().copied());
-    let fitting = known.iter().filter(|it| could_fill(&need, it) || it.may_have_more());
+    // A node whose driver does not answer may have GPUs, but most such nodes are desktops without.
+    let are_enough = known.iter().filter(|report| could_fill(&need, report)).count() >= count;
+    let fitting = known
+        .iter()
+        .filter(|report| could_fill(&need, report) || !are_enough && report.may_have_more());
     let fitting = fitting.filter(|report| !(needs_server && report.sleeps()));
     let fitting: Starts = fitting.map(|report| (report.node, report.incarnation)).collect();
     let mut alive = fitting.clone();

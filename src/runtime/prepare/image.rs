@@ -5,6 +5,7 @@
 //! Docker cannot be used: its containers belong to a service of root, and others cannot enter them.
 
 mod apptainer;
+mod own_program;
 mod podman;
 
 use std::ffi::{OsStr, OsString};
@@ -20,6 +21,7 @@ use super::{PrepareError, cdi, os, value};
 use crate::model::files::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{IMAGE_FOLDER, Image};
+use crate::runtime::environment::PROGRAM;
 use crate::runtime::environment::network::CERTIFICATES;
 use crate::runtime::os::processes::MARK;
 use crate::runtime::os::programs::find_program;
@@ -103,7 +105,14 @@ impl Container {
         let place = Place::take(cache, name)?;
         place.keep()?;
         let enter = if self.engine.ends_with(PODMAN) { podman::enter } else { apptainer::enter };
-        let command = enter(&self, cache, &place.folder, line)?;
+        let mut mounts: Vec<_> =
+            self.folders()?.iter().map(|path| mount_option(path, path)).collect();
+        let program = std::env::var_os(PROGRAM);
+        if let Some(program) = &program {
+            mounts.extend(own_program::share(program.as_ref(), &place.folder)?);
+        }
+        let mut command = enter(&self, cache, &place.folder, &mounts, line)?;
+        command.envs(program.map(|_| (PROGRAM, own_program::SCRIPT)));
         Ok((command, place))
     }
 
@@ -130,11 +139,11 @@ fn temporary_link() -> Option<(PathBuf, PathBuf)> {
     Some((link, folder))
 }
 
-/// The value of `--mount` that shows a folder at the same path. Both engines read it as a line of
-/// CSV, so the path may have commas and colons.
-fn bind_option(folder: &Path) -> String {
-    let folder = folder.to_string_lossy().replace('"', "\"\"");
-    format!("type=bind,\"source={folder}\",\"destination={folder}\"")
+/// The value of `--mount` that shows a folder in a container. Both engines read it as a line of
+/// CSV, so the paths may have commas and colons.
+fn mount_option(from: &Path, to: &Path) -> String {
+    let [from, to] = [from, to].map(|path| path.to_string_lossy().replace('"', "\"\""));
+    format!("type=bind,\"source={from}\",\"destination={to}\"")
 }
 
 /// The program that runs containers here, and its names for these GPUs.

@@ -269,6 +269,7 @@ fn launch(
             _ => {}
         }
     }
+    add_shell_files(start);
     let [stdout, stderr] = outputs;
     let (mut child, beginning) = match prepare::command(start)? {
         Some((child, beginning)) => (child, Some(beginning)),
@@ -304,6 +305,19 @@ fn launch(
         }
     };
     Ok((child, beginning.map(Beginning::inherited)))
+}
+
+/// Creates the start-up files that a script names, in a home that the node has made for its user.
+/// Otherwise `set -e; . ~/.bashrc` would end the script.
+fn add_shell_files(start: &Start) {
+    let Some(home) = &start.home else { return };
+    for name in [".bash_profile", ".bashrc", ".cshrc", ".profile", ".zshrc"] {
+        let path = format!("/{name}");
+        if start.command.args.iter().any(|arg| String::from_utf8_lossy(arg).contains(&path)) {
+            // Fails if an earlier job has created the file.
+            let _ = fs::File::create_new(Path::new(OsStr::from_bytes(home)).join(name));
+        }
+    }
 }
 
 /// Gives a process the environment and the directory of the task's command, or of its element with

@@ -42,6 +42,8 @@ use self::mirror::Mirror;
 pub(super) use self::names::add_missing as add_missing_names;
 use super::login::replace;
 use super::server::fork_alone;
+use crate::runtime::SLURM_COMMANDS;
+use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::team::with_hosts;
 use crate::runtime::os::account::Account;
 use crate::runtime::os::control_groups::ControlGroups;
@@ -88,6 +90,19 @@ const HOSTS: &str = "/etc/hosts";
 
 /// Restrictions that suit every mount in this file.
 const PLAIN: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+
+/// Shows this program in the place of the commands of a Slurm that is still installed. They would
+/// not know the job.
+fn cover_slurm(program: &Path) {
+    for folder in ["/usr/bin", "/usr/local/bin", "/opt/slurm/bin"] {
+        for command in SLURM_COMMANDS.map(|name| Path::new(folder).join(name)) {
+            if command.symlink_metadata().is_ok_and(|found| !found.is_symlink()) {
+                // Without the mount, scripts still find our commands first in PATH.
+                let _ = mounts::bind(program, &command);
+            }
+        }
+    }
+}
 
 /// The namespaces of this process, used for one task after another.
 pub(super) struct Sandbox {
@@ -199,6 +214,9 @@ impl Sandbox {
         }
         if let Some(own) = &start.gpu_files {
             hide_other_gpus(own)?;
+        }
+        if start.variable(USES_STEPS).is_some() {
+            cover_slurm(&shown_program(start.tasks()).join("gpuvine"));
         }
         if !start.hosts.is_empty()
             && let Ok(machine) = fs::read_to_string(HOSTS)

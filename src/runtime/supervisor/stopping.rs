@@ -216,10 +216,15 @@ enum StepRole {
 }
 
 fn step_role(pid: Pid) -> Option<StepRole> {
-    let line =
-        (program(pid) == "gpuvine").then(|| fs::read(format!("/proc/{pid}/cmdline")))?.ok()?;
+    let skipped = match &*program(pid) {
+        "gpuvine" | "srun" => 0,
+        // In a container, the command line begins with `LOADER --library-path FOLDERS`.
+        name if name.starts_with("ld-") => 3,
+        _ => return None,
+    };
+    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let line = String::from_utf8_lossy(&line);
-    let mut words = line.split('\0');
+    let mut words = line.split('\0').skip(skipped);
     match words.next()?.rsplit('/').next() {
         Some("srun") => Some(StepRole::Srun),
         _ => (words.next() == Some(STEPS)).then_some(StepRole::Keeper),

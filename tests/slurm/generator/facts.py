@@ -71,6 +71,8 @@ def without_choices(script: Script, record: Record, step: list[Record]) -> Recor
     for name, value in record.items():
         if name == "SLURM_SUBMIT_HOST":
             record[name] = value.replace("laptop", "n0")
+        elif name == "SLURM_JOB_PARTITION":
+            record[name] = value.split(",")[0]
         elif name in ("SLURM_JOB_GPUS", "SLURM_STEP_GPUS"):
             record[name] = re.sub(r"\d+", "N", value)
         elif name in ("SLURM_STEP_ID", "SLURM_STEPID") and script.texts("parallel"):

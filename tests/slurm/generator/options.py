@@ -16,13 +16,13 @@ class Option(NamedTuple):
     affects: str = ""
 
 
-GPUS = "GPU"
+GPUS = "GPU|accepted|exit"
 MEMORY = "_MEM_"
 CPUS = "CPU|_MEM_"
 # Together with --nodes, a number of threads makes Slurm set a number of tasks.
 THREADS = "CPU|THREADS|_CORE|NTASKS$|NPROCS"
 FILES = "^file"
-LAYOUT = "processes|host|NODE|TASK|PROC|LOCALID|GTIDS|DIST|CPU|GPU|_MEM_|^file|exit|State"
+LAYOUT = "processes|host|NODE|TASK|PROC|LOCALID|GTIDS|DIST|CPU|GPU|_MEM_|^file|exit|State|accepted"
 RARE = 0.15
 
 # Values of --begin that do not arrive while a script is watched.
@@ -38,7 +38,7 @@ OPTIONS = {option.name: option for option in [
     Option("job-name", "J", 60, 3, "train llama-7b exp_1", "my~job a#b 1 bert.v2 lr=0.1 übung a,b"),
     Option("time", "t", 55, 2, "10 01:00:00 48:00:00 1-00:00:00 30:00",
            "2-12 1-2:30 0 0:90 1:2:3 UNLIMITED infinite -1 0-00:05 100:00:00 1h", "TimeLimit"),
-    Option("output", "o", 50, 5, OUTPUT, PATTERNS, FILES),
+    Option("output", "o", 50, 5, OUTPUT, PATTERNS, f"{FILES}|batch processes"),
     Option("error", "e", 22, 2, "%j.err logs/%x-%j.err %A_%a.err", f"{OUTPUT} /dev/null", FILES),
     Option("open-mode", "", 4, 1, "append truncate", "APPEND a t Truncate", FILES),
     Option("input", "i", 0.7, 1, "input.txt /dev/null", "none 0 all", FILES),
@@ -49,22 +49,22 @@ OPTIONS = {option.name: option for option in [
     Option("tasks-per-node", "", 1.5, RARE, "1 2", "", LAYOUT),
     Option("ntasks-per-gpu", "", 1, 0.5, "1 2", "", LAYOUT),
     Option("cpus-per-task", "c", 42, 9, "1 2 2 4", "3 8 64", CPUS),
-    Option("cpus-per-gpu", "", 3, 0.5, "1 2", "4", CPUS),
+    Option("cpus-per-gpu", "", 3, 0.5, "1 2", "4", f"{CPUS}|exit"),
     Option("mem", "", 38, 3, "1G 2G 4G 500M 2000 4GB", "1g 2gb 512m 600MB 1048576K 0 0 8g 1T 1.5G",
            MEMORY),
     Option("mem-per-cpu", "", 9, 1, "500M 1G 200", "1g 1GB 300mb 0 4G", MEMORY),
     Option("mem-per-gpu", "", 2, 0.5, "1G 500M", "2gb 1000", MEMORY),
     Option("gres", "", 42, 7, "gpu:1 gpu:1 gpu:2 gpu:4 gpu:a100:1 gpu:a100:2",
-           "gpu gpu:a100 gpu:0 gpu:A100:1 GPU:1 none gpu:3 gpu:8 gpu:h100:1", GPUS),
+           "gpu gpu:a100 gpu:0 gpu:a100:3 GPU:1 none gpu:3 gpu:8 gpu:h100:1", GPUS),
     Option("gpus", "G", 12, 5, "1 2 4 a100:2", "0 3 6 8 a100:1", GPUS),
     Option("gpus-per-node", "", 12, 2, "1 2 4 a100:2", "0 3", GPUS),
     Option("gpus-per-task", "", 7, 5, "1 1 2", "a100:1 0", GPUS),
     Option("gpu-bind", "", 3, 7, "closest none single:1 map_gpu:0,1 per_task:1", BINDINGS, GPUS),
     Option("export", "", 9, 5, "ALL ALL NONE ALL,LR=0.1 all",
            "none All LR=0.1 FROM_SHELL LR=0.1,ALL ALL,LR=1,MODE=a~b ALL,FROM_SHELL=new ALL,LR= "
-           "all,LR=a=b NIL", "LR|MODE|FROM_|EXPORT"),
+           "all,LR=a=b NIL", "LR|MODE|FROM_|EXPORT|exit"),
     Option("begin", "b", 4, RARE, "now now now+1 now+0 NOW now+1second today 2020-01-01", LATER),
-    Option("partition", "p", 30, 1, "all", "big all,big", "host|NODELIST|NODENAME|^file"),
+    Option("partition", "p", 30, 1, "all", "big all,big", "host|NODELIST|NODENAME|^file|accepted"),
     Option("account", "A", 14, 0.5, "lab", "Lab-1"),
     Option("qos", "q", 5, RARE, "normal"),
     Option("mail-type", "", 9, RARE, "ALL END,FAIL BEGIN", "end NONE TIME_LIMIT_80"),

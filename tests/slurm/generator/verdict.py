@@ -26,12 +26,29 @@ class Difference(NamedTuple):
     ours: str
 
 
+def as_in_run(name: str, value: str) -> str:
+    """A fact without the differences in the table of docs/slurm.md."""
+    if name.endswith("NODELIST"):
+        return value.replace("n[0-1]", "n0,n1")
+    if name.endswith("exit") and value in ("1", "2", "13", "126", "127", "255"):
+        return "error of srun"
+    if name == "TimeLimit" and re.fullmatch(r"\d+:\d+:\d+", value):
+        hours, minutes, seconds = map(int, value.split(":"))
+        return f"{60 * hours + minutes + (seconds > 0)} minutes"
+    return value
+
+
 def as_promised(script: Script, way: str, facts: Facts) -> Facts:
     """Removes the differences between the ways that releases have promised."""
     facts, options = dict(facts), script.options()
     if way != "in-place" and "FROM_SHELL" not in script.text:
         facts = {name: value for name, value in facts.items() if "FROM_SHELL" not in name}
+    for step in STEPS:
+        # For PyTorch, each process of a step is told how many there are on its node.
+        if any(facts.get(f"{step} SLURM_{it}") != "1" for it in ("NTASKS", "JOB_NUM_NODES")):
+            facts.pop(f"{step} SLURM_NTASKS_PER_NODE", None)
     if way == "run" and "terminal" in facts:
+        facts = {name: as_in_run(name, value) for name, value in facts.items()}
         usual = [name for name in facts if re.fullmatch(r"file (logs/)?slurm-JOB.*", name)]
         lines = [line for name in [*usual, "terminal"] for line in facts.pop(name).splitlines()]
         facts["file (terminal)"] = "" if "array" in options else "\n".join(sorted(lines))
@@ -88,6 +105,8 @@ def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> D
     subject = "file" if fact.startswith("file") else re.sub(r"^step\d", "step", fact)
     parts = [part for part in script.parts if part.option]
     notes = [line for line in ours.messages if not GENERIC.search(line)]
+    if subject != "file":
+        notes = [line for line in notes if "has its own copy" not in line]
     if found == "no" and fact == "accepted" or subject == "step exit" and expected == UNSET:
         told, notes = "refused", errors(ours)
         parts = [part for part in parts if part.place in ("batch", fact.split()[0])]

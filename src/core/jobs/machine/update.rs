@@ -72,7 +72,7 @@ impl Jobs {
 }
 
 fn apply(change: JobChange, spec: &mut JobSpec) {
-    let JobChange { time_limit_secs, priority, nice, name, at_once, steps } = change;
+    let JobChange { time_limit_secs, priority, nice, name, at_once, steps, max_rss_bytes } = change;
     spec.priority = priority.unwrap_or(spec.priority);
     if let Some(name) = name {
         spec.name = name;
@@ -89,6 +89,7 @@ fn apply(change: JobChange, spec: &mut JobSpec) {
     let details = &mut spec.command_line.get_or_insert_default().details;
     details.time_limit_secs = limit.unwrap_or(details.time_limit_secs);
     details.nice = nice.unwrap_or(details.nice);
+    details.max_rss_bytes = max_rss_bytes.or(details.max_rss_bytes);
     if let Some(steps) = steps {
         details.steps = steps;
     }

@@ -55,12 +55,12 @@ impl Launcher {
     /// Whether a task has the account of a person, who is its owner.
     async fn runs_as_owner(&self, lease: &LeaseRecord) -> bool {
         let person = self.accounts.person_of(&lease.owner).await;
-        let (Some(submitter), Some((uid, _))) = (lease.submitter, person) else { return false };
+        let (Some(submitter), Some(person)) = (lease.submitter, person) else { return false };
         let task = TaskOfPerson {
             owner: &lease.owner,
             realm: Realm::new(submitter.in_mesh, Some(submitter.node), self.me),
             node_user: self.keys.node_user.as_deref(),
-            has_owner_account: uid != rustix::process::geteuid().as_raw(),
+            has_owner_account: person.uid != rustix::process::geteuid().as_raw(),
         };
         task.is_allowed()
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use super::{ARCHIVES, CERTIFICATES, Container, NVIDIA, bind_option, qualified};
+use super::{ARCHIVES, CERTIFICATES, Container, NVIDIA, qualified};
 use crate::runtime::prepare::{PrepareError, run};
 
 /// Exists if the node has GPUs of AMD.
@@ -19,6 +19,7 @@ pub(super) fn enter(
     container: &Container,
     cache: &Path,
     place: &Path,
+    mounts: &[String],
     line: &[OsString],
 ) -> Result<Command, PrepareError> {
     let name = &container.image.name;
@@ -55,9 +56,7 @@ pub(super) fn enter(
     command.args(["exec", "--no-privs", "--userns", "--writable-tmpfs", "--home"]);
     let home = std::env::var_os("HOME").filter(|home| Path::new(home).is_dir());
     command.arg(home.unwrap_or_else(|| container.work.clone().into()));
-    for folder in container.folders()? {
-        command.arg("--mount").arg(bind_option(&folder));
-    }
+    command.args(mounts.iter().flat_map(|mount| ["--mount", mount]));
     command.arg("--pwd").arg(&folder);
     // The files that they name are not in the image.
     for name in CERTIFICATES.iter().filter(|name| container.unset.iter().any(|it| it == *name)) {

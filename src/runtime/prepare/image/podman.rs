@@ -22,7 +22,7 @@ use std::process::{Command, Output};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
-use super::{Container, bind_option, is_archive, qualified, temporary_link};
+use super::{Container, is_archive, mount_option, qualified, temporary_link};
 use crate::runtime::prepare::{PrepareError, run};
 use crate::runtime::storage::folders::SHORT_PATHS;
 
@@ -64,6 +64,7 @@ pub(super) fn enter(
     container: &Container,
     cache: &Path,
     place: &Path,
+    mounts: &[String],
     line: &[OsString],
 ) -> Result<Command, PrepareError> {
     become_root(container.ids).map_err(|error| {
@@ -85,7 +86,8 @@ pub(super) fn enter(
     let mut store = OsString::from("overlay.imagestore=");
     store.push(images);
     create.arg("--storage-opt").arg(&store);
-    add_options(container, &mut create)?;
+    add_options(container, &mut create);
+    create.args(mounts.iter().flat_map(|mount| ["--mount", mount]));
     let id = call(create.arg(image))?;
     let call_for = |words: &[&str]| {
         let mut command = podman(place)?;
@@ -210,7 +212,7 @@ fn podman(container: &Container, folder: &Path) -> io::Result<Command> {
     Ok(command)
 }
 
-fn add_options(container: &Container, command: &mut Command) -> io::Result<()> {
+fn add_options(container: &Container, command: &mut Command) {
     command.args(["create", "--pull=never", "--log-driver=none", "--entrypoint", PROGRAM]);
     // It is already limited like the task, and uses its network.
     command.args(["--cgroups=disabled", "--network=host", "--security-opt=label=disable"]);
@@ -224,10 +226,9 @@ fn add_options(container: &Container, command: &mut Command) -> io::Result<()> {
     command.args(container.gpus.iter().map(|gpu| format!("--device=nvidia.com/gpu={gpu}")));
     let caches = caches().into_iter().map(|(_, folder)| folder);
     let rdma = Some(PathBuf::from(RDMA)).filter(|folder| folder.is_dir());
-    for folder in container.folders()?.into_iter().chain(caches).chain(rdma) {
-        command.arg("--mount").arg(bind_option(&folder));
+    for folder in caches.chain(rdma) {
+        command.arg("--mount").arg(mount_option(&folder, &folder));
     }
-    Ok(())
 }
 
 #[cfg(target_os = "linux")]
@@ -301,8 +302,9 @@ fn become_root((uid, gid): (u32, u32)) -> io::Result<()> {
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
     // Other tasks of this user must not share it.
     mount(Some("gpuvine"), MEMORY, Some("tmpfs"), MsFlags::empty(), none)?;
-    if Path::new("/sys/fs/cgroup/unified").exists() {
-        // crun refuses to run where both versions of cgroups are in use, even if it needs none.
+    let is_empty = fs::read_dir("/sys/fs/cgroup").is_ok_and(|mut files| files.next().is_none());
+    if is_empty || Path::new("/sys/fs/cgroup/unified").exists() {
+        // crun needs no cgroups here, but refuses to run unless exactly one version is mounted.
         mount(Some("gpuvine"), "/sys/fs/cgroup", Some("tmpfs"), MsFlags::empty(), none)?;
     }
     Ok(())
@@ -330,7 +332,7 @@ mod tests {
         let container = r#"{"engine": "podman", "image": {"name": "x"}, "unset": [],
             "gpus": ["GPU-a", "MIG-b"], "work": "/", "ids": [1, 1]}"#;
         let mut podman = Command::new("podman");
-        add_options(&Container::read(container.as_ref()).unwrap(), &mut podman).unwrap();
+        add_options(&Container::read(container.as_ref()).unwrap(), &mut podman);
         let devices = podman.get_args().filter_map(|it| it.to_str()?.strip_prefix("--device="));
         assert_eq!(devices.collect::<Vec<_>>(), ["nvidia.com/gpu=GPU-a", "nvidia.com/gpu=MIG-b"]);
     }

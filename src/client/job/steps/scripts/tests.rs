@@ -1,10 +1,11 @@
-//! Tests of `srun`, on one node and on several.
+//! Tests of the script `srun`, on one node and on several.
 
 use std::env;
 use std::fs::{self, Permissions};
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -257,24 +258,6 @@ fn steps_at_the_same_time_get_different_gpus_on_all_nodes() {
                   done; wait; ls -d *.[01]";
     let expected = ["alpha.0", "alpha.1", "beta.0", "beta.1"];
     assert_eq!(run(script), (Some(0), expected.map(str::to_owned).into()));
-}
-
-#[test]
-fn commands_that_start_processes_on_all_nodes_are_recognized() {
-    let folder = tempfile::tempdir().unwrap();
-    let script = folder.path().join("job.sh");
-    let text = "#!/bin/bash\n# not with mpirun\nexport OMP=1; time /opt/mpi/bin/mpirun ./x\n";
-    fs::write(&script, text).unwrap();
-    let starts = |command: &[&str]| {
-        are_started_by(&command.iter().map(Into::into).collect::<Vec<_>>(), true)
-    };
-    assert!(starts(&["srun", "x"]) && starts(&["/opt/mpiexec", "x"]));
-    assert!(starts(&["sh", "-c", "cd x && (mpirun ./x)"]) && starts(&[script.to_str().unwrap()]));
-    let script_name = script.to_str().unwrap();
-    assert!(starts(&["bash", "-e", script_name]) && starts(&["bash", "-lc", "srun x"]));
-    fs::write(&script, text.replace("time", "#")).unwrap();
-    assert!(!starts(&[script.to_str().unwrap()]) && !starts(&["sh", "-c", "torchrun x"]));
-    assert!(!starts(&["python", "x.py", "mpirun"]) && !starts(&[]));
 }
 
 /// Before the fix, it was not found, although `gpuvine run -- python` worked.
