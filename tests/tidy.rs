@@ -336,7 +336,9 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 9] = [
+const UNSAFE: [&str; 10] = [
+    // Limits of a child are set between `fork` and `exec`.
+    "src/client/job/limits.rs",
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
     // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.

@@ -106,6 +106,10 @@ impl SlurmOptions {
         Self::new(&kept.chain(&later.given).cloned().collect::<Vec<_>>())
     }
 
+    pub(crate) fn is_repeated(&self, name: &str) -> bool {
+        self.given.iter().filter(|option| option.name == name).count() > 1
+    }
+
     pub(crate) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
@@ -218,7 +222,7 @@ pub(crate) fn exported(value: &str) -> Vec<String> {
     let mut quote = None;
     let entries = value.split(|next| {
         match quote {
-            None if "\"'".contains(next) => quote = Some(next),
+            None if "\"'".contains(next) && value.matches(next).count() > 1 => quote = Some(next),
             Some(open) if open == next => quote = None,
             _ => {}
         }

@@ -13,6 +13,7 @@ use std::path::Path;
 use self::interpreter::{run_file, warning};
 pub(crate) use self::script::{FUNCTIONS, STDIN, Script};
 use super::Error;
+use super::job::limits::Limits;
 use super::job::output::shell_word;
 use super::job::{Job, JobOptions, Merge as _, notify, steps};
 use super::progress::Progress;
@@ -48,7 +49,10 @@ pub(crate) fn complete(
     let mut options = usual.clone();
     options.merge(typed.clone());
     check_exists(&options)?;
-    let starts_steps = steps::are_started_by(&options.command, options.has_several_nodes());
+    let starts_steps = steps::are_started_by(
+        &options.command,
+        options.has_several_nodes() || options.names_processes(),
+    );
     let only_here = is_only_here(&options);
 
     let first = options.command.first().cloned().unwrap_or_default();
@@ -63,7 +67,9 @@ pub(crate) fn complete(
                 tell_lost(&script, &slurm, progress)?;
             }
             // A directory that only the node has cannot get files from this machine.
-            if slurm.job.chdir.as_ref().is_some_and(|folder| Path::new(folder).is_dir()) {
+            if typed.chdir.is_none()
+                && slurm.job.chdir.as_ref().is_some_and(|folder| Path::new(folder).is_dir())
+            {
                 slurm::job::anchor_files(&mut slurm.job);
             }
             let mut job = for_slurm(script, &slurm, typed)?;
@@ -157,6 +163,19 @@ fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) -> 
     let ignored: Vec<&str> = ignored.map(|option| option.typed.as_str()).collect();
     if !ignored.is_empty() {
         progress.message(&format!("{path}: ignored {}", ignored.join(", ")));
+    }
+    for name in ["dependency", "exclude", "export"].iter().filter(|name| slurm.is_repeated(name)) {
+        progress.message(&format!("{path}: as in Slurm, only the last --{name} counts: join them"));
+    }
+    for number in script.cut_lines() {
+        progress
+            .message(&format!("{path} line {number}: as in Slurm, `#` begins a comment: quote it"));
+    }
+    for name in Limits::own(None).unwrap_or_default().harmful().filter(|_| !slurm.has("propagate"))
+    {
+        progress.message(&format!(
+            "{path} gets your `ulimit` for {name}, unless it has --propagate=NONE"
+        ));
     }
     if slurm.exports_all != Some(false) {
         let variables = script.named_variables();

@@ -151,7 +151,14 @@ impl Sender<'_> {
             return Ok(false);
         }
         let nodes = self.client.until_answered(async |it| it.nodes().await).await?;
-        let is_earlier = |node: &&NodeView| node.holds_back_jobs() && (is_new || !node.runs_steps);
+        let is_named = |node: &NodeView| {
+            options.node.as_ref().is_some_and(|name| *name == node.name || node.id.ends_with(name))
+        };
+        let is_earlier = |node: &&NodeView| {
+            let matters =
+                node.holds_back_jobs() || is_named(node) && node.version.starts_with("0.1.");
+            matters && (is_new || !node.runs_steps)
+        };
         let Some(earlier) = nodes.iter().find(is_earlier) else { return Ok(false) };
         let cause = format!("{} has an earlier version of gpuvine", printable(&earlier.name));
         if job.setup.allocation.is_some() {

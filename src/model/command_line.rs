@@ -138,6 +138,9 @@ pub struct StepView {
     pub ended: Option<WallTime>,
     /// How its worst process ended.
     pub status: Option<ExitStatus>,
+    /// Its CPUs and its GPUs, on all nodes together.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) resources: Option<(u32, usize)>,
     /// The most memory that one of its processes has used, with the children of that process.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_rss_bytes: Option<u64>,

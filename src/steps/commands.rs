@@ -9,15 +9,16 @@ use std::path::{Path, PathBuf};
 use crate::runtime::SLURM_COMMANDS;
 
 /// For `BASH_ENV`. Before each command, it puts the folder `@` first if a new `PATH` leads to
-/// another `srun` or to none. A function `srun` would not get the signals of `kill $!`. The argument
-/// keeps `$_`, and the redirections keep this out of `set -x`.
+/// no `srun`, or to another one that is not a wrapper script. A function `srun` would not get the
+/// signals of `kill $!`. The argument keeps `$_`, and the redirections keep this out of `set -x`.
 const FOR_BASH: &str = r#"{
     _gpuvine_path() {
-        [[ ${PATH-} != "${_gpuvine_checked-}" ]] || return 0
-        hash srun && [[ ${BASH_CMDS[srun]-} == @/srun ]] || PATH=@:${PATH-}
+        local start=
+        hash srun && read -rn 2 start <"${BASH_CMDS[srun]-}" || :
+    [[ ${BASH_CMDS[srun]-} == @/srun || $start == '#!' && :$PATH: == *:@:* ]] || PATH=@:${PATH-}
         _gpuvine_checked=$PATH
     }
-    trap '{ _gpuvine_path "$_"; } 2>/dev/null' DEBUG
+    trap '{ [[ ${PATH-} == "${_gpuvine_checked-}" ]] || _gpuvine_path "$_"; } 2>/dev/null' DEBUG
     BASH_ENV=$GPUVINE_BASH_ENV
     unset GPUVINE_BASH_ENV
     [[ $BASH_ENV ]] || unset BASH_ENV

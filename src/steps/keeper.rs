@@ -196,12 +196,13 @@ impl Keeper {
         if !io::stdin().is_terminal() {
             script.process_group(0);
         }
-        match self.place.setup.limits.apply(|| script.spawn()) {
+        match self.place.setup.limits.apply(&mut script).spawn() {
             Ok(mut child) => {
                 self.script = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
                 let send = self.sender(Event::ScriptEnded);
+                let is_measured = self.place.is_accounted();
                 spawn_local(async move {
-                    let ending = memory::wait(&mut child).await;
+                    let ending = memory::wait(&mut child, is_measured).await;
                     // The supervisor's signal came first, and its event has to come first, too.
                     tokio::task::yield_now().await;
                     send(ending);
@@ -395,8 +396,7 @@ impl Keeper {
         let others = join_all(others.collect::<Vec<_>>());
         let clients = join_all(clients.into_values().map(|link| link.task).collect::<Vec<_>>());
         let stored = async {
-            let is_shown = place.setup.follows_slurm() && place.text("GPUVINE_ARRAY_ID").is_empty();
-            let client = task_client().filter(|_| is_shown && place.rank == 0)?;
+            let client = task_client().filter(|_| place.is_accounted() && place.rank == 0)?;
             let change = JobChange { steps: Some(router.list()), ..JobChange::default() };
             let job = place.text("GPUVINE_JOB_ID");
             let measured = JobChange { max_rss_bytes: script_bytes, ..change.clone() };

@@ -78,7 +78,10 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
     let gpus = of_tasks.or(of_all).or(shape.gpus_per_node).map(|count| count as usize);
     let cpus = shape.cpus_per_task.unwrap_or(1);
     let needed = cpus.saturating_mul(each);
-    open.sort_by_key(|room| !shape.overlaps && !room.has_cpus(needed));
+    open.sort_by_key(|room| match room.cpus {
+        None if shape.is_exact && !shape.overlaps => room.busy,
+        _ => u32::from(!shape.overlaps && !room.has_cpus(needed)),
+    });
     let choose = |ignores_others: bool| {
         let share = |room: &&Room<'_>| {
             let count = gpus.unwrap_or(room.taken.len());

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::process::Child;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::model::backoff::Backoff;
@@ -18,15 +19,20 @@ const SAMPLES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// Bytes in a unit of `ru_maxrss`.
 const RSS_UNIT: u64 = if cfg!(target_os = "macos") { 1 } else { 1024 };
 
-/// Waits for the end of a process. Also returns the most bytes that it has used.
-pub(super) async fn wait(child: &mut Child) -> (ExitStatus, u64) {
+/// Waits for the end of a process. Also returns the most bytes that it has used, if measured.
+pub(super) async fn wait(child: &mut Child, is_measured: bool) -> (ExitStatus, u64) {
+    if !is_measured {
+        return (child.wait().await.map_or(ExitStatus::Lost, super::status_of), 0);
+    }
     let mut most = child.id().and_then(resident).map_or(0, |(_, peak)| peak);
     let mut samples = 0;
     loop {
         if let Ok(status) = timeout(SAMPLES.wait(samples), child.wait()).await {
             return (status.map_or(ExitStatus::Lost, super::status_of), most.max(new_record()));
         }
-        most = most.max(child.id().map_or(0, sample));
+        // A sample reads all of `/proc`, and output must not wait for that.
+        let pid = child.id();
+        most = most.max(spawn_blocking(move || pid.map_or(0, sample)).await.unwrap_or(0));
         samples += 1;
     }
 }

@@ -145,7 +145,7 @@ impl Running {
         let (end, ended) = watch::channel(false);
         let group = self.groups.borrow().get(&task).copied();
         let wait = async {
-            let ending = memory::wait(&mut child).await;
+            let ending = memory::wait(&mut child, self.reports_memory).await;
             // The notice that the job ends may be ready together with the end of this process.
             tokio::task::yield_now().await;
             // A shell ends at once, while the program that it has started saves its work.
@@ -177,10 +177,10 @@ impl Running {
     }
 
     async fn copy(
-        &self,
+        self: &Rc<Self>,
         task: u32,
         output: Output,
-        pipe: Option<impl AsyncRead + Unpin>,
+        pipe: Option<impl AsyncRead + Unpin + 'static>,
         mut ended: watch::Receiver<bool>,
     ) {
         let Some(mut pipe) = pipe else { return };
@@ -196,7 +196,7 @@ impl Running {
             let len = tokio::select! {
                 biased;
                 len = pipe.read(&mut buffer) => len.unwrap_or(0),
-                () = &mut is_over => 0,
+                () = &mut is_over => break,
             };
             rest += if *has_ended.borrow() { len } else { 0 };
             if len == 0 {
@@ -212,6 +212,25 @@ impl Running {
                 room.forget();
                 (self.report)(Report::Output(task, output, ByteBuf::from(&buffer[..len])));
             }
+        }
+        if self.inherits[output as usize] && !self.kills_rest {
+            spawn_local(Rc::clone(self).copy_leftover(task, output, pipe));
+        }
+    }
+
+    /// Prints what a process has left in the background. A closed pipe would end that with SIGPIPE.
+    async fn copy_leftover(
+        self: Rc<Self>,
+        task: u32,
+        output: Output,
+        mut pipe: impl AsyncRead + Unpin,
+    ) {
+        let Some(printer) = &self.printer else { return };
+        let mut buffer = vec![0; PIECE];
+        while let Ok(len @ 1..) = pipe.read(&mut buffer).await {
+            let mut printer = printer.lock().await;
+            let _ = printer.print(task, output, &buffer[..len]).await;
+            let _ = printer.finish(task).await;
         }
     }
 }
@@ -276,7 +295,7 @@ fn spawn(
     let has_input = part.has_input && part.reader.is_none_or(|task| task == process.task);
     command.stdin(if has_input { Stdio::piped() } else { Stdio::null() });
     command.stdout(output(0)?).stderr(output(1)?);
-    part.limits.apply(|| command.spawn()).map_err(|error| {
+    part.limits.apply(&mut command).spawn().map_err(|error| {
         let (code, why) = not_started(&error)
             .map_or_else(|| (1, error.to_string()), |it| (it.0.into(), it.1.into()));
         // Slurm reports the number of the error, and a shell 126 or 127.

@@ -104,6 +104,8 @@ impl Place {
             place.set(OF_RUN, "1");
         }
         if place.setup.copies.is_some() {
+            // It would make the command pass for a step inside of a step.
+            place.unset("SLURM_STEP_ID");
             return Ok(place);
         }
         if let Some((root, folder)) = path(PROJECT_DIR).zip(place.setup.submitted_in.clone()) {
@@ -113,11 +115,18 @@ impl Place {
         if place.hosts.len() > 1 {
             place.prepare_mpi()?;
             place.use_common_path();
+        } else if let Some(each @ 2..) = place.number("SLURM_NTASKS_PER_NODE") {
+            place.prepare_local_mpi(each)?;
         }
         if place.setup.follows_slurm() {
             place.follow_slurm();
         }
         Ok(place)
+    }
+
+    /// Whether `sacct` shows the steps of the job.
+    pub(super) fn is_accounted(&self) -> bool {
+        self.setup.follows_slurm() && self.text("GPUVINE_ARRAY_ID").is_empty()
     }
 
     /// Whether the command of the job runs on this node.
@@ -215,6 +224,19 @@ impl Place {
                 self.set("OMP_NUM_THREADS", (cpus / each).to_string());
             }
         }
+    }
+
+    /// Makes `mpirun` start so many processes on the only node, unless it is told another number.
+    fn prepare_local_mpi(&mut self, count: u32) -> io::Result<()> {
+        let bin = self.bin();
+        fs::write(bin.join("hosts"), format!("localhost slots={count}\n"))?;
+        fs::write(bin.join("hosts.mpich"), format!("localhost:{count}\n"))?;
+        for (name, file) in FOR_MPI.into_iter().filter(|(_, value)| value.starts_with("@hosts")) {
+            self.set(name, bin.join(&file[1..]));
+        }
+        self.set("OMPI_MCA_rmaps_base_oversubscribe", "1");
+        self.set("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe");
+        Ok(())
     }
 
     fn prepare_mpi(&mut self) -> io::Result<()> {

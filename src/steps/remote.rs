@@ -128,8 +128,16 @@ impl Callback {
         let mut command = Command::new(shell);
         command.args(["-c", &line]).envs(own_variables());
         let mut daemon = command.stdin(std::process::Stdio::null()).stdout(io::stderr()).spawn()?;
+        let from_here = async {
+            loop {
+                let (connection, from) = listener.accept().await?;
+                if from.ip() == own.ip() {
+                    return io::Result::Ok(connection);
+                }
+            }
+        };
         let accepted = tokio::select! {
-            accepted = listener.accept() => Some(accepted?.0),
+            accepted = from_here => Some(accepted?),
             _ = daemon.wait() => None,
         };
         drop(listener);

@@ -122,6 +122,10 @@ impl Router {
             name: shorten(printable(&step.name), 60),
             ranks: shares.iter().map(|share| share.rank as u32).collect(),
             tasks: left.len() as u32,
+            resources: Some((
+                shares.iter().map(|share| share.cpus).fold(0, u32::saturating_add),
+                shares.iter().map(|share| share.gpus.len()).sum(),
+            )),
             started: Some(clock::wall()),
             ..StepView::default()
         };

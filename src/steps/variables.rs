@@ -152,7 +152,7 @@ impl Context<'_> {
                 reader: step.reader,
                 inherits,
                 joins_lines: share.tasks.len() > 1 && !step.is_unbuffered,
-                reports_memory: true,
+                reports_memory: place.is_accounted(),
                 limits: step.limits.clone(),
                 appends: step.appends,
                 processes: share.tasks.iter().enumerate().map(process).collect(),

@@ -130,3 +130,42 @@ async fn the_lines_of_processes_on_one_node_do_not_mix() {
     }
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn scripts_of_run_keep_their_leftovers_wrappers_and_numbers_of_processes() {
+    let mesh = mesh(&TWO[..1]).await;
+    let late = "srun -n2 sh -c '(until [ -e go ]; do sleep .01; done; echo late; >$RANK) &'; >go; \
+                until [ -e 0 -a -e 1 ]; do sleep .01; done; srun true";
+    let cases: [(&[&str], &str, &str, &str); 10] = [
+        (&["-n2"], "echo setup; srun echo x", "setup\nx\nx\n", ""),
+        (&[], "srun printenv SLURM_STEP_ID", "0\n", ""),
+        (&[], late, "late\nlate\n", ""),
+        (&["-n2", "-e", "SLURM_STEP_ID=0"], "echo $WORLD_SIZE", "2\n2\n", ""),
+        (&[], "ulimit -Sn 48; srun -n24 true && echo ok", "ok\n", ""),
+        (&[], "srun --export=\"ALL,A=it's,B=2\" printenv B", "2\n", ""),
+        (&[], "#SBATCH -c2\nsrun -c1 echo x", "x\n", "Slurm would start 2"),
+        (
+            &[],
+            "#SBATCH -J a#1\nPATH=$PATH; srun() { echo own; }; srun",
+            "own\n",
+            "begins a comment",
+        ),
+        (&[], "#SBATCH --export=A=1\n#SBATCH --export=B=2\necho $A$B", "2\n", "only the last"),
+        (&[], "#SBATCH -J a\necho $SLURM_NTASKS", "\n", "SLURM_NTASKS only with its option"),
+    ];
+    let path = mesh.root().join("job.sh");
+    for (options, script, printed, warning) in cases {
+        std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
+        let command = match script.starts_with('#') {
+            true => vec![path.to_str().unwrap()],
+            false => vec!["sh", "-c", script],
+        };
+        let line = [&["run", "--no-upload"], options, &["--"], &command].concat();
+        let ran = gpuvine(&mesh.nodes[0], &line, b"").await;
+        assert!(
+            text(&ran.stdout) == printed && text(&ran.stderr).contains(warning),
+            "{script}: {ran:?}"
+        );
+    }
+    mesh.stop().await.unwrap();
+}

@@ -14,6 +14,7 @@ use crate::client::slurm::job::lay_out;
 use crate::client::slurm::{SlurmOptions, getopt, one_of, require};
 use crate::core::jobs::AFTER_MAX;
 use crate::model::filter::Text;
+use crate::steps::binding::Binding;
 
 /// Variables that are defaults of options, after `SBATCH_` or `SLURM_`.
 const DEFAULTS: [(&str, &str); 16] = [
@@ -66,6 +67,10 @@ pub(super) fn parse<'a>(
 
 /// Completes a job that Slurm's options describe.
 pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<(), Failure> {
+    let variables = job.options.env.iter().filter_map(|variable| variable.to_str());
+    for binding in variables.filter_map(|variable| variable.strip_prefix("SLURM_GPU_BIND=")) {
+        binding.parse::<Binding>().map_err(Failure::usage)?;
+    }
     resolve_dependencies(job, client).await?;
     count_nodes(&mut job.options, client).await?;
     if job.setup.is_slurm {

@@ -63,12 +63,13 @@ pub(super) async fn choose(
             let explained = client.explain(&in_place::outline(job, &folder)?).await?;
             Ok::<_, Failure>(explained.nodes.iter().any(|node| node.chosen))
         };
-        let is_delayed = !starts(&confined).await? && starts(job).await?;
+        let is_delayed =
+            matches!(starts(&confined).await, Ok(false)) && matches!(starts(job).await, Ok(true));
         let is_only_here = nodes.seeing == [client.status().await?.node];
         if is_only_here && is_movable && script.is_some_and(|script| !needs_site(script, &folder)) {
             for earlier in &job.options.after {
                 // Its results may still be on their way to this directory when it has ended.
-                if !client.find(&earlier.job).await?.1.details.in_place {
+                if client.find(&earlier.job).await.is_ok_and(|(_, job)| !job.details.in_place) {
                     return Ok(Some(format!("job {} does not run in {shown}", earlier.job)));
                 }
             }

@@ -148,6 +148,14 @@ fn of_job(row: &Row, name: &str) -> String {
 
 /// A step of `srun`.
 pub(super) fn of_step(row: &Row, step: &StepView, name: &str, style: Style) -> String {
+    match (name, step.resources) {
+        ("alloccpus" | "ncpus", Some((cpus, _))) => return cpus.to_string(),
+        ("alloctres", Some((cpus, gpus))) => {
+            let gpus = if gpus == 0 { String::new() } else { format!(",gres/gpu={gpus}") };
+            return format!("cpu={cpus}{gpus},node={}", step.ranks.len());
+        }
+        _ => {}
+    }
     let status = step.status.filter(|_| step.ended.is_some());
     let text = |time: Option<WallTime>| time.map(|time| time.to_string());
     let (started, ended) = (text(step.started), text(step.ended));

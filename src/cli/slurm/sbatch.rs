@@ -102,8 +102,11 @@ async fn describe(
         None => {
             job.prelude.insert(1, redirection(&job.options.files)?);
             anchor_files(&mut job.options);
-            // This creates missing directories. A file that cannot be written here may be on the node.
-            let _ = std::mem::take(&mut job.options.files).check();
+            let files = std::mem::take(&mut job.options.files);
+            if !job.is_test {
+                // This creates missing directories. One that cannot be written may be on the node.
+                let _ = files.check();
+            }
         }
         Some(why) if context.client.is_of_task() => {
             return Err(Failure::usage(why).hint("a job can submit only jobs that run in place"));

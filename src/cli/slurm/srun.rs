@@ -20,12 +20,13 @@ use crate::steps::client::Connection;
 use crate::steps::link::{OUTSIDE_PATIENCE, Route};
 
 /// Options of a new job that are for its step.
-const OF_STEP: [&str; 11] = [
+const OF_STEP: [&str; 12] = [
     "distribution",
     "error",
     "export",
     "gpu-bind",
     "input",
+    "job-name",
     "kill-on-bad-exit",
     "label",
     "open-mode",
@@ -45,6 +46,9 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     };
     let (given, command) = getopt::scan(&SRUN, words).map_err(wrong).map_err(failed)?;
     let options = Options(given);
+    if options.get("mpi").is_some_and(|kind| kind == "list") {
+        return super::print(&["MPI plugin types are...".into(), "none".into()]);
+    }
     let Some(program) = command.first() else {
         return Err(failed(Failure::usage("No command given to execute.")));
     };

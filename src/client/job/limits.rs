@@ -2,6 +2,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
+use tokio::process::Command;
 
 const RESOURCES: [(&str, Resource); 10] = [
     ("AS", Resource::As),
@@ -44,22 +45,34 @@ impl Limits {
         names.into_iter().map(read).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Starts a process with these limits, as far as the hard limits of this one allow.
-    pub(crate) fn apply<T>(&self, spawn: impl FnOnce() -> T) -> T {
+    /// The names of those that would end a long job, or keep CUDA from starting.
+    pub(crate) fn harmful(&self) -> impl Iterator<Item = &str> {
+        let finite = self.0.iter().filter(|(_, soft)| soft.is_some());
+        finite.map(|(name, _)| name.as_str()).filter(|name| ["AS", "CPU", "DATA"].contains(name))
+    }
+
+    /// Gives a command these limits, as far as the hard limits of this process allow.
+    #[expect(unsafe_code, reason = "only `pre_exec` limits a child without its parent")]
+    pub(crate) fn apply<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         let change = |(name, soft): &(String, Option<u64>)| {
             let resource = resource(name)?;
-            let before = getrlimit(resource);
-            let current = soft.iter().chain(&before.maximum).min().copied();
-            setrlimit(resource, Rlimit { current, ..before }).ok()?;
-            Some((resource, before))
+            let own = getrlimit(resource);
+            let current = soft.iter().chain(&own.maximum).min().copied();
+            (current != own.current).then_some((resource, Rlimit { current, ..own }))
         };
-        let changed: Vec<_> = self.0.iter().filter_map(change).collect();
-        let spawned = spawn();
-        for (resource, before) in changed.into_iter().rev() {
-            // Cannot fail, because the hard limit is the same.
-            let _ = setrlimit(resource, before);
+        let changes: Vec<_> = self.0.iter().filter_map(change).collect();
+        if changes.is_empty() {
+            return command;
         }
-        spawned
+        let set = move || {
+            for (resource, limit) in &changes {
+                // A Mac refuses some values below the hard limit.
+                let _ = setrlimit(*resource, *limit);
+            }
+            Ok(())
+        };
+        // SAFETY: `set` only makes system calls. It neither allocates nor locks.
+        unsafe { command.pre_exec(set) }
     }
 }
 

@@ -84,13 +84,11 @@ const WORDS_MAX: usize = 3;
 /// How far [`are_started_by`] reads a script.
 const TEXT_MAX: u64 = 128 * 1024;
 
-/// Whether a command starts the processes on the nodes of its job itself: `srun`, and on several
-/// nodes also `mpirun`, or a shell script that calls one of them.
+/// Whether a command starts the processes on the nodes of its job itself: `srun`, and in a job
+/// with several processes also `mpirun`, or a shell script that calls one of them.
 pub(crate) fn are_started_by(command: &[OsString], has_several: bool) -> bool {
     let Some(program) = command.first() else { return false };
-    if !has_several {
-        return program == "srun";
-    }
+    let is_starter = |word: &OsStr| word == "srun" || has_several && is_starter(word);
     let name = Path::new(program).file_name().unwrap_or_default();
     let text = if SHELLS.iter().any(|shell| name == *shell) {
         // `bash job.sh` or `bash -lc 'mpirun x'`

@@ -246,5 +246,30 @@ pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
     hidden.push(variable("NTASKS_PER_NODE", asked.ntasks_per_node.and(each)));
     let gpus = asked.shares.gpus_per_task.as_ref().map(ToString::to_string);
     hidden.push(("SLURM_GPUS_PER_TASK".into(), gpus));
+    if !job.setup.is_slurm {
+        respect_named_variables(job, &asked);
+    }
     Ok(())
+}
+
+/// Keeps the variables of `-e`, and warns about those that a script reads although they are unset.
+fn respect_named_variables(job: &mut Job, asked: &JobOptions) {
+    let has = |words: &[OsString], text: String| {
+        words.iter().any(|word| word.to_string_lossy().contains(&text))
+    };
+    for list in [&mut job.setup.variables, &mut job.setup.hidden] {
+        list.retain(|(name, value)| value.is_some() || !has(&asked.env, format!("{name}=")));
+        for (name, _) in list.iter().filter(|(_, value)| value.is_none()) {
+            let uses = [
+                format!("${name} "),
+                format!("${name}\n"),
+                format!("${name}\""),
+                format!("${{{name}}}"),
+            ];
+            if uses.into_iter().any(|text| has(&asked.command, text)) {
+                job.differences
+                    .push(format!("as in Slurm, a script has {name} only with its option"));
+            }
+        }
+    }
 }

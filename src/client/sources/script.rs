@@ -11,6 +11,7 @@ use crate::client::Error;
 use crate::client::slurm::{SBATCH, SlurmOptions, getopt};
 use crate::model::saved_text::plain;
 use crate::model::text::{printable, shorten};
+use crate::runtime::SLURM_COMMANDS;
 
 /// The command of a job whose script comes from standard input.
 pub(crate) const STDIN: &str = "/dev/stdin";
@@ -115,6 +116,19 @@ impl Script {
         SlurmOptions::new(&given).map_err(Error::usage)
     }
 
+    /// The numbers of its `#SBATCH` lines in which a comment begins inside a word.
+    pub(super) fn cut_lines(&self) -> Vec<usize> {
+        let is_cut = |line: &str| {
+            let in_shell = shlex::split(line).unwrap_or_default().concat().matches('#').count();
+            let kept = words(line).unwrap_or_default().join(&OsString::new()[..]);
+            kept.to_string_lossy().matches('#').count() < in_shell
+        };
+        directives(&self.text())
+            .filter(|(_, line)| is_cut(line))
+            .map(|(number, _)| number)
+            .collect()
+    }
+
     /// Its lines that are not comments, with their numbers.
     fn code(&self) -> Vec<(usize, String)> {
         let text = self.text();
@@ -156,11 +170,17 @@ impl Script {
         let is_shell = |name| first.split_whitespace().any(|word| Path::new(word).ends_with(name));
         let is_login = first.split(" -").skip(1).any(|flags| flags.contains('l'));
         let shell = shlex::try_join(first.split_whitespace().filter(|word| *word != "-"));
+        let defines = |name: &&str| text.replace(" (", "(").contains(&format!("{name}()"));
+        let may_call =
+            text.contains("PATH") || SLURM_COMMANDS.iter().any(|name| text.contains(name));
         let prepare = match shell {
+            // The check before each command slows down loops of the shell.
+            _ if !may_call && !is_login => String::new(),
             _ if is_shell("bash") => FOR_BASH.to_owned(),
             Ok(shell)
                 if ["sh", "dash"].into_iter().any(is_shell)
-                    && (is_login || text.contains("PATH=")) =>
+                    && (is_login || text.contains("PATH="))
+                    && !SLURM_COMMANDS.iter().any(defines) =>
             {
                 FOR_SH.replace("SHELL", &shell)
             }

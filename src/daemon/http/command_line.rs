@@ -69,7 +69,11 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     // Without a value, the variable is copied from the environment.
     let env = submit.env.iter().map(|(name, _)| text(name));
     // `gpuvine run` itself sets those.
-    let is_ours = |name: &String| name.starts_with("GPUVINE_") || name.starts_with("SLURM_");
+    let is_ours = |name: &String| {
+        name.starts_with("GPUVINE_")
+            || name.starts_with("SLURM_")
+                && (name == PROCESSES || !submit.details.directory.is_empty())
+    };
     // A job in place gets hundreds, which would leave no room for the command.
     let env = env.filter(|_| !submit.details.in_place);
     let env = env.filter(|name| !is_ours(name)).map(|name| format!("--env={name}"));
@@ -86,7 +90,11 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
 /// The value of `--ntasks-per-node`.
 fn processes(submit: &Submit) -> Option<String> {
     let found = submit.env.iter().find(|(name, _)| [PROCESSES, COPIES].contains(&&*text(name)));
-    found.map(|(_, number)| text(number))
+    // A client before 0.2 names it only in the arguments of its script.
+    let argument = submit.args.get(4).filter(|_| !submit.typed.is_empty()).map(text);
+    found
+        .map(|(_, number)| text(number))
+        .or_else(|| Some(argument?.strip_prefix("--ntasks-per-node=")?.into()))
 }
 
 fn text(encoded: &String) -> String {

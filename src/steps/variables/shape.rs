@@ -12,6 +12,12 @@ impl Context<'_> {
         self.text(name).rsplit(':').next()?.parse().ok().filter(|count| *count > 0)
     }
 
+    /// The processes with which Slurm fills the CPUs of a node, if nothing names their number.
+    fn fitting(&self) -> Option<u32> {
+        let each = self.step.shape.cpus_per_task?;
+        self.count("SLURM_CPUS_ON_NODE")?.checked_div(each).filter(|count| *count > 0)
+    }
+
     /// The options of the step, with those of the job as defaults.
     pub(in crate::steps) fn shape(&self) -> Shape {
         let mut shape = self.step.shape.clone();
@@ -36,8 +42,9 @@ impl Context<'_> {
                 && [0, nodes].contains(&(shape.named.len() as u32));
             shape.tasks = all.filter(|_| has_all_nodes);
             let each = self.count("SLURM_NTASKS_PER_NODE").or_else(|| Some(all?.div_ceil(nodes)));
-            let fitting = || self.count("SLURM_CPUS_ON_NODE")?.checked_div(shape.cpus_per_task?);
-            let each = each.or_else(|| fitting().filter(|each| is_batch && *each > 0));
+
+            let each =
+                each.or_else(|| self.fitting().filter(|_| is_batch && self.place.setup.is_slurm));
             shape.tasks_per_node = each.filter(|_| shape.tasks.is_none());
         }
         if shape.gpus_in_all.or(shape.gpus_per_node).is_none() {
@@ -72,7 +79,12 @@ impl Context<'_> {
             .filter(|_| self.count("SLURM_OVERCOMMIT").is_none());
         let needed = shares.iter().map(|share| share.cpus).max()?;
         let options = &self.step.layout_options;
-        if let Some(all) = in_slurm.filter(|all| *all != tasks) {
+        let Shape { tasks: named, tasks_per_node, .. } = self.shape();
+        if let (None, Some(each @ 2..)) = (named.or(tasks_per_node), self.fitting()) {
+            Some(format!(
+                "with {options} and no --ntasks, a node gets one process; Slurm would start {each}"
+            ))
+        } else if let Some(all) = in_slurm.filter(|all| *all != tasks) {
             Some(format!(
                 "with {options}, the step has {tasks} processes; Slurm would take the job's {all}"
             ))
