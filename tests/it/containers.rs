@@ -440,7 +440,7 @@ async fn the_network_sees_neither_the_commands_of_srun_and_mpirun_nor_their_outp
 
     let starters = [(&OPTION[..], "srun"), (&OPTION, mpich[0]), (&[], "mpirun.openmpi")];
     for (image, starter) in starters {
-        let script = format!("srun true && {starter} sh -c 'echo private-$((6 * 7))'");
+        let script = format!("srun sh -c : && {starter} sh -c 'echo private-$((6 * 7))'");
         let line = [&["run", "-q", "-N2"], image, &["--", "sh", "-c", &script]].concat();
         let output = call(mesh.nodes[0].gpuvine(&line).current_dir(&root), b"").await.unwrap();
         let expected = "private-42\n".repeat(2);
