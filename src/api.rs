@@ -20,6 +20,7 @@ pub mod mesh;
 pub mod messages;
 mod parts;
 pub mod process;
+pub(crate) mod services;
 mod submit;
 
 use std::collections::BTreeMap;

@@ -7,6 +7,7 @@ mod audit;
 mod cancel;
 mod clean;
 mod completions;
+mod connect;
 mod copy;
 mod disk;
 mod doctor;
@@ -38,7 +39,9 @@ mod reserve;
 mod revoke;
 mod run;
 mod secret;
+mod serve;
 mod service;
+mod services;
 mod show;
 mod slurm;
 mod ssh;
@@ -105,6 +108,8 @@ enum Command {
     Clean(clean::Args),
     /// Print a completion script for a shell
     Completions(completions::Args),
+    /// Make a service, or all models, available at an address on this machine
+    Connect(connect::Args),
     /// Copy files between a job and this machine
     Cp(copy::Args),
     /// The daemon starts this to bring the results of a detached job
@@ -179,8 +184,13 @@ enum Command {
     Run(run::Args),
     /// Keep tokens and passwords on this machine, and give them to your jobs
     Secret(secret::Args),
+    /// Run a server that others can call, on GPUs only while it is used
+    #[command(after_help = serve::EXAMPLES)]
+    Serve(serve::Args),
     /// Install or remove the service that runs the daemon
     Service(service::Args),
+    /// List the services of the mesh, stop one, or manage keys for them
+    Services(services::Args),
     /// Open a shell on GPUs in the mesh, or in a running job
     #[command(after_help = "Examples:\n  gpuvine shell --gpus 2\n  gpuvine shell 3f9k")]
     Shell(exec::ShellArgs),
@@ -306,6 +316,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Audit(args) => wait(audit::run(args, &globals.client()?, printer)),
         Command::Cancel(args) => wait(cancel::run(args, &globals.client()?, printer)),
         Command::Completions(args) => completions::run(&args, printer),
+        Command::Connect(args) => wait(connect::run(args, globals, &globals.client()?, printer)),
         Command::Clean(args) => wait(clean::run(args, &globals.client()?, printer)),
         Command::Disk(args) => wait(disk::run(args, &globals.client()?, printer)),
         Command::Cp(args) => wait(copy::run(args, &globals.client()?, printer)),
@@ -348,6 +359,8 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),
         Command::Run(args) => submit(args, |_| {}),
         Command::Secret(args) => secret::run(args, printer),
+        Command::Serve(args) => wait(serve::run(args, globals, &globals.client()?, printer)),
+        Command::Services(args) => wait(services::run(args, &globals.client()?, printer)),
         Command::Service(args) => service::run(args, globals, printer),
         Command::Shell(args) => match args.job(matches)? {
             Some(job) => wait(exec::shell(&job, &globals.client()?)),

@@ -18,3 +18,5 @@ pub mod mesh;
 pub mod node;
 pub mod policy;
 pub mod scheduler;
+#[doc(hidden)]
+pub mod service;

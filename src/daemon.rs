@@ -14,6 +14,7 @@ mod inbox;
 mod links;
 pub(crate) mod mesh;
 mod parameters;
+mod services;
 pub mod setup;
 pub mod start;
 mod streams;

@@ -45,6 +45,10 @@ pub mod results;
 pub mod saved_text;
 #[cfg(feature = "daemon")]
 pub(crate) mod secret;
+#[doc(hidden)]
+pub mod service;
+#[cfg(feature = "daemon")]
+pub(crate) mod service_call;
 pub mod signed;
 pub mod stream;
 pub mod task;

@@ -22,6 +22,7 @@ pub(crate) use self::backend::supervisor_pool::SupervisorPool;
 pub(crate) use self::backend::task::{Event, StartError, Task, TaskControl};
 pub(crate) use self::os::account::{Account, OwnId};
 pub(crate) use self::os::control_groups::ControlGroups;
+pub(crate) use self::os::open_files::raise as raise_open_files;
 pub(crate) use self::os::owner::task_above;
 pub(crate) use self::os::processes::{ForeignProcess, descendants, to_pid, user_of};
 pub(crate) use self::os::programs::{

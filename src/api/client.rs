@@ -13,6 +13,7 @@ mod maintenance;
 mod mesh;
 mod output;
 mod revision;
+mod services;
 mod versions;
 
 use std::io::ErrorKind;

@@ -10,6 +10,7 @@ mod gpus;
 mod mesh;
 mod notify;
 mod queue;
+mod service;
 mod why;
 
 pub(crate) use self::admin::{old_nodes, undone, unreached};
@@ -21,6 +22,7 @@ use self::mesh::not_allowed;
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
 pub(crate) use self::notify::{failed_notification, notifications};
 use self::queue::{queue_notes, reservation};
+pub(crate) use self::service::{service_denied, service_failure, service_state};
 pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;
 use super::{DeliveryState, JobView};
@@ -121,6 +123,9 @@ pub fn with_reason(text: &str, job: &JobView) -> String {
 
 /// Why a job waits, or how it ended; and how its last attempt ended, if it was started again.
 pub fn job_reason(job: &JobSnapshot) -> Option<String> {
+    if let Some(reason) = service::of_job(job) {
+        return Some(reason);
+    }
     let never_ran =
         job.state == JobStatus::Rejected || job.reason == Some(JobReason::CancelledEarly);
     let array = job.array.as_ref().filter(|_| !never_ran);

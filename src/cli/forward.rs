@@ -4,7 +4,6 @@
 //! were open then, and later ones wait until it is back.
 
 mod background;
-mod client;
 
 use std::fmt::{self, Display, Formatter};
 use std::io::{self, ErrorKind};
@@ -12,10 +11,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
 use futures::StreamExt as _;
-use futures::future::{select_all, try_join_all};
+use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 pub(super) use self::background::start as in_background;
 use super::args::Globals;
@@ -24,7 +23,9 @@ use super::output::Printer;
 use super::stderr;
 use crate::api::client::{Attached, Client, ClientError};
 use crate::api::{Code, messages};
+use crate::client::local_peer;
 use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::proxy::accept;
 use crate::clock;
 use crate::model::time::Duration;
 use crate::wire::stream::join;
@@ -215,7 +216,7 @@ async fn pass_on<T>(
                 if !listeners.is_empty() && connections.len() < CONNECTIONS_MAX =>
             {
                 connections.push(async {
-                    if !client::is_own(&user).await {
+                    if !local_peer::is_own(&user).await {
                         return stderr::message(NOT_OWN);
                     }
                     // Without a stream, the user sees that the connection is closed.
@@ -231,7 +232,7 @@ async fn pass_on<T>(
 }
 
 /// Listens on a port of localhost, or on one of the next if it is in use.
-async fn listen(wished: u16) -> io::Result<(Vec<TcpListener>, u16)> {
+pub(super) async fn listen(wished: u16) -> io::Result<(Vec<TcpListener>, u16)> {
     let last = wished.saturating_add(PORTS_TRIED);
     for port in (wished..=last).chain([0]) {
         match listen_on(port).await {
@@ -253,17 +254,6 @@ pub(super) async fn listen_on(port: u16) -> io::Result<(Vec<TcpListener>, u16)> 
         Err(error) if error.kind() == ErrorKind::AddrInUse => Err(error),
         // This machine has no IPv6.
         Err(_) => Ok((vec![first], port)),
-    }
-}
-
-async fn accept(listeners: &[TcpListener]) -> TcpStream {
-    loop {
-        let accepts = listeners.iter().map(|listener| Box::pin(listener.accept()));
-        match select_all(accepts).await.0 {
-            Ok((stream, _)) => return stream,
-            // For example too many open files.
-            Err(_) => tokio::time::sleep(TRY_AGAIN).await,
-        }
     }
 }
 

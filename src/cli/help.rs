@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::exit::{Exit, Failure};
 
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
-pub(super) const GROUPS: [(&str, &[&str]); 10] = [
+pub(super) const GROUPS: [(&str, &[&str]); 11] = [
     ("Run jobs", &["run", "submit", "shell", "gpus"]),
     ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
     ("Watch the mesh", &["top", "web", "usage", "events"]),
@@ -14,6 +14,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 10] = [
         "Work with a job",
         &["ls", "cp", "exec", "forward", "hold", "release", "update", "requeue", "hostnames"],
     ),
+    ("Serve models", &["serve", "connect", "services"]),
     ("Look after results", &["pull", "disk", "clean"]),
     ("Set up", &["start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"]),
     ("Look after nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave", "lost"]),

@@ -123,6 +123,11 @@ fn reason(job: &JobView) -> String {
 /// The state of the job. For an array that has not ended, also how many of its elements have.
 pub(super) fn state(job: &JobView) -> String {
     match job.array.as_ref().filter(|_| !job.state.is_ended()) {
+        Some(array) if job.details.service.is_some() => match (array.running, &job.cause) {
+            (0, None) => "idle".into(),
+            (0, Some(_)) => job.state.to_string(),
+            (running, _) => format!("serving {running}"),
+        },
         Some(array) => {
             let ended = array.succeeded + array.failed + array.cancelled;
             format!("{} {ended}/{}", job.state, ended + array.waiting + array.running)

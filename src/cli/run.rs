@@ -3,7 +3,7 @@
 mod attached;
 pub(super) mod deliver;
 pub(super) mod detached;
-mod explain;
+pub(super) mod explain;
 pub(super) mod input;
 mod interrupts;
 pub(super) mod output_files;
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     pub(super) job: JobOptions,
     /// Read options and the command from a TOML file; the command line overrides it
     #[arg(long, value_name = "JOB.TOML")]
-    file: Option<PathBuf>,
+    pub(super) file: Option<PathBuf>,
     #[command(flatten)]
     pub(super) view: View,
 }
@@ -112,6 +112,21 @@ pub(super) fn are_typed(matches: &ArgMatches) -> bool {
     options.any(|it| matches.value_source(it.get_id().as_str()) == Some(ValueSource::CommandLine))
 }
 
+/// Gives a script for Slurm its nodes, and says where Slurm would differ.
+pub(super) async fn resolve(
+    job: &mut Job,
+    view: &mut View,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    if job.is_for_slurm && !job.setup.is_slurm {
+        Box::pin(allocation::resolve(job, client)).await?;
+        job.differences.iter().filter(|_| !view.quiet).for_each(|warning| printer.message(warning));
+        view.explain |= job.is_test;
+    }
+    Ok(())
+}
+
 pub(super) async fn run(
     mut job: Job,
     mut view: View,
@@ -122,11 +137,7 @@ pub(super) async fn run(
     if job.options.tty {
         terminal::require("--tty")?;
     }
-    if job.is_for_slurm && !job.setup.is_slurm {
-        Box::pin(allocation::resolve(&mut job, client)).await?;
-        job.differences.iter().filter(|_| !view.quiet).for_each(|warning| printer.message(warning));
-        view.explain |= job.is_test;
-    }
+    resolve(&mut job, &mut view, client, printer).await?;
     let (quiet, ports) = (view.quiet, take(&mut view.port));
     let files = job.options.files.clone();
     let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));

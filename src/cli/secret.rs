@@ -105,7 +105,7 @@ pub(super) fn all() -> Result<Vec<(String, OsString)>, Failure> {
     names(&folder)?.into_iter().map(with_value).collect()
 }
 
-fn folder() -> Option<PathBuf> {
+pub(super) fn folder() -> Option<PathBuf> {
     let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let config = path("XDG_CONFIG_HOME").or_else(|| Some(path("HOME")?.join(".config")))?;
     Some(config.join("gpuvine/secrets"))

@@ -204,6 +204,9 @@ pub(crate) struct JobOptions {
     /// Size of /dev/shm in the container, e.g. 8G (GiB)
     #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
     pub(crate) shm_size: Option<u64>,
+    /// Let the job call this service, at the address in GPUVINE_SERVICE_NAME; can be repeated
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    pub(crate) service: Vec<String>,
     /// Set an environment variable; without a value, copy it from here; can be repeated
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<OsString>,
@@ -232,8 +235,7 @@ merge_fields!(JobOptions:
     preemptible grace
     name chdir project no_upload data out out_shared named_by_project
     fresh upload_max deps refresh image shm_size env files
-    notifications detach tty only_in_slurm;
-    command
+    notifications detach tty service only_in_slurm; command
 );
 
 impl JobOptions {

@@ -104,8 +104,8 @@ pub(crate) fn complete(
     Ok(Job { options, ..job })
 }
 
-/// The job of a script for Slurm, by whichever command it is submitted. `later` has its command, and
-/// options that come before `slurm`.
+/// The job of a script for Slurm, by whichever command it is submitted. `later` has its command,
+/// and options that come before `slurm`.
 pub(crate) fn for_slurm(
     script: Script,
     slurm: &SlurmOptions,

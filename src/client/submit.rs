@@ -79,6 +79,7 @@ impl Sender<'_> {
         // As in Slurm, the job does not wait. It may be a mistake in the date.
         let past = job.options.begin.take_if(|begin| *begin < clock::wall());
         job.setup.uses_scripts = self.needs_scripts(&job).await?;
+        self.check_services(&job).await?;
         let options = &job.options;
         if let Some(begin) =
             past.filter(|begin| !self.quiet && clock::wall().secs() - begin.secs() > 60)
@@ -107,6 +108,7 @@ impl Sender<'_> {
         let results = results::wanted(options, project.as_ref(), &places)?;
         results::tell_unseen(options, project.is_some(), self.progress);
         if options.preemptible
+            && job.details.service.is_none()
             && options.chdir.is_none()
             && (project.is_none()
                 || options.out.len() + options.out_shared.len() + shared.len() == 0)
@@ -139,6 +141,18 @@ impl Sender<'_> {
         };
         draft.asked.after = find_awaited(&mut draft.submit, self.client).await?;
         Ok(draft)
+    }
+
+    /// An earlier daemon would drop what it does not know, as the submitter or as the home.
+    async fn check_services(&self, job: &Job) -> Result<(), Error> {
+        if job.details.service.is_none() && job.options.service.is_empty() {
+            return Ok(());
+        }
+        let nodes = self.client.until_answered(async |it| it.nodes().await).await?;
+        let Some(earlier) = nodes.iter().find(|node| node.holds_back_jobs()) else { return Ok(()) };
+        let told =
+            format!("services need gpuvine 0.2, but {} has {}", earlier.name, earlier.version);
+        Err(Code::OldDaemon.error(printable(&told)).hint("run `gpuvine upgrade`").into())
     }
 
     /// Whether the steps of a job may run on a node whose version has no keeper for them.

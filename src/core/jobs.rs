@@ -20,6 +20,7 @@ mod machine;
 mod notify;
 pub mod register;
 pub mod replicas;
+mod service;
 pub mod stream;
 #[cfg(test)]
 mod tests;

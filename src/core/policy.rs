@@ -9,6 +9,8 @@
 #[cfg(feature = "daemon")]
 pub(crate) mod files;
 mod peers;
+#[cfg(feature = "daemon")]
+pub(crate) mod services;
 
 pub use self::peers::PeerRights;
 use crate::model::id::{JobId, NodeId};

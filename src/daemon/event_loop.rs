@@ -8,6 +8,7 @@ mod files;
 mod jobs;
 mod network;
 mod servers;
+mod services;
 mod submission;
 mod trace;
 mod warnings;
@@ -20,6 +21,7 @@ use libp2p::Multiaddr;
 use rand::rngs::ChaCha12Rng;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(super) use self::services::OwnServices;
 pub(super) use self::submission::job_secrets;
 use super::ended::Ended;
 use super::home::Order;
@@ -96,6 +98,7 @@ pub(super) struct EventLoop {
     pub(super) keep_at: Option<Instant>,
     /// Whether it hands its jobs over, and leaves at the next request.
     pub(super) is_leaving: bool,
+    pub(super) services: OwnServices,
 }
 
 /// What the event loop handles next.
@@ -144,7 +147,9 @@ impl EventLoop {
         let held: Vec<JobId> = self.node.replicas().all_files().map(|(job, _)| job).collect();
         held.into_iter().for_each(|job| self.hold_files(job));
         loop {
-            let deadline = earliest([self.node.deadline(), self.keep_at]);
+            self.steer_services();
+            let deadline =
+                earliest([self.node.deadline(), self.keep_at, self.services.scalers.deadline()]);
             match next(&mut events, &mut requests, deadline).await? {
                 Next::Event(event) => self.on_event(event)?,
                 Next::Request(Request::Leave) => {
@@ -210,6 +215,7 @@ impl EventLoop {
             }
             Effect::DialThrough(node, relays) => net.dial_through(node, relays),
             Effect::Followed(leadership) => {
+                *self.services.shared.controller.lock() = Some(leadership.controller);
                 let name = self.node.node_ref(leadership.controller, clock::now()).name;
                 let term = leadership.term.0;
                 tracing::info!(controller = name, term, "following this controller");
@@ -385,6 +391,7 @@ impl EventLoop {
             Request::Submit { draft, reply } => drop(reply.send(self.submit(*draft))),
             Request::Trace { task, home, reply } => _ = reply.send(self.trace(task, home)),
             Request::Servers(request) => self.on_servers(request),
+            Request::Service(input) => self.services.scalers.handle(input, now),
             Request::Users(reply) => drop(reply.send(self.member_filter.users())),
         }
     }

@@ -9,6 +9,7 @@ mod accompany;
 mod change;
 pub(super) mod disk_watch;
 mod folder;
+pub(super) mod gate;
 pub(super) mod gpu_watch;
 mod in_place;
 mod inheriting;
@@ -69,9 +70,16 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    fn may(&self, action: Action<'_>) -> bool {
+    pub(super) fn may(&self, action: Action<'_>) -> bool {
         Principal::Peer(self.node, self.rights).may(action)
     }
+}
+
+/// What the executor passes on to `daemon/services.rs`.
+pub(crate) enum ForServices {
+    /// With the bytes of its first frame.
+    Stream(Caller, bytes::Bytes, Ends),
+    Task(Arc<LocalTask>, launch::services::Roles),
 }
 
 /// How serving a stream ended.
@@ -100,9 +108,15 @@ impl Executor {
     /// Serves one stream to its end.
     pub(crate) async fn serve(self, caller: Caller, stream: TaskStream) {
         let (mut reader, writer) = split(stream);
-        let first = tokio::time::timeout(FIRST_MESSAGE_WITHIN, reader.message::<ToExecutor>());
+        let first = tokio::time::timeout(FIRST_MESSAGE_WITHIN, reader.next::<ToExecutor>());
         let end = match first.await {
-            Ok(Ok(first)) => self.answer(&caller, first, (reader, writer)).await,
+            Ok(Ok(Frame::Control(first))) => {
+                Box::pin(self.answer(&caller, first, (reader, writer))).await
+            }
+            Ok(Ok(Frame::Data { bytes, .. })) => {
+                let stream = ForServices::Stream(caller.clone(), bytes, (reader, writer));
+                self.launcher.for_services.send(stream).await.map_err(|_| StreamError::Closed)
+            }
             Ok(Err(error)) => Err(error),
             Err(_elapsed) => Err(ProtocolError("no first message").into()),
         };

@@ -32,6 +32,7 @@ mod plan;
 mod remote;
 mod revision;
 mod rules;
+mod services;
 mod tasks;
 mod viewer;
 mod why;
@@ -60,6 +61,7 @@ use super::home::deliveries::Deliveries;
 use super::host::unix_users;
 use super::inbox::{self, Inbox};
 use super::mesh::administration::Administration;
+use super::services::Services;
 use super::start::socket::{ApiSocket, listen_for_tasks};
 use super::streams::Streams;
 use super::watch::history::History;
@@ -81,6 +83,7 @@ const STORED_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct Api {
     inbox: Inbox,
     streams: Streams,
+    services: Services,
     changes: watch::Receiver<u64>,
     deliveries: Deliveries,
     revisions: Revisions,
@@ -106,19 +109,21 @@ pub(super) struct Api {
 impl Api {
     pub(super) fn new(
         inbox: Inbox,
-        streams: Streams,
+        services: Services,
         changes: watch::Receiver<u64>,
         deliveries: Deliveries,
         administration: Arc<Administration>,
         maintenance: Maintenance,
     ) -> Self {
         let mesh = administration.mesh().to_string();
+        let streams = services.streams.clone();
         Self {
             observer: Observer::new(streams.clone(), inbox.clone(), changes.clone(), mesh),
             viewers: Places::default(),
             changing: Arc::default(),
             inbox,
             streams,
+            services,
             changes,
             revisions: Revisions::new(deliveries.state_folder()),
             deliveries,
@@ -358,6 +363,8 @@ fn router(api: Api) -> Router {
         .route("/v1/openapi.json", get(openapi::document))
         .route("/v1/processes/{pid}/adopt", post(adopt::adopt))
         .route("/v1/reachability", get(maintenance::reachability))
+        .route("/v1/services", get(services::list))
+        .route("/v1/services/{owner}/{name}", post(services::call))
         .route("/v1/setup", get(maintenance::setup))
         .route("/v1/status", get(mesh::status))
         .route("/v1/tickets", post(admin::invite));

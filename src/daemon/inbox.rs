@@ -17,6 +17,7 @@ use crate::core::jobs::{self, StartOptions};
 use crate::core::node::Input;
 use crate::core::node::snapshot::{ElementsWithOutput, JobSnapshot, OutputSearch, Snapshot};
 use crate::core::policy::Realm;
+use crate::core::service;
 use crate::model::array::Array;
 use crate::model::command_line::CommandLine;
 use crate::model::files::FileHash;
@@ -39,6 +40,7 @@ pub(crate) const INBOX_MAX: usize = 1024;
 #[derive(Debug)]
 pub(crate) enum Request {
     Servers(AboutServers),
+    Service(service::Input),
     /// Where the results of a job are, if this node has the record of its end.
     Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
     /// The tasks of this home's unended jobs that have a plan.

@@ -22,6 +22,7 @@ use self::launcher::launcher;
 use self::machines::node;
 use self::network::{multiaddress, network};
 use self::socket::listen;
+use super::event_loop::OwnServices;
 use super::event_loop::{EventLoop, job_secrets};
 use super::executor::Executor;
 use super::executor::gpu_watch;
@@ -40,6 +41,7 @@ use super::mesh::diagnostics::Diagnostics;
 use super::mesh::member_filter::MemberFilter;
 use super::mesh::members::Members;
 use super::mesh::user_limits;
+use super::services::Services;
 use super::streams::Streams;
 use super::upgrade::Upgrades;
 use super::watch::job_feed::ChangedJobs;
@@ -120,13 +122,15 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let (links_in, links) = watch::channel(Links::default());
     let (changes_in, changes) = watch::channel(1);
     let job_files = Files::open(&config, &member.key, &net, &links, &inbox)?;
+    let (to_services, for_services) = mpsc::channel(API_STREAMS_MAX);
     let (launcher, isolation) =
-        launcher(&config, &member, &name, &inbox, (job_files, gpus)).await?;
+        launcher(&config, &member, &name, &inbox, (job_files, gpus), to_services).await?;
     watch_gpus(Arc::clone(&launcher), &config);
     let executor = Executor { launcher: Arc::clone(&launcher), members: Arc::clone(&policy) };
 
     let (remote_clients_in, remote_clients) = mpsc::channel(API_STREAMS_MAX);
     let streams = Streams { me, own: Arc::clone(&member.own), net, executor, links };
+    let services = Services::start(streams.clone(), for_services);
     let (metrics, warning) = metrics::start(config.metrics, &inbox, &launcher.gpus).await;
     member.loaded.notes.extend(warning);
     let listener = listen(&config)?;
@@ -159,6 +163,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         members: Members::new(&member.loaded.peers),
         keep_at: None,
         is_leaving: false,
+        services: OwnServices::new(services.clone()),
     };
     let open = std::mem::take(&mut member.loaded.deliveries);
     let deliveries = Deliveries::new(open, inbox.clone(), &member.store, config.paths.clone())?;
@@ -168,7 +173,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     tokio::spawn(usage_copies::give(streams.clone(), inbox.clone()));
     administration.start(&streams, member.loaded.peers);
     let maintenance = http::Maintenance::new(&config, upgrades);
-    let api = Api::new(inbox.clone(), streams, changes, deliveries, administration, maintenance);
+    let api = Api::new(inbox.clone(), services, changes, deliveries, administration, maintenance);
     let server = tokio::spawn(http::serve(listener, remote_clients, api));
     let socket = config.paths.socket.display().to_string();
     let signals = Signals::new()?;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cbor::is_default;
 use super::command_line::StepView;
+use super::service::Steering;
 
 /// How often a job, or an element of an array, can be requeued. Its record names each attempt.
 pub(crate) const REQUEUES_MAX: usize = 200;
@@ -40,6 +41,9 @@ pub struct JobChange {
     /// The most memory that its script has used.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_rss_bytes: Option<u64>,
+    /// Only the home of a service sets this.
+    #[serde(skip)]
+    pub(crate) steering: Option<Box<Steering>>,
 }
 
 /// What a home tells the node of a running task.

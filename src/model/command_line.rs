@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::cbor::is_default;
 use super::exit_status::ExitStatus;
 use super::pipeline::Pipeline;
+use super::service::Service;
 use super::terms::{Interruptions, Standing};
 use super::text::shorten;
 use super::time::WallTime;
@@ -109,6 +110,9 @@ pub struct Details {
     /// The jobs whose results it gets, and the paths that it shares.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) pipeline: Option<Box<Pipeline>>,
+    /// The services that it calls.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) calls: Vec<String>,
     /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
     /// and the following ones.
     #[serde(skip_serializing_if = "is_default")]
@@ -117,6 +121,10 @@ pub struct Details {
     pub(crate) interruptions: Option<Interruptions>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) standing: Option<Box<Standing>>,
+    /// Set if it is a version of a service. Others see only its options.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub service: Option<Box<Service>>,
 }
 
 /// What one `srun` has started in a job.
@@ -152,6 +160,8 @@ impl Details {
     pub(crate) fn public(&self) -> Self {
         let Self { time_limit_secs, tasks, grace_secs, interruptions, .. } = *self;
         let standing = self.standing.clone();
+        let options = |whole: &Service| Service { spec: whole.spec.clone(), ..Service::default() };
+        let service = self.service.as_deref().map(options).map(Box::new);
         let (partition, account) = (self.partition.clone(), self.account.clone());
         Self {
             time_limit_secs,
@@ -161,6 +171,7 @@ impl Details {
             grace_secs,
             interruptions,
             standing,
+            service,
             ..Self::default()
         }
     }
@@ -174,6 +185,7 @@ impl Details {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
         self.steps.clear();
+        self.service = self.public().service;
         (self.interruptions, self.standing) = (None, None);
         self.pipeline = self.pipeline.map(|whole| {
             let Pipeline { root, after, shared, .. } = *whole;

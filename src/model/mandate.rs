@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 use super::cbor::{encode, is_default};
 use super::id::{JobId, NodeId};
 use super::notify::NotifyUrl;
+use super::service::ServiceSpec;
 use super::signed::{Key, Signable, Signed};
 use super::task::TaskSpec;
 use super::terms::Terms;
@@ -53,6 +54,9 @@ pub struct Mandate {
     /// A hash of the URL for its notifications, so that a holder cannot make a node call another.
     #[serde(default, with = "serde_bytes", skip_serializing_if = "Option::is_none")]
     url: Option<[u8; 32]>,
+    /// A hash of its options as a service, so that a holder cannot make it replace another one.
+    #[serde(default, with = "serde_bytes", skip_serializing_if = "Option::is_none")]
+    service: Option<[u8; 32]>,
     /// The public half of a key that follows from the secret of the record. Executors see a mandate
     /// but not that secret, so they cannot use the mandate themselves.
     pub key: NodeId,
@@ -83,12 +87,25 @@ pub struct Presented {
 impl Mandate {
     /// The mandate for a job whose record has this secret.
     pub fn new(job: JobId, owner: String, command: &TaskSpec, secret: u64, proof: Vec<u8>) -> Self {
-        Self { job, owner, command: hash(command), url: None, key: key(secret).id(), proof }
+        Self {
+            job,
+            owner,
+            command: hash(command),
+            url: None,
+            service: None,
+            key: key(secret).id(),
+            proof,
+        }
     }
 
     /// Lets the job's home call this URL.
     pub(crate) fn with_url(self, url: Option<&NotifyUrl>, secret: u64) -> Self {
         Self { url: url.map(|url| hash_url(url, secret)), ..self }
+    }
+
+    /// Lets the job's home list it as this service.
+    pub(crate) fn with_service(self, spec: Option<&ServiceSpec>) -> Self {
+        Self { service: spec.map(hash_service), ..self }
     }
 
     /// Whether the job's home may call this URL.
@@ -115,10 +132,25 @@ impl Presented {
         command: &TaskSpec,
         home: NodeId,
     ) -> Option<&Signed<Mandate>> {
+        self.borne_by(job, home).filter(|mandate| mandate.value().command == hash(command))
+    }
+
+    /// The mandate, if this node may list the job as this service.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn valid_for_service(
+        &self,
+        job: JobId,
+        spec: &ServiceSpec,
+        home: NodeId,
+    ) -> Option<&Signed<Mandate>> {
+        self.borne_by(job, home)
+            .filter(|mandate| mandate.value().service == Some(hash_service(spec)))
+    }
+
+    fn borne_by(&self, job: JobId, home: NodeId) -> Option<&Signed<Mandate>> {
         let mandate = self.mandate.value();
         let is_bearer = self.bearer.signer() == mandate.key && self.bearer.value().0 == home;
-        (is_bearer && mandate.job == job && mandate.command == hash(command))
-            .then_some(&self.mandate)
+        (is_bearer && mandate.job == job).then_some(&self.mandate)
     }
 }
 
@@ -132,6 +164,10 @@ fn hash(command: &TaskSpec) -> [u8; 32] {
     let carries = command.carried.is_some();
     let all = (args, env, chdir, stdin, files, data, packages, installer, image, carries);
     Sha256::digest(encode(&all)).into()
+}
+
+fn hash_service(ServiceSpec { name, generation, allow, .. }: &ServiceSpec) -> [u8; 32] {
+    Sha256::digest(encode(&(name, generation, allow))).into()
 }
 
 /// Includes the secret of the record: executors see a mandate, and must not guess the URL from it.

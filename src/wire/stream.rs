@@ -63,6 +63,19 @@ pub(crate) async fn join(one: impl Duplex, other: impl Duplex) {
     let _ = tokio::try_join!(pass(from_one, to_other), pass(from_other, to_one));
 }
 
+/// Like [`join`], but it all ends when the client closes its direction.
+pub(crate) async fn join_until_left(client: impl Duplex, server: impl Duplex) {
+    let (mut from_client, to_client) = tokio::io::split(client);
+    let (from_server, to_server) = tokio::io::split(server);
+    let left = async {
+        let _ = pass(&mut from_client, to_server).await;
+        // A server that refuses the rest of a request still gets its answer through.
+        let _ = tokio::io::copy(&mut from_client, &mut tokio::io::sink()).await;
+        Err::<(), io::Error>(io::ErrorKind::UnexpectedEof.into())
+    };
+    let _ = tokio::try_join!(left, pass(from_server, to_client));
+}
+
 /// Fails only if the receiver takes nothing.
 async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let copy = async {

@@ -5,7 +5,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::cli::show::quoted;
 
-pub(super) fn print(explained: &Explained, printer: &Printer) -> Result<Exit, Failure> {
+pub(in crate::cli) fn print(explained: &Explained, printer: &Printer) -> Result<Exit, Failure> {
     let words: Vec<_> = explained.command_line.words.iter().map(|word| quoted(word)).collect();
     printer.message(&format!("not submitted: gpuvine run {}", words.join(" ")));
     let starts = explained.nodes.iter().any(|node| node.chosen);

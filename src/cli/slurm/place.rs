@@ -26,8 +26,8 @@ const LAUNCHERS: [(&str, &[&str]); 4] = [
 /// Variables of an active environment, which a job with a copy would lack.
 const ENVIRONMENTS: [&str; 3] = ["CONDA_PREFIX", "LOADEDMODULES", "VIRTUAL_ENV"];
 
-/// Lets a job run in its directory if that suits it. Otherwise returns why it does not. `is_movable`
-/// says whether a copy would bring its results back.
+/// Lets a job run in its directory if that suits it. Otherwise returns why it does not.
+/// `is_movable` says whether a copy would bring its results back.
 pub(super) async fn choose(
     job: &mut Job,
     exports_all: bool,

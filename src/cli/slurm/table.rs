@@ -13,7 +13,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// A table of the `fields` with these names. A field with a negative width is aligned on the left.
+    /// A table of the `fields` with these names. A field with a negative width is aligned on the
+    /// left.
     pub(super) fn new(
         fields: &[(&'static str, i32)],
         names: &[String],

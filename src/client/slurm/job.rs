@@ -1,4 +1,5 @@
-//! Turns Slurm's options into a job, for `sbatch`, `srun`, `salloc` and the scripts of `gpuvine run`.
+//! Turns Slurm's options into a job, for `sbatch`, `srun`, `salloc` and the scripts of `gpuvine
+//! run`.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -18,6 +18,7 @@ mod renewal;
 mod request;
 mod restart;
 mod room;
+mod service;
 mod standing;
 mod unprepared;
 mod update;

@@ -12,6 +12,7 @@ use crate::core::jobs::{self, JobRecord, JobSpec, JobState};
 use crate::core::node::Input;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Realm;
+use crate::core::service;
 use crate::daemon::home::attachment::Attachment;
 use crate::daemon::home::{self, ORDERS_MAX, Order};
 use crate::daemon::inbox::{Changes, Found, Named};
@@ -21,6 +22,7 @@ use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Presented;
 use crate::model::report::Report;
+use crate::model::service_call::{CALLS, SERVES};
 use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::{TaskId, TaskSpec};
@@ -137,8 +139,10 @@ impl EventLoop {
         if job.earlier.is_empty() && (job.spec.start.held || !job.spec.start.after.is_empty()) {
             return None;
         }
-        // Nor when an element has given way.
-        if task.spec.batch.as_ref().is_some_and(|batch| job.has_given_way(batch.first)) {
+        // Nor when a replica was needed, or an element has given way.
+        if job.spec.service().is_some()
+            || task.spec.batch.as_ref().is_some_and(|batch| job.has_given_way(batch.first))
+        {
             return None;
         }
         let since = job.earlier.last().map_or(job.spec.submitted, |earlier| earlier.at);
@@ -166,7 +170,7 @@ impl EventLoop {
     }
 
     /// The mandate of a task's job, if that was submitted on another node.
-    fn mandate(&self, task: JobId) -> Option<Presented> {
+    pub(super) fn mandate(&self, task: JobId) -> Option<Presented> {
         let (me, jobs) = (self.node.id(), self.node.jobs());
         let record = jobs.find(jobs.stored_with(task)).filter(|it| it.spec.origin != Some(me))?;
         Some(Presented::new(record.mandate.clone()?, record.spec.secret, me))
@@ -198,6 +202,7 @@ impl EventLoop {
     }
 
     fn on_job_changed(&mut self, job: JobId) {
+        self.services.scalers.handle(service::Input::JobChanged(job), clock::now());
         self.changed_jobs.add(job);
         self.changed();
         self.carry(job);
@@ -399,6 +404,10 @@ fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<
     let is_on_node = command.data.iter().any(|data| data.node_folder().is_some());
     if is_on_node && !can(|report| report.unpacks_data) {
         return Some("data of its own");
+    }
+    let is_of_services = |name: &[u8]| [CALLS, SERVES].map(str::as_bytes).contains(&name);
+    if command.env.iter().any(|(name, _)| is_of_services(name)) && !can(Report::knows_terms) {
+        return Some("services");
     }
     if command.terminal && !can(|report| report.gives_terminals) {
         return Some("terminals for commands");

@@ -6,6 +6,7 @@ mod ahead;
 mod files;
 mod keys;
 mod recovery;
+pub(crate) mod services;
 mod spec;
 
 use std::collections::BTreeMap;
@@ -17,12 +18,14 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use serde_bytes::ByteBuf;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use self::about::About;
 pub(crate) use self::keys::TaskKeys;
+use super::ForServices;
 use super::disk_watch::DiskGuard;
+use super::gate::Gate;
 use super::lending::Lender;
 use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
@@ -68,6 +71,8 @@ pub(crate) struct Launcher {
     pub(crate) inbox: Inbox,
     pub(crate) table: Table,
     pub(crate) ports: Ports,
+    pub(crate) replicas: services::Replicas,
+    pub(crate) for_services: mpsc::Sender<ForServices>,
     pub(crate) disk_guard: DiskGuard,
     pub(crate) extra: Extra,
     pub(crate) lender: Lender,
@@ -114,7 +119,7 @@ impl Launcher {
     pub(crate) async fn launch(
         self: Arc<Self>,
         record: LeaseRecord,
-        accepted: LocalOffer,
+        mut accepted: LocalOffer,
         starting: Arc<Starting>,
     ) -> Result<Arc<LocalTask>, Refusal> {
         let task = record.task;
@@ -128,30 +133,34 @@ impl Launcher {
                 name == USES_STEPS.as_bytes() && value != ON_OWN_NODE.as_bytes()
             });
         let team = nodes.map_while(|node| node.task.filter(|_| has_steps)).collect();
-        let about =
+        let mut about =
             About::new(LeaseRecord { port, team, ..record }, &accepted.offer, &accepted.user);
         let has_files = accepted.offer.command.files.is_some();
         let waited_ms = accepted.offer.waited_ms;
-        let error =
-            match self.start((&about.lease, codec::encode(&about)), accepted, &starting).await {
-                Ok(started) => {
-                    self.history.begin(&about.lease, waited_ms);
-                    let local = self.follow(about, started);
-                    self.inbox.ledger(Input::Started { task }).await;
-                    if has_files {
-                        let (files, mut progress) = (self.files.clone(), local.progress.clone());
-                        let job_files = self.job_files.clone();
-                        tokio::spawn(async move {
-                            let _ = progress.wait_for(|progress| progress.ended.is_some()).await;
-                            files.collect_copies(task).await;
-                            job_files.seal(task, &files).await;
-                        });
-                    }
-                    return Ok(local);
+        let started = async {
+            about.roles =
+                self.assign_roles(task, &mut accepted).await.map_err(StartError::Refused)?;
+            self.start((&about.lease, codec::encode(&about)), accepted, &starting).await
+        };
+        let error = match started.await {
+            Ok(started) => {
+                self.history.begin(&about.lease, waited_ms);
+                let local = self.follow(about, started);
+                self.inbox.ledger(Input::Started { task }).await;
+                if has_files {
+                    let (files, mut progress) = (self.files.clone(), local.progress.clone());
+                    let job_files = self.job_files.clone();
+                    tokio::spawn(async move {
+                        let _ = progress.wait_for(|progress| progress.ended.is_some()).await;
+                        files.collect_copies(task).await;
+                        job_files.seal(task, &files).await;
+                    });
                 }
-                Err(error) => error,
-            };
-        self.ports.release(task);
+                return Ok(local);
+            }
+            Err(error) => error,
+        };
+        self.release_ports(task);
         if has_files {
             self.job_files.store.remove_copy(task.to_string()).await;
         }
@@ -194,8 +203,14 @@ impl Launcher {
     pub(crate) async fn give_way(self: Arc<Self>, task: TaskId, why: String) {
         let Some(local) = self.table.wait(task).await else { return };
         let Some(control) = &local.control else { return };
-        if control.give_way(why).await.is_ok() && self.lender.is_urgent() {
-            local.stop(Duration::ZERO).await;
+        // A replica gets half of its grace for its requests, and the other half to end.
+        let half = self.grace_of(local.grace_secs) / 2;
+        if let Some(gate) = local.gate.as_ref().filter(|_| !self.lender.is_urgent()) {
+            let _ = timeout(half, gate.drain()).await;
+        }
+        if control.give_way(why).await.is_ok() && (self.lender.is_urgent() || local.gate.is_some())
+        {
+            local.stop(if self.lender.is_urgent() { Duration::ZERO } else { half }).await;
         }
     }
 
@@ -350,6 +365,7 @@ impl Launcher {
         let local_task = Arc::clone(&local);
         tokio::spawn(async move {
             let (Self { inbox, table, .. }, task) = (&*launcher, about.lease.task);
+            launcher.announce_roles(&local_task, about.roles.as_ref()).await;
             while let Some(event) = events.next().await {
                 match event {
                     Event::CommandEnded => inbox.ledger(Input::CommandEnded { task }).await,
@@ -357,7 +373,7 @@ impl Launcher {
                     Event::Gone(outcome, at) => {
                         launcher.record_end(&about, &outcome, at);
                         let outcome = launcher.explain(&local_task, outcome).await;
-                        launcher.ports.release(task);
+                        launcher.release_ports(task);
                         // The GPU first: the home may want it for its next job.
                         inbox.ledger(Input::Gone { task }).await;
                         if !local_task.gpus.is_empty() {
@@ -416,6 +432,12 @@ impl Launcher {
             interrupted: OnceLock::new(),
             grace_secs: record.submitter.and_then(|it| it.terms.grace_secs),
             keeping: Mutex::new(about.keeping.clone()),
+            gate: about
+                .roles
+                .as_ref()
+                .and_then(|roles| roles.serves.clone())
+                .map(Gate::new)
+                .map(Arc::new),
         }
     }
 

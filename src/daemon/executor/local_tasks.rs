@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::gate::Gate;
 use super::starting::Starting;
 use crate::core::executor::input::TaskInput;
 use crate::model::id::{GpuUuid, JobId, NodeId};
@@ -57,6 +58,8 @@ pub(crate) struct LocalTask {
     /// Set if it is preemptible.
     pub(crate) grace_secs: Option<u32>,
     pub(crate) keeping: Mutex<Keeping>,
+    /// Set if it is a replica of a service.
+    pub(crate) gate: Option<Arc<Gate>>,
 }
 
 impl LocalTask {
@@ -111,6 +114,7 @@ impl LocalTask {
             home: Mutex::new(record.home),
             owner: record.owner,
             submitter: None,
+            gate: None,
             job: record.task.job,
             team: Vec::new(),
             since: record.since,
@@ -144,6 +148,9 @@ impl LocalTask {
 
     /// Ends the task, if it has not ended.
     pub(crate) async fn stop(&self, grace: Duration) {
+        if let Some(gate) = &self.gate {
+            gate.cut();
+        }
         if let Some(control) = &self.control {
             // Fails if it has just ended, or the daemon is about to connect to it again. Then its
             // streams end, and its home repeats the stop.
@@ -362,6 +369,7 @@ mod tests {
         let outcome = Outcome::Exited { code: i32::try_from(job % 256).unwrap() };
         Arc::new(LocalTask {
             submitter: None,
+            gate: None,
             job: task(job).job,
             team: Vec::new(),
             task: task(job),

@@ -6,8 +6,9 @@ use data_encoding::BASE64;
 use crate::api::Submit;
 use crate::client::job::steps::COPIES;
 use crate::core::jobs::ExpectedEnd;
-use crate::model::command_line::CommandLine;
+use crate::model::command_line::{CommandLine, Details};
 use crate::model::memory_size;
+use crate::model::service::Service;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
 
@@ -79,12 +80,30 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     let env = env.filter(|name| !is_ours(name)).map(|name| format!("--env={name}"));
     let words = if submit.typed.is_empty() { &submit.args } else { &submit.typed };
     let command = ["--".to_owned()].into_iter().chain(words.iter().map(text));
-    let options = options.into_iter().flatten().chain(after).chain(results).chain(data).chain(env);
+    let mut options: Vec<_> = options.into_iter().flatten().collect();
+    add_services(&submit.details, &mut options);
+    let options = options.into_iter().chain(after).chain(results).chain(data).chain(env);
     let mut details = submit.details.clone().shortened();
     details.brings_results = !submit.detached
         && submit.env.iter().any(|(name, _)| text(name) == crate::runtime::RESULTS);
     details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
     CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
+}
+
+/// Adds `--service`, and replaces what makes a service an array by the options of `gpuvine serve`.
+fn add_services(details: &Details, options: &mut Vec<String>) {
+    options.extend(details.calls.iter().map(|name| format!("--service={name}")));
+    let Some(Service { spec, .. }) = details.service.as_deref() else { return };
+    options
+        .retain(|option| !option.starts_with("--array=") && !option.starts_with("--restart-on="));
+    options.extend(spec.port.map(|port| format!("--port={port}")));
+    options.extend(spec.ready.iter().map(|path| format!("--ready={path}")));
+    options.extend(spec.allow.iter().map(|name| format!("--allow={name}")));
+    options.push(format!("--replicas={}-{}", spec.least, spec.most));
+    options.push(format!("--concurrency={}", spec.concurrency));
+    options.extend((spec.least < spec.most).then(|| format!("--idle={}", time(spec.idle_secs))));
+    options.push(format!("--start-timeout={}", time(spec.start_secs)));
+    options.push(format!("--max-wait={}", time(spec.wait_secs)));
 }
 
 /// The value of `--ntasks-per-node`.

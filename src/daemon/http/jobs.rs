@@ -14,7 +14,7 @@ use super::accepted::{STORED_WITHIN, accepted};
 use super::attach::{Pieces, Upgrade, Watch};
 use super::draft::{carried, check_results, draft};
 use super::viewer::viewer;
-use super::{Api, Parameters, Peer, User, stopping};
+use super::{Api, Parameters, Peer, User, services, stopping};
 use crate::api::{ApiError, Code, JobReason, JobView, SubmitAfter, messages};
 use crate::auth::Deed;
 use crate::core::jobs::{AFTER_MAX, After, Input};
@@ -160,6 +160,10 @@ pub(super) async fn find_with_output(
     text: String,
 ) -> Result<Found, ApiError> {
     let found = find(api, peer, text).await?;
+    if let Some(index) = services::latest_replica(&found.job) {
+        let array = found.job.task.job;
+        return api.ask(|reply| Request::Element { array, index, attempt: None, reply }).await?;
+    }
     let Some(array) = &found.job.array else { return Ok(found) };
     // The user probably wants to know why one has failed.
     let failed = array.failures.first().and_then(|(_, indexes)| indexes.get(0));
@@ -324,13 +328,11 @@ pub(super) async fn submit(
     api.check(&peer.user, Action::Submit)?;
     let mut submit = super::draft::parse(&body)?;
     submit.directory = Some(directory).filter(|directory| !directory.is_empty());
-    let owner = match api.streams.own.user() {
-        Some(user) => user,
-        None => peer.account().await.unwrap_or_else(|| "unknown".into()),
-    };
+    let owner = services::account(&api, &peer).await;
     api.apply_caps(&mut submit, &owner)?;
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
-    let plan = super::plan::sign(&api, &submit, &owner).await?;
+    let mut variables = services::prepare(&api, &mut submit, &owner).await?;
+    variables.extend(super::plan::sign(&api, &submit, &owner).await?);
     if submit.detached {
         let (results, details) = (submit.results.clone(), submit.details.clone());
         results.as_ref().map_or(Ok(()), check_results)?;
@@ -338,7 +340,7 @@ pub(super) async fn submit(
         draft.command.carried = carried(&draft, results.as_ref());
         let named = results.as_ref().and_then(|it| serde_json::to_vec(&it.wanted).ok());
         draft.command.env.extend(named.map(|it| (RESULTS.as_bytes().to_vec().into(), it.into())));
-        draft.command.env.extend(plan);
+        draft.command.env.extend(variables);
         api.check_files(&draft.command, &peer, true).await?;
         let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
         if let Some(results) = results {
@@ -358,7 +360,7 @@ pub(super) async fn submit(
     };
     let attachment = Attachment { output, input: stdin };
     let mut draft = Box::new(draft(submit, after, owner, Some(attachment))?);
-    draft.command.env.extend(plan);
+    draft.command.env.extend(variables);
     api.check_files(&draft.command, &peer, false).await?;
     let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
     let pieces = match queue {

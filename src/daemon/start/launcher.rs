@@ -4,6 +4,7 @@ use super::identity::Identity;
 use crate::config::{Config, machine};
 use crate::core::executor::ledger;
 use crate::core::node::Input;
+use crate::daemon::executor::ForServices;
 use crate::daemon::executor::disk_watch::DiskGuard;
 use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
 use crate::daemon::executor::lending::Lender;
@@ -28,6 +29,7 @@ pub(super) async fn launcher(
     name: &str,
     inbox: &Inbox,
     (job_files, gpus): (Files, Gpus),
+    for_services: mpsc::Sender<ForServices>,
 ) -> Result<(Arc<Launcher>, Option<String>)> {
     if let Err(error) = machine::record(&config.paths.dir) {
         // The daemon must start also on a full disk.
@@ -54,6 +56,8 @@ pub(super) async fn launcher(
         job_files,
         inbox: inbox.clone(),
         table,
+        replicas: Default::default(),
+        for_services,
         ports: crate::daemon::executor::team::Ports::default(),
         directories: Lane::new(DIRECTORY_THREADS),
         me: member.key.id(),

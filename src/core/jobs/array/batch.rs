@@ -8,6 +8,7 @@ use crate::model::cbor::is_default;
 use crate::model::change::REQUEUES_MAX;
 use crate::model::exit_status::ExitStatus;
 use crate::model::id::{Attempt, JobId};
+use crate::model::service::Service;
 use crate::model::task::{AttemptId, Outcome, TaskSpec};
 
 /// A batch in the record of its array.
@@ -77,6 +78,9 @@ impl JobRecord {
 
     /// A batch of this array has ended. Counts its elements, and lets the others start again.
     pub(in crate::core::jobs) fn settle(&mut self, ended: &Self) {
+        self.count_failure(ended);
+        // A service that has worked outlives a time in which no node can run it.
+        let persists = self.spec.service().is_some_and(Service::is_proven);
         let (Some(progress), Some(batch)) = (&mut self.progress, &ended.spec.batch) else { return };
         let statuses: Vec<ExitStatus> = match &ended.state {
             JobState::Ended { outcome: Outcome::Batch { ended }, .. } if !ended.is_empty() => {
@@ -91,6 +95,7 @@ impl JobRecord {
         };
         if let JobState::Rejected { why, .. } = &ended.state
             && !ended.cancelled
+            && !persists
         {
             progress.rejection = Some(why.clone());
         }

@@ -183,6 +183,7 @@ impl Jobs {
             let most = at_once.map_or(BATCHES_MAX, |at_once| BATCHES_MAX.min(at_once as usize));
             if !entry.may_start()
                 || is_cancelled
+                || spec.service().is_some()
                 || live >= most
                 || waiting >= WAITING_MIN.max(live - waiting)
             {

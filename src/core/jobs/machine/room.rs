@@ -28,6 +28,7 @@ pub(super) struct Unended {
     owners: BTreeMap<(Option<NodeId>, String), Taken>,
     /// Those that may have to wait for others.
     pub(super) dependent: BTreeSet<JobId>,
+    pub(super) services: BTreeSet<JobId>,
 }
 
 /// What the jobs of one owner take.
@@ -43,6 +44,7 @@ impl Unended {
         if !spec.is_part() {
             let taken = self.owners.entry(owner(spec, me)).or_default();
             taken.jobs += 1;
+            self.services.extend(spec.service().map(|_| spec.id));
             self.dependent.extend((!spec.start.after.is_empty()).then_some(spec.id));
             taken.copied += copied(spec);
         }
@@ -50,6 +52,7 @@ impl Unended {
 
     pub(super) fn remove(&mut self, spec: &JobSpec, me: NodeId) {
         self.dependent.remove(&spec.id);
+        self.services.remove(&spec.id);
         let owner = owner(spec, me);
         if !spec.is_part()
             && let Some(taken) = self.owners.get_mut(&owner)

@@ -52,6 +52,9 @@ impl Jobs {
         if entry.record.state.is_ended() || entry.record.spec.is_part() {
             return;
         }
+        if let Some(steering) = change.steering {
+            return self.steer(job, *steering, now, out);
+        }
         let asks_again = matches!(entry.record.state, JobState::Waiting { .. })
             && (change.time_limit_secs.is_some()
                 || change.priority.is_some()
@@ -72,7 +75,8 @@ impl Jobs {
 }
 
 fn apply(change: JobChange, spec: &mut JobSpec) {
-    let JobChange { time_limit_secs, priority, nice, name, at_once, steps, max_rss_bytes } = change;
+    let JobChange { time_limit_secs, priority, nice, name, at_once, steps, max_rss_bytes, .. } =
+        change;
     spec.priority = priority.unwrap_or(spec.priority);
     if let Some(name) = name {
         spec.name = name;

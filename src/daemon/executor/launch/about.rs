@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::services::Roles;
 use crate::core::executor::ledger::LeaseRecord;
 use crate::model::stream::Offer;
 use crate::runtime::{Keeping, Owed, RESULTS, ResultsState};
@@ -16,6 +17,8 @@ pub(super) struct About {
     pub(super) lease: LeaseRecord,
     #[serde(default)]
     pub(super) keeping: Keeping,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) roles: Option<Roles>,
 }
 
 impl About {
@@ -39,6 +42,6 @@ impl About {
             owed,
             ..Keeping::default()
         };
-        Self { lease, keeping }
+        Self { lease, keeping, roles: None }
     }
 }

@@ -41,7 +41,7 @@ impl Launcher {
         };
         let error = match started {
             Ok(started) => {
-                let about = About { lease: record, keeping: Keeping::default() };
+                let about = About { lease: record, keeping: Keeping::default(), roles: None };
                 return drop(self.follow(about, started));
             }
             Err(error) => error,

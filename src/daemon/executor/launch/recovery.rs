@@ -35,6 +35,8 @@ impl Launcher {
                     if let Some(port) = record.port {
                         self.ports.keep(task, port);
                     }
+                    let serves = about.roles.as_ref().and_then(|roles| roles.serves.clone());
+                    self.replicas.lock().extend(serves.map(|serves| (task, serves)));
                     self.table.begin(task);
                     leases.push(record.clone());
                     tokio::spawn(Arc::clone(self).reconnect(about));
@@ -89,7 +91,7 @@ impl Launcher {
         }
         self.files.forget(task).await;
         self.history.lose(task, clock::wall());
-        self.ports.release(task);
+        self.release_ports(task);
         self.table.abandon(task);
         self.inbox.ledger(Input::Gone { task }).await;
     }

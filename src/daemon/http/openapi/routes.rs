@@ -14,6 +14,7 @@ use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
 use crate::api::lending::{LendingChange, LendingView};
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
 use crate::api::mesh::{JobPage, JobsQuery, MeshJob, MeshQuery, MeshView};
+use crate::api::services::ServiceView;
 use crate::api::{
     Addresses, Changes, Drain, Explained, GpuView, JobView, NodeView, Revision, Status, Submit, Why,
 };
@@ -47,6 +48,7 @@ fn mesh() -> Vec<Route> {
         get("/v1/status", "This node and its mesh").gives::<Status>(),
         get("/v1/nodes", "All nodes").with::<bool>(&["all"]).lists::<NodeView>(),
         get("/v1/gpus", "All GPUs").with::<bool>(&["live"]).lists::<GpuView>(),
+        get("/v1/services", "All services").with::<bool>(&["live"]).lists::<ServiceView>(),
         get("/v1/addresses", "Where other nodes reach this one").gives::<Addresses>(),
         get("/v1/changes", "Wait for a change").with::<u64>(&["since"]).gives::<Changes>(),
         get("/v1/setup", "The paths that `doctor` needs").gives::<Setup>(),
@@ -102,6 +104,7 @@ fn streams() -> Vec<Route> {
             .with::<u64>(&["stdin"]),
         post("/v1/jobs/{job}/access", "Connect to a port or a new process in a job")
             .with::<u16>(&["port"]),
+        post("/v1/services/{owner}/{name}", "Connect to a service"),
         get("/v1/jobs/{job}/elements", "Learn which elements of an array have output"),
         post("/v1/jobs/{job}/folder", "Connect to the folder of a job"),
         post("/v1/files/{manifest}", "Offer the files of a new job").with::<u64>(&["lend"]),

@@ -13,14 +13,23 @@ const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 const READS_MAX: usize = 3;
 
 /// Whether the client of a connection is this user or root. Also true if the system does not tell.
-pub(super) async fn is_own(stream: &TcpStream) -> bool {
+pub(crate) async fn is_own(stream: &TcpStream) -> bool {
+    is_of(rustix::process::geteuid().as_raw(), stream).await
+}
+
+/// The same for any user.
+pub(crate) async fn is_of(user: u32, stream: &TcpStream) -> bool {
     let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
     let look = move || {
         let tables = TABLES.iter().cycle().take(READS_MAX * TABLES.len());
         tables.flat_map(fs::read_to_string).find_map(|table| owner(&table, client, server))
     };
-    match tokio::task::spawn_blocking(look).await {
-        Ok(Some(Owner::User(uid))) => uid == 0 || uid == rustix::process::geteuid().as_raw(),
+    let found = match ask_kernel(client, server) {
+        Some(owner) => Ok(Some(owner)),
+        None => tokio::task::spawn_blocking(look).await,
+    };
+    match found {
+        Ok(Some(Owner::User(uid))) => uid == 0 || uid == user,
         Ok(Some(Owner::Gone)) | Err(_) => false,
         // A client that has reset the connection is in no table either.
         Ok(None) => stream.peer_addr().is_ok(),
@@ -32,6 +41,42 @@ enum Owner {
     User(u32),
     /// The client has closed its socket, which the table then shows as one of root.
     Gone,
+}
+
+/// Looks up one socket, see sock_diag(7). Reading a whole table takes milliseconds.
+#[cfg(target_os = "linux")]
+fn ask_kernel(client: SocketAddr, server: SocketAddr) -> Option<Owner> {
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
+
+    const BY_FAMILY: [u8; 2] = 20_u16.to_ne_bytes();
+    const TCP: u8 = 6;
+    const LISTENS: u8 = 10;
+    let padded = |address: SocketAddr| match address.ip() {
+        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    let family = if client.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    // `nlmsghdr`, and then `inet_diag_req_v2` for all states, any interface and no cookie.
+    let head = [&72_u32.to_ne_bytes()[..], &BY_FAMILY, &1_u16.to_ne_bytes(), &[0; 8]].concat();
+    let kind = [family.as_raw() as u8, TCP, 0, 0, 255, 255, 255, 255];
+    let ports = [client.port().to_be_bytes(), server.port().to_be_bytes()].concat();
+    let request = [&head[..], &kind, &ports, &padded(client), &padded(server), &[0; 4], &[255; 8]];
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let kernel =
+        socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))
+            .ok()?;
+    rustix::io::write(&kernel, &request.concat()).ok()?;
+    // `nlmsghdr`, and then `inet_diag_msg`, which ends with the user and the inode.
+    let mut answer = [0; 88];
+    let len = rustix::io::read(&kernel, &mut answer).ok()?;
+    let (uid, inode) = answer[80..].split_first_chunk()?;
+    let owner = if inode == [0; 4] { Owner::Gone } else { Owner::User(u32::from_ne_bytes(*uid)) };
+    (len == answer.len() && answer[4..6] == BY_FAMILY && answer[17] != LISTENS).then_some(owner)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn ask_kernel(_: SocketAddr, _: SocketAddr) -> Option<Owner> {
+    None
 }
 
 /// The owner of the socket at `client` that is connected to `server`.

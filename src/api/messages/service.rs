@@ -1,0 +1,67 @@
+//! Text about services.
+
+use super::{count, exit_status, list, present_reason};
+use crate::api::{ApiError, Code};
+use crate::core::node::snapshot::{JobReason, JobSnapshot};
+use crate::core::service::Version;
+use crate::model::service::{Cause, Service, ServiceState};
+use crate::model::time::{Duration, Instant};
+
+const IDLE: &str = "the next request starts it";
+
+pub(crate) fn service_denied(owner: &str, name: &str) -> ApiError {
+    Code::NotAllowed
+        .error(format!("you may not call {name}: ask {owner} to add you to its --allow"))
+        .hint("a name counts only on machines that were invited with --user")
+}
+
+/// For example `replica 4 has ended: exit code 1 (3 failures in a row)`.
+pub(crate) fn service_failure(service: &Service) -> Option<String> {
+    let failure = service.failure.as_ref()?;
+    let how = match &failure.cause {
+        Cause::Ended(status) => format!("has ended: {}", exit_status(*status)),
+        Cause::NotReady => {
+            let limit = humantime::format_duration(Duration::from_secs(service.spec.start_secs));
+            let port =
+                service.spec.port.map_or_else(|| "$PORT".into(), |port| format!("port {port}"));
+            let path =
+                service.spec.ready.as_ref().map(|path| format!(" at {path}")).unwrap_or_default();
+            format!("was not ready on {port}{path} within its --start-timeout of {limit}")
+        }
+        Cause::NotStarted(why) => {
+            format!("could not start: {}", why.as_deref().unwrap_or("no node fits it"))
+        }
+    };
+    let row = (failure.count > 1).then(|| format!(" ({} failures in a row)", failure.count));
+    Some(format!("replica {} {how}{}", failure.index, row.unwrap_or_default()))
+}
+
+/// What a version does, for those who may call it.
+pub(crate) fn service_state(version: &Version, now: Instant) -> String {
+    let listing = &version.listing;
+    let state = match listing.state {
+        _ if !version.is_fresh(now) => Some("its home does not answer".into()),
+        _ if listing.reason.is_some() => listing.reason.clone(),
+        ServiceState::Idle => Some(IDLE.into()),
+        ServiceState::Starting if !listing.nodes.is_empty() => {
+            Some(format!("it runs on {}, and does not answer yet", list(&listing.nodes)))
+        }
+        _ => None,
+    };
+    state.into_iter().chain(service_failure(&listing.service)).collect::<Vec<_>>().join("; ")
+}
+
+/// The reason of a job that is a version of a service.
+pub(super) fn of_job(job: &JobSnapshot) -> Option<String> {
+    let service = job.command_line.as_ref()?.details.service.as_ref()?;
+    let state = match (job.array.as_ref()?.running, &job.reason) {
+        (_, Some(JobReason::Ended(_) | JobReason::CancelledEarly)) => {
+            "a service that was stopped or replaced".into()
+        }
+        (0, None) if service.failure.is_some() => "a service that pauses".into(),
+        (0, None) => format!("an idle service: {IDLE}"),
+        (running, None) => format!("a service with {}", count(running, "replica")),
+        (_, Some(_)) => present_reason(job)?,
+    };
+    Some([state].into_iter().chain(service_failure(service)).collect::<Vec<_>>().join("; "))
+}

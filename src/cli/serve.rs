@@ -1,0 +1,279 @@
+//! `gpuvine serve`
+
+use std::path::PathBuf;
+
+use humantime::format_duration;
+
+use super::args::Globals;
+use super::exit::{Exit, Failure};
+use super::output::Printer;
+use super::run::{self, View};
+use super::services::last_lines;
+use crate::api::client::Client;
+use crate::api::services::ServiceView;
+use crate::api::{Code, JobStatus, JobView, messages};
+use crate::client::job::{JobOptions, Merge as _, merge_fields};
+use crate::client::progress::TRY_AGAIN;
+use crate::client::sources::job_file;
+use crate::client::submit::Sender;
+use crate::clock;
+use crate::model::array::{Array, Indexes};
+use crate::model::service::{ALL, Service, ServiceSpec};
+use crate::model::time::{Duration, parse_duration};
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+\x20 gpuvine serve --name chat --port 8000 --allow all -- vllm serve Qwen/Qwen3-8B --host 127.0.0.1
+\x20 gpuvine serve --name smol --replicas 0-4 -- llama-server -m smol.gguf --port {port}
+
+It returns when the service has answered, or with -d at once. The same --name replaces a service.";
+
+const IDLE: Duration = Duration::from_mins(10);
+const START_TIMEOUT: Duration = Duration::from_mins(20);
+/// OpenAI's clients wait so long.
+const MAX_WAIT: Duration = Duration::from_mins(10);
+const CONCURRENCY: u32 = 8;
+
+/// How long a reason to wait has to hold before it is printed.
+const TOLD_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The port on which the command listens [default: a free one, in {port} and $PORT]
+    #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Send no requests to a replica before it answers this HTTP path, e.g. /health
+    #[arg(long, value_name = "PATH")]
+    ready: Option<String>,
+    /// End a replica that was not needed for this time [default: 10m]
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    idle: Option<Duration>,
+    /// Number of replicas, or a range in which it follows the load [default: 0-1; 1 for a service
+    /// without GPUs and --idle]
+    #[arg(long, value_parser = replicas, value_name = "N|MIN-MAX")]
+    replicas: Option<(u32, u32)>,
+    /// Open requests for which one replica is enough [default: 8]
+    #[arg(long, value_name = "N")]
+    concurrency: Option<u32>,
+    /// Who may call it besides you: users, @groups, or all; can be repeated
+    #[arg(long, value_delimiter = ',', value_name = "USER|@GROUP|all")]
+    allow: Vec<String>,
+    /// A replica has failed if it is not ready after this time [default: 20m]
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    start_timeout: Option<Duration>,
+    /// How long a request waits for a replica [default: 10m]
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    max_wait: Option<Duration>,
+    /// Read options and the command from a TOML file; the command line overrides it
+    #[arg(long, value_name = "JOB.TOML")]
+    file: Option<PathBuf>,
+    /// Submit nothing: say which node and GPUs a replica would get
+    #[arg(long)]
+    explain: bool,
+    /// Print only warnings
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten, next_help_heading = "Options of each replica, as in `gpuvine run`")]
+    job: JobOptions,
+}
+
+merge_fields!(Args: port ready idle replicas concurrency allow start_timeout max_wait file explain quiet job);
+
+fn replicas(text: &str) -> Result<(u32, u32), String> {
+    let (least, most) =
+        text.split_once('-').or_else(|| text.split_once("..")).unwrap_or((text, text));
+    least.trim().parse().ok().zip(most.trim().parse().ok()).ok_or_else(|| "examples: 2, 0-4".into())
+}
+
+impl Args {
+    fn spec(&self, job: &JobOptions) -> Result<ServiceSpec, Failure> {
+        let unfit = [
+            ("--array", job.array.is_some(), "use --replicas"),
+            ("--nodes", job.has_several_nodes(), "a replica runs on one node; use --replicas"),
+            ("--tty", job.tty, "use `gpuvine shell NAME`"),
+        ];
+        if let Some((option, _, hint)) = unfit.into_iter().find(|(_, is_given, _)| *is_given) {
+            return Err(Failure::usage(format!("a service cannot have {option}: {hint}")));
+        }
+        let name = job
+            .name
+            .clone()
+            .ok_or_else(|| Failure::usage("a service needs a name: add --name chat"))?;
+        let stays = job.gpu_count() == 0 && self.idle.is_none();
+        let (least, most) = self.replicas.unwrap_or_else(|| (stays.into(), 1));
+        if self.idle.is_some() && least == most && most > 0 {
+            return Err(Failure::usage(format!(
+                "--idle never ends one of --replicas {most}: write 0-{most}"
+            )));
+        }
+        let allowed = self.allow.iter().map(|name| name.trim()).filter(|name| !name.is_empty());
+        let spec = ServiceSpec {
+            name,
+            generation: 0,
+            port: self.port,
+            ready: self.ready.clone(),
+            least,
+            most,
+            concurrency: self.concurrency.unwrap_or(CONCURRENCY),
+            idle_secs: self.idle.unwrap_or(IDLE).as_secs(),
+            start_secs: self.start_timeout.unwrap_or(START_TIMEOUT).as_secs(),
+            wait_secs: self.max_wait.unwrap_or(MAX_WAIT).as_secs(),
+            allow: allowed.map(str::to_owned).collect(),
+            is_single: most == 1 && !job.out_shared.is_empty(),
+        };
+        spec.check().map(|()| spec).map_err(Failure::usage)
+    }
+}
+
+pub(super) async fn run(
+    mut args: Args,
+    globals: &Globals,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
+    if let Some(path) = args.file.take() {
+        let mut merged: Args = job_file::read(&path, !args.job.command.is_empty())?;
+        merged.merge(args);
+        args = merged;
+    }
+    let Args { quiet, explain, .. } = args;
+    let view = View { quiet, explain, ..View::default() };
+    let of_run = run::Args { job: args.job.clone(), file: None, view };
+    let (mut job, mut view) = of_run.complete(true, printer)?;
+    run::resolve(&mut job, &mut view, client, printer).await?;
+    // Each replica would otherwise start without what the last one has written.
+    job.options.out_shared.append(&mut job.options.out);
+    let spec = args.spec(&job.options)?;
+    job.options.retries = None;
+    job.options.array = Some(Array { indexes: Indexes::first(1), at_once: None });
+    job.details.service = Some(Box::new(Service { spec: spec.clone(), ..Service::default() }));
+    let sender = Sender { client, progress: printer, quiet };
+    if view.explain {
+        return run::explain::print(&sender.explain(sender.draft(job).await?).await?, printer);
+    }
+    warn(&spec, &job.options, client, printer).await?;
+
+    let files = job.options.files.clone();
+    let ready = sender.send_files(sender.draft(job).await?).await?;
+    let job = sender.detach(&ready).await?;
+    drop(ready);
+    job.warnings.iter().flatten().for_each(|warning| printer.message(warning));
+    run::detached::follow(&job.id, &files, &[], globals, client, printer).await?;
+    let waits = !args.job.detach && !args.job.hold;
+    if !quiet {
+        printer.message(&format!(
+            "{} accepted; to see its output: gpuvine logs -f {}",
+            spec.name, job.id
+        ));
+    }
+    let service = Box::pin(listed(&job, waits, sender, printer)).await?;
+    if service.exposed {
+        printer.message("the program listens on all addresses, so the network can call it whatever --allow says: let it listen on 127.0.0.1");
+    }
+    if waits && !quiet {
+        let idle = format_duration(Duration::from_secs(spec.idle_secs));
+        let ends = if spec.least == 0 {
+            format!(", and sleeps after {idle} without use")
+        } else {
+            String::new()
+        };
+        printer.message(&format!("{0} is ready{ends}; to call it: gpuvine connect {0}", spec.name));
+    }
+    printer.value(&service, |service| service.job.clone())
+}
+
+/// Says what is probably a mistake.
+async fn warn(
+    spec: &ServiceSpec,
+    job: &JobOptions,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let has = |text| job.command.iter().any(|word| word.to_string_lossy().contains(text));
+    if spec.port.is_none() && !has("{port}") && !has("PORT") {
+        printer.message("without --port, the command has to listen on the port in $PORT");
+    }
+    let nodes = client.members().await?;
+    let is_user = |name: &String| nodes.iter().any(|node| node.user.as_ref() == Some(name));
+    for name in
+        spec.allow.iter().filter(|name| *name != ALL && !name.starts_with('@') && !is_user(name))
+    {
+        printer.message(&format!(
+            "--allow {name}: no machine was invited with --user {name}; a group is @{name}"
+        ));
+    }
+    Ok(())
+}
+
+/// Waits until a new version is listed, and with `waits` until it alone gets new connections.
+async fn listed(
+    job: &JobView,
+    waits: bool,
+    Sender { client, quiet, .. }: Sender<'_>,
+    printer: &Printer,
+) -> Result<ServiceView, Failure> {
+    let mut reason = (String::new(), None);
+    let mut round = 0_u64;
+    loop {
+        round += 1;
+        // Changes usually come by themselves.
+        let is_live = round.is_multiple_of(10);
+        let mut versions =
+            client.until_answered(async |client| client.services(is_live).await).await?;
+        versions.retain(|version| version.own && version.name == job.name);
+        let (new, others): (Vec<_>, Vec<_>) =
+            versions.into_iter().partition(|version| version.job == job.id);
+        let is_alone =
+            others.iter().all(|other| other.replicas_ready == 0 || other.state == "unreachable");
+        match new.into_iter().next() {
+            Some(new) if !waits || new.proven && is_alone => return Ok(new),
+            Some(new) if new.failed_replica.is_none() || new.proven => {
+                if reason.0 != new.reason {
+                    reason = (new.reason, Some(clock::now() + TOLD_AFTER));
+                } else if reason.1.take_if(|at| *at <= clock::now()).is_some()
+                    && !quiet
+                    && !reason.0.is_empty()
+                {
+                    printer.message(&format!("waiting: {}", reason.0));
+                }
+            }
+            _ => {
+                check_alive(&job.id, others.iter().any(|other| other.proven), client, printer)
+                    .await?
+            }
+        }
+        tokio::time::sleep(TRY_AGAIN).await;
+    }
+}
+
+/// Fails if a new version has failed or ended, after printing its last lines.
+async fn check_alive(
+    id: &str,
+    has_other: bool,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let (_, job) = client.until_answered(async |client| client.find(id).await).await?;
+    let failure = job.details.service.as_deref().and_then(messages::service_failure);
+    let told = match (job.state, failure) {
+        (JobStatus::Rejected, _) => job.reason.clone(),
+        (state, None) if state.is_ended() => job.reason.clone(),
+        (_, None) => return Ok(()),
+        (_, failure) => failure,
+    };
+    if let Some(failure) = job.details.service.as_ref().and_then(|service| service.failure.as_ref())
+    {
+        last_lines(&job.name, &format!("{id}.{}", failure.index), client, printer).await;
+    }
+    let error =
+        Code::Failed.error(format!("{} is not ready: {}", job.name, told.unwrap_or_default()));
+    Err(match () {
+        () if has_other => error.hint("the other version of it goes on serving"),
+        () if job.state.is_ended() => error,
+        () => error.hint(format!(
+            "it is tried again after a pause; to end that: gpuvine services stop {}",
+            job.name
+        )),
+    }
+    .into())
+}

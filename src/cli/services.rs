@@ -1,0 +1,185 @@
+//! `gpuvine services`
+
+use std::io::ErrorKind;
+
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::exit::{Exit, Failure};
+use super::output::Printer;
+use super::secret;
+use crate::api::attach::Frame;
+use crate::api::client::{Client, OutputReader, Wanted};
+use crate::api::services::ServiceView;
+use crate::api::{Code, JobView, messages};
+use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::proxy::keys::Keys;
+use crate::model::stream::Latest;
+use crate::model::text::{printable, shorten};
+use crate::model::time::Duration;
+
+/// The lines of each output that are shown of a failed replica, and how long they are awaited.
+const LAST_LINES: u64 = 10;
+const READ_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  gpuvine services\n  gpuvine services stop chat")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// End a service with all its replicas and connections
+    #[command(after_help = "Example:\n  gpuvine services stop chat")]
+    Stop {
+        /// Your service; OWNER/NAME for admins
+        name: String,
+    },
+    /// List your keys for `gpuvine connect --listen` on this machine
+    #[command(after_help = "Example:\n  gpuvine services keys")]
+    Keys,
+    /// Create such a key, and print it this one time
+    #[command(after_help = "Example:\n  gpuvine services add-key robot")]
+    AddKey {
+        /// Who or what gets it
+        name: String,
+    },
+    /// Revoke a key, and end its connections
+    #[command(after_help = "Example:\n  gpuvine services revoke-key robot")]
+    RevokeKey {
+        /// The name of the key
+        name: String,
+    },
+}
+
+pub(super) fn keys() -> Result<Keys, Failure> {
+    let secrets = secret::folder().ok_or_else(|| Failure::usage("no place for keys: set HOME"))?;
+    Ok(Keys(secrets.with_file_name("keys")))
+}
+
+pub(super) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let failed = |name: &str, error: std::io::Error| {
+        Failure::usage(match error.kind() {
+            ErrorKind::AlreadyExists => {
+                format!("the key {name} exists: revoke it, or choose another name")
+            }
+            ErrorKind::NotFound => format!("there is no key {name}: see `gpuvine services keys`"),
+            _ => format!("key {name}: {error}"),
+        })
+    };
+    match args.action {
+        None => list(client, printer).await,
+        Some(Action::Stop { name }) => stop(&name, client, printer).await,
+        Some(Action::Keys) => printer.value(&keys()?.names(), |names| names.join("\n")),
+        Some(Action::AddKey { name }) => {
+            let key = keys()?.add(&name).map_err(|error| failed(&name, error))?;
+            printer.value(&json!({ "name": name, "key": key }), |_| key)
+        }
+        Some(Action::RevokeKey { name }) => {
+            keys()?.revoke(&name).map_err(|error| failed(&name, error))?;
+            printer.value(&json!({ "revoked": name }), |_| format!("{name} is revoked"))
+        }
+    }
+}
+
+pub(super) async fn all(client: &Client, printer: &Printer) -> Result<Vec<ServiceView>, Failure> {
+    let waits = || "waiting for a node that does not answer".into();
+    Ok(Notice::new(printer, false).during(waits, client.services(true)).await?)
+}
+
+async fn list(client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let all = all(client, printer).await?;
+    if all.is_empty() && !printer.json {
+        printer.message("no services; start one with `gpuvine serve`");
+        return Ok(Exit::Done);
+    }
+    let row = |service: &ServiceView| {
+        vec![
+            service.name.clone(),
+            service.owner.clone(),
+            service.state.clone(),
+            format!("{}/{}", service.replicas_ready, service.replicas_max),
+            service.connections.to_string(),
+            service.nodes.join(","),
+            service.allow.join(","),
+            shorten(service.models.join(","), 40),
+            service.job.clone(),
+            service.reason.clone(),
+        ]
+    };
+    let header =
+        ["NAME", "OWNER", "STATE", "READY", "OPEN", "NODES", "ALLOW", "MODELS", "JOB", "REASON"];
+    printer.value(&all, |all| printer.table(&header, all.iter().map(row).collect()))?;
+    for service in
+        all.iter().filter(|service| service.own && service.state != "ready" && !printer.json)
+    {
+        if let Some(replica) = &service.failed_replica {
+            last_lines(&service.name, replica, client, printer).await;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Prints the end of a replica's output on standard error, as far as its node answers.
+pub(super) async fn last_lines(name: &str, replica: &str, client: &Client, printer: &Printer) {
+    let mut bytes = Vec::new();
+    let read = async {
+        let wanted = Wanted { latest: Latest::new(Some(LAST_LINES), None), ..Wanted::default() };
+        let mut reader = OutputReader::open(client, replica, wanted).await.ok()?;
+        loop {
+            match reader.next().await.ok()? {
+                Frame::Stdout(more) | Frame::Stderr(more) => bytes.extend_from_slice(&more),
+                Frame::Ended(_) => return Some(()),
+                _ => {}
+            }
+        }
+    };
+    let _ = timeout(READ_WITHIN, Box::pin(read)).await;
+    for line in String::from_utf8_lossy(&bytes).lines() {
+        printer.message(&format!("{name} | {}", shorten(printable(line), 500)));
+    }
+}
+
+async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let mut versions = all(client, printer).await?;
+    versions.retain(|version| version.is_named(name));
+    let others = messages::list(versions.iter().map(ServiceView::full_name));
+    versions.retain(|version| version.own || name.contains('/'));
+    let mut jobs: Vec<_> = versions.into_iter().map(|version| version.job).collect();
+    // A version is in no list while its home changes.
+    let is_meant = |job: &JobView| {
+        let service = job.details.service.as_ref();
+        service.is_some_and(|service| service.spec.name == name) && !job.state.is_ended()
+    };
+    if others.is_empty() {
+        jobs.extend(client.job(name).await.ok().filter(is_meant).map(|job| job.id));
+    }
+    if jobs.is_empty() {
+        let hint = if others.is_empty() {
+            "see `gpuvine services`".into()
+        } else {
+            format!("an admin can name {others}")
+        };
+        return Err(Code::NoSuchService
+            .error(format!("you have no service `{name}`"))
+            .hint(hint)
+            .into());
+    }
+    for job in &jobs {
+        client.anywhere().at_home(job, async |home, job| home.cancel(job, false).await).await?;
+    }
+    let ended = async {
+        for job in &jobs {
+            while !client.anywhere().find(job).await?.1.state.is_ended() {
+                sleep(TRY_AGAIN).await;
+            }
+        }
+        Ok::<_, Failure>(())
+    };
+    Notice::new(printer, false)
+        .during(|| "waiting until its replicas have ended".into(), ended)
+        .await?;
+    printer.value(&json!({ "stopped": name, "jobs": jobs }), |_| format!("{name} is stopped"))
+}

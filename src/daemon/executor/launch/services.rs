@@ -1,0 +1,179 @@
+//! Gives a task the port on which it serves, and the addresses of the services that it calls.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{Launcher, LocalOffer};
+use crate::daemon::executor::ForServices;
+use crate::daemon::executor::gate::Serves;
+use crate::daemon::executor::local_tasks::LocalTask;
+use crate::model::grant::Refusal;
+use crate::model::service::ServiceSpec;
+use crate::model::service_call::{
+    CALLED_MAX, CALLS, Pass, SERVES, address_variable, from_variable,
+};
+use crate::model::signed::Signed;
+use crate::model::task::{TaskId, TaskSpec};
+use crate::runtime::Backend as _;
+
+/// What a task has to do with services.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Roles {
+    pub(crate) serves: Option<Serves>,
+    pub(crate) pass: Option<Signed<Pass>>,
+    /// The local port for each service of the pass.
+    pub(crate) ports: Vec<u16>,
+    /// They keep those ports from before the start of the task. A later daemon binds new ones.
+    #[serde(skip)]
+    pub(crate) listeners: Vec<Arc<TcpListener>>,
+}
+
+/// The replicas on this node, from before their start until their last process is gone.
+pub(crate) type Replicas = Mutex<BTreeMap<TaskId, Serves>>;
+
+/// The port of rank 0 is the task's `MASTER_PORT`.
+fn port_key(task: TaskId) -> TaskId {
+    TaskId { rank: u32::MAX, ..task }
+}
+
+fn refuse(why: String) -> Refusal {
+    Refusal::CannotStart { why, elsewhere: true }
+}
+
+impl Launcher {
+    /// Puts the ports of a new task into its command and its variables.
+    pub(super) async fn assign_roles(
+        &self,
+        task: TaskId,
+        accepted: &mut LocalOffer,
+    ) -> Result<Option<Roles>, Refusal> {
+        let command = &mut accepted.offer.command;
+        let mut roles = Roles { pass: from_variable(command, CALLS), ..Roles::default() };
+        let spec =
+            from_variable::<ServiceSpec>(command, SERVES).filter(|spec| spec.check().is_ok());
+        command.env.retain(|(name, _)| name != SERVES.as_bytes() && name != CALLS.as_bytes());
+        if let Some(spec) = spec {
+            roles.serves = Some(self.admit_replica(task, spec, &accepted.user, command).await?);
+        }
+        for (_, name) in roles.pass.iter().flat_map(|pass| &pass.value().services).take(CALLED_MAX)
+        {
+            let failed = |error| refuse(format!("no port is free for --service: {error}"));
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
+            let address = listener.local_addr().map_err(failed)?;
+            let variable = address_variable(name);
+            set(command, &format!("{variable}_PORT"), address.port().to_string());
+            set(command, &format!("{variable}_URL"), format!("http://{address}"));
+            set(command, &variable, address.to_string());
+            roles.ports.push(address.port());
+            roles.listeners.push(Arc::new(listener));
+        }
+        Ok(Some(roles).filter(|roles| roles.serves.is_some() || roles.pass.is_some()))
+    }
+
+    async fn admit_replica(
+        &self,
+        task: TaskId,
+        spec: ServiceSpec,
+        owner: &str,
+        command: &mut TaskSpec,
+    ) -> Result<Serves, Refusal> {
+        let free =
+            self.ports.reserve(port_key(task)).ok_or_else(|| refuse("no port is free".into()))?;
+        self.ports.hand_over(port_key(task));
+        let has_moved = move_port(&mut command.args, spec.port, free);
+        let port = spec.port.filter(|_| !has_moved).unwrap_or(free);
+        set(command, "PORT", port.to_string());
+        // The gate would otherwise lead to a program of the node.
+        let is_taken = port != free && !matches!(self.backend.listens(task, port).await, Ok(false));
+        let mut replicas = self.replicas.lock();
+        let has_data = |other: &Serves| {
+            other.owner == owner && other.spec.name == spec.name && other.spec.is_single
+        };
+        if spec.is_single && replicas.values().any(has_data) {
+            return Err(refuse("another replica still works in its --out-shared".into()));
+        }
+        if is_taken || replicas.values().any(|other| other.port == port) {
+            return Err(refuse(format!(
+                "port {port} is in use: write {{port}} in the command for a free one"
+            )));
+        }
+        let serves = Serves { spec, owner: owner.into(), port };
+        replicas.insert(task, serves.clone());
+        Ok(serves)
+    }
+
+    /// Has the replica of a running task probed, and its calls answered.
+    pub(super) async fn announce_roles(&self, task: &Arc<LocalTask>, roles: Option<&Roles>) {
+        if let Some(roles) = roles {
+            // Fails only if the daemon is stopping.
+            let _ =
+                self.for_services.send(ForServices::Task(Arc::clone(task), roles.clone())).await;
+        }
+    }
+
+    /// No process of a task is left.
+    pub(super) fn release_ports(&self, task: TaskId) {
+        self.ports.release(task);
+        self.ports.release(port_key(task));
+        self.replicas.lock().remove(&task);
+    }
+}
+
+fn set(command: &mut TaskSpec, name: &str, value: String) {
+    command.env.push((ByteBuf::from(name), ByteBuf::from(value)));
+}
+
+/// Replaces `{port}` and `--port NAMED` by a free port. Returns whether the command will use that.
+fn move_port(args: &mut [ByteBuf], named: Option<u16>, free: u16) -> bool {
+    let option = |between: &str| {
+        Some((format!("--port{between}{}", named?), format!("--port{between}{free}")))
+    };
+    let forms = [Some(("{port}".into(), free.to_string())), option(" "), option("=")];
+    let mut follows_option = false;
+    let mut has_moved = false;
+    for arg in args {
+        // In a script with several lines, these words may mean something else.
+        let Some(typed) = str::from_utf8(arg).ok().filter(|word| !word.contains('\n')) else {
+            continue;
+        };
+        let is_value = follows_option && named.is_some() && typed.parse().ok() == named;
+        let mut word = if is_value { free.to_string() } else { typed.to_owned() };
+        for (old, new) in forms.iter().flatten() {
+            for (start, _) in word.clone().rmatch_indices(old) {
+                let end = start + old.len();
+                if !word[..start].ends_with('$') && !word[end..].starts_with(char::is_numeric) {
+                    word.replace_range(start..end, new);
+                }
+            }
+        }
+        has_moved |= word != typed || typed.contains("$PORT") || typed.contains("${PORT}");
+        follows_option = typed == "--port";
+        *arg = ByteBuf::from(word);
+    }
+    has_moved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_names_its_port_gets_a_free_one() {
+        for (typed, expected, moves) in [
+            ("x|--port|80|-n|80", "x|--port|9|-n|80", true),
+            ("sh|x --port=80 --port 8080 :{port}", "sh|x --port=9 --port 8080 :9", true),
+            ("sh|x -p $PORT", "sh|x -p $PORT", true),
+            ("sh|x ${port}|80|f'{port}'\n", "sh|x ${port}|80|f'{port}'\n", false),
+        ] {
+            let words = |line: &str| line.split('|').map(ByteBuf::from).collect::<Vec<_>>();
+            let mut args = words(typed);
+            assert_eq!((move_port(&mut args, Some(80), 9), args), (moves, words(expected)));
+        }
+    }
+}

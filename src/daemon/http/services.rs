@@ -1,0 +1,210 @@
+//! Requests about services, and what a submission needs to be or to call one.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::{ConnectInfo, Path, Query, State};
+use axum::response::Response;
+use serde::Deserialize;
+
+use super::attach::Upgrade;
+use super::{Api, Parameters, Peer, stopping};
+use crate::api::services::{ServiceView, choose};
+use crate::api::{ApiError, Code, Submit, messages};
+use crate::clock;
+use crate::core::node::snapshot::JobSnapshot;
+use crate::core::policy::files::user_of_files;
+use crate::core::service::{Catalog, Version};
+use crate::daemon::inbox::Request;
+use crate::model::contact::ContactLimit;
+use crate::model::id::NodeId;
+use crate::model::service::{ServiceSpec, ServiceState, VERSIONS_MAX};
+use crate::model::service_call::{
+    CALLED_MAX, CALLS, Claim, Pass, Purpose, SERVES, address_variable, to_variable,
+};
+use crate::runtime::environment::Variable;
+
+/// Most services of one user.
+const OF_USER_MAX: usize = 64;
+
+/// The name of a user in their jobs. A directory server is asked only if the membership has none.
+pub(super) async fn account(api: &Api, peer: &Peer) -> String {
+    match api.streams.own.user() {
+        Some(user) => user,
+        None => peer.account().await.unwrap_or_else(|| "unknown".into()),
+    }
+}
+
+fn identity(api: &Api, account: &str) -> String {
+    user_of_files(api.streams.own.user(), account, api.streams.me)
+}
+
+pub(super) async fn list(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Query(Parameters { live, .. }): Query<Parameters>,
+) -> Json<Vec<ServiceView>> {
+    if live != Some(false) {
+        api.services.refresh().await;
+    }
+    Json(views(&api, &account(&api, &peer).await))
+}
+
+fn views(api: &Api, account: &str) -> Vec<ServiceView> {
+    let catalog = api.services.catalog.borrow();
+    let mut versions: Vec<_> = catalog.iter().collect();
+    versions.sort_by_key(|version| (version.name(), &version.owner, version.listing.rank()));
+    versions.into_iter().map(|version| view(api, account, &catalog, version)).collect()
+}
+
+fn view(api: &Api, account: &str, catalog: &Catalog, version: &Version) -> ServiceView {
+    let Version { owner, listing, .. } = version;
+    let spec = &listing.service.spec;
+    let failure = listing.service.failure.as_ref();
+    let allowed = api.services.may_call(&Claim::Account(account.into()), version);
+    let server = listing.service.server.clone().filter(|_| allowed).unwrap_or_default();
+    let machine = owner
+        .strip_prefix(&format!("{}@", listing.account))
+        .and_then(|id| id.parse::<NodeId>().ok());
+    let state = match listing.state {
+        _ if !version.is_fresh(clock::now()) => "unreachable",
+        ServiceState::Idle if failure.is_none() => "idle",
+        ServiceState::Failing | ServiceState::Idle => "failing",
+        ServiceState::Ready => "ready",
+        ServiceState::Starting => "starting",
+        ServiceState::Stopping => "stopping",
+        ServiceState::Waiting => "waiting",
+    };
+    ServiceView {
+        name: spec.name.clone(),
+        owner: machine
+            .map_or_else(|| owner.clone(), |node| format!("{}@{}", listing.account, node.short())),
+        owner_id: owner.clone(),
+        job: listing.job.to_string(),
+        state: state.into(),
+        reason: if allowed {
+            messages::service_state(version, clock::now())
+        } else {
+            "you may not call it".into()
+        },
+        current: catalog
+            .current(owner, &spec.name)
+            .is_some_and(|current| current.listing.job == listing.job),
+        proven: listing.service.is_proven(),
+        own: *owner == identity(api, account),
+        allowed,
+        allow: spec.allow.clone(),
+        replicas_ready: listing.ready.len(),
+        replicas_min: spec.least,
+        replicas_max: spec.most,
+        nodes: listing.nodes.clone(),
+        connections: listing.load,
+        http: server.is_http,
+        exposed: server.is_exposed,
+        models: server.models,
+        failed_replica: failure.map(|failure| format!("{}.{}", listing.job, failure.index)),
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct For {
+    purpose: Purpose,
+}
+
+/// Upgrades the connection to one with a replica.
+pub(super) async fn call(
+    State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    Path((owner, name)): Path<(String, String)>,
+    Query(For { purpose }): Query<For>,
+    upgrade: Upgrade,
+) -> Result<Response, ApiError> {
+    let claim = Claim::Account(account(&api, &peer).await);
+    let call = api.services.call((&owner, &name), &claim, purpose).await?;
+    Ok(upgrade.accept(async move |stream| {
+        if let Some(stream) = stream {
+            call.join(stream).await;
+        }
+    }))
+}
+
+/// Makes an array of a submission that is a service. Returns the variables for its nodes.
+pub(super) async fn prepare(
+    api: &Api,
+    submit: &mut Submit,
+    account: &str,
+) -> Result<Vec<Variable>, ApiError> {
+    let mut variables = Vec::new();
+    if submit.details.service.is_none() && submit.details.calls.is_empty() {
+        return Ok(variables);
+    }
+    api.services.refresh().await;
+    if let Some(service) = &mut submit.details.service {
+        service.spec.check().map_err(|why| Code::BadService.error(why))?;
+        service.spec.generation = next_generation(api, &service.spec, account)?;
+        variables.push(to_variable(SERVES, &service.spec));
+        submit.name.clone_from(&service.spec.name);
+        submit.array = Some("0".into());
+        // A replica serves on without its home, which replaces it without waiting for its end.
+        submit.contact_limit = Some(ContactLimit::MAX);
+    }
+    if !submit.details.calls.is_empty() {
+        let services = called(&views(api, account), &submit.details.calls)?;
+        let mesh = api.ask(Request::Snapshot).await?;
+        let proof = mesh.nodes.get(&mesh.me).ok_or_else(stopping)?.report().proof.clone().into();
+        let key = &api.streams.executor.launcher.job_files.key;
+        variables
+            .push(to_variable(CALLS, &key.sign(Pass { account: account.into(), proof, services })));
+    }
+    Ok(variables)
+}
+
+/// A generation above those of all known versions. The time orders it after unknown ones.
+fn next_generation(api: &Api, spec: &ServiceSpec, account: &str) -> Result<u64, ApiError> {
+    let catalog = api.services.catalog.borrow();
+    let owner = identity(api, account);
+    let own = || catalog.iter().filter(|version| version.owner == owner);
+    let same = own().filter(|version| version.name() == spec.name);
+    let latest = same.map(|version| version.listing.service.spec.generation).max();
+    // Half of the room for versions is for updates.
+    if latest.is_none()
+        && (own().count() >= OF_USER_MAX || catalog.iter().count() >= VERSIONS_MAX / 2)
+    {
+        let message =
+            format!("a user may have {OF_USER_MAX} services, and a mesh {}", VERSIONS_MAX / 2);
+        return Err(Code::BadService
+            .error(message)
+            .hint("end one with `gpuvine services stop NAME`"));
+    }
+    Ok(clock::wall().0.max(latest.unwrap_or(0).saturating_add(1)))
+}
+
+/// The owner and the name of each service of `--service`.
+fn called(all: &[ServiceView], names: &[String]) -> Result<Vec<(String, String)>, ApiError> {
+    if names.len() > CALLED_MAX {
+        return Err(Code::BadService.error(format!("a job can call at most {CALLED_MAX} services")));
+    }
+    let mut called = BTreeMap::new();
+    for text in names {
+        let ServiceView { owner_id, name, .. } =
+            choose(all, text, |service| service.is_named(text))?;
+        let service = (owner_id.clone(), name.clone());
+        let variable = address_variable(name);
+        if *called.entry(variable.clone()).or_insert_with(|| service.clone()) != service {
+            return Err(Code::BadService
+                .error(format!("two services would be in {variable}: leave out one")));
+        }
+    }
+    Ok(called.into_values().collect())
+}
+
+/// The replica that stands for a service in `logs` and `exec`: one that runs, or else the last.
+pub(super) fn latest_replica(job: &JobSnapshot) -> Option<u32> {
+    let service = job.command_line.as_ref()?.details.service.as_ref()?;
+    let array = job.array.as_ref()?;
+    let running = array.positions.running.iter().map(|(first, _)| *first).max();
+    // The last element never runs, and others may wait for GPUs.
+    let last = array.spec.indexes.len().saturating_sub(array.waiting.max(1) + 1);
+    running.or_else(|| Some(service.failure.as_ref()?.index)).or(Some(last))
+}

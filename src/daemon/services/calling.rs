@@ -1,0 +1,233 @@
+//! Opens a connection to a service for a user of this machine, or for a job on it.
+//!
+//! No byte of the client is sent before a gate has accepted. So another replica can be tried
+//! without repeating a request.
+
+use std::sync::{Arc, Weak};
+
+use rand::seq::SliceRandom as _;
+use tokio::time::{sleep, timeout};
+
+use super::Services;
+use super::answering::{ANSWERED_WITHIN, WAITING_MAX};
+use crate::api::{ApiError, Code, messages};
+use crate::clock;
+use crate::core::service::{Catalog, Version};
+use crate::daemon::executor::gate::CONNECTIONS_MAX;
+use crate::fs::places::Place;
+use crate::model::backoff::Backoff;
+use crate::model::id::NodeId;
+use crate::model::service_call::{Ask, Awaited, Claim, Purpose, Refused};
+use crate::model::task::TaskId;
+use crate::model::time::Duration;
+use crate::wire::stream::{Duplex, StreamError, TaskStream, join, unframed};
+
+/// Most connections to services from one node, and for one user of it. Each is one of the 1,024
+/// task streams to another node, which jobs need, too.
+pub(super) const OF_NODE_MAX: u32 = 768;
+const OF_USER_MAX: usize = 512;
+
+/// How long a gate may take to accept before the next one is tried.
+const ACCEPTS_WITHIN: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(12));
+
+/// The pause after all replicas, or the home, have failed.
+const TRY_AGAIN: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+
+/// For how long no home may list a service: it may be on its way from one to another.
+const UNLISTED_MAX: Duration = Duration::from_secs(3);
+
+/// An accepted connection.
+pub(in crate::daemon) struct Call {
+    stream: TaskStream,
+    _counts: (Place, Arc<()>),
+}
+
+impl Call {
+    pub(in crate::daemon) async fn join(mut self, client: impl Duplex) {
+        join(client, &mut self.stream).await;
+    }
+}
+
+impl Services {
+    pub(in crate::daemon) fn may_call(&self, claim: &Claim, version: &Version) -> bool {
+        self.admitted(&self.me(), claim, &version.owner, &version.listing.service.spec).is_some()
+    }
+
+    /// Connects to a replica of a service, and has one started if none is ready.
+    pub(in crate::daemon) async fn call(
+        &self,
+        (owner, name): (&str, &str),
+        claim: &Claim,
+        purpose: Purpose,
+    ) -> Result<Call, ApiError> {
+        let version = self.current(owner, name).await?;
+        let service = &version.listing.service;
+        let user = self.admitted(&self.me(), claim, owner, &service.spec);
+        let user = user.ok_or_else(|| refusal(Refused::NotAllowed, &version))?;
+        if purpose == Purpose::Greeting
+            && service.server.as_ref().is_some_and(|server| server.is_http)
+        {
+            return Err(Code::BadRequest.error(format!("{name} speaks HTTP: send a request")));
+        }
+        let place = self.calls.part(&user.identity(), OF_USER_MAX).try_take().ok_or_else(|| {
+            Code::ServiceBusy.error(format!(
+                "too many connections to services: a user may have {OF_USER_MAX}, and a machine {OF_NODE_MAX}"
+            ))
+        })?;
+        let limit = Duration::from_secs(service.spec.wait_secs);
+        if let Ok(reached) = timeout(limit, self.reach(version, claim, purpose)).await {
+            return reached.map(|(stream, in_use)| Call { stream, _counts: (place, in_use) });
+        }
+        let state = messages::service_state(&self.current(owner, name).await?, clock::now());
+        let limit = humantime::format_duration(limit);
+        Err(Code::ServiceUnavailable
+            .error(format!("{name} was not ready within its --max-wait of {limit}: {state}")))
+    }
+
+    async fn current(&self, owner: &str, name: &str) -> Result<Version, ApiError> {
+        let find = |catalog: &Catalog| catalog.current(owner, name).cloned();
+        if let Some(known) = find(&self.catalog.borrow()) {
+            return Ok(known);
+        }
+        let mut catalog = self.catalog.subscribe();
+        let listed = async {
+            self.refresh().await;
+            find(&*catalog.wait_for(|catalog| find(catalog).is_some()).await.ok()?)
+        };
+        timeout(UNLISTED_MAX, listed).await.ok().flatten().ok_or_else(|| {
+            Code::ServiceUnavailable
+                .error(format!("{name} was stopped, or its nodes are out of reach"))
+        })
+    }
+
+    async fn reach(
+        &self,
+        mut version: Version,
+        claim: &Claim,
+        purpose: Purpose,
+    ) -> Result<(TaskStream, Arc<()>), ApiError> {
+        let mut catalog = self.catalog.subscribe();
+        let mut round = 0;
+        loop {
+            let is_outdated = |catalog: &Catalog| {
+                let place = |version: &Version| {
+                    (version.home, version.listing.job, version.listing.ready.clone())
+                };
+                catalog.current(&version.owner, version.name()).map(place) != Some(place(&version))
+            };
+            // The dropped branch has sent nothing to a replica.
+            let reached = tokio::select! {
+                biased;
+                reached = self.try_version(&version, claim, purpose, round) => reached,
+                _ = catalog.wait_for(is_outdated) => Err(Refused::NotHere),
+            };
+            match reached {
+                Ok(connection) => return Ok(connection),
+                Err(Refused::NotHere) => round += 1,
+                Err(refused) => {
+                    return Err(refusal(
+                        refused,
+                        &self.current(&version.owner, version.name()).await?,
+                    ));
+                }
+            }
+            version = self.current(&version.owner, version.name()).await?;
+        }
+    }
+
+    /// Tries the listed replicas, and then those that the home names.
+    async fn try_version(
+        &self,
+        version: &Version,
+        claim: &Claim,
+        purpose: Purpose,
+        round: u32,
+    ) -> Result<(TaskStream, Arc<()>), Refused> {
+        let Version { home, listing, .. } = version;
+        if !version.is_fresh(clock::now()) {
+            self.renew(*home);
+        }
+        match self.try_gates(listing.ready.clone(), claim, purpose, round).await {
+            Err(Refused::NotHere) => {}
+            answer => return answer,
+        }
+        let awaited = async {
+            let mut ends =
+                self.ask(*home, &Ask::Await { job: listing.job, by: claim.clone() }).await?;
+            ends.0.message::<Awaited>().await
+        };
+        let answer = match timeout(2 * ANSWERED_WITHIN, awaited).await {
+            Ok(Ok(Ok(ready))) if ready.is_empty() => return Err(Refused::NotHere),
+            Ok(Ok(Ok(ready))) => self.try_gates(ready, claim, purpose, round).await,
+            Ok(Ok(Err(refused))) => Err(refused),
+            _ => Err(Refused::NotHere),
+        };
+        if matches!(answer, Err(Refused::NotHere)) {
+            self.renew(*home);
+            sleep(TRY_AGAIN.wait(round)).await;
+        }
+        answer
+    }
+
+    /// Refreshes the catalog in the background, once for all connections to the services of a home.
+    fn renew(&self, home: NodeId) {
+        let Some(place) = self.waits.part(&home.to_string(), 1).try_take() else { return };
+        let services = self.clone();
+        tokio::spawn(async move {
+            tokio::join!(services.refresh(), sleep(TRY_AGAIN.longest()));
+            drop(place);
+        });
+    }
+
+    /// Tries replicas, first those to which this node has the fewest connections.
+    async fn try_gates(
+        &self,
+        mut ready: Vec<(NodeId, TaskId)>,
+        claim: &Claim,
+        purpose: Purpose,
+        round: u32,
+    ) -> Result<(TaskStream, Arc<()>), Refused> {
+        ready.shuffle(&mut rand::rng());
+        ready.sort_by_cached_key(|(_, task)| {
+            self.in_use.lock().get(task).map_or(0, Weak::strong_count)
+        });
+        let mut refused = Refused::NotHere;
+        for (node, task) in ready {
+            let in_use = self.count_use(task);
+            let connect = async {
+                let mut ends =
+                    self.ask(node, &Ask::Connect { task, by: claim.clone(), purpose }).await?;
+                let answer = ends.0.message::<Result<(), Refused>>().await?;
+                Ok::<_, StreamError>(answer.map(|()| unframed(ends)))
+            };
+            match timeout(ACCEPTS_WITHIN.wait(round), connect).await {
+                Ok(Ok(Ok(stream))) => return Ok((stream, in_use)),
+                Ok(Ok(Err(why))) if why != Refused::NotHere => refused = why,
+                _ => {}
+            }
+        }
+        Err(refused)
+    }
+
+    fn count_use(&self, task: TaskId) -> Arc<()> {
+        let mut all = self.in_use.lock();
+        all.retain(|_, users| users.strong_count() > 0);
+        let in_use = all.get(&task).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(task, Arc::downgrade(&in_use));
+        in_use
+    }
+}
+
+fn refusal(refused: Refused, version: &Version) -> ApiError {
+    let name = version.name();
+    match refused {
+        Refused::NotAllowed => messages::service_denied(&version.listing.account, name),
+        Refused::TooMany => Code::ServiceBusy.error(format!(
+            "{name} is full: {WAITING_MAX} connections may wait, and a replica takes {CONNECTIONS_MAX}"
+        )),
+        Refused::Failing | Refused::NotHere => {
+            let state = messages::service_state(version, clock::now());
+            Code::ServiceUnavailable.error(format!("{name} keeps failing: {state}"))
+        }
+    }
+}

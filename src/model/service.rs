@@ -1,0 +1,223 @@
+//! Services: what a user asks for, and what nodes tell each other about it.
+//!
+//! Each `gpuvine serve` makes a *version*. That is an array whose elements are the *replicas*. The
+//! node of a replica has a *gate* before it, and the home of a version publishes a *listing*.
+
+use serde::{Deserialize, Serialize};
+
+use super::exit_status::ExitStatus;
+use super::id::{JobId, NodeId};
+use super::mandate::Presented;
+use super::request::Need;
+use super::task::TaskId;
+use super::text::{is_name, printable, shorten};
+
+/// The value of `--allow` for every member.
+pub const ALL: &str = "all";
+
+/// Most replicas of a version, and most names in `--allow`.
+pub const REPLICAS_MAX: u32 = 64;
+const ALLOWED_MAX: usize = 64;
+
+/// Most versions in a mesh. The listings of a home have to fit into one frame.
+pub const VERSIONS_MAX: usize = 256;
+
+/// Most models of a version, and most bytes in the name of one.
+pub const MODELS_MAX: usize = 64;
+pub const MODEL_NAME_MAX: usize = 200;
+
+/// The longest of the times in a [`ServiceSpec`]: a year.
+const SECS_MAX: u64 = 365 * 24 * 3_600;
+
+/// The options of one `gpuvine serve`. The submitter signs them, so they never change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceSpec {
+    pub name: String,
+    /// A version replaces those of the same owner and name that have a lower one.
+    pub generation: u64,
+    /// `None` if the node chooses the port.
+    pub port: Option<u16>,
+    /// The path that has to answer before a replica gets requests.
+    pub ready: Option<String>,
+    pub least: u32,
+    pub most: u32,
+    /// Open connections for which one replica is enough.
+    pub concurrency: u32,
+    pub idle_secs: u64,
+    pub start_secs: u64,
+    /// How long a connection may wait for a replica.
+    pub wait_secs: u64,
+    pub allow: Vec<String>,
+    /// Whether two replicas would damage its data, also those of different versions.
+    pub is_single: bool,
+}
+
+impl ServiceSpec {
+    /// # Errors
+    /// A message for the user that names the wrong option.
+    pub fn check(&self) -> Result<(), String> {
+        let Self { name, least, most, .. } = self;
+        let is_plain = |next: char| next.is_ascii_alphanumeric() || "._-".contains(next);
+        let is_path = |path: &String| {
+            path.starts_with('/')
+                && path.len() <= 256
+                && path.bytes().all(|it| it.is_ascii_graphic())
+        };
+        let times = [self.idle_secs, self.start_secs, self.wait_secs];
+        Err(if !is_name(name) || !name.chars().all(is_plain) || name.starts_with(['-', '.']) {
+            let name = shorten(printable(name), 70);
+            format!("--name {name}: use up to 64 letters, digits, `-`, `_` and `.`; example: chat")
+        } else if least > most || !(1..=REPLICAS_MAX).contains(most) {
+            format!(
+                "--replicas {least}-{most}: the larger number comes last, and is 1 to {REPLICAS_MAX}"
+            )
+        } else if !self.ready.as_ref().is_none_or(is_path) {
+            "--ready takes a path of up to 256 characters without spaces; example: /health".into()
+        } else if self.allow.len() > ALLOWED_MAX || !self.allow.iter().all(|name| is_name(name)) {
+            format!("--allow takes up to {ALLOWED_MAX} users or groups; example: bob,@vision")
+        } else if !times.iter().all(|secs| (1..=SECS_MAX).contains(secs)) {
+            "--idle, --start-timeout and --max-wait take a time from 1s to 365d".into()
+        } else if self.concurrency == 0 {
+            "--concurrency must be at least 1".into()
+        } else {
+            return Ok(());
+        })
+    }
+}
+
+/// A version as the record of its job has it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Service {
+    pub spec: ServiceSpec,
+    /// What its latest ready replica was. A version is *proven* once this is set.
+    pub server: Option<Server>,
+    /// Cleared when a later replica has worked for a while.
+    pub failure: Option<ReplicaFailure>,
+}
+
+impl Service {
+    pub fn is_proven(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// How many replicas have failed in a row.
+    pub fn failures(&self) -> u32 {
+        self.failure.as_ref().map_or(0, |failure| failure.count)
+    }
+
+    pub fn fail(&mut self, index: u32, cause: Cause) {
+        self.failure =
+            Some(ReplicaFailure { index, count: self.failures().saturating_add(1), cause });
+    }
+}
+
+/// What a gate has found out about the program behind it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Server {
+    pub is_http: bool,
+    /// Whether it listens on all addresses, so that the network can bypass the gate.
+    pub is_exposed: bool,
+    /// Its answer to `/v1/models`.
+    pub models: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ReplicaFailure {
+    /// The index of the replica in the array.
+    pub index: u32,
+    pub count: u32,
+    pub cause: Cause,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    Ended(ExitStatus),
+    NotReady,
+    /// With the reason of a node, if one has given any.
+    NotStarted(Option<String>),
+}
+
+/// What the home of a version wants of its array.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Steering {
+    pub(crate) service: Service,
+    /// How many replicas wait for GPUs, and with which priority.
+    pub(crate) waiting: u32,
+    pub(crate) priority: i8,
+    /// Whether those that wait already are withdrawn first, which forgets their refusals.
+    pub(crate) renews: bool,
+}
+
+/// What a gate tells the home of its replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GateStatus {
+    /// Set while the replica is ready.
+    pub server: Option<Server>,
+    /// Whether it refuses new connections. A gate never opens again.
+    pub is_closed: bool,
+    /// Open connections that carry one HTTP request, and other ones.
+    pub requests: u32,
+    pub sessions: u32,
+    /// The most that were open at once since the last status.
+    pub peak: u32,
+}
+
+impl GateStatus {
+    pub fn open(&self) -> u32 {
+        self.requests.saturating_add(self.sessions)
+    }
+
+    pub fn accepts(&self) -> bool {
+        self.server.is_some() && !self.is_closed
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ServiceState {
+    /// It pauses after a failure.
+    Failing,
+    Idle,
+    Ready,
+    Starting,
+    /// It was stopped or replaced, and has not ended yet.
+    Stopping,
+    /// It waits for GPUs.
+    Waiting,
+}
+
+/// What the home of a version tells all members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    pub job: JobId,
+    /// Of two homes that list the job, the one with the higher epoch counts.
+    pub epoch: u64,
+    /// The name of the owner. It is a claim until `mandate` or the home's membership proves it.
+    pub account: String,
+    pub mandate: Option<Presented>,
+    pub service: Service,
+    pub state: ServiceState,
+    /// The replicas that accept connections.
+    pub ready: Vec<(NodeId, TaskId)>,
+    /// How many replicas have GPUs, and the names of the nodes of those that run.
+    pub placed: u32,
+    pub nodes: Vec<String>,
+    /// What its first replica needs, if the controller has no room for that.
+    pub blocked: Option<Need>,
+    /// Open and waiting connections.
+    pub load: u32,
+    /// Why it waits, for people.
+    pub reason: Option<String>,
+}
+
+impl Listing {
+    /// Orders the versions of a service, the newest last.
+    pub fn rank(&self) -> (u64, JobId) {
+        (self.service.spec.generation, self.job)
+    }
+}

@@ -1,0 +1,104 @@
+//! The messages with which nodes find services and connect to them.
+//!
+//! They use task streams. The released `ToExecutor` cannot get a variant, so such a stream begins
+//! with a data frame that contains an [`Ask`]. Earlier versions close it.
+
+use data_encoding::BASE64;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::cbor;
+use super::id::{JobId, NodeId};
+use super::service::Listing;
+use super::signed::{Signable, Signed};
+use super::task::{TaskId, TaskSpec};
+
+/// The variables of a task that have its `ServiceSpec` and its [`Pass`]. A mandate covers them.
+pub(crate) const SERVES: &str = "GPUVINE_SERVES";
+pub(crate) const CALLS: &str = "GPUVINE_CALLS";
+
+/// Most services of one job.
+pub(crate) const CALLED_MAX: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Ask {
+    /// To a home: start a replica. Answered with the ready ones, which are none after a while.
+    Await { job: JobId, by: Claim },
+    /// To a gate. After its answer, the stream carries the bytes of the connection.
+    Connect { task: TaskId, by: Claim, purpose: Purpose },
+    /// Both nodes send their [`Listings`].
+    Exchange,
+    /// From a home to a gate, which sends each `GateStatus`. A message of the home closes it.
+    Follow { task: TaskId, secret: u64 },
+}
+
+/// The answer to [`Ask::Await`].
+pub(crate) type Awaited = Result<Vec<(NodeId, TaskId)>, Refused>;
+
+/// For whom a node calls.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Claim {
+    /// A user of that machine.
+    Account(String),
+    Job(Signed<Pass>),
+}
+
+/// The statement of a job's submitter that the nodes of the job may call services for its user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pass {
+    pub(crate) account: String,
+    /// The submitter's credential.
+    pub(crate) proof: ByteBuf,
+    /// The owner and the name of each.
+    pub(crate) services: Vec<(String, String)>,
+}
+
+impl Signable for Pass {
+    const CONTEXT: &'static [u8] = b"gpuvine/pass/1\0";
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Purpose {
+    /// The client is silent, so the server may speak first. Browsers open such connections ahead of
+    /// time, which must not wake an HTTP service.
+    Greeting,
+    /// One HTTP request, which ends when its client leaves.
+    Request,
+    #[default]
+    Session,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Refused {
+    Failing,
+    NotAllowed,
+    /// Another replica or home may accept the connection.
+    NotHere,
+    TooMany,
+}
+
+/// All versions of which a node is the home.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listings {
+    /// A random number for each start of the daemon, and a count of the changes since then.
+    pub(crate) edition: (u64, u64),
+    pub(crate) versions: Vec<Listing>,
+    /// Other homes that it knows. In a large mesh, a node has no link to most of them.
+    pub(crate) homes: Vec<NodeId>,
+}
+
+pub(crate) fn to_variable(name: &str, value: &impl Serialize) -> (ByteBuf, ByteBuf) {
+    (ByteBuf::from(name), ByteBuf::from(BASE64.encode(&cbor::encode(value))))
+}
+
+pub(crate) fn from_variable<T: DeserializeOwned>(task: &TaskSpec, wanted: &str) -> Option<T> {
+    let (_, value) = task.env.iter().rfind(|(name, _)| name == wanted.as_bytes())?;
+    cbor::decode(&BASE64.decode(value).ok()?).ok()
+}
+
+/// The variable in which a job finds the address of a service.
+pub(crate) fn address_variable(service: &str) -> String {
+    format!("GPUVINE_SERVICE_{}", service.to_uppercase().replace(['-', '.'], "_"))
+}
