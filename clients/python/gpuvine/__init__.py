@@ -4,11 +4,12 @@
 ...     losses = list(ex.map(train, [1e-3, 3e-4]))
 """
 
+from ._connect import connect
 from ._errors import Error, JobError, RemoteError, RemoteTraceback, Unreachable
 from ._executor import Executor, future, submit
 from ._future import Future
 from ._options import Options
-from ._views import Gpu, Job, cancel, gpus, jobs, logs
+from ._views import Gpu, Job, Service, cancel, gpus, jobs, logs, services
 
 __all__ = [
     "Error",
@@ -20,11 +21,14 @@ __all__ = [
     "Options",
     "RemoteError",
     "RemoteTraceback",
+    "Service",
     "Unreachable",
     "cancel",
+    "connect",
     "future",
     "gpus",
     "jobs",
     "logs",
+    "services",
     "submit",
 ]

@@ -86,9 +86,8 @@ class Daemon:
                 return jobs, self.get(f"{jobs}/{found['id']}{index and '.'}{index}")
         raise Unreachable(f"{found['home']}, the home of job {job}, does not answer", "no_answer")
 
-    def run(self, arguments: Sequence[str], check: Callable[[], None] = lambda: None) -> Any:
-        """Runs the program, and returns its JSON. `check` is called every second, and may raise."""
-        with subprocess.Popen(
+    def start(self, arguments: Sequence[str]) -> subprocess.Popen[str]:
+        return subprocess.Popen(
             [program(), "--socket", self.socket, "--json", "--color=never", *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -96,7 +95,11 @@ class Daemon:
             errors="replace",
             # Ctrl-C in the terminal must not end a copy that a background thread has started.
             start_new_session=True,
-        ) as process:
+        )
+
+    def run(self, arguments: Sequence[str], check: Callable[[], None] = lambda: None) -> Any:
+        """Runs the program, and returns its JSON. `check` is called every second, and may raise."""
+        with self.start(arguments) as process:
             try:
                 while True:
                     try:
@@ -106,15 +109,7 @@ class Daemon:
                         check()
             finally:
                 process.kill()
-        answer = json.loads(stdout) if stdout.strip() else None
-        if isinstance(answer, dict) and "error" in answer:
-            raise api_error(answer["error"])
-        if process.returncode == 2:
-            raise Error(stderr.partition("\n")[0].removeprefix("error: "), "usage")
-        if process.returncode != 0:
-            said = "; ".join(stderr.splitlines()) or f"exit code {process.returncode}"
-            raise Error(f"`gpuvine {arguments[0]}` has failed: {said}")
-        return answer
+        return answer_of(arguments[0], process.returncode, stdout, stderr)
 
     def _request(
         self,
@@ -149,6 +144,19 @@ class Daemon:
         except (OSError, http.client.HTTPException, struct.error) as error:
             message = f"cannot reach the daemon at {self.socket}: {error}; see `gpuvine doctor`"
             raise Unreachable(message, "daemon_unreachable") from None
+
+
+def answer_of(command: str, code: int, stdout: str, stderr: str) -> Any:
+    """Returns the JSON of a command that has ended, or raises its error."""
+    answer = json.loads(stdout) if stdout.strip() else None
+    if isinstance(answer, dict) and "error" in answer:
+        raise api_error(answer["error"])
+    if code == 2:
+        raise Error(stderr.partition("\n")[0].removeprefix("error: "), "usage")
+    if code != 0:
+        said = "; ".join(stderr.splitlines()) or f"exit code {code}"
+        raise Error(f"`gpuvine {command}` has failed: {said}")
+    return answer
 
 
 def is_up(node: View) -> bool:

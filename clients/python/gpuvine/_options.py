@@ -47,6 +47,7 @@ class Options(TypedDict, total=False):
     refresh: bool
     restart_on: str
     retries: int
+    service: str | Sequence[str]
     share: bool
     shm_size: str
     signal: str

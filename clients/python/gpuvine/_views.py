@@ -1,4 +1,4 @@
-"""Lists jobs and GPUs, reads output, and cancels jobs."""
+"""Lists jobs, GPUs and services, reads output, and cancels jobs."""
 
 from __future__ import annotations
 
@@ -43,6 +43,22 @@ class Gpu:
     raw: dict[str, Any] = field(repr=False, compare=False)
 
 
+@dataclass(frozen=True)
+class Service:
+    """A version of a service at one moment. `raw` has all values of `gpuvine services --json`."""
+
+    name: str
+    owner: str
+    state: str
+    reason: str
+    job: str
+    current: bool
+    allowed: bool
+    replicas_ready: int
+    models: list[str] = field(hash=False)
+    raw: dict[str, Any] = field(repr=False, compare=False)
+
+
 def jobs(*, state: str | None = None, owner: str | None = None) -> list[Job]:
     """The jobs of the mesh, the oldest first.
 
@@ -63,7 +79,11 @@ def jobs(*, state: str | None = None, owner: str | None = None) -> list[Job]:
         found[view["id"]] = {**found.get(view["id"], {}), **view}
 
     def fits(view: View) -> bool:
-        names = {view["state"], "active" if view["state"] in ACTIVE else "ended"}
+        listed = view["state"]
+        # As in the list of the mesh, an idle service is not among the waiting jobs.
+        if listed == "waiting" and view.get("details", {}).get("service") and not view.get("cause"):
+            listed = "running"
+        names = {listed, "active" if listed in ACTIVE else "ended"}
         return owner in (None, view["owner"]) and (not state or bool(names & {*state.split(",")}))
 
     views = sorted(filter(fits, found.values()), key=lambda view: view.get("submitted") or "")
@@ -73,6 +93,11 @@ def jobs(*, state: str | None = None, owner: str | None = None) -> list[Job]:
 def gpus() -> list[Gpu]:
     """All GPUs of the mesh."""
     return [Gpu(**values(Gpu, view)) for view in Daemon.find().get("/v1/gpus")]
+
+
+def services() -> list[Service]:
+    """The services of the mesh. One that is being replaced is listed with both versions."""
+    return [Service(**values(Service, view)) for view in Daemon.find().run(["services"])]
 
 
 def logs(
@@ -110,5 +135,5 @@ def job_of(view: View) -> Job:
     return Job(**values(Job, view))
 
 
-def values(kind: type[Job | Gpu], view: View) -> dict[str, Any]:
+def values(kind: type[Job | Gpu | Service], view: View) -> dict[str, Any]:
     return {**{it.name: view.get(it.name) for it in fields(kind)}, "raw": view}
