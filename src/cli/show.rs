@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use serde::Serialize;
 
 use super::exit::{Exit, Failure};
-use super::jobs::nodes;
+use super::jobs::{nodes, state};
 use super::output::Printer;
 use super::usage;
 use crate::api::client::Client;
@@ -49,19 +49,23 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
 fn text(Shown { job, revision, gpu_use }: &Shown) -> Vec<String> {
     let line = |name: &str, value: &str| format!("{name:<11}{}", printable(value));
     let some = |name: &str, value: &Option<String>| value.as_ref().map(|value| line(name, value));
+    let (verb, state) = match job.details.service {
+        Some(_) => ("serve", state(job)),
+        None => ("run", job.state.to_string()),
+    };
     let command = job.command_line.as_ref().map(|it| {
         let words: Vec<_> = it.words.iter().map(|word| quoted(word)).collect();
         match it.adopted {
             // The first word only separates the command from options.
             Some(_) => line("command", &words.get(1..).unwrap_or_default().join(" ")),
-            None => line("command", &format!("gpuvine run {}", words.join(" "))),
+            None => line("command", &format!("gpuvine {verb} {}", words.join(" "))),
         }
     });
     let adopted = job.command_line.as_ref().and_then(|it| it.adopted);
     let adopted =
         adopted.map(|pid| line("adopted", &format!("process {pid}, with `gpuvine adopt`")));
     let directory = job.command_line.as_ref().and_then(|it| it.directory.clone());
-    let state = messages::with_reason(&job.state.to_string(), job);
+    let state = messages::with_reason(&state, job);
     let mut lines = vec![
         line("job", &format!("{} (number {})", job.id, job.number)),
         line("name", &job.name),

@@ -217,7 +217,7 @@ impl Board {
         let mut nodes = self.snapshot.in_join_order();
         nodes.retain(|node| !node.state.has_left());
         let count = |is_meant: fn(JobStatus) -> bool| {
-            self.jobs.shown().filter(|job| is_meant(job.view.state)).count()
+            self.jobs.shown().filter(|job| is_meant(job.listed_state())).count()
         };
         let mut kept = BTreeMap::new();
         for job in self.jobs.shown().map(|job| &job.view) {

@@ -211,6 +211,10 @@ fn elements(job: &JobView) -> BTreeMap<u32, (JobStatus, Option<i32>)> {
     for (indexes, end) in groups.into_iter().chain(failures).chain(unended) {
         elements.extend(indexes_of(indexes).into_iter().flatten().map(|index| (index, end)));
     }
+    // The last element of a service never runs. It only keeps the array from ending.
+    if job.details.service.is_some() {
+        elements.pop_last();
+    }
     elements
 }
 

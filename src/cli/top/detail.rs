@@ -46,7 +46,7 @@ pub(super) fn job(buffer: &mut Buffer, mut area: Rect, state: &mut State) {
     let most = width(name).min(pen.room() / 2);
     pen.skip(1).left(name, most, BOLD).skip(2);
     if let Some(found) = found {
-        pen.text(&jobs::state(&found.job), state_style(found.job.state)).skip(2);
+        pen.text(&jobs::state(&found.job), state_style(&found.job)).skip(2);
     }
     pen.text(&detail.target.owner, state.color(&detail.target.owner));
     pen.skip(2).text(&detail.target.id, FAINT);
@@ -80,6 +80,7 @@ fn job_facts(detail: &JobDetail) -> Vec<Fact> {
     };
     let job = &found.job;
     let place = match (jobs::nodes(job), job.gpus.as_slice()) {
+        _ if job.details.service.is_some() => format!("{} for each replica", jobs::gpus(job)),
         _ if job.array.is_some() => format!("{} for each element", jobs::gpus(job)),
         (nodes, _) if nodes.is_empty() => format!("needs {}", jobs::gpus(job)),
         (nodes, _) if job.gang.is_some() => format!("{} on {nodes}", jobs::gpus(job)),
@@ -104,9 +105,13 @@ fn times(found: &MeshJob) -> String {
     let (job, now) = (&found.job, Some(clock::wall().secs()));
     let [submitted, started, ended] =
         [&job.submitted, &job.started, &job.ended].map(|time| secs(time.as_deref()));
-    let is_known = job.state != JobStatus::Lost;
+    let is_service = job.details.service.is_some();
+    let is_known = job.state != JobStatus::Lost && !is_service;
     let parts = [
-        submitted.map(|_| format!("waited {}", between(submitted, started.or(ended).or(now)))),
+        submitted.map(|_| match is_service {
+            true => format!("submitted {} ago", between(submitted, now)),
+            false => format!("waited {}", between(submitted, started.or(ended).or(now))),
+        }),
         found.position.map(|place| format!("place {place} in the queue")),
         expected_start(found).map(|when| format!("expected to start {when}")),
         started.filter(|_| is_known).map(|_| match ended {

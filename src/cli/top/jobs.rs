@@ -70,17 +70,20 @@ impl Column {
         let (started, ended) = (secs(job.started.as_deref()), secs(job.ended.as_deref()));
         match self {
             Self::Gpus => (jobs::gpus(job), PLAIN),
+            // A service was submitted long before its replica began to wait.
+            Self::Waited if job.details.service.is_some() => ("-".into(), FAINT),
             Self::Waited => (between(secs(job.submitted.as_deref()), now), FAINT),
             Self::Starts => {
                 expected_start(entry).map_or_else(|| ("-".into(), FAINT), |it| (it, GOOD))
             }
             // A lost job may have ended long before that was noticed.
             Self::Time if job.state == JobStatus::Lost => (String::new(), FAINT),
+            Self::Time if job.state == JobStatus::Waiting => (jobs::state(job), FAINT),
             Self::Time => (between(started, ended.or(now)), FAINT),
             Self::Left => (between(now, secs(job.ends_by.as_deref())), FAINT),
             Self::Ago => (between(ended, now), FAINT),
             Self::Node => (jobs::nodes(job), PLAIN),
-            Self::State => (job.state.to_string(), state_style(job.state)),
+            Self::State => (job.state.to_string(), state_style(job)),
             Self::Id => (job.id.clone(), FAINT),
         }
     }
@@ -101,8 +104,9 @@ pub(super) fn expected_start(job: &MeshJob) -> Option<String> {
     })
 }
 
-pub(super) fn state_style(state: JobStatus) -> Style {
-    match state {
+pub(super) fn state_style(job: &JobView) -> Style {
+    match job.state {
+        JobStatus::Waiting if job.details.service.is_some() && job.cause.is_none() => FAINT,
         JobStatus::Running | JobStatus::Succeeded => GOOD,
         JobStatus::Waiting | JobStatus::Starting => WARNING,
         JobStatus::Failed | JobStatus::Lost | JobStatus::Rejected => BAD,

@@ -37,8 +37,18 @@ const SMALL_ROWS: u16 = 24;
 pub(super) fn tasks(job: &JobView) -> Option<Indexes> {
     match &job.gang {
         Some(gang) => Some(Indexes::first(gang.nodes)),
+        // The daemon chooses the latest replica.
+        None if job.details.service.is_some() => None,
         None => Some(job.array.as_ref()?.spec.parse::<Array>().ok()?.indexes),
     }
+}
+
+/// How many replicas a service has had. Its log is opened again when that changes.
+pub(super) fn replicas(job: &JobView) -> Option<u32> {
+    let array = job.array.as_ref().filter(|_| job.details.service.is_some())?;
+    [array.running, array.succeeded, array.failed, array.cancelled]
+        .into_iter()
+        .reduce(u32::saturating_add)
 }
 
 /// The latest output of one task.

@@ -306,7 +306,8 @@ impl State {
                 if !detail.is_log_only {
                     subjects.extend([history, Subject::Usage(id())]);
                 }
-                subjects.push(Subject::Log(id(), detail.task));
+                let task = detail.view().and_then(log::replicas).unwrap_or(detail.task);
+                subjects.push(Subject::Log(id(), task));
             }
         }
         subjects

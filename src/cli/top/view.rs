@@ -198,7 +198,8 @@ fn page_hints(pen: &mut Pen<'_>, state: &State) {
             Output::Stderr => ("e", "enlarge stderr"),
         }));
         keys.extend(detail.view().and_then(|job| job.gang.as_ref()).map(|_| ("tab", "next rank")));
-        let array = detail.view().and_then(|job| job.array.as_ref());
+        let array =
+            detail.view().filter(|job| job.array.is_some() && job.details.service.is_none());
         keys.extend(array.map(|_| ("tab", "next element")));
     }
     if state.target().is_some() {

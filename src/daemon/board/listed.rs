@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{JobReason, JobView};
+use crate::api::{JobReason, JobStatus, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Realm;
 use crate::daemon::views;
@@ -97,6 +97,14 @@ impl ListedJob {
     pub(super) fn of_lease(job: &JobSnapshot) -> Arc<Self> {
         let job = Arc::unwrap_or_clone(Self::of(job, None));
         Arc::new(Self { is_copy: true, has_private_fields: false, realm: None, ..job })
+    }
+
+    /// The state under which it is listed and counted. An idle service is not in the queue.
+    pub(super) fn listed_state(&self) -> JobStatus {
+        match (self.view.state, &self.view.details.service, &self.view.cause) {
+            (JobStatus::Waiting, Some(_), None) => JobStatus::Running,
+            (state, ..) => state,
+        }
     }
 
     /// Whether it has not ended, or not before this time.

@@ -48,13 +48,22 @@ fn ahead(job: &JobView) -> Option<u32> {
     .filter(|_| job.state == JobStatus::Waiting)
 }
 
+/// How often a job in the queue will start. The last element of a service never does.
+fn waiting_runs(job: &JobView) -> u32 {
+    match (&job.array, &job.details.service) {
+        (None, _) => 1,
+        (Some(array), None) => array.waiting,
+        (Some(array), Some(_)) => array.waiting.saturating_sub(1).max(1),
+    }
+}
+
 fn time(text: Option<&String>) -> u64 {
     text.and_then(|text| text.parse::<WallTime>().ok()).map_or(0, |at| at.0)
 }
 
 fn key(job: &ListedJob) -> Key {
     let ListedJob { id, view, .. } = job;
-    match view.state {
+    match job.listed_state() {
         JobStatus::Starting => [0, 0, time(view.submitted.as_ref()), id.bits()],
         JobStatus::Running => [0, 1, !time(view.started.as_ref()), id.bits()],
         JobStatus::Waiting => {
@@ -87,11 +96,18 @@ impl<'a> Filter<'a> {
         let job = &listed.view;
         let has_words = || {
             let nodes = node_names(job).collect::<Vec<_>>().join(" ");
-            let text = format!("{} {} {} {nodes} {}", job.id, job.name, job.owner, job.state);
+            let service = match (&job.details.service, job.state, listed.listed_state()) {
+                (None, ..) => "",
+                (_, JobStatus::Running, _) => "service serving",
+                (_, _, JobStatus::Running) => "service idle",
+                _ => "service",
+            };
+            let JobView { id, name, owner, .. } = job;
+            let text = format!("{id} {name} {owner} {nodes} {} {service}", listed.listed_state());
             let text = text.to_lowercase();
             self.words.iter().all(|word| text.contains(word))
         };
-        (self.states.is_empty() || self.states.contains(&job.state))
+        (self.states.is_empty() || self.states.contains(&listed.listed_state()))
             && self.query.owner.as_ref().is_none_or(|owner| *owner == job.owner)
             && self.query.node.as_ref().is_none_or(|name| node_names(job).any(|node| node == name))
             && (self.since.is_none() || listed.lasts_until(self.since))
@@ -265,7 +281,7 @@ impl Board {
         let queue = rows.iter().filter(|row| is_queued(row)).map(|row| Queued {
             need: &row.job.need,
             nodes: row.job.view.gang.as_ref().map_or(1, |gang| gang.nodes),
-            runs: row.job.view.array.as_ref().map_or(1, |array| array.waiting),
+            runs: waiting_runs(&row.job.view),
             time_limit_secs: row.job.time_limit_secs,
             reserved: match &row.job.view.cause {
                 Some(JobReason::Busy { reserved: Some(node), .. }) => Some(node.id),

@@ -17,6 +17,7 @@ import {
   nodeLinks,
   problem,
   reasonOf,
+  stateOf,
   statePill,
   user,
 } from "./parts.js";
@@ -43,7 +44,7 @@ export function openJob(root, signal, name) {
     const { value: job, error } = loaded;
     if (!job) return render(root, problem(error) ?? h("p.empty", {}, "Loading…"));
     id = job.id;
-    document.title = `${job.name} · ${job.state} · gpuvine`;
+    document.title = `${job.name} · ${stateOf(job)} · gpuvine`;
     draw ??= panels(job, signal);
     const [heading, ...rest] = draw(job, now);
     render(root, heading, problem(error), ...rest);
@@ -84,7 +85,7 @@ function panels(latest, signal) {
       "div.toolbar",
       { key: "heading" },
       h("h1", {}, job.name || job.id),
-      statePill(job.state),
+      statePill(stateOf(job)),
       user(job.owner),
       job.may_access &&
         isActive(job) &&
@@ -121,6 +122,7 @@ function details(job, words, now) {
     .map((word) => [h("span", {}, quoted(word)), " "]);
   const command = typed.length > 0 ? typed : job.command;
   const { array } = job;
+  const service = job.details?.service?.spec;
   const elements =
     array &&
     /** @type {const} */ (["waiting", "running", "succeeded", "failed", "cancelled"])
@@ -131,7 +133,9 @@ function details(job, words, now) {
     ["Command", command && h("code.command", {}, command)],
     ["Node", nodeLinks(job, "a.link")],
     ["GPUs", job.gang ? gpusWanted(job) : gpusOf(job)],
-    ["Elements", elements],
+    service
+      ? ["Replicas", `${array?.running ?? 0} of at most ${service.most}`]
+      : ["Elements", elements],
     ["In the queue", job.position && `place ${job.position}`],
     ["Submitted", job.submitted && `${at(job.submitted)}, kept by ${job.home}`],
     ["Expected start", ahead(job.expected_start)],
@@ -189,8 +193,9 @@ function askToCancel(dialog, job) {
       show(false, toApiError(error));
     }
   };
-  const effect =
-    job.state === "waiting"
+  const effect = job.details?.service
+    ? "The service ends, with all its replicas and connections."
+    : job.state === "waiting"
       ? "It leaves the queue."
       : "It gets SIGTERM, and SIGKILL after its grace period.";
   /** @type {(isBusy: boolean, error?: ApiError) => void} */

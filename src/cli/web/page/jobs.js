@@ -7,7 +7,7 @@ import { h, render } from "./dom.js";
 import { between, count, measure, userClass } from "./format.js";
 import { openJob } from "./job.js";
 import { choice, chosen, gpusWanted, jobAddress, missing, nodeLinks } from "./parts.js";
-import { problem, reasonOf, statePill, table, user } from "./parts.js";
+import { problem, reasonOf, stateOf, statePill, table, user } from "./parts.js";
 import { expectedStart } from "./queue.js";
 import { follow, setParams, watch } from "./store.js";
 
@@ -77,8 +77,9 @@ function pageButtons(page, { params }) {
  * @param {Job} job
  * @param {number} now
  */
-function timeOf({ submitted, started, ended, state }, now) {
+function timeOf({ submitted, started, ended, state, details }, now) {
   if (ended) return `${between(ended, now)} ago`;
+  if (details?.service) return null;
   const since = state === "waiting" ? submitted : started;
   return since && `for ${between(since, now)}`;
 }
@@ -127,7 +128,7 @@ function columns(state) {
       (job) => h("a", { href: jobAddress(job.id), "data-item": true }, job.name || job.id),
     ],
     ["User", "", (job) => user(job.owner)],
-    ["State", "", (job) => statePill(job.state)],
+    ["State", "", (job) => statePill(stateOf(job))],
     ["GPUs", "optional", gpusWanted],
     ["Utilization", "optional", load],
     ["Node", "optional", (job) => nodeLinks(job, "a", NODES_MAX)],

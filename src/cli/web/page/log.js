@@ -24,7 +24,16 @@ const TAIL = 2000;
 export function taskOf(job) {
   if (!job.array && !job.gang) return job.id;
   const first = /^\d+/.exec(job.array?.spec ?? "")?.[0] ?? "0";
-  return `${job.id}.${address().params.get("task") ?? first}`;
+  return `${job.id}.${address().params.get("task") ?? latestReplica(job) ?? first}`;
+}
+
+/** @param {Job} job If it is a service: the last replica that runs, or else that has run. */
+function latestReplica({ array, details }) {
+  if (!array || !details?.service) return undefined;
+  const { running_indexes: running, succeeded, failed, cancelled, waiting } = array;
+  // The last element never runs. It counts as cancelled once the service has ended.
+  const ended = succeeded + failed + cancelled - (waiting > 0 ? 0 : 1);
+  return /\d+$/.exec(running ?? "")?.[0] ?? Math.max(ended - 1, 0);
 }
 
 /**
@@ -35,7 +44,8 @@ export function logCard(signal) {
   let open = { task: "", log: /** @type {Log} */ ({}), stop: new AbortController() };
   return (/** @type {Job} */ job) => {
     const task = taskOf(job);
-    const mayHaveOutput = job.started !== null || job.state !== "waiting" || job.attempt > 1;
+    const mayHaveOutput =
+      job.started !== null || job.state !== "waiting" || job.attempt > 1 || !!job.details?.service;
     if (task !== open.task && mayHaveOutput) {
       open.stop.abort();
       open = { task, log: {}, stop: new AbortController() };
@@ -83,7 +93,8 @@ function taskField(job, task) {
   };
   const max = job.gang && job.gang.nodes - 1;
   const field = h("input", { type: "number", min: 0, max, value: task.split(".").pop(), onchange });
-  return h("label.toolbar.push.muted", {}, job.gang ? "Node rank" : "Element", field);
+  const label = job.details?.service ? "Replica" : "Element";
+  return h("label.toolbar.push.muted", {}, job.gang ? "Node rank" : label, field);
 }
 
 /**

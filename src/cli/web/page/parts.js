@@ -32,7 +32,15 @@ export const jobAddress = (id) => `#/jobs/${encodeURIComponent(id)}`;
 export const nodeAddress = (idOrName) => `#/nodes/${encodeURIComponent(idOrName)}`;
 
 /** @param {string} state */
-export const statePill = (state) => h("span.pill", { class: TONES[state] }, state);
+export const statePill = (state) =>
+  h("span.pill", { class: TONES[state.replace(/ \d+$/, "")] }, state);
+
+/** @param {Job} job Its state in the words of `gpuvine jobs`. */
+export function stateOf(job) {
+  if (!job.details?.service || !job.array || !isActive(job)) return job.state;
+  if (job.array.running > 0) return `serving ${job.array.running}`;
+  return job.cause ? job.state : "idle";
+}
 
 /** @param {string} name */
 export const user = (name) => h("span.user", { class: userClass(name) }, name);

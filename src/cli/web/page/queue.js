@@ -40,7 +40,8 @@ export function expectedStart({ expected_start: start }, now) {
  * @param {number} now
  */
 function entry(job, now) {
-  const waited = job.submitted && ` · waited ${between(job.submitted, now)}`;
+  const waited =
+    !job.details?.service && job.submitted && ` · waited ${between(job.submitted, now)}`;
   const reason = reasonOf(job, now);
   const link = h(
     "a",

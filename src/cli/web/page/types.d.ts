@@ -74,7 +74,10 @@ export interface Job {
     succeeded: number;
     failed: number;
     cancelled: number;
+    running_indexes?: string;
   };
+  cause?: unknown;
+  details?: { service?: { spec: { most: number } } };
   gang?: { nodes: number; tasks: { node_name: string }[] };
   notify?: { host: string; deliveries: Delivery[] };
   may_access: boolean;
