@@ -315,7 +315,8 @@ impl Place {
         let cpus = self.number("SLURM_CPUS_ON_NODE").unwrap_or_else(of_node);
         self.set("SLURM_CPUS_ON_NODE", cpus.to_string());
         let on_each_node = |count| counts(&vec![count; self.hosts.len()]);
-        let fitting = on_each_node(cpus / self.number("SLURM_CPUS_PER_TASK").unwrap_or(1).max(1));
+        let fitting =
+            on_each_node((cpus / self.number("SLURM_CPUS_PER_TASK").unwrap_or(1).max(1)).max(1));
         self.set("SLURM_JOB_CPUS_PER_NODE", on_each_node(cpus));
         if self.number("SLURM_NTASKS").is_none() {
             self.set("SLURM_TASKS_PER_NODE", fitting);

@@ -258,7 +258,9 @@ def start_gpuvine(program, generated):
     labels = {"n0": ["partition=all"], "n1": ["partition=big", "fast=true"]}
     for node, own_labels in labels.items():
         call(*AS_USER, "mkdir", "-p", "-m", "700", HOME / node)
-        write(HOME / node / "config.toml", 'kill_grace = "2s"\n')
+        # The keeper of an exclusive job counts the CPUs, too.
+        preload = 'task_env = { LD_PRELOAD = "/srv/cpus.so" }\n' * generated
+        write(HOME / node / "config.toml", f'kill_grace = "2s"\n{preload}')
         options = ["--gpus", "sim:4xA100-80G", "--always-on", "true"]
         start_node(node, on(node), *options, *(f"--label={label}" for label in own_labels))
     call(*gpuvine(), "slurm", "install", "--to", BIN, "--hide-slurm")

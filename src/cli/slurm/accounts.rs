@@ -27,8 +27,8 @@ const SHARES: &str =
     "Account%-20,User,RawShares,NormShares%11,RawUsage%11,EffectvUsage%13,FairShare";
 
 const FIELDS: &str = "Account AdminLevel Cluster DefaultAccount DefaultQOS Descr EffectvUsage \
-    FairShare GrpJobs GrpTRES MaxJobs MaxJobsPU MaxSubmitJobs MaxSubmitPU MaxTRES MaxTRESPU MaxWall \
-    Name NormShares Org Partition Priority QOS RawShares RawUsage Share User";
+    FairShare GrpJobs GrpTRES MaxJobs MaxJobsPU MaxSubmitJobs MaxSubmitPU MaxTRES MaxTRESPU \
+    MaxWall Name NormShares Org Partition Priority QOS RawShares RawUsage Share User";
 
 pub(super) fn sacctmgr(words: &[OsString]) -> Result<Exit, Failure> {
     let (options, words) = Options::parse(SACCTMGR, words)?;

@@ -16,6 +16,9 @@ use crate::core::jobs::AFTER_MAX;
 use crate::model::filter::Text;
 use crate::steps::binding::Binding;
 
+/// Up to so many processes on a node are not compared with its CPUs, which takes a request.
+const MANY_TASKS: u32 = 8;
+
 /// Variables that are defaults of options, after `SBATCH_` or `SLURM_`.
 const DEFAULTS: [(&str, &str); 16] = [
     ("ACCOUNT", "account"),
@@ -79,6 +82,14 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
         choose_partition(&mut job.options, &job.details.partition, client).await?;
     }
     lay_out(job)?;
+    let each = job.details.tasks.unwrap_or(1).div_ceil(job.options.nodes.unwrap_or(1));
+    if each > MANY_TASKS
+        && nodes::without_gpus(client).await?.iter().all(|node| node.view.cpus < each)
+    {
+        job.differences.push(format!(
+            "no node has a CPU for each of {each} processes; Slurm would refuse this --ntasks or --ntasks-per-node"
+        ));
+    }
     job.options.nodes.take_if(|nodes| *nodes == 1 && !job.options.keep_going);
     Ok(())
 }

@@ -45,7 +45,9 @@ pub(super) async fn choose(
     let needed = job.options.nodes.unwrap_or(1) as usize;
     if nodes.fitting < needed {
         let told = "Batch job submission failed: Requested node configuration is not available";
-        let hint = "`sinfo -N -o '%N %c %m %G %f'` lists what the nodes have";
+        let has_memory = job.options.mem.is_some();
+        let asked = if has_memory { "--mem and the other needs" } else { "the needs" };
+        let hint = format!("compare {asked} of the job with `sinfo -N -o '%N %c %m %G %f'`");
         return Err(Code::Rejected.error(told).hint(hint).into());
     }
     if nodes.seeing.len() < needed {

@@ -40,8 +40,8 @@ const REFUSED: [&str; 9] = [
 
 /// Options that limit or bind the processes of a step in Slurm, and have no effect here.
 const IGNORED: &str = "constraint cores-per-socket cpu-freq cpus-per-gpu extra-node-info gpu-freq \
-    hint mem mem-bind mem-per-cpu mem-per-gpu mincpus ntasks-per-core ntasks-per-socket preserve-env \
-    sockets-per-node threads-per-core";
+    hint mem mem-bind mem-per-cpu mem-per-gpu mincpus ntasks-per-core ntasks-per-socket \
+    preserve-env sockets-per-node threads-per-core";
 
 const OF_LAYOUT: &str = "cpus-per-task exclude nodelist nodes ntasks ntasks-per-gpu ntasks-per-node \
     relative tasks-per-node";
@@ -102,7 +102,9 @@ pub(super) fn describe(
         step.outputs = [None; 2];
     }
     tell_options(&mut step.variables, options);
-    differences(options).iter().for_each(|warning| tell(&format!("srun: warning: {warning}")));
+    differences(options, program)
+        .iter()
+        .for_each(|warning| tell(&format!("srun: warning: {warning}")));
     if let Some(folder) = options.get("chdir") {
         let folder =
             std::fs::canonicalize(&folder).map_err(|error| format!("{folder}: {error}"))?;
@@ -143,8 +145,22 @@ pub(super) fn describe(
         ends_all: options.get("kill-on-bad-exit").map(|value| value != "0"),
         time_limit: secs.map(|secs| Duration::from_secs(secs.next_multiple_of(60))),
     };
+    check_folders(&step)?;
     // Labels are added on the way.
     Ok((Step { outputs: if wishes.labels { [None; 2] } else { step.outputs }, ..step }, wishes))
+}
+
+/// `srun` opens a file that processes share only when they have started.
+fn check_folders(step: &Step) -> Result<(), String> {
+    let here = Path::new(std::ffi::OsStr::from_bytes(&step.folder));
+    for file in step.files.iter().flatten().filter(|_| !step.is_outside) {
+        let folder = file.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let is_shared = !["%N", "%n", "%t"].iter().any(|own| file.contains(own));
+        if is_shared && !folder.contains('%') && !here.join(folder).exists() {
+            return Err(format!("cannot write {file}: the directory {folder} does not exist"));
+        }
+    }
+    Ok(())
 }
 
 /// Those of some options that the user has given, as they were typed.
@@ -154,12 +170,35 @@ fn typed(options: &Options, names: &str) -> String {
 }
 
 /// What Slurm would do differently with these options, whatever the layout of the step is.
-fn differences(options: &Options) -> Vec<String> {
+fn differences(options: &Options, program: &OsString) -> Vec<String> {
     let ignored = typed(options, IGNORED);
     let mut warnings = Vec::from_iter((!ignored.is_empty()).then(|| format!("ignored {ignored}")));
     warnings.extend(differences::of_any(|name| options.get(name)));
+    let has_path = |list: String| {
+        exported(&list)
+            .iter()
+            .any(|word| word.eq_ignore_ascii_case("all") || word.starts_with("PATH"))
+    };
+    if !options.get("export").is_none_or(has_path) && !program.as_bytes().contains(&b'/') {
+        warnings.push("with this --export, Slurm would have no PATH for the command".into());
+    }
+    let files = typed(options, "error output");
+    if options.has("chdir") && !files.is_empty() {
+        warnings.push(format!(
+            "{files} starts at --chdir; in Slurm, a file for all processes does not"
+        ));
+    }
     let of_job = std::env::var(GPU_MODEL).ok();
     for option in options.0.iter().filter(|option| GPUS.contains(&option.name)) {
+        for inherited in ["gpus", "gpus-per-node", "gpus-per-task"] {
+            let variable = format!("SLURM_{}", inherited.to_uppercase().replace('-', "_"));
+            if std::env::var_os(variable).is_some() && !options.has(inherited) {
+                let typed = &option.typed;
+                warnings.push(format!(
+                    "{typed} replaces the job's --{inherited}; Slurm would apply both"
+                ));
+            }
+        }
         let spec = option.value.to_string_lossy().parse::<GpuSpec>().unwrap_or_default();
         if spec.model.is_some() && of_job.is_some() && spec.model != of_job {
             warnings.push(format!("{}: a step gets GPUs of its job, of any model", option.typed));
@@ -173,7 +212,7 @@ fn tell_options(variables: &mut Vec<(ByteBuf, ByteBuf)>, options: &Options) {
     for option in &options.0 {
         let value = option.value.to_string_lossy().into_owned();
         let told = match option.name {
-            "distribution" | "ntasks-per-gpu" | "overcommit" => told(option.name, &value),
+            "distribution" | "overcommit" => told(option.name, &value),
             "job-name" => Some(("JOB_NAME", value)),
             "ntasks-per-node" | "tasks-per-node" => Some(("NTASKS_PER_NODE", value)),
             _ => None,
@@ -250,7 +289,9 @@ fn shape(options: &Options) -> Result<Shape, String> {
         tasks_per_gpu: positive("ntasks-per-gpu")?,
         binding: options.get("gpu-bind").map(|text| text.parse()).transpose()?,
         cpus_per_task: positive("cpus-per-task")?,
-        is_exact: ["cpus-per-task", "exact", "exclusive"].into_iter().any(|it| options.has(it)),
+        is_exact: options.has("cpus-per-task")
+            || options.has("exact")
+            || options.get("exclusive").is_some_and(|whose| whose.is_empty()),
         overlaps: options.has("overlap"),
         is_cyclic: match distribution.as_deref().and_then(|it| it.split([':', ',']).next()) {
             None | Some("block" | "*") => false,

@@ -137,7 +137,7 @@ impl Script {
     }
 
     pub(crate) fn calls_srun(&self) -> bool {
-        self.code().iter().any(|(_, line)| line.contains("srun "))
+        self.code().iter().any(|(_, line)| line.contains("srun"))
     }
 
     /// Warnings about its lines that need the files of the submitter's site. The job starts in

@@ -84,6 +84,13 @@ impl Context<'_> {
             Some(format!(
                 "with {options} and no --ntasks, a node gets one process; Slurm would start {each}"
             ))
+        } else if in_slurm.is_none()
+            && self.fitting().is_some()
+            && shares.len() < self.place.hosts.len()
+        {
+            Some(format!(
+                "with {options} and no --ntasks, Slurm would refuse a step on fewer nodes than the job"
+            ))
         } else if let Some(all) = in_slurm.filter(|all| *all != tasks) {
             Some(format!(
                 "with {options}, the step has {tasks} processes; Slurm would take the job's {all}"
@@ -115,6 +122,14 @@ impl Context<'_> {
         if shares.iter().any(lacks_gpu) {
             warnings
                 .push("--gpu-bind leaves a process without a GPU, so it gets the first one".into());
+        }
+        let is_alone = |share: &Share| {
+            share.tasks.len() == 1 && binding.choose(&share.gpus, 0).len() < share.gpus.len()
+        };
+        if self.step.shape.binding.is_some() && shares.iter().any(is_alone) {
+            warnings.push(
+                "--gpu-bind limits the only process of a node; Slurm may give it all GPUs".into(),
+            );
         }
         let sees_other_gpus = |share: &Share| {
             let gpus = facts(share.rank).gpus;

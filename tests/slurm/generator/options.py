@@ -17,7 +17,7 @@ class Option(NamedTuple):
 
 
 GPUS = "GPU|accepted|exit"
-MEMORY = "_MEM_"
+MEMORY = "_MEM_|accepted|exit"
 CPUS = "CPU|_MEM_"
 # Together with --nodes, a number of threads makes Slurm set a number of tasks.
 THREADS = "CPU|THREADS|_CORE|NTASKS$|NPROCS"

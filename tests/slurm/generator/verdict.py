@@ -116,6 +116,8 @@ def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> D
         parts = [
             it for it in parts if it.option.rstrip("s") in reason.lower() or explains(it, fact)
         ]
+        announced = " ".join(line for line in notes if "Slurm would refuse" in line)
+        parts += [it for it in script.parts if it.option and is_named(it, announced)]
         cause = f"only Slurm fails: {gist(errors(slurm))}"
     else:
         told, parts = "warned", [part for part in parts if explains(part, fact)]
