@@ -64,6 +64,7 @@ struct Connected {
     port: u16,
     /// The process that listens.
     pid: u32,
+    detached: bool,
 }
 
 impl Args {
@@ -112,6 +113,9 @@ pub(super) async fn run(
         false => args.file(client).ok().filter(|_| args.port != Some(0)),
     };
     if let Some(connected) = file.as_ref().map(lock).transpose()?.flatten() {
+        if args.detach && !connected.detached {
+            printer.message("the address ends with the `gpuvine connect` in another terminal");
+        }
         printer.message(&format!("process {} keeps this address open already", connected.pid));
         return print(&connected);
     }
@@ -239,5 +243,13 @@ async fn listen(
         Some(_) => format!("http://{host}"),
         None => format!("http://{host}/v1"),
     };
-    Ok((listeners, Connected { address, port: bound.port(), pid: std::process::id() }))
+    Ok((
+        listeners,
+        Connected {
+            address,
+            port: bound.port(),
+            pid: std::process::id(),
+            detached: args.background,
+        },
+    ))
 }

@@ -1,5 +1,6 @@
 //! `gpuvine serve`
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use humantime::format_duration;
@@ -77,7 +78,9 @@ pub(crate) struct Args {
     job: JobOptions,
 }
 
-merge_fields!(Args: port ready idle replicas concurrency allow start_timeout max_wait file explain quiet job);
+merge_fields!(Args:
+    port ready idle replicas concurrency allow start_timeout max_wait file explain quiet job
+);
 
 fn replicas(text: &str) -> Result<(u32, u32), String> {
     let (least, most) =
@@ -136,13 +139,15 @@ pub(super) async fn run(
         merged.merge(args);
         args = merged;
     }
+    // Each replica would otherwise start without what the last one has written.
+    args.job.out_shared.append(&mut args.job.out);
     let Args { quiet, explain, .. } = args;
     let view = View { quiet, explain, ..View::default() };
     let of_run = run::Args { job: args.job.clone(), file: None, view };
     let (mut job, mut view) = of_run.complete(true, printer)?;
     run::resolve(&mut job, &mut view, client, printer).await?;
-    // Each replica would otherwise start without what the last one has written.
-    job.options.out_shared.append(&mut job.options.out);
+    // The usual results of the project are those of its jobs.
+    job.options.out.clear();
     let spec = args.spec(&job.options)?;
     job.options.retries = None;
     job.options.array = Some(Array { indexes: Indexes::first(1), at_once: None });
@@ -168,7 +173,10 @@ pub(super) async fn run(
     }
     let service = Box::pin(listed(&job, waits, sender, printer)).await?;
     if service.exposed {
-        printer.message("the program listens on all addresses, so the network can call it whatever --allow says: let it listen on 127.0.0.1");
+        printer.message(
+            "the program listens on all addresses, so the network can call it whatever --allow \
+             says: let it listen on 127.0.0.1",
+        );
     }
     if waits && !quiet {
         let idle = format_duration(Duration::from_secs(spec.idle_secs));
@@ -189,8 +197,14 @@ async fn warn(
     client: &Client,
     printer: &Printer,
 ) -> Result<(), Failure> {
-    let has = |text| job.command.iter().any(|word| word.to_string_lossy().contains(text));
-    if spec.port.is_none() && !has("{port}") && !has("PORT") {
+    let names_port = |word: &OsString| {
+        let is_script =
+            std::fs::metadata(word).is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
+        let script = is_script.then(|| std::fs::read_to_string(word).ok()).flatten();
+        let text = script.unwrap_or_else(|| word.to_string_lossy().into_owned());
+        text.contains("{port}") && !text.contains('\n') || text.contains("PORT")
+    };
+    if spec.port.is_none() && !job.command.iter().any(names_port) {
         printer.message("without --port, the command has to listen on the port in $PORT");
     }
     let nodes = client.members().await?;

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use futures::future::join_all;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -167,19 +168,17 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
             .hint(hint)
             .into());
     }
-    for job in &jobs {
-        client.anywhere().at_home(job, async |home, job| home.cancel(job, false).await).await?;
-    }
-    let ended = async {
-        for job in &jobs {
-            while !client.anywhere().find(job).await?.1.state.is_ended() {
-                sleep(TRY_AGAIN).await;
-            }
+    let client = client.anywhere();
+    let end = async |job: &String| {
+        client.at_home(job, async |home, job| home.cancel(job, false).await).await?;
+        while !client.find(job).await?.1.state.is_ended() {
+            sleep(TRY_AGAIN).await;
         }
         Ok::<_, Failure>(())
     };
-    Notice::new(printer, false)
-        .during(|| "waiting until its replicas have ended".into(), ended)
-        .await?;
+    // A version whose home is gone must not keep the others running.
+    let waits = || "waiting until its replicas have ended".into();
+    let ended = Notice::new(printer, false).during(waits, join_all(jobs.iter().map(&end))).await;
+    ended.into_iter().collect::<Result<(), _>>()?;
     printer.value(&json!({ "stopped": name, "jobs": jobs }), |_| format!("{name} is stopped"))
 }

@@ -22,7 +22,11 @@ pub(crate) async fn is_of(user: u32, stream: &TcpStream) -> bool {
     let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
     let look = move || {
         let tables = TABLES.iter().cycle().take(READS_MAX * TABLES.len());
-        tables.flat_map(fs::read_to_string).find_map(|table| owner(&table, client, server))
+        tables.map(fs::read_to_string).find_map(|table| match table {
+            Ok(table) => owner(&table, client, server),
+            // For example too many open files, which any user can cause.
+            Err(error) => (error.kind() != std::io::ErrorKind::NotFound).then_some(Owner::Gone),
+        })
     };
     let found = match ask_kernel(client, server) {
         Some(owner) => Ok(Some(owner)),

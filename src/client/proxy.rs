@@ -125,26 +125,40 @@ async fn pass_on(stream: TcpStream, audience: Audience, upstream: Arc<impl Upstr
     }
     let greeting = async {
         sleep(SPEAKS_WITHIN).await;
-        let mut server = BufReader::new(upstream.open(Purpose::Greeting).await.ok()?);
-        server.fill_buf().await.ok()?;
-        Some(server)
+        match upstream.open(Purpose::Greeting).await.map(BufReader::new) {
+            Ok(mut server) => server.fill_buf().await.is_ok().then_some(server),
+            // The service speaks HTTP, so the client has to begin.
+            Err(error) if error.is(Code::BadRequest) => std::future::pending().await,
+            Err(error) => {
+                sleep(LINGER).await;
+                warn(&error);
+                None
+            }
+        }
     };
     let mut start = [0; guard::START];
     // Neither branch takes anything from the client.
     let len = tokio::select! {
         biased;
         len = stream.peek(&mut start) => len.unwrap_or(0),
-        Some(server) = greeting => return guard::join_unless_http(stream, server).await,
+        server = greeting => {
+            let Some(server) = server else { return };
+            return guard::join_unless_http(stream, server).await;
+        }
     };
     if guard::is_http(&start[..len]) {
         serve_http(stream, &audience, &*upstream).await;
     } else if len > 0 {
         match upstream.open(Purpose::Session).await {
             Ok(server) => join(stream, server).await,
-            // Other protocols have no place for the reason.
-            Err(error) => WARN.get().into_iter().for_each(|warn| warn(&error.message)),
+            Err(error) => warn(&error),
         }
     }
+}
+
+/// Only HTTP has a place for the reason of a refusal.
+fn warn(error: &ApiError) {
+    WARN.get().into_iter().for_each(|warn| warn(&error.message));
 }
 
 async fn serve_http(mut stream: TcpStream, audience: &Audience, upstream: &impl Upstream) {

@@ -144,6 +144,7 @@ impl EventLoop {
         self.send_loan();
         self.send_rules();
         known.into_iter().for_each(|input| self.input(input));
+        self.recall_services();
         let held: Vec<JobId> = self.node.replicas().all_files().map(|(job, _)| job).collect();
         held.into_iter().for_each(|job| self.hold_files(job));
         loop {

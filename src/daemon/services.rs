@@ -37,27 +37,32 @@ use crate::model::service::ServiceSpec;
 use crate::model::service_call::{Ask, Claim, Listings};
 use crate::model::stream::Frame;
 use crate::model::task::TaskId;
+use crate::model::time::Instant;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Services {
     pub(super) streams: Streams,
+    started: Instant,
     pub(super) catalog: watch::Sender<Catalog>,
     /// Knows the homes to which this node has no link.
     pub(super) controller: Arc<Mutex<Option<NodeId>>>,
-    own: watch::Sender<Listings>,
+    pub(super) own: watch::Sender<Listings>,
     /// Limit the connections from this node, and those that wait at this home.
     calls: Places,
     waits: Places,
     /// Each connection from this node to a replica holds a reference.
     in_use: Arc<Mutex<BTreeMap<TaskId, Weak<()>>>>,
+    /// When the gates of a node have last not answered.
+    failed_at: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
 }
 
 impl Services {
     pub(super) fn start(streams: Streams, mut from_executor: mpsc::Receiver<ForServices>) -> Self {
         let services = Self {
             streams,
+            started: crate::clock::now(),
             catalog: watch::Sender::default(),
             controller: Arc::default(),
             own: watch::Sender::new(Listings {
@@ -67,6 +72,7 @@ impl Services {
             calls: Places::new(calling::OF_NODE_MAX),
             waits: Places::default(),
             in_use: Arc::default(),
+            failed_at: Arc::default(),
         };
         tokio::spawn(services.clone().spread());
         let shared = services.clone();
@@ -140,8 +146,11 @@ impl Services {
         let user = match claim {
             Claim::Account(account) => ServiceUser { node, rights, user, account: account.clone() },
             Claim::Job(signed) => {
-                let pass = Some(signed.value()).filter(|_| caller.may(Action::RunTasks))?;
-                pass.services.iter().find(|(whose, name)| whose == owner && *name == spec.name)?;
+                let pass = signed.value();
+                let (whose, name) = &pass.service;
+                if whose != owner || *name != spec.name || !caller.may(Action::RunTasks) {
+                    return None;
+                }
                 let (rights, user) = members.recognize(signed.signer(), &pass.proof).ok()?;
                 ServiceUser { node: signed.signer(), rights, user, account: pass.account.clone() }
             }

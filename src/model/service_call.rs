@@ -14,7 +14,7 @@ use super::service::Listing;
 use super::signed::{Signable, Signed};
 use super::task::{TaskId, TaskSpec};
 
-/// The variables of a task that have its `ServiceSpec` and its [`Pass`]. A mandate covers them.
+/// The variables of a task that have its `ServiceSpec` and its [`Pass`]es. A mandate covers them.
 pub(crate) const SERVES: &str = "GPUVINE_SERVES";
 pub(crate) const CALLS: &str = "GPUVINE_CALLS";
 
@@ -26,7 +26,7 @@ pub(crate) enum Ask {
     /// To a home: start a replica. Answered with the ready ones, which are none after a while.
     Await { job: JobId, by: Claim },
     /// To a gate. After its answer, the stream carries the bytes of the connection.
-    Connect { task: TaskId, by: Claim, purpose: Purpose },
+    Connect { task: TaskId, owner: String, by: Claim, purpose: Purpose },
     /// Both nodes send their [`Listings`].
     Exchange,
     /// From a home to a gate, which sends each `GateStatus`. A message of the home closes it.
@@ -44,14 +44,14 @@ pub(crate) enum Claim {
     Job(Signed<Pass>),
 }
 
-/// The statement of a job's submitter that the nodes of the job may call services for its user.
+/// The statement of a job's submitter that the nodes of the job may call a service for its user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pass {
     pub(crate) account: String,
     /// The submitter's credential.
     pub(crate) proof: ByteBuf,
-    /// The owner and the name of each.
-    pub(crate) services: Vec<(String, String)>,
+    /// Its owner and its name. Its nodes see the pass, so that must not open any other.
+    pub(crate) service: (String, String),
 }
 
 impl Signable for Pass {
@@ -85,6 +85,8 @@ pub(crate) struct Listings {
     /// A random number for each start of the daemon, and a count of the changes since then.
     pub(crate) edition: (u64, u64),
     pub(crate) versions: Vec<Listing>,
+    /// Versions from before its restart, of which it does not know yet whether it still is the home.
+    pub(crate) unconfirmed: Vec<JobId>,
     /// Other homes that it knows. In a large mesh, a node has no link to most of them.
     pub(crate) homes: Vec<NodeId>,
 }

@@ -315,6 +315,24 @@ mod tests {
         assert_golden("presence", &key().sign(presence));
     }
 
+    #[test]
+    fn the_messages_of_services_are_written_and_read_as_ever() {
+        use crate::model::service::{Cause, GateStatus, Server, Service};
+        use crate::model::service_call::{Ask, Claim, Listings, Purpose, Refused};
+
+        let job = JobId::from_bits(7);
+        let task = crate::model::task::TaskId { job, attempt: Attempt(1), rank: 0 };
+        let by = Claim::Account("ada".into());
+        let connect =
+            Ask::Connect { task, owner: "bob".into(), by: by.clone(), purpose: Purpose::Request };
+        let asks =
+            [connect, Ask::Await { job, by }, Ask::Exchange, Ask::Follow { task, secret: 9 }];
+        let mut service = Service { server: Some(Server::default()), ..Service::default() };
+        service.fail(2, Cause::NotReady);
+        let answers = (Listings::default(), GateStatus::default(), Err::<(), _>(Refused::NotHere));
+        assert_golden("services", &(asks, service, answers));
+    }
+
     fn assert_golden<M>(name: &str, message: &M)
     where
         M: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug,

@@ -251,3 +251,45 @@ async fn a_daemon_works_on_while_strangers_and_a_member_flood_it() {
         works_on_in_a_flood(transport).await;
     }
 }
+
+/// An honest daemon refuses such a call itself, so this member speaks to the gate directly.
+#[deadline::test]
+async fn the_node_of_a_replica_checks_who_calls() {
+    use gpuvine::model::task::TaskId;
+    use tokio::io::AsyncReadExt as _;
+
+    #[derive(serde::Serialize)]
+    enum Ask {
+        Connect { task: TaskId, owner: String, by: serde_json::Value, purpose: &'static str },
+    }
+    let mesh = server().await;
+    let node = &mesh.nodes[0];
+    let member = Member::join(node, 1, "tcp").await;
+    // `sleep` never gets ready, so a caller who is let in hears that it should try elsewhere.
+    for (allow, expected) in [("bob", "NotAllowed"), ("all", "NotHere")] {
+        let line = ["--json", "serve", "-d", "--no-upload", "--name", allow, "--allow", allow];
+        let served = node.output(&[&line[..], &["sleep", "1000"]].concat()).await.unwrap();
+        let served: serde_json::Value = serde_json::from_str(&served).unwrap();
+        node.output(&["exec", allow, "--", "true"]).await.unwrap();
+        let replica = node.output(&["--json", "show", &format!("{allow}.0")]).await.unwrap();
+        let replica: gpuvine::api::JobView = serde_json::from_str(&replica).unwrap();
+        for account in ["bob", &replica.owner] {
+            let ask = codec::encode(&Ask::Connect {
+                task: replica.batch.as_ref().unwrap().parse().unwrap(),
+                owner: served["owner_id"].as_str().unwrap().into(),
+                by: serde_json::json!({ "Account": account }),
+                purpose: "session",
+            });
+            let frame = [&gpuvine::wire::task::data_head(None, 0)[..], &ask].concat();
+            let mut stream = member.net.open(member.daemon, TASK).await.unwrap();
+            stream.write_u32(frame.len() as u32).await.unwrap();
+            stream.write_all(&frame).await.unwrap();
+            stream.flush().await.unwrap();
+            let mut answer = vec![0; stream.read_u32().await.unwrap() as usize];
+            stream.read_exact(&mut answer).await.unwrap();
+            assert!(answer.ends_with(expected.as_bytes()), "{allow} {account}: {answer:?}");
+        }
+        node.output(&["services", "stop", allow]).await.unwrap();
+    }
+    mesh.stop().await.unwrap();
+}

@@ -67,6 +67,13 @@ pub(crate) async fn shared_paths(
     failure.map_or(Ok(Some(sum)), Err)
 }
 
+/// A service never ends by itself. If it has worked until it was stopped, its files are whole.
+fn has_ended_well(job: &JobView) -> bool {
+    let service = job.details.service.as_ref();
+    job.state == JobStatus::Succeeded
+        || service.is_some_and(|service| service.is_proven() && service.failure.is_none())
+}
+
 pub(super) struct Homecoming<'a> {
     pub(super) registry: &'a Registry,
     pub(super) client: &'a Client,
@@ -129,7 +136,7 @@ impl Homecoming<'_> {
         }
         let has_used = |job: &&JobView| job.started.is_some() && record.is_of(job);
         let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);
-        let has_succeeded = !is_early && last.is_none_or(|job| job.state == JobStatus::Succeeded);
+        let has_succeeded = !is_early && last.is_none_or(has_ended_well);
         let phase = Phase {
             suffix: format!("job-{}", shared.id),
             attempt: 0,

@@ -83,7 +83,6 @@ impl Models {
 
     /// The list of all models, or one of them. No service is started for that.
     async fn describe(&self, escaped: &str) -> Result<Value, ApiError> {
-        let entry = |id: &str, service: &ServiceView| json!({ "id": id, "object": "model", "created": 0, "owned_by": service.owner });
         let named =
             serde_urlencoded::from_str::<Vec<(String, String)>>(escaped).unwrap_or_default();
         if let Some((model, _)) = named.first() {
@@ -125,6 +124,10 @@ impl Models {
         }
         Err(Code::TooLarge.error(format!("the request has more than {BODY_MIB} MiB; {ALONE}")))
     }
+}
+
+fn entry(id: &str, service: &ServiceView) -> Value {
+    json!({ "id": id, "object": "model", "created": 0, "owned_by": service.owner })
 }
 
 fn route<'a>(all: &'a [ServiceView], model: &str) -> Result<&'a ServiceView, ApiError> {

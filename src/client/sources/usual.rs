@@ -22,7 +22,7 @@ const PYPROJECT: &str = "pyproject.toml";
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Keys of job files that reach beyond the project, or are about one submission.
-const REFUSED: [&str; 14] = [
+const REFUSED: [&str; 15] = [
     "chdir",
     "command",
     "detach",
@@ -36,6 +36,7 @@ const REFUSED: [&str; 14] = [
     "project",
     "pty",
     "quiet",
+    "service",
     "tty",
 ];
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::EventLoop;
 use crate::api::messages;
 use crate::clock;
-use crate::core::jobs::JobState;
+use crate::core::jobs::{JobRecord, JobState};
 use crate::core::node::Input;
 use crate::core::service::{Scalers, Step};
 use crate::daemon::services::{Follower, Services};
@@ -26,7 +26,20 @@ impl OwnServices {
 }
 
 impl EventLoop {
+    /// Has other nodes keep the listings of the daemon before this one.
+    pub(super) fn recall_services(&self) {
+        let services = self.node.jobs().iter().filter(|record| record.spec.service().is_some());
+        let unconfirmed = services.map(|record| record.spec.id).collect();
+        self.services.shared.own.send_modify(|own| own.unconfirmed = unconfirmed);
+    }
+
     pub(super) fn steer_services(&mut self) {
+        self.services.shared.own.send_if_modified(|own| {
+            let may_be_here =
+                |record: &JobRecord| !record.state.is_ended() && record.copy_of.is_none();
+            own.unconfirmed.retain(|job| self.node.jobs().find(*job).is_some_and(may_be_here));
+            false
+        });
         loop {
             let OwnServices { scalers, shared, followers } = &mut self.services;
             let next = scalers.next(&self.node, &shared.catalog.borrow(), clock::now());

@@ -1,13 +1,18 @@
 //! The gate before a replica of a service: it counts connections, and can refuse or cut them.
 
+use std::fs::Metadata;
+use std::io;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::net::TcpStream;
+use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::model::service::{GateStatus, ServiceSpec};
 use crate::model::service_call::{Purpose, Refused};
+use crate::model::task::TaskId;
+use crate::runtime::{TaskFiles, connect_as};
 
 /// Most connections to one replica.
 pub(crate) const CONNECTIONS_MAX: u32 = 2_048;
@@ -27,6 +32,8 @@ pub(crate) struct Gate {
     pub(crate) status: watch::Sender<GateStatus>,
     /// Ends all connections.
     pub(crate) is_cut: CancellationToken,
+    /// Read once, so that no request waits for the disk.
+    folder: OnceCell<Metadata>,
 }
 
 /// A connection counts until this is dropped.
@@ -38,7 +45,20 @@ fn count(status: &mut GateStatus, purpose: Purpose) -> &mut u32 {
 
 impl Gate {
     pub(crate) fn new(serves: Serves) -> Self {
-        Self { serves, status: watch::Sender::default(), is_cut: CancellationToken::new() }
+        Self {
+            serves,
+            status: watch::Sender::default(),
+            is_cut: CancellationToken::new(),
+            folder: OnceCell::new(),
+        }
+    }
+
+    /// Connects to the server, without counting that.
+    pub(crate) async fn connect(&self, task: TaskId, files: &TaskFiles) -> io::Result<TcpStream> {
+        let work = files.work(task);
+        let folder =
+            self.folder.get_or_try_init(|| files.disk.run(move || work.symlink_metadata()));
+        connect_as(folder.await?, self.serves.port).await
     }
 
     pub(crate) fn enter(self: &Arc<Self>, purpose: Purpose) -> Result<Entered, Refused> {

@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::Response;
 use serde::Deserialize;
+use serde_bytes::ByteBuf;
 
 use super::attach::Upgrade;
 use super::{Api, Parameters, Peer, stopping};
@@ -152,10 +153,12 @@ pub(super) async fn prepare(
     if !submit.details.calls.is_empty() {
         let services = called(&views(api, account), &submit.details.calls)?;
         let mesh = api.ask(Request::Snapshot).await?;
-        let proof = mesh.nodes.get(&mesh.me).ok_or_else(stopping)?.report().proof.clone().into();
+        let proof: ByteBuf =
+            mesh.nodes.get(&mesh.me).ok_or_else(stopping)?.report().proof.clone().into();
         let key = &api.streams.executor.launcher.job_files.key;
-        variables
-            .push(to_variable(CALLS, &key.sign(Pass { account: account.into(), proof, services })));
+        let sign =
+            |service| key.sign(Pass { account: account.into(), proof: proof.clone(), service });
+        variables.push(to_variable(CALLS, &services.into_iter().map(sign).collect::<Vec<_>>()));
     }
     Ok(variables)
 }

@@ -10,7 +10,6 @@ use crate::model::service::ServiceState;
 use crate::model::service_call::{Ask, Awaited, Claim, Listings, Purpose, Refused};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::Backend as _;
 use crate::wire::stream::{Ends, Reader, StreamError, join, join_until_left, unframed};
 
 /// Most connections that wait for one version.
@@ -36,8 +35,8 @@ impl Services {
                 ends.1.close().await;
                 Ok(())
             }
-            Ask::Connect { task, by, purpose } => {
-                self.let_in(caller, &by, (task, purpose), ends).await
+            Ask::Connect { task, owner, by, purpose } => {
+                self.let_in(caller, &by, (task, &owner, purpose), ends).await
             }
             Ask::Exchange => self.exchange_on(caller.node, ends).await.map(drop),
             Ask::Follow { task, secret } => self.report(caller, (task, secret), ends).await,
@@ -87,23 +86,24 @@ impl Services {
         &self,
         caller: &Caller,
         claim: &Claim,
-        (task, purpose): (TaskId, Purpose),
+        (task, owner, purpose): (TaskId, &str, Purpose),
         mut ends: Ends,
     ) -> Result<(), StreamError> {
         let connected = async {
             let local = self.launcher().table.wait(task).await;
             let running = local.filter(|local| local.progress.borrow().ended.is_none());
-            let gate = running.and_then(|local| local.gate.clone()).ok_or(Refused::NotHere)?;
+            let gate = running.and_then(|local| local.gate.clone());
+            // A home could list the replica of another user as its own.
+            let gate = gate.filter(|gate| gate.serves.owner == owner).ok_or(Refused::NotHere)?;
             self.admitted(caller, claim, &gate.serves.owner, &gate.serves.spec)
                 .ok_or(Refused::NotAllowed)?;
             let entered = gate.enter(purpose)?;
-            let server =
-                self.launcher().backend.connect(task, gate.serves.port).await.map_err(|error| {
-                    if error.kind() == std::io::ErrorKind::ConnectionRefused {
-                        gate.status.send_modify(|status| status.server = None);
-                    }
-                    Refused::NotHere
-                })?;
+            let server = gate.connect(task, &self.launcher().files).await.map_err(|error| {
+                if error.kind() == std::io::ErrorKind::ConnectionRefused {
+                    gate.status.send_modify(|status| status.server = None);
+                }
+                Refused::NotHere
+            })?;
             Ok::<_, Refused>((gate, entered, server))
         };
         let connected = tokio::select! {

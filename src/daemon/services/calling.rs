@@ -30,11 +30,15 @@ const OF_USER_MAX: usize = 512;
 /// How long a gate may take to accept before the next one is tried.
 const ACCEPTS_WITHIN: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(12));
 
+/// For how long the replicas of a node that has not answered are tried last.
+const AVOIDED_FOR: Duration = Duration::from_secs(30);
+
 /// The pause after all replicas, or the home, have failed.
 const TRY_AGAIN: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// For how long no home may list a service: it may be on its way from one to another.
 const UNLISTED_MAX: Duration = Duration::from_secs(3);
+const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
 /// An accepted connection.
 pub(in crate::daemon) struct Call {
@@ -94,7 +98,9 @@ impl Services {
             self.refresh().await;
             find(&*catalog.wait_for(|catalog| find(catalog).is_some()).await.ok()?)
         };
-        timeout(UNLISTED_MAX, listed).await.ok().flatten().ok_or_else(|| {
+        // After its own restart, this node may not have heard from the home yet.
+        let limit = UNLISTED_MAX.max((self.started + SETTLES_WITHIN).since(clock::now()));
+        timeout(limit, listed).await.ok().flatten().ok_or_else(|| {
             Code::ServiceUnavailable
                 .error(format!("{name} was stopped, or its nodes are out of reach"))
         })
@@ -147,7 +153,7 @@ impl Services {
         if !version.is_fresh(clock::now()) {
             self.renew(*home);
         }
-        match self.try_gates(listing.ready.clone(), claim, purpose, round).await {
+        match self.try_gates((&version.owner, listing.ready.clone()), claim, purpose, round).await {
             Err(Refused::NotHere) => {}
             answer => return answer,
         }
@@ -158,7 +164,9 @@ impl Services {
         };
         let answer = match timeout(2 * ANSWERED_WITHIN, awaited).await {
             Ok(Ok(Ok(ready))) if ready.is_empty() => return Err(Refused::NotHere),
-            Ok(Ok(Ok(ready))) => self.try_gates(ready, claim, purpose, round).await,
+            Ok(Ok(Ok(ready))) => {
+                self.try_gates((&version.owner, ready), claim, purpose, round).await
+            }
             Ok(Ok(Err(refused))) => Err(refused),
             _ => Err(Refused::NotHere),
         };
@@ -182,28 +190,35 @@ impl Services {
     /// Tries replicas, first those to which this node has the fewest connections.
     async fn try_gates(
         &self,
-        mut ready: Vec<(NodeId, TaskId)>,
+        (owner, mut ready): (&str, Vec<(NodeId, TaskId)>),
         claim: &Claim,
         purpose: Purpose,
         round: u32,
     ) -> Result<(TaskStream, Arc<()>), Refused> {
         ready.shuffle(&mut rand::rng());
-        ready.sort_by_cached_key(|(_, task)| {
-            self.in_use.lock().get(task).map_or(0, Weak::strong_count)
+        self.failed_at.lock().retain(|_, at| clock::now().since(*at) < AVOIDED_FOR);
+        ready.sort_by_cached_key(|(node, task)| {
+            let has_failed = self.failed_at.lock().contains_key(node);
+            (has_failed, self.in_use.lock().get(task).map_or(0, Weak::strong_count))
         });
         let mut refused = Refused::NotHere;
         for (node, task) in ready {
             let in_use = self.count_use(task);
             let connect = async {
-                let mut ends =
-                    self.ask(node, &Ask::Connect { task, by: claim.clone(), purpose }).await?;
+                let mut ends = self
+                    .ask(
+                        node,
+                        &Ask::Connect { task, owner: owner.into(), by: claim.clone(), purpose },
+                    )
+                    .await?;
                 let answer = ends.0.message::<Result<(), Refused>>().await?;
                 Ok::<_, StreamError>(answer.map(|()| unframed(ends)))
             };
             match timeout(ACCEPTS_WITHIN.wait(round), connect).await {
                 Ok(Ok(Ok(stream))) => return Ok((stream, in_use)),
-                Ok(Ok(Err(why))) if why != Refused::NotHere => refused = why,
-                _ => {}
+                Ok(Ok(Err(Refused::NotHere))) => {}
+                Ok(Ok(Err(why))) => refused = why,
+                _ => _ = self.failed_at.lock().insert(node, clock::now()),
             }
         }
         Err(refused)

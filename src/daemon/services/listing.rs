@@ -44,6 +44,7 @@ impl Services {
             }
             let has_changed = before != listing;
             own.versions.extend(listing);
+            own.unconfirmed.retain(|other| *other != job);
             own.edition.1 += 1;
             has_changed
         });
@@ -148,15 +149,22 @@ impl Services {
     async fn learn(
         &self,
         home: NodeId,
-        Listings { edition, versions, homes }: Listings,
+        Listings { edition, versions, unconfirmed, homes }: Listings,
     ) -> Vec<NodeId> {
         let valid = versions
             .into_iter()
             .take(VERSIONS_MAX)
             .filter(|listing| listing.service.spec.check().is_ok());
-        let proven: Vec<_> = valid.filter_map(|listing| self.prove(home, listing)).collect();
-        if !proven.is_empty() || self.catalog.borrow().homes().contains(&home) {
-            self.catalog.send_modify(|catalog| catalog.update(home, edition, proven, clock::now()));
+        let mut proven: Vec<_> = valid.filter_map(|listing| self.prove(home, listing)).collect();
+        let is_news = self.catalog.send_if_modified(|catalog| {
+            let kept =
+                unconfirmed.iter().take(VERSIONS_MAX).filter_map(|job| catalog.find(home, *job));
+            proven.extend(kept.map(|version| (version.owner.clone(), version.listing.clone())));
+            let is_news = !proven.is_empty() || catalog.homes().contains(&home);
+            catalog.update(home, edition, proven, clock::now());
+            is_news
+        });
+        if is_news {
             self.tell_scalers(Input::CatalogChanged).await;
         }
         homes

@@ -39,24 +39,23 @@ impl Upstream for OfJob {
 impl Services {
     /// Passes on the connections of a task. Runs until it is dropped.
     pub(super) async fn answer_job(&self, task: TaskId, roles: &Roles) {
-        let Some(pass) = &roles.pass else { return };
-        let serve = async |(number, service): (usize, &(String, String))| loop {
+        let serve = async |number: usize| loop {
             match self.listen(task, roles, number).await {
                 Ok((listener, uid)) => {
+                    let pass = &roles.passes[number];
                     let claim = Claim::Job(pass.clone());
-                    let upstream =
-                        OfJob { services: self.clone(), service: service.clone(), claim };
+                    let upstream = OfJob {
+                        services: self.clone(),
+                        service: pass.value().service.clone(),
+                        claim,
+                    };
                     proxy::serve(vec![listener], Audience::Account(uid), Arc::new(upstream)).await;
                 }
                 Err(error) => tracing::warn!(%task, %error, "cannot listen for --service"),
             }
             tokio::time::sleep(BIND_AGAIN).await;
         };
-        let mut served = Vec::new();
-        for numbered in pass.value().services.iter().take(roles.ports.len()).enumerate() {
-            served.push(serve(numbered));
-        }
-        join_all(served).await;
+        join_all((0..roles.ports.len().min(roles.passes.len())).map(&serve)).await;
     }
 
     /// Also returns the id of the task's user.

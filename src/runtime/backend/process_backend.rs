@@ -1,7 +1,6 @@
 //! Runs tasks as processes of this machine, each under its own supervisor.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use crate::model::access::LoginName;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::os::port::{listens, socket_of_owner};
+use crate::runtime::os::port::{connect_as, listens};
 use crate::runtime::os::programs::show_own_program;
 use crate::runtime::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_failure};
 use crate::runtime::storage::copies::Project;
@@ -148,18 +147,9 @@ impl Backend for ProcessBackend {
     }
 
     async fn connect(&self, task: TaskId, port: u16) -> io::Result<TcpStream> {
-        let connect = async |address: IpAddr| {
-            let work = self.files.work(task);
-            let socket = self.files.disk.run(move || socket_of_owner(&work, address));
-            in_time(socket).await?.connect((address, port).into()).await
-        };
-        // Tasks use the network of the node.
-        match connect(Ipv4Addr::LOCALHOST.into()).await {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                connect(Ipv6Addr::LOCALHOST.into()).await.map_err(|_| error)
-            }
-            connected => connected,
-        }
+        let work = self.files.work(task);
+        connect_as(&in_time(self.files.disk.run(move || work.symlink_metadata())).await?, port)
+            .await
     }
 }
 

@@ -6,10 +6,10 @@
 
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::processes::{all, task_of};
 
@@ -41,12 +41,16 @@ pub(crate) fn listens(port: u16, task: &str) -> io::Result<bool> {
     }
 }
 
-/// A socket for this address that belongs to the owner of a task's private folder, who is the user
-/// of the task. Firewalls and servers then treat its connection like one of the task.
-pub(crate) fn socket_of_owner(work: &Path, address: IpAddr) -> io::Result<TcpSocket> {
-    let new = if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
-    let owner = fs::symlink_metadata(work)?;
-    as_owner(&owner, new)
+/// Connects to a port on localhost as the owner of a task's private folder, who is the user of the
+/// task. Firewalls and servers then treat the connection like one of the task.
+pub(crate) async fn connect_as(folder: &fs::Metadata, port: u16) -> io::Result<TcpStream> {
+    match as_owner(folder, TcpSocket::new_v4)?.connect((Ipv4Addr::LOCALHOST, port).into()).await {
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            let Ok(socket) = as_owner(folder, TcpSocket::new_v6) else { return Err(error) };
+            socket.connect((Ipv6Addr::LOCALHOST, port).into()).await.or(Err(error))
+        }
+        connected => connected,
+    }
 }
 
 /// Changes the ids of this thread only, and only those that new files and sockets get.

@@ -26,8 +26,8 @@ use crate::runtime::Backend as _;
 #[serde(default)]
 pub(crate) struct Roles {
     pub(crate) serves: Option<Serves>,
-    pub(crate) pass: Option<Signed<Pass>>,
-    /// The local port for each service of the pass.
+    pub(crate) passes: Vec<Signed<Pass>>,
+    /// The local port for each pass.
     pub(crate) ports: Vec<u16>,
     /// They keep those ports from before the start of the task. A later daemon binds new ones.
     #[serde(skip)]
@@ -54,15 +54,15 @@ impl Launcher {
         accepted: &mut LocalOffer,
     ) -> Result<Option<Roles>, Refusal> {
         let command = &mut accepted.offer.command;
-        let mut roles = Roles { pass: from_variable(command, CALLS), ..Roles::default() };
+        let mut roles =
+            Roles { passes: from_variable(command, CALLS).unwrap_or_default(), ..Roles::default() };
         let spec =
             from_variable::<ServiceSpec>(command, SERVES).filter(|spec| spec.check().is_ok());
         command.env.retain(|(name, _)| name != SERVES.as_bytes() && name != CALLS.as_bytes());
         if let Some(spec) = spec {
             roles.serves = Some(self.admit_replica(task, spec, &accepted.user, command).await?);
         }
-        for (_, name) in roles.pass.iter().flat_map(|pass| &pass.value().services).take(CALLED_MAX)
-        {
+        for (_, name) in roles.passes.iter().map(|pass| &pass.value().service).take(CALLED_MAX) {
             let failed = |error| refuse(format!("no port is free for --service: {error}"));
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(failed)?;
             let address = listener.local_addr().map_err(failed)?;
@@ -73,7 +73,7 @@ impl Launcher {
             roles.ports.push(address.port());
             roles.listeners.push(Arc::new(listener));
         }
-        Ok(Some(roles).filter(|roles| roles.serves.is_some() || roles.pass.is_some()))
+        Ok(Some(roles).filter(|roles| roles.serves.is_some() || !roles.passes.is_empty()))
     }
 
     async fn admit_replica(
