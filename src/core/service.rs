@@ -119,6 +119,12 @@ impl Facts<'_> {
         going_on.copied().filter(move |other| (other.rank() > own) == are_newer)
     }
 
+    /// Whether it has no replica and can never get one.
+    fn is_sealed(&self) -> bool {
+        self.record.progress.as_ref().is_some_and(|progress| progress.open() == 0)
+            && self.node.jobs().batches(self.record.spec.id).next().is_none()
+    }
+
     /// The replicas that wait for GPUs.
     fn queued(&self) -> impl Iterator<Item = &jobs::JobRecord> {
         let batches = self.node.jobs().batches(self.record.spec.id);

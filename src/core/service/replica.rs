@@ -31,6 +31,10 @@ pub(super) struct Replica {
     pub(super) is_closing: bool,
     closed_at: Option<Instant>,
     pub(super) is_cancelled: bool,
+    /// Whether its node answers now. If not, its daemon may restart, which opens the gate again.
+    answers: bool,
+    /// Whether an earlier home has placed it. It may then serve before the record says so.
+    pub(super) is_inherited: bool,
     /// Whether it needs a successor, because of a drain or its time limit. It serves until then.
     pub(super) is_leaving: bool,
     /// Whether its node is cut off. It stays in the record, so that it is ended when that is back.
@@ -65,6 +69,8 @@ impl Replica {
             is_closing: false,
             closed_at: None,
             is_cancelled: false,
+            answers,
+            is_inherited: false,
             is_leaving: false,
             is_silent: false,
         });
@@ -88,7 +94,14 @@ impl Replica {
                 .is_some_and(|limit| now.since(replica.started).as_secs() > limit.secs / 10 * 9);
         replica.is_cancelled = batch.cancelled;
         replica.is_closing |= batch.cancelled;
+        replica.answers = answers;
+        replica.closed_at.take_if(|_| !answers);
         Some(replica)
+    }
+
+    /// Whether to follow its gate. One that closes is asked anew after its node has not answered.
+    pub(super) fn is_followed(&self) -> bool {
+        self.runs_on.is_some() && (self.answers || !self.is_closing)
     }
 
     pub(super) fn on_gate(&mut self, status: GateStatus, now: Instant) {
@@ -112,7 +125,7 @@ impl Replica {
     /// Whether it is time to end a replica that is closing.
     pub(super) fn is_drained(&self, is_in_the_way: bool, now: Instant) -> bool {
         let Some(closed_at) = self.closed_at else {
-            return self.is_closing && self.runs_on.is_none();
+            return self.is_closing && self.runs_on.is_none() && !self.is_inherited;
         };
         let limit = if self.gate.requests > 0 { REQUESTS_END_WITHIN } else { SESSIONS_END_WITHIN };
         self.gate.open() == 0 || (is_in_the_way || self.is_leaving) && now.since(closed_at) >= limit

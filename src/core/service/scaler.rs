@@ -31,6 +31,8 @@ const RENEW_EVERY: Duration = Duration::from_millis(400);
 #[derive(Debug, Default)]
 pub(super) struct Scaler {
     replicas: BTreeMap<TaskId, Replica>,
+    /// That of the record at the last step.
+    epoch: Option<u64>,
     /// When the load last needed one replica, two, and so on.
     needed_at: Vec<Instant>,
     /// The number of failures in a row, and when this home saw the last one.
@@ -71,6 +73,7 @@ impl Scaler {
         self.observe(facts);
         let service = self.judge(facts);
         self.is_retired |= facts.record.cancelled
+            || facts.is_sealed()
             || facts.siblings(true).any(|newer| newer.service.is_proven() || !service.is_proven())
             || !service.is_proven()
                 && service.failure.is_some()
@@ -78,7 +81,6 @@ impl Scaler {
 
         let reachable: Vec<_> =
             self.replicas.values().filter(|replica| !replica.is_silent).collect();
-        let is_empty = reachable.is_empty();
         let limit = match self.is_retired {
             true => Some(0),
             false => handover::limit(&mut self.handover, &reachable, facts),
@@ -93,20 +95,33 @@ impl Scaler {
         let mut inputs = Vec::new();
         if !facts.record.cancelled {
             let waiting = if self.pauses(facts.now) { 0 } else { missing };
-            inputs.extend(self.steer(service, waiting, facts));
-            inputs
-                .extend((self.is_retired && is_empty).then_some(Input::Cancel { job, now: false }));
+            inputs.extend(self.steer(service, waiting, facts).or_else(|| self.end(facts)));
         }
         let is_in_the_way = limit.is_some() || facts.waiting > 0;
         let mut gates = BTreeMap::new();
         for (task, replica) in self.replicas.iter().filter(|(_, replica)| !replica.is_cancelled) {
             if !replica.is_silent && replica.is_drained(is_in_the_way, facts.now) {
                 inputs.push(Input::CancelElement { array: job, index: replica.index, now: false });
-            } else if replica.runs_on.is_some() {
+            } else if replica.is_followed() {
                 gates.insert(*task, (replica.node, replica.is_closing));
             }
         }
         Step { inputs, gates, listing: Some(self.listing(wanted, facts)) }
+    }
+
+    /// Ends a retired version without replicas. One that is cut off may still have connections.
+    ///
+    /// A cancellation also reaches a later home, for which the version may be proven. So the
+    /// holders first have to accept a record that allows no further replica.
+    fn end(&self, facts: &Facts<'_>) -> Option<Input> {
+        let job = facts.record.spec.id;
+        if !self.is_retired || !self.replicas.is_empty() {
+            None
+        } else if facts.is_sealed() {
+            facts.node.is_stored(job).then_some(Input::Cancel { job, now: false })
+        } else {
+            Some(Input::seal(job, facts.service))
+        }
     }
 
     fn reachable(&self) -> impl Iterator<Item = &Replica> {
@@ -119,6 +134,11 @@ impl Scaler {
         for batch in facts.node.jobs().batches(job) {
             let replica = Replica::observe(known.remove(&batch.task()), batch, facts);
             self.replicas.extend(replica.map(|replica| (batch.task(), replica)));
+        }
+        if self.epoch.replace(facts.record.epoch) != Some(facts.record.epoch) {
+            // Another node may have been the home meanwhile, and have proven the version.
+            self.is_retired = false;
+            self.replicas.values_mut().for_each(|replica| replica.is_inherited = true);
         }
         let own = self.reachable().filter(|replica| replica.runs_on.is_some()).count();
         let running = own + facts.others.iter().map(|other| other.nodes.len()).sum::<usize>();

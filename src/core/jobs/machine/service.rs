@@ -1,13 +1,23 @@
 //! Adds replicas to the array of a service. `core/service` decides how many.
 
-use super::{Effect, Entry, Jobs};
+use super::{Effect, Entry, Input, Jobs};
 use crate::core::jobs::{JobRecord, JobState};
 use crate::model::array::{ELEMENTS_MAX, Indexes, Tries};
+use crate::model::change::JobChange;
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
 use crate::model::request::WaitReason;
-use crate::model::service::Steering;
+use crate::model::service::{Service, Steering};
 use crate::model::time::Instant;
+
+impl Input {
+    /// Allows a version no further replica, also under a later home.
+    pub(crate) fn seal(job: JobId, service: &Service) -> Self {
+        let steering = Steering { service: service.clone(), waiting: 0, priority: 0, renews: true };
+        let steering = Some(Box::new(steering));
+        Self::Update(job, JobChange { steering, at_once: Some(0), ..JobChange::default() }.into())
+    }
+}
 
 impl Jobs {
     /// The versions of services that have not ended, and of which this node is the home.
@@ -48,6 +58,15 @@ impl Jobs {
             self.insert(Entry::new(replica));
             self.request(id, now, out);
         }
+    }
+
+    pub(super) fn seal(&mut self, job: JobId, out: &mut Outbox<Effect>) {
+        self.withdraw_batches(job, out);
+        let Some(entry) = self.jobs.get_mut(&job) else { return };
+        let Some(progress) = &mut entry.record.progress else { return };
+        progress.cancel_rest();
+        out.push(Effect::Store(Box::new(entry.record.clone())));
+        out.push(Effect::Changed(job));
     }
 
     /// The array grows, so that one element is always left. Otherwise it would end when idle.

@@ -53,7 +53,10 @@ impl Jobs {
             return;
         }
         if let Some(steering) = change.steering {
-            return self.steer(job, *steering, now, out);
+            return match change.at_once {
+                Some(0) => self.seal(job, out),
+                _ => self.steer(job, *steering, now, out),
+            };
         }
         let asks_again = matches!(entry.record.state, JobState::Waiting { .. })
             && (change.time_limit_secs.is_some()
