@@ -34,13 +34,20 @@ pub(crate) fn run(options: Options, keep_trace: bool, sabotage: Option<Sabotage>
     world.found();
     world.sabotage = sabotage;
     world.plan_work();
+    if world.options.services {
+        world.plan_service();
+    }
     world.begin_chaos();
     let chaos = world.options.chaos;
     world.run(chaos);
+    if world.options.services && world.settle_service().is_none() {
+        return world;
+    }
     if world.violation().is_none() {
         world.settle();
     }
-    if world.violation().is_none() && world.options.faults.has(Fault::Sleep) {
+    let has_night = world.options.faults.has(Fault::Sleep) && !world.options.services;
+    if world.violation().is_none() && has_night {
         world.spend_a_night();
     }
     world

@@ -15,10 +15,12 @@ mod one_attempt_per_job;
 mod one_lease_per_gpu;
 mod outcome_recorded_once;
 mod queue_keeps_order;
+mod replicas_drain_first;
 mod stale_machines;
 mod starts_when_allowed;
 mod streams_are_exact;
 mod terms_only_grow;
+mod versions_end_for_newer;
 mod within_limits;
 
 use std::fmt;
@@ -32,9 +34,10 @@ use gpuvine::model::id::{JobId, NodeId};
 use gpuvine::model::notify::NotifyEvent;
 use gpuvine::model::report::Gpu;
 use gpuvine::model::request::Need;
+use gpuvine::model::service::Listing;
 use gpuvine::model::stream::Output;
 use gpuvine::model::task::{Outcome, TaskId};
-use gpuvine::model::time::Instant;
+use gpuvine::model::time::{Duration, Instant};
 
 use super::disk::Write;
 use super::machine::{ProcessIo, Temper};
@@ -57,6 +60,8 @@ pub(crate) enum Fact<'a> {
     Copied { original: usize, copy: usize },
     /// A job's record was deleted from a disk because its home no longer needs it.
     Forgotten { machine: usize, job: JobId },
+    /// A home ends a replica of the version `job`, which has so many open connections.
+    GateCut { machine: usize, job: JobId, task: TaskId, open: u32, closed_for: Duration },
     /// A node deletes the outcome of a task before its home has acknowledged it.
     GivenUp { machine: usize, task: TaskId },
     /// All processes of a task have ended.
@@ -69,6 +74,8 @@ pub(crate) enum Fact<'a> {
     Joined { job: JobId, gang: JobId, nodes: usize },
     /// A home is told how a task has ended. `all`: its user was attached all the time.
     Heard { task: TaskId, outcome: &'a Outcome, all: bool },
+    /// A home has changed the listing of a version.
+    Listed { listing: &'a Listing },
     /// A task ended because its machine lost power.
     Lost { task: TaskId },
     /// A home offers a batch of an array to a node.
@@ -141,9 +148,11 @@ impl Checks {
             ("one_lease_per_gpu", Box::new(one_lease_per_gpu::Rule::default())),
             ("outcome_recorded_once", Box::new(outcome_recorded_once::Rule::default())),
             ("queue_keeps_order", Box::new(queue_keeps_order::Rule::default())),
+            ("replicas_drain_first", Box::new(replicas_drain_first::Rule::default())),
             ("starts_when_allowed", Box::new(starts_when_allowed::Rule::default())),
             ("streams_are_exact", Box::new(streams_are_exact::Rule::default())),
             ("terms_only_grow", Box::new(terms_only_grow::Rule::default())),
+            ("versions_end_for_newer", Box::new(versions_end_for_newer::Rule::default())),
             ("within_limits", Box::new(within_limits::Rule)),
         ];
         Self { rules, violation: None }

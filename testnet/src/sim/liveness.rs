@@ -38,7 +38,7 @@ impl World {
     }
 
     /// Checks that all nodes are there, and have the same controller and the same directory.
-    fn agreement(&self) -> Result<(), String> {
+    pub(super) fn agreement(&self) -> Result<(), String> {
         let mut leads: Vec<(usize, Leadership)> = Vec::new();
         let mut digests = Vec::new();
         let present = self.present().count();

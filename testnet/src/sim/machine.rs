@@ -25,6 +25,7 @@ use gpuvine::model::time::{Duration, Instant, WallTime};
 
 use super::disk::Disk;
 use super::streams::{INPUT, LinkId, StreamId};
+use super::world::services::Serving;
 
 /// A task on its machine: its processes, and then its folder, which a restarted daemon finds.
 #[derive(Clone, Debug)]
@@ -181,6 +182,8 @@ pub(crate) struct Temper {
     pub(crate) grace_secs: Option<u32>,
     /// The events of which its user wants notifications.
     pub(crate) notify_on: &'static [NotifyEvent],
+    /// Whether it is a version of a service.
+    pub(crate) is_service: bool,
 }
 
 impl Temper {
@@ -233,6 +236,7 @@ pub(crate) struct Memory {
     pub(crate) asking: BTreeMap<TaskId, (LeaseRecord, bool)>,
     /// The notifications that are being sent, at most one of each job.
     pub(crate) senders: BTreeMap<JobId, Sender>,
+    pub(crate) serving: Serving,
 }
 
 /// A task that a stream can follow.

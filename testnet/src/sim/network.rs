@@ -12,6 +12,7 @@ use rand::RngExt as _;
 use rand::rngs::ChaCha12Rng;
 
 use super::streams::{LinkId, Packet, StreamId};
+use super::world::services::ServiceMessage;
 
 /// How long sent data may stay unacknowledged before the link is reset.
 pub(crate) const GIVE_UP: Duration = Duration::from_secs(10);
@@ -24,6 +25,7 @@ pub(crate) const DIAL_FOR: Duration = Duration::from_secs(5);
 pub(crate) enum Cargo {
     Message(Message),
     Packet(StreamId, Packet),
+    Service(ServiceMessage),
 }
 
 #[derive(Debug)]

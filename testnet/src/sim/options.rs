@@ -161,6 +161,8 @@ pub(crate) struct Options {
     pub(crate) fault_every: Duration,
     /// Minimum latency of a message.
     pub(crate) latency: Duration,
+    /// Whether users also run a service.
+    pub(crate) services: bool,
 }
 
 /// The longest time that a job can use a GPU, including processes that cannot be killed.
@@ -187,6 +189,9 @@ pub(crate) struct Wishes {
     /// Faults that may happen: all, none, or a list separated by commas
     #[arg(long, value_name = "SET")]
     pub(crate) faults: Option<Faults>,
+    /// Also run a service, in a small mesh with few other jobs
+    #[arg(long)]
+    pub(crate) services: bool,
 }
 
 fn parse_hours(text: &str) -> Result<Duration, String> {
@@ -199,7 +204,7 @@ impl Options {
     /// faults can hide the effects of others.
     pub(crate) fn draw(seed: u64, wishes: &Wishes) -> Self {
         let mut rng = ChaCha12Rng::seed_from_u64(seed);
-        let nodes = rng.random_range(3..=8);
+        let nodes = rng.random_range(3..=if wishes.services { 5 } else { 8 });
         let nodes = wishes.nodes.unwrap_or(nodes).max(1);
         let mut gpus: Vec<usize> = (0..nodes)
             .map(|_| if rng.random_bool(0.3) { 0 } else { rng.random_range(1..=3) })
@@ -211,7 +216,9 @@ impl Options {
                 .collect();
         }
         let jobs = rng.random_range(10..=60);
-        let chaos = Duration::from_secs(rng.random_range(20..=150));
+        let jobs = if wishes.services { jobs % 4 } else { jobs };
+        let chaos =
+            Duration::from_secs(rng.random_range(20..=if wishes.services { 80 } else { 150 }));
         let share = rng.random_range(0.15..0.9);
         let earlier = Fault::value_variants().iter().filter(|it| **it < Fault::Liar);
         let mut drawn: BTreeSet<Fault> =
@@ -236,7 +243,8 @@ impl Options {
         drawn.extend((seed % 7 < 2).then_some(Fault::Overload));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
-        let mesh = wishes.mesh.or_else(|| draw_mesh(&mut rng).filter(|_| is_open));
+        let fits = |mesh: &Mesh| !wishes.services || !matches!(mesh, Mesh::Lab | Mesh::Slurm);
+        let mesh = wishes.mesh.or_else(|| draw_mesh(&mut rng).filter(|it| is_open && fits(it)));
         if let Some(mesh) = mesh {
             gpus = mesh.gpus();
             faults.0.insert(Fault::Sleep);
@@ -259,6 +267,7 @@ impl Options {
             faults,
             fault_every,
             latency,
+            services: wishes.services,
         }
     }
 

@@ -66,6 +66,12 @@ pub(crate) enum Sabotage {
     ForgetNotified,
     /// A notification is given up when a stream of its job is closed, and sent anew.
     StopNotifying,
+    /// Every listing arrives as that of a proven version.
+    InventProofs,
+    /// Gates do not report their sessions.
+    HideSessions,
+    /// Homes are not told that connections wait.
+    IgnoreCallers,
 }
 
 #[cfg(test)]
@@ -256,6 +262,20 @@ mod tests {
     #[test]
     fn a_notification_that_never_arrives_is_seen() {
         caught(Sabotage::ForgetNotified, "comes_to_rest", "notify");
+    }
+
+    #[test]
+    fn broken_services_are_seen() {
+        let wishes = Wishes { services: true, faults: "none".parse().ok(), ..Wishes::default() };
+        for (sabotage, rule) in [
+            (Sabotage::InventProofs, "versions_end_for_newer"),
+            (Sabotage::HideSessions, "replicas_drain_first"),
+            (Sabotage::IgnoreCallers, "services_recover"),
+        ] {
+            let mut broken =
+                (0..SEEDS).filter_map(|seed| attempt(seed, &wishes, Some(sabotage)).err());
+            assert!(broken.any(|broken| broken.rule == rule), "{sabotage:?}");
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Runs the fixed scenarios, which are in `field.rs`, `regressions.rs` and `notifications.rs`.
+//! Runs the fixed scenarios of its modules.
 
 pub(crate) mod field;
 pub(crate) mod notifications;
 mod regressions;
+mod services;
 mod story;
 
 use self::story::Story;
@@ -14,7 +15,7 @@ pub(crate) type Scenario = (&'static str, &'static [usize], fn(&mut Story));
 
 /// All scenarios.
 pub(crate) fn all() -> impl Iterator<Item = &'static Scenario> {
-    field::ALL.iter().chain(regressions::ALL).chain(notifications::ALL)
+    field::ALL.iter().chain(regressions::ALL).chain(notifications::ALL).chain(services::ALL)
 }
 
 /// Runs a scenario, then ends all faults and checks that the mesh recovers.

@@ -17,6 +17,8 @@ pub(super) mod notifier;
 mod overload;
 mod power;
 mod processes;
+pub(super) mod service_users;
+pub(super) mod services;
 mod standby;
 mod users;
 pub(crate) mod watched;
@@ -31,6 +33,7 @@ use gpuvine::model::outbox::Outbox;
 use gpuvine::model::time::{Duration, Instant, WallTime};
 use rand::rngs::ChaCha12Rng;
 
+use self::service_users::ServiceHistory;
 use self::watched::{Observation, Watched};
 use super::agenda::Agenda;
 use super::invariants::{Checks, Fact, Violation};
@@ -84,6 +87,7 @@ pub(crate) struct World {
     pub(crate) tempers: BTreeMap<JobId, Temper>,
     /// The batches of arrays that were offered to a node.
     pub(crate) batches: BTreeMap<JobId, Batch>,
+    pub(crate) service: ServiceHistory,
     /// `rng` decides what happens around the core, `chance` what fails.
     pub(crate) rng: ChaCha12Rng,
     pub(crate) chance: ChaCha12Rng,
@@ -125,6 +129,7 @@ impl World {
             ids_made: 0,
             tempers: BTreeMap::new(),
             batches: BTreeMap::new(),
+            service: ServiceHistory::default(),
             rng: options.rng(2),
             chance: options.rng(3),
             receiver: options.rng(7),
@@ -193,9 +198,12 @@ impl World {
                 self.network.silent.contains(&machine).then_some(machine)
             }
         };
-        match waits_at {
-            Some(machine) => self.held.entry(machine).or_default().push(event),
-            None => (event.run)(self),
+        if let Some(machine) = waits_at {
+            return self.held.entry(machine).or_default().push(event);
+        }
+        (event.run)(self);
+        if let Scope::Daemon { machine, .. } = event.scope {
+            self.steer_services(machine);
         }
     }
 

@@ -27,6 +27,8 @@ impl Invariant for Rule {
                 }
             }
             Fact::Submitted { job, temper, .. } => {
+                // See `replicas_drain_first`.
+                self.cancelled.extend(temper.is_service.then_some(*job));
                 self.preemptible.extend(temper.grace_secs.map(|_| *job));
             }
             Fact::GivesWay { task }

@@ -6,6 +6,7 @@ use gpuvine::core::jobs::stream::First;
 use gpuvine::core::jobs::{self, JobState};
 use gpuvine::core::mesh::message::Message;
 use gpuvine::core::node::{Effect, Input};
+use gpuvine::core::service;
 use gpuvine::model::control::{self, ResourceRequest};
 use gpuvine::model::id::{JobId, OrderKey, Term};
 use gpuvine::model::machine_need::MachineNeed;
@@ -184,6 +185,7 @@ impl World {
 
     fn on_job_changed(&mut self, machine: usize, job: JobId) {
         self.send_notification(machine, job);
+        self.tell_scalers(machine, service::Input::JobChanged(job));
         let node = self.machines[machine].node.as_ref();
         let Some(record) = node.and_then(|node| node.jobs().find(job)) else { return };
         let state = match &record.state {
@@ -257,6 +259,10 @@ impl World {
                 Write::Term(term) => self.input(machine, Input::TermStored(term)),
                 Write::Register(job, register, to, answer) => {
                     self.checks.see(&Fact::Holds { machine, job });
+                    self.service
+                        .versions
+                        .entry(job)
+                        .and_modify(|it| _ = it.holders.insert(machine));
                     let replica = register.replica().filter(|replica| replica.ended);
                     if let Some(record) = replica.and_then(record) {
                         self.checks.see(&Fact::Held { machine, record: &record });

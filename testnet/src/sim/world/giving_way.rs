@@ -21,15 +21,19 @@ use crate::sim::sabotage::Sabotage;
 const LEAST_RUN: Duration = Duration::from_secs(1);
 
 impl World {
-    /// For the lease of a preemptible task: its submitter, and the job of which it is a part.
+    /// For the lease of a preemptible task or a replica: its submitter, and its whole job.
     pub(super) fn terms_of(
         &self,
         home: usize,
         grant: &Grant,
     ) -> Option<(Submitter, Option<JobId>)> {
         let invented = (self.sabotage == Some(Sabotage::InventAgreements)).then_some(1);
-        let grace_secs = self.tempers.get(&grant.job)?.grace_secs.or(invented)?;
-        let terms = Terms::of_lease(Some(grace_secs), LEAST_RUN, grant.attempt.0.saturating_sub(1));
+        let temper = self.tempers.get(&grant.job)?;
+        let grace_secs = temper.grace_secs.or(invented);
+        if grace_secs.is_none() && !temper.is_service {
+            return None;
+        }
+        let terms = Terms::of_lease(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1));
         let jobs = self.machines[home].node.as_ref().map(Node::jobs);
         let spec = jobs.and_then(|it| it.find(grant.job)).map(|it| &it.spec);
         let node = spec.and_then(|it| it.origin).unwrap_or(grant.home);

@@ -157,6 +157,7 @@ impl World {
         }
         match cargo {
             Cargo::Packet(stream, packet) => self.on_packet(stream, packet),
+            Cargo::Service(message) => self.on_service(to, self.machines[from].id, message),
             Cargo::Message(message) => {
                 let from = self.machines[from].id;
                 self.input(to, Input::Received(from, message));

@@ -136,6 +136,7 @@ impl World {
     /// The daemon tells the supervisor to end a task.
     pub(super) fn stop(&mut self, machine: usize, task: TaskId, now: bool) {
         self.checks.see(&Fact::Stopping { task });
+        self.cut_gate(machine, task);
         let Some(process) = self.machines[machine].process(task) else { return };
         let first = !std::mem::replace(&mut process.told_to_stop, true);
         let obeys = !process.temper.ignores_term;

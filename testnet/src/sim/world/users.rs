@@ -150,7 +150,7 @@ impl World {
         Need { gpus, model, node, ..Need::default() }
     }
 
-    fn draw_temper(&mut self) -> Temper {
+    pub(super) fn draw_temper(&mut self) -> Temper {
         let stubborn = self.options.faults.has(Fault::Stubborn);
         let mut odd = |chance: f64| stubborn && self.rng.random_bool(chance);
         let (ignores_term, lingers, unkillable) = (odd(0.3), odd(0.2), odd(0.05));
@@ -218,7 +218,7 @@ impl World {
         let task = TaskSpec { time_limit, contact_limit, ..TaskSpec::default() }
             .with_grace(temper.grace_secs);
         let (priority, retries) = (temper.priority, temper.retries);
-        let at_once = job.bits().is_multiple_of(3).then_some(2);
+        let at_once = (job.bits().is_multiple_of(3) && !temper.is_service).then_some(2);
         let delay = u64::try_from(temper.begins.as_millis()).unwrap_or(u64::MAX);
         let begin = (delay > 0).then(|| WallTime(self.wall().0 + delay));
         let Label { owner, name } = self.label(job);
@@ -231,7 +231,7 @@ impl World {
             task: (detached || time_limit.is_some() || contact_limit.is_some())
                 .then(|| task.into()),
             directory: None,
-            command_line: None,
+            command_line: self.service.command_line(job).map(Box::new),
             submitted: self.wall(),
             detached,
             origin: detached.then_some(self.machines[machine].id),
