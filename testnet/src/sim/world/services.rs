@@ -59,6 +59,9 @@ pub(crate) struct Gate {
     reported: Option<GateStatus>,
 }
 
+/// The link on which a gate has answered, and whether it was closed then.
+type GateAnswer = (Option<LinkId>, bool);
+
 /// The part of a daemon's memory that is about services.
 #[derive(Debug, Default)]
 pub(crate) struct Serving {
@@ -69,8 +72,7 @@ pub(crate) struct Serving {
     /// The links on which the present listings were sent, and when they are repeated.
     told: BTreeSet<LinkId>,
     repeat_at: Instant,
-    /// The link on which each followed gate has answered, and whether it was closed then.
-    followed: BTreeMap<(JobId, TaskId), Option<(Option<LinkId>, bool)>>,
+    followed: BTreeMap<(JobId, TaskId), Option<GateAnswer>>,
     pub(crate) gates: BTreeMap<TaskId, Gate>,
     timer: Option<Instant>,
 }
@@ -178,7 +180,7 @@ impl World {
     fn tell_node(&mut self, machine: usize, to: NodeId, message: ServiceMessage) {
         if to == self.machines[machine].id {
             self.later(machine, Duration::ZERO, move |world| {
-                world.on_service(machine, to, message)
+                world.on_service(machine, to, message);
             });
         } else if let Some((_, link)) = self.link_to(machine, to) {
             self.send(link, machine, &Cargo::Service(message));
@@ -246,7 +248,7 @@ impl World {
             let gate = here.memory.serving.gates.entry(task).or_default();
             gate.status.server = is_ready.then(Server::default);
             gate.status.is_closed |= process.told_to_stop;
-            gate.closed_at = gate.closed_at.or(gate.status.is_closed.then_some(now));
+            gate.closed_at = gate.closed_at.or_else(|| gate.status.is_closed.then_some(now));
             let home = local.home.node;
             if gate.follower == Some(home) && gate.reported.as_ref() != Some(&gate.status) {
                 let status = gate.status.clone();
