@@ -58,8 +58,11 @@ impl Replica {
             }
             _ => return None,
         };
-        let mut replica = known.filter(|known| known.node == node).unwrap_or(Self {
-            index: batch.spec.batch.as_ref()?.first,
+        // Another home may have given the same id to another element.
+        let index = batch.spec.batch.as_ref()?.first;
+        let known = known.filter(|known| known.node == node && known.index == index);
+        let mut replica = known.unwrap_or(Self {
+            index,
             node,
             runs_on: None,
             gate: GateStatus::default(),
