@@ -17,6 +17,7 @@ use super::{forward, services};
 use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::services::{ServiceView, choose};
+use crate::client::progress::TRY_AGAIN;
 use crate::client::proxy::models::Models;
 use crate::client::proxy::{self, Audience, Named};
 
@@ -97,7 +98,7 @@ pub(super) async fn run(
         false => printer.value(connected, |connected| connected.address.clone()),
     };
     if args.stop {
-        return stop(&args.file(client)?, printer);
+        return stop(&args.file(client)?, printer).await;
     }
     let all = services::all(client, printer).await?;
     let service = args
@@ -112,7 +113,9 @@ pub(super) async fn run(
         true => Some(args.file(client)?),
         false => args.file(client).ok().filter(|_| args.port != Some(0)),
     };
-    if let Some(connected) = file.as_ref().map(lock).transpose()?.flatten() {
+    if let Some(file) = &file
+        && let Some(connected) = lock(file).await?
+    {
         if args.detach && !connected.detached {
             printer.message("the address ends with the `gpuvine connect` in another terminal");
         }
@@ -142,7 +145,7 @@ pub(super) async fn run(
     let client = client.clone().retry_for(RESTARTS_WITHIN);
     match service {
         Some(service) => {
-            proxy::serve(listeners, audience, Arc::new(Named(client, service.clone()))).await
+            proxy::serve(listeners, audience, Arc::new(Named(client, service.clone()))).await;
         }
         None => proxy::serve(listeners, audience, Arc::new(Models::new(client))).await,
     }
@@ -150,7 +153,7 @@ pub(super) async fn run(
 }
 
 /// Locks and empties the file of a connection, or returns the process that has it.
-fn lock(mut file: &File) -> io::Result<Option<Connected>> {
+async fn lock(mut file: &File) -> io::Result<Option<Connected>> {
     loop {
         file.rewind()?;
         match file.try_lock() {
@@ -159,14 +162,15 @@ fn lock(mut file: &File) -> io::Result<Option<Connected>> {
             Err(fs::TryLockError::WouldBlock) => match serde_json::from_reader(file) {
                 Ok(connected) => return Ok(Some(connected)),
                 // That process is just starting.
-                Err(_) => std::thread::sleep(crate::client::progress::TRY_AGAIN),
+                Err(_) => tokio::time::sleep(TRY_AGAIN).await,
             },
         }
     }
 }
 
-fn stop(file: &File, printer: &Printer) -> Result<Exit, Failure> {
-    let connected = lock(file)?
+async fn stop(file: &File, printer: &Printer) -> Result<Exit, Failure> {
+    let connected = lock(file)
+        .await?
         .ok_or_else(|| Code::NotRunning.error("no `gpuvine connect` runs with these arguments"))?;
     if let Some(pid) = i32::try_from(connected.pid).ok().and_then(Pid::from_raw) {
         kill_process(pid, Signal::KILL).map_err(io::Error::from)?;

@@ -39,6 +39,7 @@ const CONCURRENCY: u32 = 8;
 const TOLD_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
+#[command(mut_args = hide_unfit)]
 pub(crate) struct Args {
     /// The port on which the command listens [default: a free one, in {port} and $PORT]
     #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
@@ -81,6 +82,11 @@ pub(crate) struct Args {
 merge_fields!(Args:
     port ready idle replicas concurrency allow start_timeout max_wait file explain quiet job
 );
+
+fn hide_unfit(option: clap::Arg) -> clap::Arg {
+    let unfit = ["array", "keep_going", "nodes", "restart_on", "retries", "tty"];
+    if unfit.contains(&option.get_id().as_str()) { option.hide(true) } else { option }
+}
 
 fn replicas(text: &str) -> Result<(u32, u32), String> {
     let (least, most) =
@@ -207,6 +213,14 @@ async fn warn(
     if spec.port.is_none() && !job.command.iter().any(names_port) {
         printer.message("without --port, the command has to listen on the port in $PORT");
     }
+    let before = client.services(false).await.unwrap_or_default().into_iter();
+    let before =
+        before.filter(|service| service.own && service.current && service.name == spec.name);
+    for name in before.flat_map(|service| service.allow) {
+        if !spec.allow.iter().any(|kept| *kept == name || kept == ALL) {
+            printer.message(&format!("unlike the present version, this one has no --allow {name}"));
+        }
+    }
     let nodes = client.members().await?;
     let is_user = |name: &String| nodes.iter().any(|node| node.user.as_ref() == Some(name));
     for name in
@@ -253,7 +267,7 @@ async fn listed(
             }
             _ => {
                 check_alive(&job.id, others.iter().any(|other| other.proven), client, printer)
-                    .await?
+                    .await?;
             }
         }
         tokio::time::sleep(TRY_AGAIN).await;

@@ -15,6 +15,7 @@ use crate::api::services::ServiceView;
 use crate::api::{Code, JobView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::client::proxy::keys::Keys;
+use crate::model::results::DeliveryState;
 use crate::model::stream::Latest;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
@@ -174,11 +175,31 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
         while !client.find(job).await?.1.state.is_ended() {
             sleep(TRY_AGAIN).await;
         }
+        // Only the machine that has started it gets its data.
+        while let Some(results) = client.job(job).await.ok().and_then(|job| job.results) {
+            match results {
+                DeliveryState::Arrived(_) => break,
+                DeliveryState::Coming => sleep(TRY_AGAIN).await,
+                DeliveryState::Failed(why)
+                | DeliveryState::Late(why)
+                | DeliveryState::Partial(why) => {
+                    printer.message(&why);
+                    break;
+                }
+            }
+        }
         Ok::<_, Failure>(())
     };
     // A version whose home is gone must not keep the others running.
-    let waits = || "waiting until its replicas have ended".into();
+    let waits = || "waiting for the end of its replicas, and for their results".into();
     let ended = Notice::new(printer, false).during(waits, join_all(jobs.iter().map(&end))).await;
-    ended.into_iter().collect::<Result<(), _>>()?;
+    ended.into_iter().collect::<Result<(), _>>().map_err(|failure| {
+        match failure.error.known_code() {
+            Some(Code::NoSuchJob) if name.contains('/') => {
+                Code::NotYours.error(format!("only its owner or an admin can stop {name}")).into()
+            }
+            _ => failure,
+        }
+    })?;
     printer.value(&json!({ "stopped": name, "jobs": jobs }), |_| format!("{name} is stopped"))
 }

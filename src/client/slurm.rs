@@ -157,10 +157,10 @@ impl SlurmOptions {
             "kill-on-invalid-dep" => {}
             "input" | "jobid" | "propagate" | "test-only" => {}
             "open-mode" if value.starts_with(['a', 'A']) => {
-                job.files.open_mode = Some(OpenMode::Append)
+                job.files.open_mode = Some(OpenMode::Append);
             }
             "open-mode" if value.starts_with(['t', 'T']) => {
-                job.files.open_mode = Some(OpenMode::Truncate)
+                job.files.open_mode = Some(OpenMode::Truncate);
             }
             "open-mode" => return Err("it is neither append nor truncate".into()),
             "output" => job.files.output = Some(file()?),

@@ -31,6 +31,12 @@ impl ContactLimit {
         Duration::from_secs(if self.0 < Self::MAX.0 { self.0 } else { Self::MAX.0 })
     }
 
+    /// How long a node keeps GPUs for a task that its home has not allowed to start yet.
+    #[doc(hidden)]
+    pub fn starts_within(self) -> Duration {
+        self.min(Self::DEFAULT).time()
+    }
+
     /// How often the executor asks.
     pub fn ask_every(self) -> Duration {
         self.time() / 5

@@ -85,7 +85,8 @@ pub(crate) struct Listings {
     /// A random number for each start of the daemon, and a count of the changes since then.
     pub(crate) edition: (u64, u64),
     pub(crate) versions: Vec<Listing>,
-    /// Versions from before its restart, of which it does not know yet whether it still is the home.
+    /// Versions from before its restart, of which it does not know yet whether it still is the
+    /// home.
     pub(crate) unconfirmed: Vec<JobId>,
     /// Other homes that it knows. In a large mesh, a node has no link to most of them.
     pub(crate) homes: Vec<NodeId>,

@@ -309,6 +309,8 @@ impl Context<'_> {
                 's' => format!("{id:0width$}"),
                 't' => format!("{task:0width$}"),
                 'u' => self.text("SLURM_JOB_USER"),
+                // As in Slurm, that of the job, also if the step has a name.
+                _ if self.place.setup.is_batch => self.place.text("SLURM_JOB_NAME"),
                 _ => or("SLURM_JOB_NAME", self.text("GPUVINE_JOB_NAME")),
             },
         };

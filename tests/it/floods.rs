@@ -273,9 +273,11 @@ async fn the_node_of_a_replica_checks_who_calls() {
         node.output(&["exec", allow, "--", "true"]).await.unwrap();
         let replica = node.output(&["--json", "show", &format!("{allow}.0")]).await.unwrap();
         let replica: gpuvine::api::JobView = serde_json::from_str(&replica).unwrap();
+        let (job, attempt) = replica.batch.as_ref().unwrap().split_once('.').unwrap();
+        let attempt = gpuvine::model::id::Attempt(attempt.parse().unwrap());
         for account in ["bob", &replica.owner] {
             let ask = codec::encode(&Ask::Connect {
-                task: replica.batch.as_ref().unwrap().parse().unwrap(),
+                task: TaskId { job: job.parse().unwrap(), attempt, rank: 0 },
                 owner: served["owner_id"].as_str().unwrap().into(),
                 by: serde_json::json!({ "Account": account }),
                 purpose: "session",

@@ -73,12 +73,11 @@ def started(servers, before=lambda name: ()):
             lab.add(name, *SERVER, user="ops", before=before(name))
         for user in ("ada", "bob"):
             lab.add(user, *LAPTOP, user=user)
-        for node in lab.daemons:
-            until(
-                f"{node} has all links",
-                lambda: sum(it["linked"] or it["me"] for it in lab.json(node, "nodes")) > servers + 1,  # noqa: B023
-                PATIENCE,
-            )
+
+        def has_all_links(node):
+            return sum(it["linked"] or it["me"] for it in lab.json(node, "nodes")) == servers + 2
+
+        until("all nodes are linked", lambda: all(map(has_all_links, lab.daemons)), PATIENCE)
         yield lab
     finally:
         lab.stop()

@@ -16,7 +16,7 @@ class Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def begin(self):
-        self.send_response(503 if VERSION == "unready" else 200)
+        self.send_response(503 if VERSION == "unready" or self.path == "/up" and LEFT else 200)
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
 
@@ -55,4 +55,7 @@ if VERSION == "crash":
     sys.exit("no weights")
 ThreadingHTTPServer.request_queue_size = 1024
 port = int([*sys.argv[2:], os.environ["PORT"]][0])
-ThreadingHTTPServer(("127.0.0.1", port), Handler).serve_forever()
+server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
+if VERSION == "silent":
+    select.select([], [], [])
+server.serve_forever()

@@ -100,3 +100,17 @@ def test_a_preemptible_replica_finishes_its_requests_before_it_gives_way(large_l
     large_lab.on(first, "drain").output()
     until("it has moved", lambda: load.next().node != first, PATIENCE)
     assert load.stop() == []
+
+
+def test_a_server_gets_requests_only_while_it_answers(lab):
+    lab.serve("v1", "-G0", "--ready=/up").output()
+    assert lab.serve("silent", "-G0", "--start-timeout=8s").wait() == 1
+    held = send(lab.connect("ada", "chat"), "/hold")
+    assert held.getresponse().readline() == b"v1 n0\n"
+    held.close()
+    lab.until_service(state="starting", replicas_ready=0)
+
+
+def test_a_mistyped_command_is_named(lab):
+    serve = lab.typed("ada", "serve", "--name=chat", "nosuch")
+    assert serve.wait() == 1 and "nosuch: command not found" in serve.stderr, serve

@@ -8,8 +8,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from lab import PATIENCE, TOOLS, free_port
-from mesh import LAPTOP, until
+from lab import TOOLS, free_port
+from mesh import LAPTOP
 
 PAGE = (Path(__file__).parents[2] / "docs/jobs/services.md").read_text()
 POSTGRES = [*Path("/usr/lib/postgresql").glob("*/bin")][:1]
@@ -40,7 +40,9 @@ def install_model(lab):
     ollama = lab.start([programs / "ollama", "serve"], work, env).until_printed("Listening")
     (work / "Modelfile").write_text("FROM ./smol")
     run(programs / "ollama", "create", "smol")
-    [weights] = re.findall("^FROM (.*)", run(programs / "ollama", "show", "smol", "--modelfile"), re.MULTILINE)
+    [weights] = re.findall(
+        "^FROM (.*)", run(programs / "ollama", "show", "smol", "--modelfile"), re.MULTILINE
+    )
     run(programs / "llama-quantize", weights, f"{MODEL}.new", "Q8_0", "1")
     ollama.kill()
     os.rename(f"{MODEL}.new", MODEL)
@@ -121,7 +123,7 @@ def test_a_sweep_on_three_nodes_has_one_study_that_outlives_restarts(large_lab):
 
     lock = lab.root / "project/pg/postmaster.pid"
     lab.typed("ada", "services", "stop", "db").output()
-    until("the laptop has the database as it has ended", lambda: not lock.exists(), PATIENCE)
+    assert not lock.exists()
     assert (lab.root / "project/pg/PG_VERSION").exists()
     page.start(*serve).output()
     assert trials() == first

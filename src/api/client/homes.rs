@@ -122,6 +122,10 @@ impl Client {
             let mut is_unsure = false;
             let mut error = match self.find_now(text, &mut is_unsure).await {
                 Err(ClientError::Api(error)) if is_without_home(&error) => error,
+                Err(ClientError::Api(error)) if error.is(Code::AmbiguousJob) => {
+                    let job = self.remaining_version(text, error).await?;
+                    return self.find_now(&job, &mut is_unsure).await;
+                }
                 found => return found,
             };
             if is_known || self.is_listed(text).await? {

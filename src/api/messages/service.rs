@@ -4,8 +4,9 @@ use super::{count, exit_status, list, present_reason};
 use crate::api::{ApiError, Code};
 use crate::core::node::snapshot::{JobReason, JobSnapshot};
 use crate::core::service::Version;
+use crate::model::exit_status::ExitStatus;
 use crate::model::service::{Cause, Service, ServiceState};
-use crate::model::time::{Duration, Instant};
+use crate::model::time::Duration;
 
 const IDLE: &str = "the next request starts it";
 
@@ -15,15 +16,19 @@ pub(crate) fn service_denied(owner: &str, name: &str) -> ApiError {
         .hint("a name counts only on machines that were invited with --user")
 }
 
+fn port(service: &Service) -> String {
+    service.spec.port.map_or_else(|| "$PORT".into(), |port| format!("--port {port}"))
+}
+
 /// For example `replica 4 has ended: exit code 1 (3 failures in a row)`.
 pub(crate) fn service_failure(service: &Service) -> Option<String> {
     let failure = service.failure.as_ref()?;
     let how = match &failure.cause {
+        Cause::Ended(ExitStatus::Code(127)) => "has ended: exit code 127, command not found".into(),
         Cause::Ended(status) => format!("has ended: {}", exit_status(*status)),
         Cause::NotReady => {
             let limit = humantime::format_duration(Duration::from_secs(service.spec.start_secs));
-            let port =
-                service.spec.port.map_or_else(|| "$PORT".into(), |port| format!("port {port}"));
+            let port = port(service);
             let path =
                 service.spec.ready.as_ref().map(|path| format!(" at {path}")).unwrap_or_default();
             format!("was not ready on {port}{path} within its --start-timeout of {limit}")
@@ -37,15 +42,19 @@ pub(crate) fn service_failure(service: &Service) -> Option<String> {
 }
 
 /// What a version does, for those who may call it.
-pub(crate) fn service_state(version: &Version, now: Instant) -> String {
+pub(crate) fn service_state(version: &Version, is_heard: bool) -> String {
     let listing = &version.listing;
     let state = match listing.state {
-        _ if !version.is_fresh(now) => Some("its home does not answer".into()),
+        _ if !is_heard => Some(
+            "its home does not answer; if one of two servers is off, see `gpuvine lost`".into(),
+        ),
         _ if listing.reason.is_some() => listing.reason.clone(),
         ServiceState::Idle => Some(IDLE.into()),
-        ServiceState::Starting if !listing.nodes.is_empty() => {
-            Some(format!("it runs on {}, and does not answer yet", list(&listing.nodes)))
-        }
+        ServiceState::Starting if !listing.nodes.is_empty() => Some(format!(
+            "it runs on {}, and does not answer on {} yet",
+            list(&listing.nodes),
+            port(&listing.service)
+        )),
         _ => None,
     };
     state.into_iter().chain(service_failure(&listing.service)).collect::<Vec<_>>().join("; ")

@@ -7,7 +7,8 @@ use crate::cli::show::quoted;
 
 pub(in crate::cli) fn print(explained: &Explained, printer: &Printer) -> Result<Exit, Failure> {
     let words: Vec<_> = explained.command_line.words.iter().map(|word| quoted(word)).collect();
-    printer.message(&format!("not submitted: gpuvine run {}", words.join(" ")));
+    let verb = if explained.command_line.details.service.is_some() { "serve" } else { "run" };
+    printer.message(&format!("not submitted: gpuvine {verb} {}", words.join(" ")));
     let starts = explained.nodes.iter().any(|node| node.chosen);
     if !starts {
         printer.message("the job could not start now");

@@ -102,16 +102,22 @@ async fn count_nodes(job: &mut JobOptions, client: &Client) -> Result<(), Failur
     let most = tasks.unwrap_or(gpus);
     // An array or a terminal can have only one node.
     let is_single = job.node.is_some() || job.array.is_some() || job.tty;
-    if nodes.is_some() || ntasks_per_node.is_some() || is_single || most <= 1 {
+    if nodes.is_some() || ntasks_per_node.is_some() && tasks.is_some() || is_single || most <= 1 {
         return Ok(());
     }
     let all = nodes::without_gpus(client).await?;
     let has_room = |count: &u32, usual_cpus: u32| {
-        let each = tasks.map_or(1, |tasks| tasks.div_ceil(*count));
+        let named = ntasks_per_node.map_or(1, |each| each.number(gpus / count));
+        let each = tasks.map_or(named, |tasks| tasks.div_ceil(*count));
         let of_tasks = shares.gpus_per_task.as_ref().map_or(0, |it| it.count.saturating_mul(each));
         let (cpus, needed) =
             (cpus.unwrap_or(usual_cpus).saturating_mul(each), of_tasks.max(gpus / count));
-        let fits = |it: &&Node| it.view.cpus >= cpus && it.view.gpus_total as u32 >= needed;
+        let memory = shares.mem_per_cpu.unwrap_or(0).saturating_mul(cpus.max(each).into());
+        let fits = |it: &&Node| {
+            it.view.cpus >= cpus
+                && it.view.memory_bytes >= memory
+                && it.view.gpus_total as u32 >= needed
+        };
         gpus.is_multiple_of(*count) && all.iter().filter(fits).count() >= *count as usize
     };
     // A process gets a CPU if there are enough, also if the job names none.

@@ -106,8 +106,8 @@ pub(super) async fn run(words: &[OsString], client: &Client) -> Result<Exit, Fai
             lines.push(table.line(|name| of_job(row, name)));
         }
         let details = &row.job.details;
-        let has_script = !(details.output.is_empty() && details.script.is_empty())
-            && !fields::nodes(&row.job).is_empty();
+        let is_batch = !details.output.is_empty() || !details.script.is_empty();
+        let has_script = is_batch && !fields::nodes(&row.job).is_empty();
         if has_script && !options.has("allocations") && step.is_none_or(|step| step == "batch") {
             lines.push(table.line(|name| match name {
                 "maxrss" => memory(details.max_rss_bytes),

@@ -190,7 +190,10 @@ fn differences(options: &Options, program: &OsString) -> Vec<String> {
     }
     let of_job = std::env::var(GPU_MODEL).ok();
     for option in options.0.iter().filter(|option| GPUS.contains(&option.name)) {
-        for inherited in ["gpus", "gpus-per-node", "gpus-per-task"] {
+        let each = ["cpus-per-gpu", "mem-per-gpu"]
+            .into_iter()
+            .filter(|_| option.value == "none" || option.value == "gpu:0");
+        for inherited in each.chain(["gpus", "gpus-per-node", "gpus-per-task"]) {
             let variable = format!("SLURM_{}", inherited.to_uppercase().replace('-', "_"));
             if std::env::var_os(variable).is_some() && !options.has(inherited) {
                 let typed = &option.typed;

@@ -217,7 +217,7 @@ impl Node {
     pub fn snapshot(&self, now: Instant) -> Snapshot {
         let runs = |job: &JobRecord| match job.state {
             JobState::Running { .. } => true,
-            _ => self.has_running_batch(job.spec.id),
+            _ => self.is_under_way(job),
         };
         let waits = |job: &JobRecord| matches!(job.state, JobState::Waiting { .. }) && !runs(job);
         Snapshot {

@@ -6,6 +6,7 @@
 use super::Facts;
 use super::replica::Replica;
 use crate::core::scheduler::placement::{Choice, explain};
+use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
 use crate::model::request::Need;
 use crate::model::time::{Duration, Instant};
@@ -15,7 +16,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// If all replicas together were not enough, the older version serves this long before it tries
 /// again.
-const TRY_AGAIN: Duration = Duration::from_mins(30);
+const TRY_AGAIN: Backoff = Backoff::new(Duration::from_mins(2), Duration::from_hours(1));
 
 #[derive(Debug)]
 pub(super) struct Handover {
@@ -23,6 +24,7 @@ pub(super) struct Handover {
     /// How many replicas the older version keeps; `None` if it has given up.
     keeps: Option<u32>,
     since: Instant,
+    tries: u32,
 }
 
 /// The most replicas that a version may have, if it makes room.
@@ -34,16 +36,17 @@ pub(super) fn limit(
     let now = facts.now;
     let newest = facts.siblings(true).max_by_key(|newer| newer.rank());
     let blocked = newest.filter(|newer| newer.blocked.is_some());
-    state.take_if(|handover| {
-        blocked.is_none_or(|newer| newer.job != handover.to)
-            || now.since(handover.since) >= TRY_AGAIN
-    });
+    state.take_if(|handover| blocked.is_none_or(|newer| newer.job != handover.to));
     let (newer, need) = blocked.zip(blocked?.blocked.as_ref())?;
     let placed = replicas.len() as u32;
-    let Some(handover) = state else {
+    let goes_on = |it: &&mut Handover| now.since(it.since) < TRY_AGAIN.wait(it.tries);
+    let Some(handover) = state.as_mut().filter(goes_on) else {
+        let tries = state.as_ref().map_or(0, |earlier| earlier.tries + 1);
         let helps = replicas.iter().any(|replica| would_fit(need, replica, facts));
         let keeps = helps.then(|| placed - 1)?;
-        return state.insert(Handover { to: newer.job, keeps: Some(keeps), since: now }).keeps;
+        return state
+            .insert(Handover { to: newer.job, keeps: Some(keeps), since: now, tries })
+            .keeps;
     };
     let keeps = handover.keeps?;
     if placed > keeps || newer.placed > 0 || facts.node.election().controller().is_none() {

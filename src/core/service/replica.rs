@@ -61,7 +61,7 @@ impl Replica {
         // Another home may have given the same id to another element.
         let index = batch.spec.batch.as_ref()?.first;
         let known = known.filter(|known| known.node == node && known.index == index);
-        let mut replica = known.unwrap_or(Self {
+        let mut replica = known.unwrap_or_else(|| Self {
             index,
             node,
             runs_on: None,

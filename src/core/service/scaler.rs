@@ -97,7 +97,8 @@ impl Scaler {
             let waiting = if self.pauses(facts.now) { 0 } else { missing };
             inputs.extend(self.steer(service, waiting, facts).or_else(|| self.end(facts)));
         }
-        let is_in_the_way = limit.is_some() || facts.waiting > 0;
+        let is_crowded = self.reachable().count() > facts.service.spec.most as usize;
+        let is_in_the_way = limit.is_some() || facts.waiting > 0 || is_crowded;
         let mut gates = BTreeMap::new();
         for (task, replica) in self.replicas.iter().filter(|(_, replica)| !replica.is_cancelled) {
             if !replica.is_silent && replica.is_drained(is_in_the_way, facts.now) {
@@ -265,7 +266,7 @@ impl Scaler {
             }
             () if self.reachable().any(Replica::is_open) => ServiceState::Starting,
             () if self.pauses(now) => ServiceState::Failing,
-            () if wanted > 0 || facts.waiting > 0 => ServiceState::Waiting,
+            () if wanted > 0 || facts.waiting > 0 || self.is_heir => ServiceState::Waiting,
             () => ServiceState::Idle,
         };
         Listing {

@@ -91,7 +91,7 @@ impl Starting {
     ) -> Result<Confirmed, Refusal> {
         let mut confirmed = self.confirmed.subscribe();
         self.ask(limit, rendezvous);
-        let until = (!with_others).then(|| clock::now() + limit.time());
+        let until = (!with_others).then(|| clock::now() + limit.starts_within());
         let refuse = |why: &str| Refusal::CannotStart { why: why.into(), elsewhere: true };
         // An answer that is too old may come from a home that has given this attempt up since.
         let is_recent = |it: &Option<Confirmed>| {

@@ -63,6 +63,11 @@ fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
         let state = messages::job_state(&views::job(job));
         return Err(Code::Ended.error(format!("{state}: it cannot be changed")));
     }
+    let is_service = job.command_line.as_ref().is_some_and(|line| line.details.service.is_some());
+    if is_service && (change.name.is_some() || change.at_once.is_some()) {
+        return Err(Code::BadService
+            .error("the name and the replicas of a service change only with `gpuvine serve`"));
+    }
     change.priority.map_or(Ok(()), check_priority)?;
     let steps = change.steps.as_deref().unwrap_or_default();
     let mut names = change.name.iter().chain(steps.iter().map(|step| &step.name));

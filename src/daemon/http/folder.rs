@@ -54,7 +54,9 @@ pub(super) fn pass_on(api: &Api, upgrade: Upgrade, node: TaskStream) -> Result<R
 async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
     let id = views::id(job);
     if let Some(array) = &job.array {
-        let index = array.spec.indexes.get(0).unwrap_or_default();
+        let index = super::services::latest_replica(job)
+            .or_else(|| array.spec.indexes.get(0))
+            .unwrap_or_default();
         let message = format!("job {id} is an array: name the element whose files you mean");
         return Err(Code::IsArray.error(message).hint(format!("for example: {id}.{index}")));
     }

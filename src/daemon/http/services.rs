@@ -68,7 +68,7 @@ fn view(api: &Api, account: &str, catalog: &Catalog, version: &Version) -> Servi
         .strip_prefix(&format!("{}@", listing.account))
         .and_then(|id| id.parse::<NodeId>().ok());
     let state = match listing.state {
-        _ if !version.is_fresh(clock::now()) => "unreachable",
+        _ if !api.services.hears(version) => "unreachable",
         ServiceState::Idle if failure.is_none() => "idle",
         ServiceState::Failing | ServiceState::Idle => "failing",
         ServiceState::Ready => "ready",
@@ -84,7 +84,7 @@ fn view(api: &Api, account: &str, catalog: &Catalog, version: &Version) -> Servi
         job: listing.job.to_string(),
         state: state.into(),
         reason: if allowed {
-            messages::service_state(version, clock::now())
+            messages::service_state(version, api.services.hears(version))
         } else {
             "you may not call it".into()
         },

@@ -5,7 +5,6 @@
 
 use std::sync::{Arc, Weak};
 
-use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
 
 use super::Services;
@@ -57,6 +56,13 @@ impl Services {
         self.admitted(&self.me(), claim, &version.owner, &version.listing.service.spec).is_some()
     }
 
+    /// Whether the home of a version is within reach.
+    pub(in crate::daemon) fn hears(&self, version: &Version) -> bool {
+        let is_linked = version.home == self.streams.me
+            || self.streams.links.borrow().open.contains(&version.home);
+        is_linked && version.is_fresh(clock::now())
+    }
+
     /// Connects to a replica of a service, and has one started if none is ready.
     pub(in crate::daemon) async fn call(
         &self,
@@ -82,7 +88,8 @@ impl Services {
         if let Ok(reached) = timeout(limit, self.reach(version, claim, purpose)).await {
             return reached.map(|(stream, in_use)| Call { stream, _counts: (place, in_use) });
         }
-        let state = messages::service_state(&self.current(owner, name).await?, clock::now());
+        let version = self.current(owner, name).await?;
+        let state = messages::service_state(&version, self.hears(&version));
         let limit = humantime::format_duration(limit);
         Err(Code::ServiceUnavailable
             .error(format!("{name} was not ready within its --max-wait of {limit}: {state}")))
@@ -195,11 +202,14 @@ impl Services {
         purpose: Purpose,
         round: u32,
     ) -> Result<(TaskStream, Arc<()>), Refused> {
-        ready.shuffle(&mut rand::rng());
         self.failed_at.lock().retain(|_, at| clock::now().since(*at) < AVOIDED_FOR);
         ready.sort_by_cached_key(|(node, task)| {
             let has_failed = self.failed_at.lock().contains_key(node);
-            (has_failed, self.in_use.lock().get(task).map_or(0, Weak::strong_count))
+            (
+                has_failed,
+                self.in_use.lock().get(task).map_or(0, Weak::strong_count),
+                rand::random::<u8>(),
+            )
         });
         let mut refused = Refused::NotHere;
         for (node, task) in ready {
@@ -241,7 +251,7 @@ fn refusal(refused: Refused, version: &Version) -> ApiError {
             "{name} is full: {WAITING_MAX} connections may wait, and a replica takes {CONNECTIONS_MAX}"
         )),
         Refused::Failing | Refused::NotHere => {
-            let state = messages::service_state(version, clock::now());
+            let state = messages::service_state(version, true);
             Code::ServiceUnavailable.error(format!("{name} keeps failing: {state}"))
         }
     }

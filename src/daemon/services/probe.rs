@@ -9,7 +9,8 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::client::conn::http1::handshake;
 use hyper::header::{CONNECTION, HOST};
-use hyper::{Request, StatusCode};
+use hyper::http::request::Builder;
+use hyper::{Request, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -36,8 +37,8 @@ const SPEAKS_WITHIN: Duration = Duration::from_secs(3);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 const ANSWER_MAX: usize = 1024 * 1024;
 
-/// How often a server with `/v1/models` is asked again. Ollama gets its models after its start.
-const MODELS_EVERY: Duration = Duration::from_secs(30);
+/// How often `--ready` and `/v1/models` are asked again. Ollama gets its models after its start.
+const WATCH_EVERY: Duration = Duration::from_secs(10);
 
 /// The first message of a PostgreSQL client, and the code for "the database system is starting up".
 const POSTGRES_HELLO: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
@@ -55,16 +56,10 @@ impl Services {
                 continue;
             };
             let models = if server.is_http { probe.models(SPEAKS_WITHIN).await } else { Ok(None) };
-            let pause = if matches!(models, Ok(None)) { Duration::MAX } else { MODELS_EVERY };
+            let has_models = !matches!(models, Ok(None));
             server.models = models.ok().flatten().unwrap_or_default();
             gate.status.send_modify(|status| status.server = Some(server));
-            let mut status = gate.status.subscribe();
-            while timeout(pause, status.wait_for(|status| status.server.is_none())).await.is_err() {
-                let Ok(Some(models)) = probe.models(ANSWERS_WITHIN).await else { continue };
-                gate.status.send_modify(|status| {
-                    status.server.iter_mut().for_each(|server| server.models.clone_from(&models));
-                });
-            }
+            probe.watch(has_models).await;
         }
     }
 }
@@ -84,10 +79,7 @@ impl Probe<'_> {
     async fn server(&self) -> Option<Server> {
         let Serves { spec, port, .. } = &self.gate.serves;
         let is_http = match &spec.ready {
-            Some(path) => {
-                let (status, _) = self.get(path, ANSWERS_WITHIN).await.ok()?;
-                (status.is_success() || status.is_redirection()).then_some(true)?
-            }
+            Some(path) => self.succeeds(path).await.then_some(true)?,
             None => self.guess_is_http().await?,
         };
         // Fails if another task has taken the port.
@@ -101,19 +93,47 @@ impl Probe<'_> {
         })
     }
 
+    async fn succeeds(&self, path: &str) -> bool {
+        let answer = self.get(path, ANSWERS_WITHIN).await;
+        answer.is_ok_and(|(status, _)| status.is_success() || status.is_redirection())
+    }
+
+    /// Keeps the models of a ready server up to date. Returns when it is not ready any more.
+    async fn watch(&self, has_models: bool) {
+        let Gate { serves: Serves { spec, .. }, status, .. } = self.gate;
+        let pause = WATCH_EVERY.min(Duration::from_secs(spec.idle_secs) / 2);
+        let mut changes = status.subscribe();
+        while timeout(pause, changes.wait_for(|status| status.server.is_none())).await.is_err() {
+            if let Some(path) = &spec.ready
+                && !self.succeeds(path).await
+            {
+                status.send_modify(|status| status.server = None);
+            } else if has_models && let Ok(Some(models)) = self.models(ANSWERS_WITHIN).await {
+                status.send_modify(|status| {
+                    status.server.iter_mut().for_each(|server| server.models.clone_from(&models));
+                });
+            }
+        }
+    }
+
     /// Whether a server without `--ready` speaks HTTP. `None` if it is not ready.
     async fn guess_is_http(&self) -> Option<bool> {
-        let mut health = self.get("/health", SPEAKS_WITHIN).await;
-        if matches!(health, Err(NoHttp::Other | NoHttp::Silent)) {
+        // Redis logs a line with `Host:` as an attack.
+        let first =
+            self.send(Request::get("/health").version(Version::HTTP_10), SPEAKS_WITHIN).await;
+        if matches!(first, Err(NoHttp::Closed)) {
+            return None;
+        }
+        if first.is_err() {
             self.has_started().await.filter(|has_started| *has_started)?;
         }
-        if matches!(health, Err(NoHttp::Silent)) {
-            // It may have begun to accept connections in between.
-            health = self.get("/health", SPEAKS_WITHIN).await;
+        if matches!(first, Err(NoHttp::Other)) {
+            return Some(false);
         }
-        match health {
+        // It may need `Host`, or may have begun to accept connections in between.
+        match self.get("/health", SPEAKS_WITHIN).await {
             Ok((StatusCode::SERVICE_UNAVAILABLE, _)) | Err(NoHttp::Closed) => None,
-            health => Some(health.is_ok()),
+            health => Some(health.is_ok() || first.is_ok()),
         }
     }
 
@@ -144,13 +164,21 @@ impl Probe<'_> {
         }
     }
 
-    /// The body is empty if it is too long, or comes too late.
     async fn get(&self, path: &str, within: Duration) -> Result<(StatusCode, Bytes), NoHttp> {
+        let host = format!("localhost:{}", self.gate.serves.port);
+        self.send(Request::get(path).header(HOST, host), within).await
+    }
+
+    /// The body is empty if it is too long, or comes too late.
+    async fn send(
+        &self,
+        request: Builder,
+        within: Duration,
+    ) -> Result<(StatusCode, Bytes), NoHttp> {
         let stream = TokioIo::new(self.connect().await.ok_or(NoHttp::Closed)?);
         let (mut sender, connection) = handshake(stream).await.or(Err(NoHttp::Other))?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let request =
-            Request::get(path).header(HOST, format!("localhost:{}", self.gate.serves.port));
+
         let request = request.header(CONNECTION, "close").body(Empty::<Bytes>::new());
         let answer = timeout(within, sender.send_request(request.or(Err(NoHttp::Other))?)).await;
         let (head, body) = answer.or(Err(NoHttp::Silent))?.or(Err(NoHttp::Other))?.into_parts();

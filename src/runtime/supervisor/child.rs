@@ -354,8 +354,15 @@ fn failed(
     let (code, what) = not_started(error)?;
     // The name is printed on the user's terminal.
     let name = printable_bytes(program);
-    stderr.append(&format!("gpuvine: {name}: {what}\n"));
+    // The message goes through a pipe, because the task's user cannot create the file of an output.
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", &format!("exit {code}")]).env_clear().stdin(Stdio::null()).process_group(0);
-    Some(shell.stdout(Stdio::null()).stderr(Stdio::null()).spawn())
+    shell.args([
+        "-c",
+        &format!(r#"printf 'gpuvine: %s: %s\n' "$1" "$2" >&2; exit {code}"#),
+        "sh",
+        &name,
+        what,
+    ]);
+    shell.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
+    Some(stderr.connect().and_then(|pipe| shell.stderr(pipe).spawn()))
 }

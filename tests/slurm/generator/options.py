@@ -20,7 +20,7 @@ GPUS = "GPU|accepted|exit"
 MEMORY = "_MEM_|accepted|exit"
 CPUS = "CPU|_MEM_"
 # Together with --nodes, a number of threads makes Slurm set a number of tasks.
-THREADS = "CPU|THREADS|_CORE|NTASKS$|NPROCS"
+THREADS = "CPU|THREADS|_CORE|TASKS|NPROCS|processes"
 FILES = "^file"
 LAYOUT = "processes|host|NODE|TASK|PROC|LOCALID|GTIDS|DIST|CPU|GPU|_MEM_|^file|exit|State|accepted"
 RARE = 0.15
@@ -48,7 +48,7 @@ OPTIONS = {option.name: option for option in [
     Option("ntasks-per-node", "", 25, 8, "1 1 2 4", "3 8", LAYOUT),
     Option("tasks-per-node", "", 1.5, RARE, "1 2", "", LAYOUT),
     Option("ntasks-per-gpu", "", 1, 0.5, "1 2", "", LAYOUT),
-    Option("cpus-per-task", "c", 42, 9, "1 2 2 4", "3 8 64", CPUS),
+    Option("cpus-per-task", "c", 42, 9, "1 2 2 4", "3 8 64", f"{CPUS}|processes"),
     Option("cpus-per-gpu", "", 3, 0.5, "1 2", "4", f"{CPUS}|exit"),
     Option("mem", "", 38, 3, "1G 2G 4G 500M 2000 4GB", "1g 2gb 512m 600MB 1048576K 0 0 8g 1T 1.5G",
            MEMORY),
@@ -108,13 +108,13 @@ OPTIONS = {option.name: option for option in [
     Option("compress", "", 0, RARE),
     Option("contiguous", "", RARE, RARE),
     Option("core-spec", "S", RARE, 0, "0", "", LAYOUT),
-    Option("cores-per-socket", "", RARE, RARE, "2"),
+    Option("cores-per-socket", "", RARE, RARE, "2", "", THREADS),
     Option("cpu-freq", "", RARE, RARE, "high"),
     Option("deadline", "", RARE, 0, "2099-12-31", "", "TimeLimit"),
     Option("delay-boot", "", RARE, 0, "1"),
     Option("disable-status", "X", 0, RARE),
     Option("epilog", "", 0, RARE, "none /bin/true"),
-    Option("extra-node-info", "B", RARE, RARE, "1:2", "", CPUS),
+    Option("extra-node-info", "B", RARE, RARE, "1:2", "", THREADS),
     Option("get-user-env", "", 0.5, 0, "_", "10L", "FROM_"),
     Option("gpu-freq", "", RARE, RARE, "high"),
     Option("gpus-per-socket", "", RARE, RARE, "1", "", GPUS),
@@ -139,7 +139,7 @@ OPTIONS = {option.name: option for option in [
     Option("quit-on-interrupt", "", 0, RARE),
     Option("reservation", "", RARE, 0, "course"),
     Option("slurmd-debug", "", 0, RARE, "quiet"),
-    Option("sockets-per-node", "", RARE, RARE, "1"),
+    Option("sockets-per-node", "", RARE, RARE, "1", "", THREADS),
     Option("spread-job", "", RARE, RARE, affects=LAYOUT),
     Option("switches", "", RARE, 0, "1 1@10"),
     Option("task-epilog", "", 0, RARE, "/bin/true"),

@@ -174,6 +174,13 @@ impl Node {
         self.jobs.batches(array).any(|batch| !waits(batch))
     }
 
+    /// Whether an array counts as running. An idle service does, because it waits for nothing.
+    pub(super) fn is_under_way(&self, JobRecord { spec, state, .. }: &JobRecord) -> bool {
+        let waits =
+            || self.waiting_batch(spec.id).is_some() || self.jobs.blocked(spec.id).is_some();
+        self.has_running_batch(spec.id) || spec.service().is_some() && !state.is_ended() && !waits()
+    }
+
     pub(super) fn array_snapshot(&self, record: &JobRecord) -> Option<ArraySnapshot> {
         let (spec, progress) = (record.spec.array.clone()?, record.progress.as_deref()?);
         let running = self.jobs.batches(record.spec.id).filter(|batch| !waits(batch)).count();

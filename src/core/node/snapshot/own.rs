@@ -21,8 +21,9 @@ impl Node {
     pub(crate) fn own_jobs(&self) -> impl Iterator<Item = OwnJob<'_>> {
         self.jobs.iter().filter(|record| self.is_home_of(record)).map(|record| {
             let state = self.status_of_job(record);
-            let is_queued =
-                state == JobStatus::Waiting && self.jobs.blocked(record.spec.id).is_none();
+            let is_queued = state == JobStatus::Waiting
+                && record.spec.service().is_none()
+                && self.jobs.blocked(record.spec.id).is_none();
             let restarted = record.earlier.last().map(|attempt| attempt.at);
             let later = record.spec.start.begin.into_iter().chain(restarted);
             OwnJob {
@@ -41,9 +42,7 @@ impl Node {
             JobState::Rejected { .. } => JobStatus::Rejected,
             JobState::Running { .. } => JobStatus::Running,
             JobState::Starting { .. } => JobStatus::Starting,
-            JobState::Waiting { .. } if self.has_running_batch(record.spec.id) => {
-                JobStatus::Running
-            }
+            JobState::Waiting { .. } if self.is_under_way(record) => JobStatus::Running,
             JobState::Waiting { .. } => JobStatus::Waiting,
         }
     }

@@ -37,7 +37,7 @@ impl World {
             self.give_up_start(machine, task);
             return;
         }
-        self.later(machine, limit.time(), move |world| {
+        self.later(machine, limit.starts_within(), move |world| {
             if world.machines[machine].memory.asking.remove(&task).is_some() {
                 world.on_start_failed(machine, task);
             }
