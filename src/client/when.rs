@@ -123,6 +123,7 @@ mod tests {
     fn times_in_the_past_are_the_latest_that_fit() {
         for (text, time) in [
             ("2h", "2026-12-17T11:30:00Z"),
+            ("now", "2026-12-17T13:30:00Z"),
             ("now-2hours", "2026-12-17T11:30:00Z"),
             ("1h 30m", "2026-12-17T12:00:00Z"),
             ("18:00", "2026-12-16T17:00:00Z"),
@@ -136,7 +137,7 @@ mod tests {
         ] {
             assert_eq!(told(text, true), time, "{text}");
         }
-        for text in ["", "now", "5", "+2h", "soon", "25:00", "2026-13-01", "1500-01-01"] {
+        for text in ["", "5", "+2h", "soon", "25:00", "2026-13-01", "1500-01-01"] {
             assert_eq!(told(text, true), "none", "{text}");
         }
     }

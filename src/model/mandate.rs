@@ -6,7 +6,6 @@ use sha2::{Digest as _, Sha256};
 use super::cbor::{encode, is_default};
 use super::id::{JobId, NodeId};
 use super::notify::NotifyUrl;
-use super::service::ServiceSpec;
 use super::signed::{Key, Signable, Signed};
 use super::task::TaskSpec;
 use super::terms::Terms;
@@ -103,9 +102,9 @@ impl Mandate {
         Self { url: url.map(|url| hash_url(url, secret)), ..self }
     }
 
-    /// Lets the job's home list it as this service.
-    pub(crate) fn with_service(self, spec: Option<&ServiceSpec>) -> Self {
-        Self { service: spec.map(hash_service), ..self }
+    /// Lets the job's home list it as the service with this digest.
+    pub(crate) fn with_service(self, service: Option<[u8; 32]>) -> Self {
+        Self { service, ..self }
     }
 
     /// Whether the job's home may call this URL.
@@ -140,11 +139,10 @@ impl Presented {
     pub(crate) fn valid_for_service(
         &self,
         job: JobId,
-        spec: &ServiceSpec,
+        service: [u8; 32],
         home: NodeId,
     ) -> Option<&Signed<Mandate>> {
-        self.borne_by(job, home)
-            .filter(|mandate| mandate.value().service == Some(hash_service(spec)))
+        self.borne_by(job, home).filter(|mandate| mandate.value().service == Some(service))
     }
 
     fn borne_by(&self, job: JobId, home: NodeId) -> Option<&Signed<Mandate>> {
@@ -164,10 +162,6 @@ fn hash(command: &TaskSpec) -> [u8; 32] {
     let carries = command.carried.is_some();
     let all = (args, env, chdir, stdin, files, data, packages, installer, image, carries);
     Sha256::digest(encode(&all)).into()
-}
-
-fn hash_service(ServiceSpec { name, generation, allow, .. }: &ServiceSpec) -> [u8; 32] {
-    Sha256::digest(encode(&(name, generation, allow))).into()
 }
 
 /// Includes the secret of the record: executors see a mandate, and must not guess the URL from it.

@@ -4,7 +4,9 @@
 //! node of a replica has a *gate* before it, and the home of a version publishes a *listing*.
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
+use super::cbor::encode;
 use super::exit_status::ExitStatus;
 use super::id::{JobId, NodeId};
 use super::mandate::Presented;
@@ -54,6 +56,11 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
+    /// What a mandate says of it. It names each field, so that further ones do not change it.
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        Sha256::digest(encode(&(&self.name, self.generation, &self.allow))).into()
+    }
+
     /// # Errors
     /// A message for the user that names the wrong option.
     pub fn check(&self) -> Result<(), String> {

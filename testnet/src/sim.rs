@@ -17,6 +17,7 @@ pub(crate) mod options;
 pub(crate) mod processor;
 pub(crate) mod sabotage;
 pub(crate) mod scenarios;
+pub(crate) mod serving;
 pub(crate) mod streams;
 pub(crate) mod sweep;
 pub(crate) mod trace;

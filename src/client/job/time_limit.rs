@@ -150,9 +150,10 @@ mod tests {
         let usr1 =
             |before_secs, command_only| Ok(Warning { signal: 10, before_secs, command_only });
         assert_eq!(warning("USR1@90"), usr1(90, false));
+        assert_eq!(warning("R:USR1@90"), usr1(90, false));
         assert_eq!(warning("SIGUSR1"), usr1(60, false));
         assert_eq!(warning("B:10@300"), usr1(300, true));
-        for text in ["", "USR1@", "USR1@1m", "USR3@90", "KILL", "0@5", "@90", "R:USR1@90"] {
+        for text in ["", "USR1@", "USR1@1m", "USR3@90", "KILL", "0@5", "@90", "X:USR1@90"] {
             assert!(warning(text).is_err(), "{text}");
         }
     }

@@ -200,7 +200,8 @@ impl Node {
             let proof = self.report().proof.clone();
             let url = notify.as_ref().and_then(|notify| notify.url.as_ref());
             let mandate = Mandate::new(*id, owner.clone(), task, *secret, proof);
-            let mandate = mandate.with_service(record.spec.service().map(|service| &service.spec));
+            let mandate =
+                mandate.with_service(record.spec.service().map(|service| service.spec.digest()));
             record.mandate = Some(self.key.sign(mandate.with_url(url, *secret)));
         }
     }

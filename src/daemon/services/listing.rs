@@ -175,8 +175,11 @@ impl Services {
         let members = &self.streams.executor.members;
         let (node, (rights, user), account) = match &listing.mandate {
             Some(presented) => {
-                let mandate =
-                    presented.valid_for_service(listing.job, &listing.service.spec, home)?;
+                let mandate = presented.valid_for_service(
+                    listing.job,
+                    listing.service.spec.digest(),
+                    home,
+                )?;
                 let member = members.recognize(mandate.signer(), &mandate.value().proof).ok()?;
                 (mandate.signer(), member, &mandate.value().owner)
             }

@@ -24,8 +24,8 @@ use gpuvine::model::task::{Outcome, TaskId};
 use gpuvine::model::time::{Duration, Instant, WallTime};
 
 use super::disk::Disk;
+use super::serving::Serving;
 use super::streams::{INPUT, LinkId, StreamId};
-use super::world::services::Serving;
 
 /// A task on its machine: its processes, and then its folder, which a restarted daemon finds.
 #[derive(Clone, Debug)]

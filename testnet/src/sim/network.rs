@@ -11,8 +11,8 @@ use gpuvine::model::time::{Duration, Instant};
 use rand::RngExt as _;
 use rand::rngs::ChaCha12Rng;
 
+use super::serving::ServiceMessage;
 use super::streams::{LinkId, Packet, StreamId};
-use super::world::services::ServiceMessage;
 
 /// How long sent data may stay unacknowledged before the link is reset.
 pub(crate) const GIVE_UP: Duration = Duration::from_secs(10);

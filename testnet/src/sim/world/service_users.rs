@@ -14,10 +14,11 @@ use gpuvine::model::time::{Duration, Instant};
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
-use super::services::{Call, NAME};
+use super::services::NAME;
 use super::{Scope, World};
 use crate::sim::machine::Temper;
 use crate::sim::options::Fault;
+use crate::sim::serving::Call;
 
 const NEVER: Duration = Duration::from_hours(1_000);
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,13 +1,11 @@
-//! What a daemon does around the real [`Scalers`] and [`Catalog`]: gates, listings and calls.
+//! What a daemon does around the real `Scalers` and `Catalog`: gates, listings and calls.
 //!
 //! Their streams are single messages on the links, so they are late or lost with these.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use gpuvine::core::node::Input;
-use gpuvine::core::service::{self, Catalog, Scalers, Step};
+use gpuvine::core::service::{self, Step};
 use gpuvine::model::id::{JobId, NodeId};
-use gpuvine::model::service::{GateStatus, Listing, Server};
+use gpuvine::model::service::{Listing, Server};
 use gpuvine::model::task::TaskId;
 use gpuvine::model::time::{Duration, Instant};
 use rand::seq::IndexedRandom as _;
@@ -16,7 +14,7 @@ use super::World;
 use crate::sim::invariants::Fact;
 use crate::sim::network::Cargo;
 use crate::sim::sabotage::Sabotage;
-use crate::sim::streams::LinkId;
+use crate::sim::serving::{Call, Gate, ServiceMessage, Serving};
 
 /// All versions of a run belong to one service.
 pub(super) const NAME: &str = "chat";
@@ -26,56 +24,6 @@ const REPEAT_EVERY: Duration = Duration::from_secs(10);
 
 /// How long a call waits at a home before it looks into its catalog again.
 const ROUND: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Debug)]
-pub(crate) enum ServiceMessage {
-    Await(JobId),
-    Connect(TaskId, Call),
-    Follow { task: TaskId, closes: bool },
-    Listings((u64, u64), Vec<Listing>),
-    Refresh,
-    Status(JobId, TaskId, GateStatus),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Call {
-    pub(super) id: u64,
-    pub(super) lasts: Duration,
-    pub(super) is_session: bool,
-    pub(super) gives_up_at: Instant,
-}
-
-impl Call {
-    fn count(self, status: &mut GateStatus) -> &mut u32 {
-        if self.is_session { &mut status.sessions } else { &mut status.requests }
-    }
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Gate {
-    pub(crate) status: GateStatus,
-    closed_at: Option<Instant>,
-    follower: Option<NodeId>,
-    reported: Option<GateStatus>,
-}
-
-/// The link on which a gate has answered, and whether it was closed then.
-type GateAnswer = (Option<LinkId>, bool);
-
-/// The part of a daemon's memory that is about services.
-#[derive(Debug, Default)]
-pub(crate) struct Serving {
-    pub(super) scalers: Scalers,
-    catalog: Catalog,
-    pub(crate) own: BTreeMap<JobId, Listing>,
-    edition: u64,
-    /// The links on which the present listings were sent, and when they are repeated.
-    told: BTreeSet<LinkId>,
-    repeat_at: Instant,
-    followed: BTreeMap<(JobId, TaskId), Option<GateAnswer>>,
-    pub(crate) gates: BTreeMap<TaskId, Gate>,
-    timer: Option<Instant>,
-}
 
 impl World {
     fn serving(&mut self, machine: usize) -> &mut Serving {
