@@ -83,7 +83,9 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
     }
     lay_out(job)?;
     let each = job.details.tasks.unwrap_or(1).div_ceil(job.options.nodes.unwrap_or(1));
+    let overcommits = job.options.env.iter().any(|variable| variable == "SLURM_OVERCOMMIT=1");
     if each > MANY_TASKS
+        && !overcommits
         && nodes::without_gpus(client).await?.iter().all(|node| node.view.cpus < each)
     {
         job.differences.push(format!(
