@@ -53,7 +53,9 @@ def as_promised(script: Script, way: str, facts: Facts) -> Facts:
         lines = [line for name in [*usual, "terminal"] for line in facts.pop(name).splitlines()]
         facts["file (terminal)"] = "" if "array" in options else "\n".join(sorted(lines))
         if "chdir" in options:
-            steps_write = any(it.option in ("output", "error") and it.place in STEPS for it in script.parts)
+            steps_write = any(
+                it.option in ("output", "error") and it.place in STEPS for it in script.parts
+            )
             stays = "file" if steps_write else "result-"
             facts = {name: value for name, value in facts.items() if stays not in name}
     return facts
