@@ -139,3 +139,14 @@ def test_a_job_leaves_a_workstation_for_a_node_of_the_last_release(lab):
     lab.run("server2", "reclaim")
     lab.run("server2", "wait", job)
     assert lab.run("server2", "logs", job) == "halfway\n"
+
+
+def test_what_a_node_of_the_last_release_lacks_is_said_at_the_submission(lab):
+    lab.add("server1", user=None)
+    lab.updated.add("server2")
+    lab.add("server2", user=None)
+    run = lab.on("server2", "run", "--no-upload", "-N2", "--ntasks-per-node=2", "printenv", "RANK")
+    assert sorted(run.output().replace("\n", "")) == list("0123")
+    assert "`srun` is a script" in run.stderr
+    serve = lab.on("server2", "serve", "--no-upload", "--name=chat", "true")
+    assert serve.wait() == 1 and "services need gpuvine 0.2, but server1" in serve.stderr
