@@ -22,6 +22,7 @@ use crate::model::grant::Grant;
 use crate::model::mandate::{Bearer, Mandate};
 use crate::model::pipeline::Plan;
 use crate::model::report::Report;
+use crate::model::service_call::Pass;
 use crate::model::signed::Signable;
 use crate::model::transfer::Permit;
 
@@ -43,6 +44,7 @@ pub(super) const SIGNED: &[ContextOf] = &[
     context::<Mandate>,
     context::<Plan>,
     context::<Bearer>,
+    context::<Pass>,
 ];
 
 fn context<T: Signable>(bytes: &[u8]) -> Option<&'static [u8]> {

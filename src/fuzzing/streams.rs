@@ -1,5 +1,5 @@
-//! The frames of streams: of links, tasks, files, folders, shells, and of `attach` through another
-//! node.
+//! The frames of streams: of links, tasks, files, folders, shells, services, and of `attach`
+//! through another node.
 
 use std::fmt::Debug;
 use std::io::Cursor;
@@ -29,6 +29,7 @@ use crate::model::grant::Grant;
 use crate::model::limits::{LINK_FRAME_MAX, PRESENCE_MAX};
 use crate::model::mandate::{Mandate, Presented};
 use crate::model::pipeline::Plan;
+use crate::model::service_call::{Ask, Pass};
 use crate::model::signed::Signed;
 use crate::model::stream::{Frame, ToExecutor, ToHome};
 use crate::model::task::TaskId;
@@ -92,6 +93,7 @@ enum Reader {
     Link,
     Observed,
     Presence,
+    Service,
     Source,
     Stage,
     Task,
@@ -192,6 +194,7 @@ pub(super) fn run(input: &[u8]) -> bool {
                 let accepts = |frame: Vec<u8>| codec::decode::<Question>(&frame).is_ok();
                 read_plain(&parts, PRESENCE_MAX, accepts).await
             }
+            Reader::Service => read::<Ask>(&parts, drop).await,
             Reader::Source => read::<ToSource>(&parts, drop).await,
             Reader::Stage => {
                 read(&parts, |asked| {
@@ -321,6 +324,17 @@ fn file_seeds() -> Vec<Vec<u8>> {
     .concat()
 }
 
+fn service_seeds() -> Vec<Vec<u8>> {
+    let task = task();
+    let pass = json!({"account": "ada", "proof": [], "service": ["bob", "chat"]});
+    let pass = key(1).sign::<Pass>(example(&pass));
+    let asks = json!([
+        {"Await": {"job": 7, "by": {"Account": "ada"}}}, {"Follow": {"task": task, "secret": 5}},
+        {"Connect": {"task": task, "owner": "bob", "by": {"Job": pass}, "purpose": "request"}},
+    ]);
+    streams::<Ask>(Reader::Service, &asks)
+}
+
 /// Each frame twice: with a length that always fits, and with one that mutations change.
 fn plain_seeds() -> Vec<Vec<u8>> {
     let presence = key(2).sign::<Presence>(example(&json!({"instance": 7, "age_ms": 1_000})));
@@ -339,7 +353,7 @@ fn plain_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let mut seeds = [task_seeds(), file_seeds(), plain_seeds()].concat();
+    let mut seeds = [task_seeds(), file_seeds(), service_seeds(), plain_seeds()].concat();
     let frame = |kind, json: &Value| Part::Attach(kind, json.to_string().into_bytes().into());
     let gap = frame(18, &json!({"output": "stdout", "from": 0, "to": 9}));
     let jobs: Vec<Value> = serde_json::from_str(include_str!("../cli/golden/jobs.json")).unwrap();
