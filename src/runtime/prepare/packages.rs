@@ -355,6 +355,17 @@ impl Installation<'_> {
         command
     }
 
+    /// Waits until no other task of the user builds a project with this path, and holds off others.
+    ///
+    /// uv knows a folder by its path and the time at which `setup.py` or `pyproject.toml` was
+    /// changed. Copies for tasks that start together can agree in both. Even when asked to build
+    /// again, uv accepts a build that is newer than its own start. One task would then lack its
+    /// compiled modules, or get the code of the other.
+    fn lock_builds(&self) -> io::Result<Place> {
+        let path = blake3::hash(self.folder().canonicalize()?.as_os_str().as_encoded_bytes());
+        Place::take(self.cache, format!("build-{}", &path.to_hex()[..24]).into())
+    }
+
     fn script(&self) -> Result<(), PrepareError> {
         self.run(self.call(&["--quiet", "sync", "--active"]).arg("--script").arg(self.list))?;
         self.equip(&self.environment())
@@ -367,6 +378,7 @@ impl Installation<'_> {
 
     fn setup(&self) -> Result<(), PrepareError> {
         self.create(&[])?;
+        let _building = self.lock_builds()?;
         self.run(self.pip_install().args(["-e", "."])).map(drop)
     }
 }

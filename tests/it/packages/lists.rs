@@ -163,3 +163,25 @@ async fn a_pixi_project_is_installed_and_activated() {
     assert_eq!((code, &*printed), (0, "hello 1.0\n"), "{told}");
     lab.mesh.stop().await.unwrap();
 }
+
+/// In one folder, the files of all tasks have the same times. Copies have them only by chance.
+#[deadline::test]
+async fn each_of_the_tasks_that_start_together_builds_its_project() {
+    let Some(lab) = Lab::new(&[]).await else { return };
+    lab.project("together", &PACKAGE);
+    let backend = format!(
+        "{}\ndef build_editable(folder, *_, **__):\n    \
+         return build(folder, 'own.py', 'job = ' + repr(os.environ['GPUVINE_JOB_ID']))\n",
+        PACKAGE[1].1
+    );
+    let root = lab.project("together", &[("backend.py", &backend), ("requirements.txt", "-e .")]);
+    let check = "import os, own; print(own.job == os.environ['GPUVINE_JOB_ID'])";
+    for list in ["requirements.txt", "pyproject.toml"] {
+        let line = ["--chdir", root.to_str().unwrap(), "--deps", list, "python", "-c", check];
+        let jobs = futures::future::join_all((0..4).map(|_| lab.run(&root, &line))).await;
+        for (_, printed, told) in jobs {
+            assert_eq!(printed, "True\n", "{list}: {told}");
+        }
+    }
+    lab.mesh.stop().await.unwrap();
+}

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::{Installation, read_toml};
+use super::{Installation, read_toml, requirements};
 use crate::runtime::prepare::PrepareError;
 
 pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
@@ -26,7 +26,9 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let file = installation.place.join("requirements.txt");
     fs::write(&file, lines.join("\n"))?;
     installation.create(&[])?;
-    installation.run(installation.pip_install().arg("-r").arg(file)).map(drop)
+    let mut uv = installation.pip_install();
+    let _building = requirements::rebuild_folders(installation, &file, &mut uv)?;
+    installation.run(uv.arg("-r").arg(file)).map(drop)
 }
 
 fn requirement(name: &str, wanted: &Value) -> String {

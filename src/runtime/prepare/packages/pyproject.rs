@@ -31,6 +31,7 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     editable.args(["--no-deps", "-e", "."]);
     let has_backend = project.get("build-system").is_some();
     if has_backend && !is_poetry {
+        let _building = installation.lock_builds()?;
         return installation.run(&mut editable).map(drop);
     }
     // Many of these projects are only scripts, and cannot be built. They run without that.
@@ -40,6 +41,7 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let seems_package = has_backend
         || tool("setuptools").is_some()
         || ["src", "setup.py", &name].iter().any(|name| folder.join(name).exists());
+    let _building = seems_package.then(|| installation.lock_builds()).transpose()?;
     if seems_package && output(editable.env("UV_HTTP_RETRIES", "0"))?.status.success() {
         return Ok(());
     }

@@ -6,9 +6,12 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
+use std::io;
 use std::path::Path;
+use std::process::Command;
 
 use super::Installation;
+use crate::runtime::prepare::places::Place;
 use crate::runtime::prepare::{PrepareError, output};
 
 /// Most files that are read for one list. Only the options in further ones are missed.
@@ -36,21 +39,7 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let mut uv = installation.pip_install();
     let variable = |name: &str| std::env::var(name).ok();
     uv.arg("-r").arg(name).args(options(&lines, &variable)).envs(indexes(&lines, &variable));
-    // uv builds a folder again only if the command line names it. Otherwise the job would get the
-    // code of an earlier job.
-    let is_folder = |path: &&String| {
-        let plain = path.split('[').next().unwrap_or_default();
-        (plain == "." || plain.contains('/')) && installation.folder().join(plain).is_dir()
-    };
-    for words in &lines {
-        match &words[..] {
-            [path] if is_folder(&path) => uv.arg(path),
-            [option, path] if is_editable_option(option) && is_folder(&path) => {
-                uv.arg("-e").arg(path)
-            }
-            _ => continue,
-        };
-    }
+    let _building = rebuild_folders(installation, installation.list, &mut uv)?;
     let of_uv = output(&mut uv)?;
     if of_uv.status.success() {
         return Ok(());
@@ -83,6 +72,27 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let has_run = String::from_utf8_lossy(&of_pip.stderr).contains("ERROR: ");
     let failed = if has_run && !said.contains(NO_SOLUTION) { &of_pip } else { &of_uv };
     Err(PrepareError::new(installation.what(), failed))
+}
+
+/// Adds the folders of a list to the command line of uv, which otherwise installs the code of an
+/// earlier job. The returned lock has to be held until uv has ended.
+pub(super) fn rebuild_folders(
+    installation: &Installation<'_>,
+    list: &Path,
+    uv: &mut Command,
+) -> io::Result<Option<Place>> {
+    let is_folder = |path: &str| {
+        let plain = path.split('[').next().unwrap_or_default();
+        (plain == "." || plain.contains('/')) && installation.folder().join(plain).is_dir()
+    };
+    let mut folders = lines(list);
+    folders.retain(|words| match &words[..] {
+        [path] => is_folder(path),
+        [option, path] => is_editable_option(option) && is_folder(path),
+        _ => false,
+    });
+    uv.args(folders.iter().flatten());
+    (!folders.is_empty()).then(|| installation.lock_builds()).transpose()
 }
 
 /// The folders that the list may install as editable.

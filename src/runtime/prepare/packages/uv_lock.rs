@@ -19,14 +19,13 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let no_editable = installation.is_shared.then_some("--no-editable");
     // uv keeps what it has built from a folder while `pyproject.toml` is the same, so the job
     // would get the code of an earlier job.
-    let is_copied = |source: &Value| {
-        source.get("directory").is_some()
-            || installation.is_shared && source.get("editable").is_some()
-    };
-    let copied = packages.iter().filter(|package| package.get("source").is_some_and(is_copied));
-    let again: Vec<_> = copied
+    let is_folder =
+        |source: &Value| source.get("directory").or_else(|| source.get("editable")).is_some();
+    let folders = packages.iter().filter(|package| package.get("source").is_some_and(is_folder));
+    let again: Vec<_> = folders
         .filter_map(|it| Some(format!("--reinstall-package={}", text(it, "name")?)))
         .collect();
+    let _building = (!again.is_empty()).then(|| installation.lock_builds()).transpose()?;
     let synced = output(uv(installation, &["sync", "--locked"]).args(no_editable).args(&again))?;
     if !synced.status.success() {
         let mut indexes: BTreeSet<&str> =
