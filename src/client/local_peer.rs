@@ -5,6 +5,8 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::sync::Semaphore;
 
 /// The tables of TCP sockets, see proc_net(5). Other systems than Linux have none.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
@@ -14,11 +16,31 @@ const READS_MAX: usize = 3;
 
 /// Whether the client of a connection is this user or root. Also true if the system does not tell.
 pub(crate) async fn is_own(stream: &TcpStream) -> bool {
-    is_of(rustix::process::geteuid().as_raw(), stream).await
+    is_in_tables(rustix::process::geteuid().as_raw(), stream).await
 }
 
-/// The same for any user.
+/// Whether the client of a connection is this user, or on Linux root.
 pub(crate) async fn is_of(user: u32, stream: &TcpStream) -> bool {
+    match cfg!(target_os = "macos") {
+        true => is_listed("/usr/sbin/lsof", user, stream).await,
+        false => is_in_tables(user, stream).await,
+    }
+}
+
+/// Whether `lsof` finds the client's socket in a process of this user.
+async fn is_listed(lsof: &str, user: u32, stream: &TcpStream) -> bool {
+    // Any account can open connections, and must not be able to start a process with each.
+    static LOOKUPS: Semaphore = Semaphore::const_new(8);
+    let _turn = LOOKUPS.acquire().await;
+    let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
+    let mut command = Command::new(lsof);
+    command.args(["-abnPw", "-Fn", &format!("-u{user}"), &format!("-iTCP:{}", client.port())]);
+    let wanted = format!("n{client}->{server}");
+    let listed = command.kill_on_drop(true).output().await;
+    listed.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).lines().any(|line| line == wanted))
+}
+
+async fn is_in_tables(user: u32, stream: &TcpStream) -> bool {
     let (Ok(client), Ok(server)) = (stream.peer_addr(), stream.local_addr()) else { return false };
     let look = move || {
         let tables = TABLES.iter().cycle().take(READS_MAX * TABLES.len());
@@ -116,6 +138,22 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[tokio::test]
+    async fn lsof_finds_only_the_open_sockets_of_a_user() {
+        if testnet::testing::lacks("lsof") {
+            return;
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let user = rustix::process::geteuid().as_raw();
+        assert!(is_listed("lsof", user, &stream).await);
+        assert!(!is_listed("lsof", user + 1, &stream).await);
+        drop(client);
+        let _ = stream.read(&mut [0]).await;
+        assert!(!is_listed("lsof", user, &stream).await);
+    }
 
     /// Otherwise anybody could send a request and close the socket before it is looked up.
     #[tokio::test]

@@ -75,10 +75,17 @@ impl Models {
     }
 
     async fn find(&self, model: &str) -> Result<ServiceView, ApiError> {
-        match route(&self.client.services(false).await.map_err(of_daemon)?, model) {
-            Ok(service) => Ok(service.clone()),
-            Err(_) => route(&self.client.services(true).await.map_err(of_daemon)?, model).cloned(),
+        let known = self.client.services(false).await.map_err(of_daemon)?;
+        let users = if model.contains('/') { self.users().await? } else { Vec::new() };
+        if let Ok(service) = route(&known, &users, model) {
+            return Ok(service.clone());
         }
+        route(&self.client.services(true).await.map_err(of_daemon)?, &users, model).cloned()
+    }
+
+    async fn users(&self) -> Result<Vec<String>, ApiError> {
+        let nodes = self.client.members().await.map_err(of_daemon)?;
+        Ok(nodes.into_iter().filter_map(|node| node.user).collect())
     }
 
     /// The list of all models, or one of them. No service is started for that.
@@ -89,11 +96,12 @@ impl Models {
             return Ok(entry(model, &self.find(model).await?));
         }
         let all = self.client.services(true).await.map_err(of_daemon)?;
+        let users = self.users().await?;
         let mut models = BTreeMap::new();
         for service in all.iter().filter(|service| service.current) {
             for model in &service.models {
                 let leads_here =
-                    |name: &String| route(&all, name).is_ok_and(|found| found == service);
+                    |name: &String| route(&all, &users, name).is_ok_and(|found| found == service);
                 let id =
                     Some(model.clone()).filter(leads_here).unwrap_or_else(|| service.full_name());
                 models.insert(id.clone(), entry(&id, service));
@@ -130,10 +138,22 @@ fn entry(id: &str, service: &ServiceView) -> Value {
     json!({ "id": id, "object": "model", "created": 0, "owned_by": service.owner })
 }
 
-fn route<'a>(all: &'a [ServiceView], model: &str) -> Result<&'a ServiceView, ApiError> {
-    // Nobody else can claim a full name, not even as that of a model.
-    choose(all, model, |service| service.full_name() == model).or_else(|_| {
-        choose(all, model, |service| service.is_named(model) || has_model(service, model))
+/// A name such as `ada/chat` leads only to `ada`, or to the caller. Otherwise anybody could give
+/// it to a model, and get the requests while her service is stopped.
+fn route<'a>(
+    all: &'a [ServiceView],
+    users: &[String],
+    model: &str,
+) -> Result<&'a ServiceView, ApiError> {
+    if all.iter().any(|service| service.full_name() == model) {
+        return choose(all, model, |service| service.full_name() == model);
+    }
+    let mut users = users.iter().chain(all.iter().map(|service| &service.owner));
+    let prefix = model.split_once('/').map(|(prefix, _)| prefix);
+    let owner = prefix.filter(|prefix| prefix.contains('@') || users.any(|user| user == prefix));
+    choose(all, model, |service| {
+        let may_have_name = service.own || owner.is_none_or(|owner| owner == service.owner);
+        may_have_name && (service.is_named(model) || has_model(service, model))
     })
 }
 
@@ -164,4 +184,27 @@ fn model_in_form(body: &[u8]) -> Option<(String, Range<usize>)> {
     let start = find(field, b"\r\n\r\n")? + 4;
     let at = start..find(start, b"\r\n")?;
     Some((str::from_utf8(&body[at.clone()]).ok()?.into(), at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_cannot_take_the_name_of_another_users_service() {
+        let eve = ServiceView {
+            owner: "eve".into(),
+            name: "chat".into(),
+            models: ["ada/chat", "bob@Xy12/chat", "Qwen/Qwen3"].map(Into::into).into(),
+            current: true,
+            allowed: true,
+            ..ServiceView::default()
+        };
+        let denied = ServiceView { owner: "ada".into(), allowed: false, ..eve.clone() };
+        for all in [vec![eve.clone()], vec![eve, denied]] {
+            let owner = |model| route(&all, &["ada".into()], model).ok().map(|it| &*it.owner);
+            assert_eq!(["ada/chat", "bob@Xy12/chat"].map(owner), [None; 2]);
+            assert_eq!(["eve/chat", "Qwen/Qwen3"].map(owner), [Some("eve"); 2]);
+        }
+    }
 }
