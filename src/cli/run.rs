@@ -85,10 +85,6 @@ impl Args {
         self.job.notifications.hide();
         if let Some(path) = self.file.take() {
             let mut merged: Self = job_file::read(&path, !self.job.command.is_empty())?;
-            if merged.file.is_some() {
-                let told = format!("{}: a job file cannot name another one", path.display());
-                return Err(Failure::usage(told));
-            }
             merged.merge(self);
             self = merged;
         }

@@ -99,6 +99,8 @@ impl Args {
         let unfit = [
             ("--array", job.array.is_some(), "use --replicas"),
             ("--nodes", job.has_several_nodes(), "a replica runs on one node; use --replicas"),
+            ("--retries", self.job.retries.is_some(), "a replica always starts again"),
+            ("--restart-on", self.job.restart_on.is_some(), "a replica always starts again"),
             ("--tty", job.tty, "use `gpuvine shell NAME`"),
         ];
         if let Some((option, _, hint)) = unfit.into_iter().find(|(_, is_given, _)| *is_given) {
@@ -152,8 +154,11 @@ pub(super) async fn run(
     let of_run = run::Args { job: args.job.clone(), file: None, view };
     let (mut job, mut view) = of_run.complete(true, printer)?;
     run::resolve(&mut job, &mut view, client, printer).await?;
-    // The usual results of the project are those of its jobs.
-    job.options.out.clear();
+    if !std::mem::take(&mut job.options.out).is_empty() && job.options.out_shared.is_empty() {
+        printer.message(
+            "the project's `out` is only for jobs; a service keeps what --out-shared names",
+        );
+    }
     let spec = args.spec(&job.options)?;
     job.options.retries = None;
     job.options.array = Some(Array { indexes: Indexes::first(1), at_once: None });

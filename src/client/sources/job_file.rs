@@ -28,10 +28,13 @@ pub(crate) fn read<A: clap::Args>(path: &Path, has_command: bool) -> Result<A, E
         options = options.mut_arg("command", optional);
     }
     let line = words(path, &options)?;
-    let matches = options.try_get_matches_from(line);
-    matches
-        .and_then(|it| A::from_arg_matches(&it))
-        .map_err(|error| explain(&path.display().to_string(), &error))
+    let wrong = |error| explain(&path.display().to_string(), &error);
+    let matches = options.try_get_matches_from(line).map_err(wrong)?;
+    if matches.try_contains_id("file").unwrap_or(false) {
+        let told = format!("{}: a job file cannot name another one", path.display());
+        return Err(Error::usage(told));
+    }
+    A::from_arg_matches(&matches).map_err(wrong)
 }
 
 /// Reads one key of a file with this text. `place` names its line.

@@ -93,8 +93,9 @@ impl Replica {
         let drained = entry.and_then(|entry| entry.report().drained.as_deref());
         let limit = batch.spec.task.as_ref().and_then(|task| task.time_limit);
         replica.is_leaving = drained.is_some_and(|why| ![STOPS, ON_TRIAL].contains(&why))
-            || limit
-                .is_some_and(|limit| now.since(replica.started).as_secs() > limit.secs / 10 * 9);
+            || limit.is_some_and(|limit| {
+                now.since(replica.started) > Duration::from_secs(limit.secs) / 10 * 9
+            });
         replica.is_cancelled = batch.cancelled;
         replica.is_closing |= batch.cancelled;
         replica.answers = answers;

@@ -5,18 +5,17 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use data_encoding::BASE64;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{Files, refuse};
 use crate::content::sqlite::database_of;
 use crate::content::{CopyOwner, Inherited, with_results};
-use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, is_in_or_at, split};
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
 use crate::model::pipeline::{PLAN, Plan, SharedPath, overlap};
+use crate::model::service_call::{from_variable, to_variable};
 use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::{TaskId, TaskSpec};
@@ -73,15 +72,13 @@ impl Sharing<'_> {
 
 /// The plan of a task, if it has one with a valid signature.
 pub(crate) fn plan_of(task: &TaskSpec) -> Option<Signed<Plan>> {
-    let (_, value) = task.env.iter().rfind(|it| it.0 == PLAN.as_bytes())?;
-    cbor::decode(&BASE64.decode(value).ok()?).ok()
+    from_variable(task, PLAN)
 }
 
 impl Files {
     /// Signs a plan, as the variable for [`plan_of`].
     pub(crate) fn sign(&self, plan: Plan) -> Variable {
-        let value = BASE64.encode(&cbor::encode(&self.key.sign(plan)));
-        (PLAN.as_bytes().to_vec().into(), value.into_bytes().into())
+        to_variable(PLAN, &self.key.sign(plan))
     }
 
     /// Collects the inputs with this key, unless another task has just done that.
