@@ -27,7 +27,7 @@ pub(super) use self::sources::{Sources, is_summary};
 use super::job::JobOptions;
 use crate::client::Error;
 use crate::client::progress::Progress;
-use crate::model::text::printable;
+use crate::model::text::{escape_glob, printable};
 
 /// Folders that belong to the system. Their files may be secret.
 const SYSTEM: [&str; 13] = [
@@ -115,6 +115,11 @@ impl Project {
         let told = format!("{path} is not sent{why}, so the command cannot start there");
         let hint = format!("start in another directory, or add `!{path}` to .gpuvineignore");
         Err(Error::usage(told).hint(hint))
+    }
+
+    /// The folder in which the command starts, as an absolute value of `--out`.
+    pub(crate) fn start_as_result(&self) -> String {
+        self.root.join(escape_glob(&self.folder.to_string_lossy())).to_string_lossy().into()
     }
 
     /// The way from where the command starts to a folder, if that is in the project.

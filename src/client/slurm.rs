@@ -11,6 +11,7 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::Read as _;
 use std::num::NonZeroU32;
+use std::path::Path;
 use std::str::FromStr;
 
 use self::getopt::Given;
@@ -50,7 +51,7 @@ pub(crate) const SRUN: [&str; 2] = [
     COMMON,
     "cpu-bind= cpu_bind= exact immediate:I? jobid= kill-on-bad-exit:K? label:l mpi= multi-prog overlap \
      preserve-env:E pty relative:r= unbuffered:u wait:W= compress? disable-status:X msg-timeout= \
-     quit-on-interrupt slurmd-debug= threads:T=",
+     quit-on-interrupt slurmd-debug= threads:T= accel-bind= epilog= prolog= task-epilog= task-prolog=",
 ];
 
 pub(crate) const SALLOC: [&str; 2] =
@@ -129,7 +130,7 @@ impl SlurmOptions {
         let job = &mut self.job;
         let file = || pattern(if value.eq_ignore_ascii_case("none") { "/dev/null" } else { value });
         match option.name {
-            "array" => job.array = Some(parse(value)?),
+            "array" => job.array = Some(parse(without_brackets(value))?),
             "begin" if value.eq_ignore_ascii_case("now") => {}
             "begin" => job.begin = Some(when::future(value)?),
             "chdir" => job.chdir = Some(option.value.clone()),
@@ -168,7 +169,10 @@ impl SlurmOptions {
             "signal" => job.signal = Some(warning(value)?),
             "time" => job.time = Some(time_limit(value)?),
             "mpi" if value != "none" => return Err("use `mpirun` instead".into()),
-            "container" | "export-file" | "gid" | "gpus-per-socket" | "multi-prog" | "nodefile"
+            "epilog" | "prolog" | "task-epilog" | "task-prolog" if value != "none" => {
+                return Err("call it in your command instead".into());
+            }
+            "container" | "export-file" | "gid" | "gpus-per-socket" | "multi-prog"
             | "tres-per-task" | "uid" => {
                 return Err("gpuvine has no such option".into());
             }
@@ -183,10 +187,7 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
     let shares = &mut job.shares;
     match name {
         // `[a]` only asks for the same feature on all nodes.
-        "constraint" => {
-            let inner = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-            require(job, parse(inner.unwrap_or(value))?);
-        }
+        "constraint" => require(job, parse(without_brackets(value))?),
         "cpus-per-gpu" => shares.cpus_per_gpu = Some(count(value)?.get()),
         "cpus-per-task" => job.cpus = Some(count(value)?.get()),
         "exclude" => job.exclude.extend(node_list(value)?),
@@ -200,6 +201,9 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
         "mem" => job.mem = memory(value)?,
         "mem-per-cpu" => shares.mem_per_cpu = memory(value)?,
         "mem-per-gpu" => shares.mem_per_gpu = memory(value)?,
+        "nodefile" => {
+            return set_resources(job, "nodelist", &Path::new(".").join(value).to_string_lossy());
+        }
         "nodelist" => match &node_list(value)?[..] {
             [name] => job.node = Some(name.clone()),
             names => {
@@ -212,9 +216,14 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
         "ntasks" => shares.ntasks_in_all = Some(count(value)?),
         "ntasks-per-gpu" => shares.ntasks_per_gpu = Some(count(value)?),
         "ntasks-per-node" | "tasks-per-node" => job.ntasks_per_node = Some(parse(value)?),
+        "oversubscribe" => job.exclusive = false,
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+fn without_brackets(value: &str) -> &str {
+    value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(value)
 }
 
 /// The entries of a value of `--export`. A comma between quotes belongs to its entry.

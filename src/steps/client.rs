@@ -35,8 +35,8 @@ pub(crate) struct Wishes {
     /// Whether each line begins with the number of its process.
     pub(crate) labels: bool,
     pub(crate) is_quiet: bool,
-    /// Whether it fails if it would have to wait.
-    pub(crate) is_immediate: bool,
+    /// It fails if it has to wait for other steps longer than this.
+    pub(crate) patience: Option<Duration>,
     /// Whether the first process that fails ends the others. Slurm's default is no, gpuvine's yes.
     pub(crate) ends_all: Option<bool>,
     pub(crate) time_limit: Option<Duration>,
@@ -107,14 +107,23 @@ impl Connection {
         let patterns = step.is_outside.then(|| step.patterns().map(|it| it.cloned()));
         let mut signals = signals(step.is_outside).map_err(|error| error.to_string())?;
         self.send(Request::Run(Box::new(step)));
+        let mut waits_since: Option<Instant> = None;
         let started = loop {
+            let left = wishes
+                .patience
+                .zip(waits_since)
+                .map(|(all, since)| all.saturating_sub(since.elapsed()));
             tokio::select! {
+                biased;
                 answer = self.next() => match answer? {
                     Answer::Started(started) => break started,
-                    _ if wishes.is_immediate => return Err("other steps use the job's nodes".into()),
+                    _ if wishes.patience.is_some() => waits_since = Some(Instant::now()),
                     _ if wishes.is_quiet => {}
                     _ => tell("srun: waits for other steps of the job, which use its GPUs or CPUs"),
                 },
+                () = sleep(left.unwrap_or_default()), if left.is_some() => {
+                    return Err("--immediate: other steps use the job's nodes".into());
+                }
                 Some((signal, number)) = signals.next() => {
                     if ![Signal::USR1, Signal::USR2].contains(&signal) {
                         return Ok(128 + number as u8);

@@ -56,8 +56,13 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
     {
         return Err(format!("the job has no node {name}"));
     }
+    let needs_others = shape
+        .nodes
+        .is_some_and(|nodes| nodes.min(shape.tasks.unwrap_or(nodes)) as usize > shape.named.len());
+    let is_required = |room: &Room<'_>| needs_others && is_in(&shape.named, room);
     let is_open = |room: &&Room<'_>| {
-        (shape.named.is_empty() || is_in(&shape.named, room)) && !is_in(&shape.excluded, room)
+        (shape.named.is_empty() || needs_others || is_in(&shape.named, room))
+            && !is_in(&shape.excluded, room)
     };
     let mut open: Vec<_> = rooms.iter().skip(shape.skipped as usize).filter(is_open).collect();
     let most = open.len() as u32;
@@ -82,6 +87,7 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
         None if shape.is_exact && !shape.overlaps => room.busy,
         _ => u32::from(!shape.overlaps && !room.has_cpus(needed)),
     });
+    open.sort_by_key(|room| !is_required(room));
     let choose = |ignores_others: bool| {
         let share = |room: &&Room<'_>| {
             let count = gpus.unwrap_or(room.taken.len());
@@ -92,7 +98,8 @@ pub(super) fn place(shape: &Shape, rooms: &[Room<'_>]) -> Result<Option<Vec<Shar
             Some(share).filter(|share| has_cpus && share.gpus.len() == count)
         };
         let shares: Vec<Share> = open.iter().filter_map(share).take(nodes as usize).collect();
-        (shares.len() == nodes as usize).then_some(shares)
+        let has_required = open.iter().all(|room| !is_required(room) || share(room).is_some());
+        (has_required && shares.len() == nodes as usize).then_some(shares)
     };
     if choose(true).is_none() {
         let has = open.iter().map(|room| room.taken.len()).max().unwrap_or(0);

@@ -97,6 +97,8 @@ pub(crate) struct Step {
     pub(crate) shape: Shape,
     /// The options that choose its processes and nodes, as they were typed.
     pub(crate) layout_options: String,
+    /// The same for its GPUs.
+    pub(crate) gpu_options: String,
     pub(crate) variables: Vec<(ByteBuf, ByteBuf)>,
     pub(crate) folder: ByteBuf,
     pub(crate) umask: u32,
@@ -119,6 +121,15 @@ pub(crate) struct Step {
 }
 
 impl Step {
+    /// Adds the options that make the step too large to the reason why it does not fit its job.
+    pub(super) fn refusal(&self, why: String) -> String {
+        let options = format!("{}, {}", self.layout_options, self.gpu_options);
+        match options.trim_matches([',', ' ']) {
+            "" => why,
+            options => format!("{why}: change {options}, or the job"),
+        }
+    }
+
     /// The patterns of the files for its two outputs.
     pub(super) fn patterns(&self) -> [Option<&String>; 2] {
         let [output, error] = self.files.each_ref().map(Option::as_ref);

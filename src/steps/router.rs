@@ -90,6 +90,7 @@ impl Router {
                     self.start(key, &step, (shares, !shape.overlaps), place);
                 }
                 Err(why) => {
+                    let why = step.refusal(why);
                     self.waiting.remove(at);
                     self.effects.push_back(Effect::ToClient(key, Answer::Refused(why)));
                 }

@@ -1,5 +1,6 @@
 //! Turns a step that was placed into the processes of each node, with their variables and files.
 
+mod differences;
 mod shape;
 
 use std::collections::BTreeMap;
@@ -103,6 +104,9 @@ impl Context<'_> {
             left_out.iter().map(|name| (ByteBuf::from(*name), Change::Unset)).collect();
         changes.extend(self.changes());
         changes.push((ByteBuf::from(TASKS), Change::Unset));
+        if place.setup.is_batch && shares.iter().all(|share| share.gpus.is_empty()) {
+            changes.push((ByteBuf::from("SLURM_GPUS_ON_NODE"), Change::Unset));
+        }
         let folder = match step.is_outside && !place.setup.is_in_place {
             true => Folder::First,
             false => place.describe(&step.folder),
@@ -267,7 +271,8 @@ impl Context<'_> {
             }
         }
         if self.step.shape.is_exact && self.place.setup.is_batch {
-            own.set(&["SLURM_CPUS_ON_NODE"], shares[index].cpus);
+            let most = self.place.number("SLURM_CPUS_ON_NODE").unwrap_or(u32::MAX);
+            own.set(&["SLURM_CPUS_ON_NODE"], shares[index].cpus.min(most));
         }
         let mut seen = self.binding().choose(gpus, local);
         if seen.is_empty() && self.shape().gpus_per_task != Some(0) {
@@ -285,7 +290,9 @@ impl Context<'_> {
                 &["CUDA_VISIBLE_DEVICES"],
                 if seen.is_empty() { "-1".into() } else { seen.join(",") },
             );
-            own.set(&["SLURM_GPUS_ON_NODE"], gpus.len());
+            if !gpus.is_empty() || !self.place.setup.is_batch {
+                own.set(&["SLURM_GPUS_ON_NODE"], gpus.len());
+            }
         }
         own.0
     }

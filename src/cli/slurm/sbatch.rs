@@ -114,8 +114,12 @@ async fn describe(
         Some(why) => {
             anchor_files(&mut job.options);
             use_copy(&mut job, project.as_ref());
-            if project.is_some() && job.options.chdir.is_none() {
+            if let Some(project) = project.filter(|_| job.options.chdir.is_none()) {
                 job.options.out = vec![".".into()];
+                if !job.start_in.as_os_str().is_empty() {
+                    // Scripts also write into `$SLURM_SUBMIT_DIR`.
+                    job.options.out.push(project.start_as_result());
+                }
             }
             tell_not_in_place(&why, script, &job, context);
         }

@@ -26,21 +26,25 @@ use crate::steps::messages::{Answer, Request, Shape, Step};
 use crate::steps::tell;
 
 /// Options that a step cannot follow, although they would change what it does.
-const REFUSED: [&str; 9] = [
+const REFUSED: [&str; 13] = [
     "container",
     "container-image",
+    "epilog",
     "gid",
     "gpus-per-socket",
     "multi-prog",
     "nodefile",
+    "prolog",
+    "task-epilog",
+    "task-prolog",
     "test-only",
     "tres-per-task",
     "uid",
 ];
 
 /// Options that limit or bind the processes of a step in Slurm, and have no effect here.
-const IGNORED: &str = "constraint cores-per-socket cpu-freq cpus-per-gpu extra-node-info gpu-freq \
-    hint mem mem-bind mem-per-cpu mem-per-gpu mincpus ntasks-per-core ntasks-per-socket \
+const IGNORED: &str = "accel-bind constraint cores-per-socket cpu-freq cpus-per-gpu extra-node-info \
+    gpu-freq hint mem mem-bind mem-per-cpu mem-per-gpu mincpus ntasks-per-core ntasks-per-socket \
     preserve-env sockets-per-node threads-per-core";
 
 const OF_LAYOUT: &str = "cpus-per-task exclude nodelist nodes ntasks ntasks-per-gpu ntasks-per-node \
@@ -83,7 +87,9 @@ pub(super) fn describe(
     caller: Caller,
 ) -> Result<(Step, Wishes), String> {
     let options = &with_defaults(options);
-    if let Some(option) = options.0.iter().find(|it| REFUSED.contains(&it.name)) {
+    if let Some(option) =
+        options.0.iter().find(|it| REFUSED.contains(&it.name) && it.value != "none")
+    {
         return Err(format!("{}: this option does not work here", option.typed));
     }
     if options.get("mpi").is_some_and(|kind| kind != "none") {
@@ -107,7 +113,7 @@ pub(super) fn describe(
         .for_each(|warning| tell(&format!("srun: warning: {warning}")));
     if let Some(folder) = options.get("chdir") {
         let folder =
-            std::fs::canonicalize(&folder).map_err(|error| format!("{folder}: {error}"))?;
+            std::fs::canonicalize(&folder).map_err(|error| format!("--chdir {folder}: {error}"))?;
         step.folder = ByteBuf::from(folder.as_os_str().as_bytes());
     }
     match options.get("input").as_deref() {
@@ -115,7 +121,8 @@ pub(super) fn describe(
         Some("none") => step.has_input = false,
         Some(task) if task.parse::<u32>().is_ok() => step.reader = task.parse().ok(),
         Some(file) => {
-            let opened = std::fs::File::open(file).map_err(|error| format!("{file}: {error}"))?;
+            let opened =
+                std::fs::File::open(file).map_err(|error| format!("--input {file}: {error}"))?;
             rustix::stdio::dup2_stdin(opened).map_err(|error| error.to_string())?;
             step.has_input = true;
         }
@@ -130,6 +137,7 @@ pub(super) fn describe(
         command: command.iter().map(|word| ByteBuf::from(word.as_bytes())).collect(),
         shape: shape(options)?,
         layout_options: typed(options, OF_LAYOUT),
+        gpu_options: typed(options, &GPUS.join(" ")),
         is_outside,
         is_unbuffered: options.has("unbuffered"),
         limits: Limits::own(options.get("propagate").as_deref())?,
@@ -141,7 +149,9 @@ pub(super) fn describe(
     let wishes = Wishes {
         labels: options.has("label"),
         is_quiet: options.has("quiet"),
-        is_immediate: options.has("immediate"),
+        patience: options
+            .get("immediate")
+            .map(|secs| Duration::from_secs(secs.parse().unwrap_or(0))),
         ends_all: options.get("kill-on-bad-exit").map(|value| value != "0"),
         time_limit: secs.map(|secs| Duration::from_secs(secs.next_multiple_of(60))),
     };
@@ -188,24 +198,48 @@ fn differences(options: &Options, program: &OsString) -> Vec<String> {
             "{files} starts at --chdir; in Slurm, a file for all processes does not"
         ));
     }
+    warnings.extend(gpu_differences(options));
+    warnings
+}
+
+/// The value of an option of the job, which Slurm adds to those of each step.
+fn inherited(name: &str) -> Option<String> {
+    std::env::var(format!("SLURM_{}", name.to_uppercase().replace('-', "_"))).ok()
+}
+
+fn gpu_differences(options: &Options) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let is_inherited = |name: &&str| inherited(name).is_some() && !options.has(name);
     let of_job = std::env::var(GPU_MODEL).ok();
-    for option in options.0.iter().filter(|option| GPUS.contains(&option.name)) {
-        let each = ["cpus-per-gpu", "mem-per-gpu"]
-            .into_iter()
-            .filter(|_| option.value == "none" || option.value == "gpu:0");
-        for inherited in each.chain(["gpus", "gpus-per-node", "gpus-per-task"]) {
-            let variable = format!("SLURM_{}", inherited.to_uppercase().replace('-', "_"));
-            if std::env::var_os(variable).is_some() && !options.has(inherited) {
-                let typed = &option.typed;
-                warnings.push(format!(
-                    "{typed} replaces the job's --{inherited}; Slurm would apply both"
-                ));
+    for Given { typed, value, .. } in options.0.iter().filter(|option| GPUS.contains(&option.name))
+    {
+        let spec = value.to_string_lossy().parse::<GpuSpec>().ok().filter(|_| value != "none");
+        let spec = spec.unwrap_or_default();
+        let each = ["cpus-per-gpu", "mem-per-gpu"].into_iter().filter(|_| spec.count == 0);
+        for name in each.chain(["gpus", "gpus-per-node", "gpus-per-task"]).filter(is_inherited) {
+            warnings.push(format!("{typed} replaces the job's --{name}; Slurm would apply both"));
+        }
+        if spec.model.is_some() && of_job.is_some() && spec.model != of_job {
+            warnings.push(format!("{typed}: a step gets GPUs of its job, of any model"));
+        }
+    }
+    for other in ["gpus-per-task", "ntasks-per-node"] {
+        for (own, of_job) in [("ntasks-per-gpu", other), (other, "ntasks-per-gpu")] {
+            if options.has(own) && is_inherited(&of_job) {
+                warnings.push(format!("Slurm would refuse --{own} with the job's --{of_job}"));
             }
         }
-        let spec = option.value.to_string_lossy().parse::<GpuSpec>().unwrap_or_default();
-        if spec.model.is_some() && of_job.is_some() && spec.model != of_job {
-            warnings.push(format!("{}: a step gets GPUs of its job, of any model", option.typed));
-        }
+    }
+    let each = options.get("gpus-per-task").or_else(|| inherited("gpus-per-task"));
+    if let Some(each) = each.filter(|each| each.contains(':')) {
+        warnings.push(format!(
+            "with --gpus-per-task {each}, a process sees its own GPUs; with a model, Slurm may list none"
+        ));
+    }
+    let ways: Vec<_> = GPUS.into_iter().filter(|name| options.has(name)).collect();
+    if ways.len() > 1 {
+        warnings
+            .push(format!("only one of --{} counts; Slurm would apply each", ways.join(", --")));
     }
     warnings
 }
@@ -215,7 +249,9 @@ fn tell_options(variables: &mut Vec<(ByteBuf, ByteBuf)>, options: &Options) {
     for option in &options.0 {
         let value = option.value.to_string_lossy().into_owned();
         let told = match option.name {
-            "distribution" | "overcommit" => told(option.name, &value),
+            "distribution" | "hint" | "overcommit" | "threads-per-core" => {
+                told(option.name, &value)
+            }
             "job-name" => Some(("JOB_NAME", value)),
             "ntasks-per-node" | "tasks-per-node" => Some(("NTASKS_PER_NODE", value)),
             _ => None,

@@ -94,6 +94,12 @@ pub(crate) fn divide(args: &mut JobOptions) -> Result<(), Error> {
         args.nodes = args.nodes.or_else(|| implied.filter(|nodes| *nodes > 1));
         let nodes = args.nodes.unwrap_or(1);
         let share = NonZeroU32::new(all.get().div_ceil(nodes)).unwrap_or(all);
+        // Beside `--ntasks`, `--ntasks-per-node` is only a limit, and each node has a process.
+        let most =
+            NonZeroU32::new(all.get().saturating_sub(nodes.saturating_sub(1))).unwrap_or(share);
+        if each > Some(most) {
+            args.ntasks_per_node = Some(Processes::Number(most));
+        }
         let each = *args.ntasks_per_node.get_or_insert(Processes::Number(share));
         if nodes > 1 && each.number(0).saturating_mul(nodes) > all.get() && all.get() >= nodes {
             args.env.push(format!("{TASKS}={all}").into());
@@ -133,7 +139,7 @@ pub(crate) fn add_up(args: &mut JobOptions, starts_steps: bool) -> Result<(), Er
         // With it, `srun` gives each process its own GPUs.
         args.env.push(format!("SLURM_GPUS_PER_TASK={}", one.count).into());
         // `--gpus 8 --gpus-per-task 2` are four processes.
-        let fitting = args.gpu_count() / one.count.max(1);
+        let fitting = args.gpu_count().checked_div(one.count).unwrap_or(1);
         let processes = args.ntasks_per_node.map_or(fitting, |it| it.number(args.gpu_count()));
         if let Some(number) = NonZeroU32::new(processes).filter(|number| number.get() > 1) {
             args.ntasks_per_node.get_or_insert(Processes::Number(number));

@@ -8,7 +8,7 @@ use crate::client::job::processes::Shares;
 
 /// Options that have no effect on what a job does, or that a command handles itself.
 const SILENT: &str = "account bell clusters comment cpu-bind cpu_bind distribution exact gpu-bind \
-    immediate kill-on-bad-exit label no-bell no-requeue no-shell overcommit overlap oversubscribe \
+    immediate kill-on-bad-exit label no-bell no-requeue no-shell overcommit overlap \
     parsable partition preserve-env qos quiet requeue unbuffered verbose wait wait-all-nodes wckey \
     wrap";
 
@@ -67,17 +67,7 @@ pub(super) fn of_options(slurm: &SlurmOptions, has_steps: bool) -> Vec<String> {
         warnings.push(format!("ignored {}", ignored.join(", ")));
     }
     warnings.extend(of_any(|name| slurm.has(name).then(|| slurm.text(name))));
-    for (name, file) in [("output", &slurm.job.files.output), ("error", &slurm.job.files.error)] {
-        let start = Path::new(slurm.job.chdir.as_deref().unwrap_or_else(|| ".".as_ref()));
-        let folder = file.as_ref().and_then(|file| Path::new(file).parent()?.to_str());
-        if let Some(folder) =
-            folder.filter(|path| !path.contains('%') && !start.join(path).exists())
-        {
-            warnings.push(format!(
-                "--{name} creates the directory {folder}; in Slurm, the job would fail"
-            ));
-        }
-    }
+    warnings.extend(of_files(slurm));
     let JobOptions { gpus, shares, node, .. } = &slurm.job;
     let specs = [gpus, &shares.gpus_in_all, &shares.gpus_per_task];
     let specs: Vec<_> = specs.into_iter().flatten().collect();
@@ -97,6 +87,14 @@ pub(super) fn of_options(slurm: &SlurmOptions, has_steps: bool) -> Vec<String> {
         slurm.has("gpus-per-task") && !counts.iter().any(|name| slurm.has(name)),
         "--gpus-per-task is for one process on each node; Slurm may ask for --ntasks",
     );
+    warn(
+        slurm.has("ntasks-per-gpu") && slurm.has("cpus-per-task") && !slurm.has("ntasks"),
+        "each process of --ntasks-per-gpu gets --cpus-per-task; Slurm may count them only once",
+    );
+    warn(
+        slurm.text("export").eq_ignore_ascii_case("nil"),
+        "--export=NIL means NONE; in Slurm, the script would not even have HOME",
+    );
     let named = node_list(&slurm.text("nodelist")).unwrap_or_default().len() as u32;
     warn(
         node.is_none() && slurm.job.nodes.is_some_and(|nodes| nodes < named),
@@ -110,6 +108,28 @@ pub(super) fn of_options(slurm: &SlurmOptions, has_steps: bool) -> Vec<String> {
         has_steps && slurm.exports_all == Some(false),
         "srun passes on the variables of the script; Slurm would apply --export there, too",
     );
+    warnings
+}
+
+fn of_files(slurm: &SlurmOptions) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let start = Path::new(slurm.job.chdir.as_deref().unwrap_or_else(|| ".".as_ref()));
+    for (name, file) in [("output", &slurm.job.files.output), ("error", &slurm.job.files.error)] {
+        let folder = file.as_ref().and_then(|file| Path::new(file).parent()?.to_str());
+        if let Some(folder) =
+            folder.filter(|path| !path.contains('%') && !start.join(path).exists())
+        {
+            warnings.push(format!(
+                "--{name} creates the directory {folder}; in Slurm, the job would fail"
+            ));
+        }
+    }
+    let input = slurm.text("input");
+    let is_file = !input.is_empty() && !input.eq_ignore_ascii_case("none") && !input.contains('%');
+    if is_file && !start.join(&input).exists() {
+        warnings
+            .push(format!("--input {input} does not exist here; the job fails without that file"));
+    }
     warnings
 }
 
@@ -130,7 +150,7 @@ pub(super) fn of_layout(asked: &JobOptions) -> Vec<String> {
     }
     let gpus = gpus_in_all.as_ref().map(|all| all.count);
     let free = [
-        ("ntasks", named.filter(|_| each.is_none())),
+        ("ntasks", named.filter(|all| each.is_none_or(|each| each.saturating_mul(nodes) > *all))),
         ("gpus", gpus.filter(|_| asked.gpus.is_none())),
     ];
     for (option, count) in free {
@@ -157,7 +177,10 @@ pub(super) fn of_layout(asked: &JobOptions) -> Vec<String> {
     if let Some([(one, first), (other, second)]) =
         totals.windows(2).find(|pair| pair[0].1 != pair[1].1)
     {
-        warnings.push(format!("{one} means {first} GPUs in all, but {other} {second}: keep one"));
+        let in_slurm = if asked.nodes.is_none() { "; Slurm may take more nodes" } else { "" };
+        warnings.push(format!(
+            "{one} means {first} GPUs in all, but {other} {second}: keep one{in_slurm}"
+        ));
     }
     warnings
 }

@@ -26,7 +26,7 @@ pub(crate) const GPU_MODEL: &str = "GPUVINE_ASKED_MODEL";
 const SUBMIT_DIR: &str = "SLURM_SUBMIT_DIR=";
 
 /// Options that a job finds in its variables, after `SLURM_`.
-const TOLD: [(&str, &str); 17] = [
+const TOLD: [(&str, &str); 18] = [
     ("account", "JOB_ACCOUNT"),
     ("gpus-per-task", "GPUS_PER_TASK"),
     ("cpus-per-gpu", "CPUS_PER_GPU"),
@@ -36,6 +36,7 @@ const TOLD: [(&str, &str); 17] = [
     ("gpu-bind", "GPU_BIND"),
     ("gpus", "GPUS"),
     ("gpus-per-node", "GPUS_PER_NODE"),
+    ("hint", "THREADS_PER_CORE"),
     ("ntasks-per-core", "NTASKS_PER_CORE"),
     ("ntasks-per-gpu", "NTASKS_PER_GPU"),
     ("ntasks-per-socket", "NTASKS_PER_SOCKET"),
@@ -127,8 +128,10 @@ pub(crate) fn told(option: &str, value: &str) -> Option<(&'static str, String)> 
     let (_, name) = TOLD.into_iter().find(|(known, _)| *known == option)?;
     let value = match option {
         "account" | "qos" => value.to_lowercase(),
+        "distribution" if value.starts_with("plane=") => "plane".into(),
         "distribution" => value.to_lowercase().replace('*', "block"),
         "export" if value.eq_ignore_ascii_case("all") => return None,
+        "hint" => (value == "nomultithread").then(|| "1".into())?,
         "open-mode" => value.to_lowercase().chars().take(1).collect(),
         "overcommit" => "1".into(),
         "partition" => value.split(',').take(1).collect(),
@@ -149,6 +152,8 @@ fn variables(slurm: &SlurmOptions, options: &JobOptions) -> Result<Vec<OsString>
     all.extend(
         TOLD.iter().filter_map(|(option, _)| told(option, &slurm.get(option)?.to_string_lossy())),
     );
+    let distribution = slurm.text("distribution");
+    all.extend(distribution.strip_prefix("plane=").map(|size| ("DIST_PLANESIZE", size.into())));
     let mib = |bytes: u64| (bytes >> 20).to_string();
     all.extend(options.shares.mem_per_cpu.map(|bytes| ("MEM_PER_CPU", mib(bytes))));
     all.extend(options.shares.mem_per_gpu.map(|bytes| ("MEM_PER_GPU", mib(bytes))));
@@ -223,7 +228,7 @@ pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
             .shares
             .gpus_per_task
             .as_ref()
-            .filter(|gpus| gpus.count > 0)
+            .filter(|gpus| gpus.count > 0 || asked.nodes.is_some())
             .map(|_| summed.nodes.unwrap_or(1))
     });
     job.details.tasks = tasks;
@@ -244,7 +249,14 @@ pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
     if asked.mem.is_none() {
         variables.push(variable("MEM_PER_NODE", None));
     }
-    hidden.push(variable("NTASKS_PER_NODE", asked.ntasks_per_node.and(each)));
+    let named = asked.ntasks_per_node.map(|each| each.number(summed.gpu_count()));
+    hidden.push(variable("NTASKS_PER_NODE", named));
+    if let Some(named) = named.filter(|named| Some(*named) > each) {
+        // Slurm repeats the option here, although the job has fewer processes.
+        let nodes = summed.nodes.filter(|nodes| *nodes > 1).map(|nodes| format!("(x{nodes})"));
+        let counts = format!("{named}{}", nodes.unwrap_or_default());
+        variables.push(("SLURM_TASKS_PER_NODE".into(), Some(counts)));
+    }
     let gpus = asked.shares.gpus_per_task.as_ref().map(ToString::to_string);
     hidden.push(("SLURM_GPUS_PER_TASK".into(), gpus));
     if !job.setup.is_slurm {

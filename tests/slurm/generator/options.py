@@ -17,7 +17,8 @@ class Option(NamedTuple):
 
 
 GPUS = "GPU|accepted|exit"
-MEMORY = "_MEM_|accepted|exit"
+# After `srun --mem=0`, Slurm sets no SLURM_DISTRIBUTION.
+MEMORY = "_MEM_|accepted|exit|DISTRIBUTION"
 CPUS = "CPU|_MEM_"
 # Together with --nodes, a number of threads makes Slurm set a number of tasks.
 THREADS = "CPU|THREADS|_CORE|TASKS|NPROCS|processes"
@@ -39,9 +40,11 @@ OPTIONS = {option.name: option for option in [
     Option("time", "t", 55, 2, "10 01:00:00 48:00:00 1-00:00:00 30:00",
            "2-12 1-2:30 0 0:90 1:2:3 UNLIMITED infinite -1 0-00:05 100:00:00 1h", "TimeLimit"),
     Option("output", "o", 50, 5, OUTPUT, PATTERNS, f"{FILES}|batch processes"),
-    Option("error", "e", 22, 2, "%j.err logs/%x-%j.err %A_%a.err", f"{OUTPUT} /dev/null", FILES),
+    Option("error", "e", 22, 2, "%j.err logs/%x-%j.err %A_%a.err", f"{OUTPUT} /dev/null",
+           f"{FILES}|batch processes"),
     Option("open-mode", "", 4, 1, "append truncate", "APPEND a t Truncate", FILES),
-    Option("input", "i", 0.7, 1, "input.txt /dev/null", "none 0 all", FILES),
+    Option("input", "i", 0.7, 1, "input.txt /dev/null", "none 0 all",
+           f"{FILES}|^exit|JobState|TimeLimit"),
     Option("array", "a", 12, 0, "0-1 1-3 0-2%1 1,3", "0 7 0-4:2 1-2,5 3,1 0-4:4%2 01-02 [1-2] 2-1"),
     Option("nodes", "N", 45, 14, "1 1 1 2 2", "1-1 2-2 1-2 01", LAYOUT),
     Option("ntasks", "n", 30, 25, "1 1 2 2 4", "3 5 8 10 02 0", LAYOUT),

@@ -13,8 +13,8 @@ from .shrink import Examples
 from .verdict import Trial
 
 FILE = Path(__file__).with_name("recorded.jsonl")
-# Keeps the replay below a minute.
-SCRIPTS_MAX = 50
+# Keeps the replay below two minutes.
+SCRIPTS_MAX = 70
 
 
 def load() -> dict[Script, Observation]:

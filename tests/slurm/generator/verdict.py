@@ -4,7 +4,7 @@ import re
 from typing import NamedTuple
 
 from .facts import UNSET, Facts, Observation
-from .options import OPTIONS
+from .options import LAYOUT, OPTIONS
 from .script import STEPS, Part, Script
 
 # From best to worst.
@@ -15,6 +15,8 @@ GENERIC = re.compile(
     r"|what -e names|^gpuvine: (waiting for the nodes|copying|its results"
     r"|job \w+ accepted|sent|received|nothing to send|no results|the job starts with)"
 )
+# Warnings that Slurm would place a job differently. All facts of its layout depend on that.
+OTHER_LAYOUT = re.compile(r"^gpuvine: .*Slurm (would fill the first node|may take more nodes)")
 
 
 class Difference(NamedTuple):
@@ -99,6 +101,11 @@ def errors(observation: Observation) -> list[str]:
     return [it for it in lines if re.search("error|fatal|rejected|^srun:|^sbatch:", it)] or lines
 
 
+def is_refused(step: str, slurm: Observation) -> bool:
+    has_failed = f"{step} exit" in slurm.facts and f"{step} processes" not in slurm.facts
+    return has_failed and bool(re.search("Unable to create|exclusive", " ".join(slurm.messages)))
+
+
 def gist(lines: list[str]) -> str:
     line = re.sub(r"^(\w+: )+|job.sh:? (line \d+: )?|\b[0-9a-z]{12} ", "", "".join(lines[:1]))
     return re.sub(r"\d+", "N", line)[:90]
@@ -115,7 +122,9 @@ def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> D
         told, notes = "refused", errors(ours)
         parts = [part for part in parts if part.place in ("batch", fact.split()[0])]
         cause = f"only gpuvine fails: {gist(notes)}"
-    elif expected == "no" and fact == "accepted" or subject == "step exit" and found == UNSET:
+    elif (expected == "no" and fact == "accepted") or (
+        subject == "step exit" and (found == UNSET or is_refused(fact.split()[0], slurm))
+    ):
         told, reason = "warned", " ".join(errors(slurm)).replace("error:", "")
         parts = [
             it for it in parts if it.option.rstrip("s") in reason.lower() or explains(it, fact)
@@ -124,7 +133,8 @@ def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> D
         parts += [it for it in script.parts if it.option and is_named(it, announced)]
         cause = f"only Slurm fails: {gist(errors(slurm))}"
     else:
-        told, parts = "warned", [part for part in parts if explains(part, fact)]
+        layout = " ".join(filter(OTHER_LAYOUT.search, notes)) if re.search(LAYOUT, fact) else ""
+        told, parts = "warned", [it for it in parts if explains(it, fact) or is_named(it, layout)]
         kind = "is missing" if found == UNSET else "is extra" if expected == UNSET else "differs"
         cause = f"{subject} {kind}"
     is_told = any(is_named(part, line) for part in parts for line in notes)
