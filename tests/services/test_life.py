@@ -114,3 +114,11 @@ def test_a_server_gets_requests_only_while_it_answers(lab):
 def test_a_mistyped_command_is_named(lab):
     serve = lab.typed("ada", "serve", "--name=chat", "nosuch")
     assert serve.wait() == 1 and "nosuch: command not found" in serve.stderr, serve
+
+
+def test_options_that_a_service_cannot_follow_are_refused(lab):
+    file = lab.root / "nested.toml"
+    file.write_text('file = "other.toml"')
+    for option, cause in [("--retries=2", "--retries"), (f"--file={file}", "another one")]:
+        refused = lab.typed("ada", "serve", "--name=x", option, "true")
+        assert refused.wait() == 2 and cause in refused.stderr

@@ -75,7 +75,14 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
         binding.parse::<Binding>().map_err(Failure::usage)?;
     }
     resolve_dependencies(job, client).await?;
-    count_nodes(&mut job.options, client).await?;
+    if let Some(count) = fewest_nodes(&job.options, client).await? {
+        match single_node_option(&job.options) {
+            Some(option) => job.differences.push(format!(
+                "{option} keeps the job on one node, where it may be rejected; Slurm would take {count} nodes"
+            )),
+            None => job.options.nodes = Some(count),
+        }
+    }
     if job.setup.is_slurm {
         // Slurm counts time limits in whole minutes.
         job.options.time = job.options.time.map(|secs| secs.next_multiple_of(60));
@@ -96,16 +103,23 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
     Ok(())
 }
 
-/// A job that names no number of nodes gets the fewest on which its processes and GPUs have room.
-async fn count_nodes(job: &mut JobOptions, client: &Client) -> Result<(), Failure> {
-    let JobOptions { nodes, ntasks_per_node, shares, cpus, .. } = &*job;
+fn single_node_option(job: &JobOptions) -> Option<&'static str> {
+    let options = [
+        ("--array", job.array.is_some()),
+        ("--nodelist or --nodefile", job.node.is_some()),
+        ("a terminal", job.tty),
+    ];
+    options.into_iter().find_map(|(option, is_given)| is_given.then_some(option))
+}
+
+/// The fewest nodes with room for a job that names no number of them, if one is too few.
+async fn fewest_nodes(job: &JobOptions, client: &Client) -> Result<Option<u32>, Failure> {
+    let JobOptions { nodes, ntasks_per_node, shares, cpus, .. } = job;
     let gpus = shares.gpus_in_all.as_ref().map_or(0, |all| all.count);
     let tasks = shares.ntasks_in_all.map(u32::from);
     let most = tasks.unwrap_or(gpus);
-    // An array or a terminal can have only one node.
-    let is_single = job.node.is_some() || job.array.is_some() || job.tty;
-    if nodes.is_some() || ntasks_per_node.is_some() && tasks.is_some() || is_single || most <= 1 {
-        return Ok(());
+    if nodes.is_some() || ntasks_per_node.is_some() && tasks.is_some() || most <= 1 {
+        return Ok(None);
     }
     let all = nodes::without_gpus(client).await?;
     let has_room = |count: &u32, usual_cpus: u32| {
@@ -124,8 +138,7 @@ async fn count_nodes(job: &mut JobOptions, client: &Client) -> Result<(), Failur
     };
     // A process gets a CPU if there are enough, also if the job names none.
     let fewest = |cpus| (1..=most.min(all.len() as u32)).find(|count| has_room(count, cpus));
-    job.nodes = fewest(1).or_else(|| fewest(0)).filter(|count| *count > 1);
-    Ok(())
+    Ok(fewest(1).or_else(|| fewest(0)).filter(|count| *count > 1))
 }
 
 /// Handles the dependencies that are about the queue as it is now, and names one that differs.

@@ -271,6 +271,7 @@ fn time(job: &JobView, name: &str, style: Style) -> String {
     let begins = if let Some(JobReason::NotBefore { at }) = job.cause { Some(at) } else { None };
     match name {
         "submittime" | "submit" => style.time(wall(job.submitted.as_ref())),
+        "eligibletime" => style.time(begins),
         "starttime" => style.time(started.or(ended).or(begins)),
         "start" => style.time(started.or(ended)),
         "endtime" => style.time(ended.or_else(|| wall(job.ends_by.as_ref()))),

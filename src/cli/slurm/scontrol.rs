@@ -22,7 +22,12 @@ const JOB: [&[(&str, &str)]; 15] = [
     &[("Priority", "priority"), ("Nice", "nice"), ("Account", "account"), ("QOS", "qos")],
     &[("Restarts", "restarts"), ("BatchFlag", "batchflag"), ("ExitCode", "exitcode")],
     &[("RunTime", "timeused"), ("TimeLimit", "timelimit")],
-    &[("SubmitTime", "submittime"), ("StartTime", "starttime"), ("EndTime", "endtime")],
+    &[
+        ("SubmitTime", "submittime"),
+        ("EligibleTime", "eligibletime"),
+        ("StartTime", "starttime"),
+        ("EndTime", "endtime"),
+    ],
     &[("Partition", "partition")],
     &[("NodeList", "nodelist"), ("BatchHost", "batchhost")],
     &[("NumNodes", "numnodes"), ("NumCPUs", "numcpus"), ("NumTasks", "numtasks")],

@@ -94,11 +94,9 @@ pub(crate) fn divide(args: &mut JobOptions) -> Result<(), Error> {
         args.nodes = args.nodes.or_else(|| implied.filter(|nodes| *nodes > 1));
         let nodes = args.nodes.unwrap_or(1);
         let share = NonZeroU32::new(all.get().div_ceil(nodes)).unwrap_or(all);
-        // Beside `--ntasks`, `--ntasks-per-node` is only a limit, and each node has a process.
-        let most =
-            NonZeroU32::new(all.get().saturating_sub(nodes.saturating_sub(1))).unwrap_or(share);
-        if each > Some(most) {
-            args.ntasks_per_node = Some(Processes::Number(most));
+        // Slurm reserves room for all of `--ntasks-per-node`, unless the job has only one process.
+        if all == NonZeroU32::MIN && each.is_some() {
+            args.ntasks_per_node = None;
         }
         let each = *args.ntasks_per_node.get_or_insert(Processes::Number(share));
         if nodes > 1 && each.number(0).saturating_mul(nodes) > all.get() && all.get() >= nodes {

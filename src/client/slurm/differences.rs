@@ -148,6 +148,9 @@ pub(super) fn of_layout(asked: &JobOptions) -> Vec<String> {
             "Slurm would refuse --ntasks {tasks} with --ntasks-per-node {each} and --nodes {nodes}"
         ));
     }
+    if named.is_some() && named < each && (gpus_per_task.is_some() || asked.cpus > Some(1)) {
+        warnings.push("--ntasks-per-node is above --ntasks; Slurm may refuse the job".into());
+    }
     let gpus = gpus_in_all.as_ref().map(|all| all.count);
     let free = [
         ("ntasks", named.filter(|all| each.is_none_or(|each| each.saturating_mul(nodes) > *all))),

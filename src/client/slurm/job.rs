@@ -207,7 +207,7 @@ pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
     if let Some(nodes) = job.options.nodes.filter(|nodes| *nodes > 1) {
         let conflicts = [
             ("--array", asked.array.is_some()),
-            ("--nodelist with one name", asked.node.is_some()),
+            ("--nodelist or --nodefile with one name", asked.node.is_some()),
         ];
         if let Some((option, _)) = conflicts.into_iter().find(|(_, is_given)| *is_given) {
             return Err(Error::usage(format!(
@@ -228,7 +228,7 @@ pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
             .shares
             .gpus_per_task
             .as_ref()
-            .filter(|gpus| gpus.count > 0 || asked.nodes.is_some())
+            .filter(|gpus| gpus.count > 0 || asked.nodes.is_some() && asked.cpus.is_none())
             .map(|_| summed.nodes.unwrap_or(1))
     });
     job.details.tasks = tasks;
@@ -251,11 +251,9 @@ pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
     }
     let named = asked.ntasks_per_node.map(|each| each.number(summed.gpu_count()));
     hidden.push(variable("NTASKS_PER_NODE", named));
-    if let Some(named) = named.filter(|named| Some(*named) > each) {
-        // Slurm repeats the option here, although the job has fewer processes.
-        let nodes = summed.nodes.filter(|nodes| *nodes > 1).map(|nodes| format!("(x{nodes})"));
-        let counts = format!("{named}{}", nodes.unwrap_or_default());
-        variables.push(("SLURM_TASKS_PER_NODE".into(), Some(counts)));
+    if named > each {
+        // Slurm repeats the option here, although the job has only one process.
+        variables.push(variable("TASKS_PER_NODE", named));
     }
     let gpus = asked.shares.gpus_per_task.as_ref().map(ToString::to_string);
     hidden.push(("SLURM_GPUS_PER_TASK".into(), gpus));

@@ -28,7 +28,7 @@ DEFAULTS = {
     "SLURM_JOB_ACCOUNT": "account",
     "SLURM_JOB_QOS": "qos",
 }
-GIVEN_FILES = {"hosts.txt", "input.txt", "logs/old.log"}
+GIVEN_FILES = {"hosts.txt": "n1\n", "input.txt": "said: old\n", "logs/old.log": "said: old\n"}
 
 
 class Observation(NamedTuple):
@@ -127,7 +127,8 @@ def observe(script: Script, way: str, result: dict[str, Any]) -> Observation:
         text = text.replace(result["folder"], "DIR")
         return re.sub(r"\d{7,}", lambda number: ids.get(number[0], number[0]), text)
 
-    texts = {f"file {name}": it for name, it in result["files"].items() if name not in GIVEN_FILES}
+    files = result["files"].items()
+    texts = {f"file {name}": text for name, text in files if GIVEN_FILES.get(name) != text}
     texts["terminal"] = f"{result['stderr']}\n{answer if is_attached else ''}"
     lines = [general(line) for text in texts.values() for line in text.splitlines()]
     messages = list(dict.fromkeys(line for line in lines if line and not is_output(line)))

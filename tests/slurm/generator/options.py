@@ -121,7 +121,7 @@ OPTIONS = {option.name: option for option in [
     Option("get-user-env", "", 0.5, 0, "_", "10L", "FROM_"),
     Option("gpu-freq", "", RARE, RARE, "high"),
     Option("gpus-per-socket", "", RARE, RARE, "1", "", GPUS),
-    Option("gres-flags", "", 0.5, RARE, "enforce-binding disable-binding"),
+    Option("gres-flags", "", 0.5, RARE, "enforce-binding disable-binding", "", "CPU"),
     Option("ignore-pbs", "", RARE, 0),
     Option("immediate", "I", 0, RARE, "10"),
     Option("kill-on-invalid-dep", "", RARE, 0, "yes no"),

@@ -70,6 +70,9 @@ class Script(NamedTuple):
         has_indices = any("_gpu:" in part.value for part in self.parts)
         if has_indices and ("array" in job or self.texts("parallel")):
             return False
+        # With memory for each CPU, Slurm refuses such a step if another one happens to run.
+        if self.texts("parallel") and "mem" not in job and any("overlap" in it for it in steps):
+            return False
         names: list[str] = []
         for options in [job, *steps]:
             own = {options[it] for it in ("output", "error") if it in options}

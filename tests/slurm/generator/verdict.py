@@ -16,7 +16,7 @@ GENERIC = re.compile(
     r"|job \w+ accepted|sent|received|nothing to send|no results|the job starts with)"
 )
 # Warnings that Slurm would place a job differently. All facts of its layout depend on that.
-OTHER_LAYOUT = re.compile(r"^gpuvine: .*Slurm (would fill the first node|may take more nodes)")
+OTHER_LAYOUT = re.compile(r"^gpuvine: .*Slurm (would fill the first node|\w+ take \w+ nodes)")
 
 
 class Difference(NamedTuple):
