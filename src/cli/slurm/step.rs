@@ -45,7 +45,7 @@ const REFUSED: [&str; 13] = [
 /// Options that limit or bind the processes of a step in Slurm, and have no effect here.
 const IGNORED: &str = "accel-bind constraint cores-per-socket cpu-freq cpus-per-gpu extra-node-info \
     gpu-freq hint mem mem-bind mem-per-cpu mem-per-gpu mincpus ntasks-per-core ntasks-per-socket \
-    preserve-env sockets-per-node threads-per-core";
+    preserve-env signal sockets-per-node threads-per-core";
 
 const OF_LAYOUT: &str = "cpus-per-task exclude nodelist nodes ntasks ntasks-per-gpu ntasks-per-node \
     relative tasks-per-node";
@@ -129,7 +129,11 @@ pub(super) fn describe(
     }
     let file = |name| {
         let named = options.get(name).map(|it| if it == "none" { "/dev/null".into() } else { it });
-        named.filter(|it| it != "all").map(|it| pattern(&it)).transpose()
+        named
+            .filter(|it| it != "all")
+            .map(|it| pattern(&it))
+            .transpose()
+            .map_err(|why| format!("--{name} {why}"))
     };
     let name = Path::new(program).file_name().unwrap_or_default().to_string_lossy();
     let step = Step {
@@ -145,7 +149,12 @@ pub(super) fn describe(
         appends: options.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
         ..step
     };
-    let secs = options.get("time").map(|it| time_limit(&it)).transpose()?.filter(|secs| *secs > 0);
+    let secs = options
+        .get("time")
+        .map(|it| time_limit(&it))
+        .transpose()
+        .map_err(|why| format!("--time: {why}"))?
+        .filter(|secs| *secs > 0);
     let wishes = Wishes {
         labels: options.has("label"),
         is_quiet: options.has("quiet"),
@@ -183,7 +192,12 @@ fn typed(options: &Options, names: &str) -> String {
 fn differences(options: &Options, program: &OsString) -> Vec<String> {
     let ignored = typed(options, IGNORED);
     let mut warnings = Vec::from_iter((!ignored.is_empty()).then(|| format!("ignored {ignored}")));
-    warnings.extend(differences::of_any(|name| options.get(name)));
+    warnings.extend(differences::of_any(&options.0));
+    if options.get("signal").is_some_and(|value| value.to_lowercase().starts_with("b:")) {
+        warnings.push(
+            "Slurm would refuse --signal with B: here; it belongs into an #SBATCH line".into(),
+        );
+    }
     let has_path = |list: String| {
         exported(&list)
             .iter()
@@ -311,7 +325,9 @@ fn shape(options: &Options) -> Result<Shape, String> {
         };
         options.get(name).map(parse).transpose()
     };
-    let nodes = |name| node_list(&options.get(name).unwrap_or_default());
+    let nodes = |name| {
+        node_list(&options.get(name).unwrap_or_default()).map_err(|why| format!("--{name}: {why}"))
+    };
     let distribution = options.get("distribution").map(|text| text.to_lowercase());
     Ok(Shape {
         nodes: positive("nodes")?,

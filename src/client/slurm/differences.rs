@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::getopt::Given;
 use super::{MEMORY, SlurmOptions, node_list};
 use crate::client::job::JobOptions;
 use crate::client::job::processes::Shares;
@@ -37,18 +38,25 @@ const REFUSED_VALUES: [(&str, Check); 4] = [
     ("time", |value| value.starts_with(char::is_numeric) && value.ends_with(char::is_alphabetic)),
 ];
 
-/// Warnings about the options of a job or a step. `get` returns the value of one.
-pub(crate) fn of_any(get: impl Fn(&str) -> Option<String>) -> Vec<String> {
+/// Warnings about the options of a job or a step.
+pub(crate) fn of_any(given: &[Given]) -> Vec<String> {
+    let values = |name: &'static str| {
+        given
+            .iter()
+            .filter(move |option| option.name == name)
+            .map(|option| option.value.to_string_lossy())
+    };
+    let get = |name| values(name).next_back();
     let mut warnings = Vec::new();
     for set in EXCLUSIVE {
         if let [one, other, ..] =
-            set.iter().filter(|name| get(name).is_some()).collect::<Vec<_>>()[..]
+            set.iter().copied().filter(|name| get(*name).is_some()).collect::<Vec<_>>()[..]
         {
             warnings.push(format!("Slurm would refuse --{one} together with --{other}"));
         }
     }
     for (name, is_refused) in REFUSED_VALUES {
-        let value = get(name).filter(|value| is_refused(value));
+        let value = values(name).find(|value| is_refused(value));
         warnings.extend(value.map(|value| format!("Slurm would refuse --{name} {value}")));
     }
     let nodes = get("nodes").unwrap_or_default();
@@ -66,7 +74,7 @@ pub(super) fn of_options(slurm: &SlurmOptions, has_steps: bool) -> Vec<String> {
     if !ignored.is_empty() {
         warnings.push(format!("ignored {}", ignored.join(", ")));
     }
-    warnings.extend(of_any(|name| slurm.has(name).then(|| slurm.text(name))));
+    warnings.extend(of_any(&slurm.given));
     warnings.extend(of_files(slurm));
     let JobOptions { gpus, shares, node, .. } = &slurm.job;
     let specs = [gpus, &shares.gpus_in_all, &shares.gpus_per_task];

@@ -52,7 +52,7 @@ OPTIONS = {option.name: option for option in [
     Option("tasks-per-node", "", 1.5, RARE, "1 2", "", LAYOUT),
     Option("ntasks-per-gpu", "", 1, 0.5, "1 2", "", LAYOUT),
     Option("cpus-per-task", "c", 42, 9, "1 2 2 4", "3 8 64", f"{CPUS}|processes"),
-    Option("cpus-per-gpu", "", 3, 0.5, "1 2", "4", f"{CPUS}|exit"),
+    Option("cpus-per-gpu", "", 3, 0.5, "1 2", "4", f"{CPUS}|exit|TASKS_PER_NODE"),
     Option("mem", "", 38, 3, "1G 2G 4G 500M 2000 4GB", "1g 2gb 512m 600MB 1048576K 0 0 8g 1T 1.5G",
            MEMORY),
     Option("mem-per-cpu", "", 9, 1, "500M 1G 200", "1g 1GB 300mb 0 4G", MEMORY),
