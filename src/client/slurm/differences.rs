@@ -14,11 +14,12 @@ const SILENT: &str = "account bell clusters comment cpu-bind cpu_bind distributi
     wrap";
 
 /// Of each of these sets, Slurm accepts only one option.
-const EXCLUSIVE: [&[&str]; 8] = [
+const EXCLUSIVE: [&[&str]; 9] = [
     &MEMORY,
     &["cpus-per-gpu", "cpus-per-task"],
     &["ntasks-per-gpu", "gpus-per-task"],
     &["ntasks-per-gpu", "ntasks-per-node"],
+    &["ntasks-per-gpu", "tasks-per-node"],
     &["exclusive", "overlap"],
     &["relative", "exclude"],
     &["relative", "nodelist"],
@@ -160,6 +161,17 @@ pub(super) fn of_layout(asked: &JobOptions) -> Vec<String> {
         warnings.push("--ntasks-per-node is above --ntasks; Slurm may refuse the job".into());
     }
     let gpus = gpus_in_all.as_ref().map(|all| all.count);
+    let parts = [
+        ("gpus", "gpus-per-task", gpus.zip(gpus_per_task.as_ref().map(|each| each.count))),
+        ("ntasks", "ntasks-per-gpu", named.zip(ntasks_per_gpu.map(u32::from))),
+    ];
+    for (whole, part, counts) in parts {
+        if let Some((all, each)) =
+            counts.filter(|(all, each)| *each > 0 && (all < each || all % each != 0))
+        {
+            warnings.push(format!("Slurm would refuse --{whole} {all} with --{part} {each}"));
+        }
+    }
     let free = [
         ("ntasks", named.filter(|all| each.is_none_or(|each| each.saturating_mul(nodes) > *all))),
         ("gpus", gpus.filter(|_| asked.gpus.is_none())),

@@ -73,6 +73,9 @@ class Script(NamedTuple):
         # With memory for each CPU, Slurm refuses such a step if another one happens to run.
         if self.texts("parallel") and "mem" not in job and any("overlap" in it for it in steps):
             return False
+        # Each node of a Slurm step truncates a file with %u in its name.
+        if job.get("nodes") != "1" and any("%u" in text for it in steps for text in it.values()):
+            return False
         names: list[str] = []
         for options in [job, *steps]:
             own = {options[it] for it in ("output", "error") if it in options}

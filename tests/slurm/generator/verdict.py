@@ -118,7 +118,13 @@ def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> D
     notes = [line for line in ours.messages if not GENERIC.search(line)]
     if subject != "file":
         notes = [line for line in notes if "has its own copy" not in line]
-    if found == "no" and fact == "accepted" or subject == "step exit" and expected == UNSET:
+    # The command of a step that Slurm starts may fail, too.
+    has_started = expected == UNSET or (
+        found != UNSET
+        and any("Exited with" in line for line in slurm.messages)
+        and any(line.startswith("srun: error: -") for line in ours.messages)
+    )
+    if found == "no" and fact == "accepted" or subject == "step exit" and has_started:
         told, notes = "refused", errors(ours)
         parts = [part for part in parts if part.place in ("batch", fact.split()[0])]
         cause = f"only gpuvine fails: {gist(notes)}"
