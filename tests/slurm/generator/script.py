@@ -7,6 +7,8 @@ from .options import LATER
 
 PROBE = "/srv/bin/probe"
 STEPS = ["step1", "step2", "step3"]
+# Counts that do not divide the CPUs or GPUs of a node.
+ODD = {"3", "5"}
 
 
 class Part(NamedTuple):
@@ -75,6 +77,12 @@ class Script(NamedTuple):
             return False
         # Each node of a Slurm step truncates a file with %u in its name.
         if job.get("nodes") != "1" and any("%u" in text for it in steps for text in it.values()):
+            return False
+        # Slurm spreads an element over what those before it have left of two nodes.
+        if "array" in job and "nodes" not in job and {job.get("ntasks"), job.get("gpus")} & ODD:
+            return False
+        # With such an --export, this Slurm gives a script no HOME.
+        if "all" not in job.get("export", "all").lower() and re.search("HOME|~/", self.text):
             return False
         names: list[str] = []
         for options in [job, *steps]:

@@ -103,7 +103,7 @@ def errors(observation: Observation) -> list[str]:
 
 def is_refused(step: str, slurm: Observation) -> bool:
     has_failed = f"{step} exit" in slurm.facts and f"{step} processes" not in slurm.facts
-    return has_failed and bool(re.search("Unable to create|exclusive", " ".join(slurm.messages)))
+    return has_failed and bool(re.search("Unable to create|exclusive|Invalid", str(slurm.messages)))
 
 
 def gist(lines: list[str]) -> str:
