@@ -116,17 +116,7 @@ pub(super) fn describe(
             std::fs::canonicalize(&folder).map_err(|error| format!("--chdir {folder}: {error}"))?;
         step.folder = ByteBuf::from(folder.as_os_str().as_bytes());
     }
-    match options.get("input").as_deref() {
-        None | Some("all") => {}
-        Some("none") => step.has_input = false,
-        Some(task) if task.parse::<u32>().is_ok() => step.reader = task.parse().ok(),
-        Some(file) => {
-            let opened =
-                std::fs::File::open(file).map_err(|error| format!("--input {file}: {error}"))?;
-            rustix::stdio::dup2_stdin(opened).map_err(|error| error.to_string())?;
-            step.has_input = true;
-        }
-    }
+    choose_input(&mut step, options)?;
     let file = |name| {
         let named = options.get(name).map(|it| if it == "none" { "/dev/null".into() } else { it });
         named
@@ -149,13 +139,35 @@ pub(super) fn describe(
         appends: options.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
         ..step
     };
+    let wishes = wishes(options)?;
+    check_folders(&step)?;
+    // Labels are added on the way.
+    Ok((Step { outputs: if wishes.labels { [None; 2] } else { step.outputs }, ..step }, wishes))
+}
+
+fn choose_input(step: &mut Step, options: &Options) -> Result<(), String> {
+    match options.get("input").as_deref() {
+        None | Some("all") => {}
+        Some("none") => step.has_input = false,
+        Some(task) if task.parse::<u32>().is_ok() => step.reader = task.parse().ok(),
+        Some(file) => {
+            let opened =
+                std::fs::File::open(file).map_err(|error| format!("--input {file}: {error}"))?;
+            rustix::stdio::dup2_stdin(opened).map_err(|error| error.to_string())?;
+            step.has_input = true;
+        }
+    }
+    Ok(())
+}
+
+fn wishes(options: &Options) -> Result<Wishes, String> {
     let secs = options
         .get("time")
         .map(|it| time_limit(&it))
         .transpose()
         .map_err(|why| format!("--time: {why}"))?
         .filter(|secs| *secs > 0);
-    let wishes = Wishes {
+    Ok(Wishes {
         labels: options.has("label"),
         is_quiet: options.has("quiet"),
         patience: options
@@ -163,10 +175,7 @@ pub(super) fn describe(
             .map(|secs| Duration::from_secs(secs.parse().unwrap_or(0))),
         ends_all: options.get("kill-on-bad-exit").map(|value| value != "0"),
         time_limit: secs.map(|secs| Duration::from_secs(secs.next_multiple_of(60))),
-    };
-    check_folders(&step)?;
-    // Labels are added on the way.
-    Ok((Step { outputs: if wishes.labels { [None; 2] } else { step.outputs }, ..step }, wishes))
+    })
 }
 
 /// `srun` opens a file that processes share only when they have started.

@@ -173,7 +173,7 @@ pub(super) fn of_layout(asked: &JobOptions) -> Vec<String> {
         }
     }
     let free = [
-        ("ntasks", named.filter(|all| each.is_none_or(|each| each.saturating_mul(nodes) > *all))),
+        ("ntasks", named.filter(|_| each.is_none())),
         ("gpus", gpus.filter(|_| asked.gpus.is_none())),
     ];
     for (option, count) in free {
