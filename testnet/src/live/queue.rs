@@ -55,10 +55,14 @@ pub(super) async fn measure(
     ensure!(jobs > 0, "--jobs 0: must be at least 1");
     let homes: Vec<_> =
         (0..jobs.div_ceil(JOBS_EACH).max(HOMES_MIN)).map(|it| format!("home{it}")).collect();
-    let mut nodes = vec![("first", without_gpus()), ("gpu", "sim:1xA100-80G")];
+    let mut nodes = vec![("first", without_gpus())];
     nodes.extend(homes.iter().map(|name| (name.as_str(), without_gpus())));
+    // The node with the GPU joins last, and so ranks last. Otherwise an election on a busy machine
+    // would make it the controller, which is killed.
+    nodes.push(("gpu", "sim:1xA100-80G"));
     talk.step(&format!("starting {} daemons", nodes.len()));
     let mut mesh = Mesh::start(program, &nodes).await?;
+    mesh.nodes[1..].rotate_right(1);
     let witnesses = Witnesses::submit(&mesh, &mesh.nodes[1], "queue").await?;
     let empty = short_jobs("a short job while none waits", &mesh.nodes[1]).await?;
     let before: f64 = mesh.resident_mib()?.iter().sum();
