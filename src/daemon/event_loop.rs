@@ -244,10 +244,7 @@ impl EventLoop {
                 self.store.write(StoreWrite::Incarnation(number), None::<fn()>);
             }
             Effect::StoreRegister(job, register, to, answer) => {
-                let inbox = self.inbox.clone();
-                let done = move || inbox.input_blocking(Input::RegisterStored(to, job, answer));
-                self.store.write(StoreWrite::Register(job, Some(register)), Some(done));
-                self.hold_files(job);
+                self.store_register(job, register, Input::RegisterStored(to, job, answer));
             }
             Effect::StoreSeniority(place) => {
                 if self.diagnostics.joined() {

@@ -66,6 +66,7 @@ def started(servers, before=lambda name: ()):
     root = Path(tempfile.mkdtemp(prefix="gpuvine-services-"))
     root.chmod(0o755)
     lab = Lab(root)
+    lab.env["GPUVINE_LOG"] = "warn,gpuvine=info,gpuvine::daemon::event_loop::jobs=debug"
     (root / "project").mkdir()
     shutil.copy(Path(__file__).with_name("server.py"), root / "project")
     try:

@@ -94,12 +94,19 @@ class Sequence:
 
         return all(map(sees_all, self.lab.daemons)) and self.lab.json("bob", "status")["controller"]
 
+    def has_three_holders(self):
+        """A version that began while a server was away needs its home until the third has it."""
+        logs = [it.stderr for it in self.lab.processes if "up" in it.command]
+        lines = [f"job={it['job']} holders=3 former=0" for it in self.lab.json("bob", "services")]
+        return all(sum(line in log for log in logs) >= 2 for line in lines)
+
     def run(self):
         for step in self.random.choices(STEPS, k=6):
             self.load.next()
             print(step, end=" ", file=sys.stderr, flush=True)
             getattr(self, step)()
             until("the mesh is whole", self.is_whole, PATIENCE)
+            until("three servers hold the service", self.has_three_holders, PATIENCE)
         self.load.stop()
         self.answers += self.load.answers
         self.lab.until_free()

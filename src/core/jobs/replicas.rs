@@ -449,6 +449,7 @@ impl Replicas {
             }
         }
         left.into_iter().for_each(|job| self.tell_former(job, out));
+        self.add_holder(node, now, out);
     }
 
     /// Records say whether their home is always on, and their holders depend on it.

@@ -268,7 +268,8 @@ impl Node {
         for (home, record) in orphans.filter(|(_, it)| self.jobs.find(it.spec.id).is_none()) {
             let (home, mut job) = (self.node_ref(home, now), self.job_snapshot(&record, now));
             job.home.clone_from(&home.name);
-            if record.holders.nodes.len() == 2 && !record.state.is_ended() {
+            let stands_by = record.holders.partners(self.me).any(|partner| partner == home.id);
+            if stands_by && !record.state.is_ended() {
                 job.reason = Some(JobReason::NoMajority { nodes: vec![home] });
             }
             jobs.push(job);

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use super::EventLoop;
 use crate::api::{ApiError, Code, messages};
 use crate::clock;
+use crate::core::jobs::register::Register;
 use crate::core::jobs::stream::First;
 use crate::core::jobs::{self, JobRecord, JobSpec, JobState};
 use crate::core::node::Input;
@@ -21,6 +22,7 @@ use crate::model::gang::{Rendezvous, Team, TeamNode};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Presented;
+use crate::model::replica::Holders;
 use crate::model::report::Report;
 use crate::model::service_call::{CALLS, SERVES};
 use crate::model::signed::Signed;
@@ -34,6 +36,17 @@ use crate::store::StoreWrite;
 const STORED_WITHIN: Duration = Duration::from_secs(5);
 
 impl EventLoop {
+    /// Writes the record that this node holds of a job, and then gives `stored` to the core.
+    pub(super) fn store_register(&mut self, job: JobId, register: Box<Register>, stored: Input) {
+        if let Some(Holders { nodes, before }) = register.replica().map(|it| &it.holders) {
+            tracing::debug!(%job, holders = nodes.len(), former = before.len(), "holding a job");
+        }
+        let inbox = self.inbox.clone();
+        let done = move || inbox.input_blocking(stored);
+        self.store.write(StoreWrite::Register(job, Some(register)), Some(done));
+        self.hold_files(job);
+    }
+
     pub(super) fn perform_for_job(&mut self, effect: jobs::Effect) {
         match effect {
             jobs::Effect::Abandon { task } => self.order(task.job, Order::Abandon(task)),

@@ -17,6 +17,22 @@ impl Replicas {
         }
     }
 
+    /// Offers a server that has come up the jobs with too few holders, without waiting for the next
+    /// look. Nobody can take such a job over, and in a series of reboots its home may be next.
+    pub(super) fn add_holder(&mut self, node: NodeId, now: Instant, out: &mut Outbox<Effect>) {
+        if !self.stays_on || !self.standby.is_server(node) {
+            return;
+        }
+        let lacks_it = |(job, entry): (&JobId, &Entry)| {
+            let holders = &entry.record.holders.nodes;
+            (holders.len() < HOLDERS && !holders.contains(&node)).then_some(*job)
+        };
+        let jobs: Vec<_> = self.entries.iter().filter_map(lacks_it).take(TAKE_OVER_MAX).collect();
+        for job in jobs {
+            self.mend_holders(job, now, out);
+        }
+    }
+
     /// Replaces holders that are gone, and becomes the home of jobs whose home is gone.
     pub(super) fn mend_and_take_over(&mut self, now: Instant, out: &mut Outbox<Effect>) {
         (self.look_at, self.moved) = (None, 0);

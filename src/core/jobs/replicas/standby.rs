@@ -75,6 +75,10 @@ impl Standby {
         self.servers.get(&node).copied().unwrap_or_default()
     }
 
+    pub(super) fn is_server(&self, node: NodeId) -> bool {
+        self.servers.contains_key(&node)
+    }
+
     pub(super) fn on_node_up(&mut self, node: NodeId, was_up: bool, now: Instant) {
         self.lost.remove(&node);
         if !was_up && self.servers.contains_key(&node) {

@@ -14,7 +14,7 @@ use crate::model::id::{Attempt, GpuUuid, LeaseSeq, OrderKey, Term};
 use crate::model::limits::LINK_FRAME_MAX;
 use crate::model::replica::Message;
 use crate::model::replica::Replica;
-use crate::model::report::testing::node;
+use crate::model::report::testing::{node, report};
 use crate::model::request::WaitReason;
 use crate::model::task::{AttemptId, Outcome, TaskSpec};
 use crate::model::time::WallTime;
@@ -394,6 +394,29 @@ fn a_home_looks_for_holders_again_after_the_last_node_has_come_up() {
     choices(Input::NodeUp(node(2)), start + REPLACE_AFTER / 2);
     let looks = [1, 2, 3].map(|times| choices(Input::Deadline, start + REPLACE_AFTER * times));
     assert_eq!(looks, [1, 1, 0]);
+}
+
+#[test]
+fn a_job_of_two_servers_gets_a_third_holder_as_soon_as_one_is_up() {
+    let mut replicas = Replicas::new(node(ME), Incarnation(1));
+    let (mut record, job, mut out) = (record(), spec().id, Outbox::new());
+    record.holders.nodes.truncate(2);
+    for server in [1, 2] {
+        replicas.on_server(&report(server, Vec::new()), Instant::ZERO, &mut out);
+    }
+    let mut choices = |input| {
+        replicas.handle(input, Instant::ZERO, &mut out);
+        out.drain().filter(|effect| matches!(effect, Effect::Choose(..))).count()
+    };
+    choices(Input::StaysOn(true));
+    choices(Input::NodeUp(node(1)));
+    choices(Input::Job(job, JobEffect::Store(Box::new(record))));
+    let ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
+    for holder in [ME, 1].map(node) {
+        choices(Input::Received(holder, job, Message::Accepted { ballot }));
+    }
+    let [standby, laptop, third] = [1, 3, 2].map(|up| choices(Input::NodeUp(node(up))));
+    assert_eq!((standby, laptop, third), (0, 0, 1));
 }
 
 #[test]
