@@ -171,12 +171,20 @@ async fn each_of_the_tasks_that_start_together_builds_its_project() {
     lab.project("together", &PACKAGE);
     let backend = format!(
         "{}\ndef build_editable(folder, *_, **__):\n    \
-         return build(folder, 'own.py', 'job = ' + repr(os.environ['GPUVINE_JOB_ID']))\n",
+         return build(folder, 'own.py', 'job = ' + repr(os.environ['GPUVINE_JOB_ID']))\n\
+         build_wheel = build_editable\n",
         PACKAGE[1].1
     );
-    let root = lab.project("together", &[("backend.py", &backend), ("requirements.txt", "-e .")]);
+    let poetry = "[tool.poetry]\npackage-mode = false\ndependencies.own.path = '..'";
+    let files = [
+        ("backend.py", &*backend),
+        ("requirements.txt", "-e ."),
+        ("Pipfile", "[packages]\nown = { path = '.' }"),
+        ("poetry/pyproject.toml", poetry),
+    ];
+    let root = lab.project("together", &files);
     let check = "import os, own; print(own.job == os.environ['GPUVINE_JOB_ID'])";
-    for list in ["requirements.txt", "pyproject.toml"] {
+    for list in ["requirements.txt", "pyproject.toml", "Pipfile", "poetry/pyproject.toml"] {
         let line = ["--chdir", root.to_str().unwrap(), "--deps", list, "python", "-c", check];
         let jobs = futures::future::join_all((0..4).map(|_| lab.run(&root, &line))).await;
         for (_, printed, told) in jobs {

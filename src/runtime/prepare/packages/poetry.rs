@@ -80,6 +80,7 @@ pub(super) fn install(
     }
     // uv would keep what it has built from a folder for an earlier job.
     let local = translation.direct.iter().filter(|(_, from)| !from.contains("://"));
+    let _building = local.clone().next().map(|_| installation.lock_builds()).transpose()?;
     install.args(local.map(|(name, _)| format!("--reinstall-package={name}")));
     installation.run(&mut install)?;
     for folder in translation.editable.values() {

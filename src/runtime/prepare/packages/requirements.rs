@@ -85,12 +85,15 @@ pub(super) fn rebuild_folders(
         let plain = path.split('[').next().unwrap_or_default();
         (plain == "." || plain.contains('/')) && installation.folder().join(plain).is_dir()
     };
-    let mut folders = lines(list);
-    folders.retain(|words| match &words[..] {
-        [path] => is_folder(path),
-        [option, path] => is_editable_option(option) && is_folder(path),
-        _ => false,
-    });
+    let arguments = |words: Vec<String>| match &words[..] {
+        [path] if is_folder(path) => Some(words),
+        [option, path] if is_editable_option(option) && is_folder(path) => Some(words),
+        [name, at, path, ..] if at == "@" && installation.folder().join(path).is_dir() => {
+            Some(vec![format!("--reinstall-package={}", name.split('[').next()?)])
+        }
+        _ => None,
+    };
+    let folders: Vec<_> = lines(list).into_iter().filter_map(arguments).collect();
     uv.args(folders.iter().flatten());
     (!folders.is_empty()).then(|| installation.lock_builds()).transpose()
 }
