@@ -1,12 +1,13 @@
 //! Waits until a detached job is safe from the loss of this machine, and says so if it is not.
 
 use axum::Json;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{Api, stopping};
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::jobs::Input;
-use crate::core::node::snapshot::JobSnapshot;
+use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::home::sharing::Sharing;
 use crate::daemon::inbox::{Request, Submitted};
 use crate::daemon::views;
@@ -14,6 +15,9 @@ use crate::model::time::Duration;
 
 /// How long the answer to a submission waits for that of the controller.
 const ANSWER_WITHIN: Duration = Duration::from_millis(300);
+
+/// How much longer it waits if there is a controller: the line or a disk may be slow.
+const LATE_ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long it may take to store that a job was not accepted.
 const CANCELLED_WITHIN: Duration = Duration::from_secs(5);
@@ -57,9 +61,7 @@ pub(super) async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<Job
         None => false,
     };
     submitted.user.release();
-    // The controller answers at once if the job is impossible.
-    let is_answered = |job: &JobSnapshot| job.reason != Some(JobReason::NoController);
-    let _ = timeout(ANSWER_WITHIN, changes.wait_for(is_answered)).await;
+    wait_for_controller(api, &mut changes).await;
     let record_only_here = submitted.stored_alone;
     let mut warnings = submitted.warnings;
     if files_only_here {
@@ -69,4 +71,16 @@ pub(super) async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<Job
     let warnings = Some(warnings);
     let job = views::job(&changes.borrow());
     Ok(Json(JobView { files_only_here, record_only_here, warnings, ..job }))
+}
+
+/// Waits for the controller's first answer, so that the submission of an impossible job fails.
+async fn wait_for_controller(api: &Api, changes: &mut watch::Receiver<JobSnapshot>) {
+    let is_answered = |job: &JobSnapshot| {
+        job.state != JobStatus::Waiting
+            || !matches!(job.reason, Some(JobReason::NoController | JobReason::NotStored))
+    };
+    let is_late = timeout(ANSWER_WITHIN, changes.wait_for(is_answered)).await.is_err();
+    if is_late && api.ask(Request::Snapshot).await.is_ok_and(|mesh| mesh.controller.is_some()) {
+        let _ = timeout(LATE_ANSWER_WITHIN, changes.wait_for(is_answered)).await;
+    }
 }
