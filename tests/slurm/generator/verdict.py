@@ -17,6 +17,8 @@ GENERIC = re.compile(
 )
 # Warnings that Slurm would place a job differently. All facts of its layout depend on that.
 OTHER_LAYOUT = re.compile(r"^gpuvine: .*Slurm (would fill the first node|\w+ take \w+ nodes)")
+# With this variable, a script gives --cpus-per-task to each step.
+CPUS_OF_STEPS = "SRUN_CPUS_PER_TASK"
 
 
 class Difference(NamedTuple):
@@ -78,7 +80,7 @@ def differing(slurm: Facts, ours: Facts) -> list[str]:
 
 def is_named(part: Part, message: str) -> bool:
     letter = OPTIONS[part.option].letter
-    typed = re.findall(r"--[\w-]+", part.text)[:1]
+    typed = re.findall(rf"--[\w-]+|{CPUS_OF_STEPS}", part.text)[:1]
     spellings = [f"--{part.option}", *typed, *([f"-{letter}"] if letter else [])]
     return bool(re.search(rf"(?<![\w-])({'|'.join(spellings)})(?![a-zA-Z-])", message))
 
@@ -98,7 +100,8 @@ def errors(observation: Observation) -> list[str]:
     """The lines that can be the reason of a failure."""
     lines = [it for it in observation.messages if not GENERIC.search(it) and "ignored" not in it]
     lines = [it for it in lines if not re.search("Exited with|lacks support|Warning", it)]
-    return [it for it in lines if re.search("error|fatal|rejected|^srun:|^sbatch:", it)] or lines
+    reasons = [it for it in lines if re.search("error|fatal|rejected|^srun:|^sbatch:", it)]
+    return reasons + [it for it in lines if it.startswith("hint:")] if reasons else lines
 
 
 def is_refused(step: str, slurm: Observation) -> bool:
@@ -115,6 +118,8 @@ def judge(script: Script, fact: str, slurm: Observation, ours: Observation) -> D
     expected, found = slurm.facts.get(fact, UNSET), ours.facts.get(fact, UNSET)
     subject = "file" if fact.startswith("file") else re.sub(r"^step\d", "step", fact)
     parts = [part for part in script.parts if part.option]
+    if CPUS_OF_STEPS in script.text:
+        parts += [Part(step, CPUS_OF_STEPS, "cpus-per-task") for step in STEPS]
     notes = [line for line in ours.messages if not GENERIC.search(line)]
     if subject != "file":
         notes = [line for line in notes if "has its own copy" not in line]
