@@ -8,7 +8,6 @@ use serde::Serialize;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::stderr;
-use super::terminal::line_end;
 use crate::api::ErrorBody;
 use crate::client::progress::Progress;
 use crate::model::text::{printable, printable_json};
@@ -85,7 +84,7 @@ impl Printer {
     pub(crate) fn error(&self, failure: &Failure) {
         self.message(&failure.error.message);
         for hint in &failure.error.hints {
-            let _ = write!(io::stderr(), "hint: {}{}", printable(hint), line_end());
+            stderr::hint(hint);
         }
     }
 

@@ -24,8 +24,10 @@ use super::forward::Ports;
 use super::output::Printer;
 use super::slurm::allocation;
 use super::{attach, secret, terminal};
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::client::job::{Job, JobOptions, Merge as _, merge_fields};
+use crate::client::slurm::job::rejection_hint;
 use crate::client::sources::{self, job_file};
 use crate::client::submit::Sender;
 
@@ -140,6 +142,7 @@ pub(super) async fn run(
     // Only a detached job can start again, so `run` submits it and then attaches to it.
     let attaches = job.options.preemptible && !job.options.detach && first.is_none();
     job.options.detach |= attaches;
+    let hint = job.is_for_slurm.then(|| rejection_hint(&job.options));
     let sender = Sender { client, progress: printer, quiet };
     let draft = sender.draft(job).await?;
     if view.explain {
@@ -147,7 +150,12 @@ pub(super) async fn run(
     }
     let ready = sender.send_files(draft).await?;
     if ready.submit.detached {
-        let job = sender.detach(&ready).await?;
+        let job = sender.detach(&ready).await.map_err(Failure::from);
+        let job =
+            job.map_err(|failure| match hint.filter(|_| failure.error.is(Code::Rejected)) {
+                Some(hint) => failure.hint(hint),
+                None => failure,
+            })?;
         if attaches {
             follow(&job.id, &Default::default(), &ports, globals, client, printer).await?;
             let args = attach::Args::from_start(job.id, files, quiet);
@@ -159,7 +167,7 @@ pub(super) async fn run(
         follow(&job.id, &files, &ports, globals, client, printer).await?;
         return printer.value(&job, |job| job.id.clone());
     }
-    let attached = Attached { files, ports, quiet, has_labels: view.label };
+    let attached = Attached { files, ports, quiet, has_labels: view.label, rejection_hint: hint };
     attached.run(ready, globals, client, printer).await
 }
 

@@ -38,6 +38,7 @@ use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::client::slurm::getopt::{Given, scan_all};
 use crate::model::text::printable;
 use crate::runtime::SLURM_COMMANDS;
+use crate::steps::tell;
 use crate::steps::{locally, task_client};
 
 /// An example for each of [`SLURM_COMMANDS`].
@@ -135,10 +136,10 @@ fn verbatim(text: impl Into<String>) -> Failure {
 }
 
 fn report(name: &str, failure: &Failure) -> ExitCode {
-    let (error, mut out) = (&failure.error, io::stderr().lock());
+    let error = &failure.error;
     let prefix = if error.is(Code::Verbatim) { String::new() } else { format!("{name}: error: ") };
     for line in [&error.message].into_iter().chain(&error.hints) {
-        let _ = writeln!(out, "{prefix}{}", printable(line));
+        tell(&format!("{prefix}{line}"));
     }
     match failure.exit {
         Exit::Usage | Exit::Unreachable => Exit::Failed.code(),

@@ -168,17 +168,23 @@ impl SlurmOptions {
             "pty" => job.tty = true,
             "signal" => job.signal = Some(warning(value)?),
             "time" => job.time = Some(time_limit(value)?),
-            "mpi" if value != "none" => return Err("use `mpirun` instead".into()),
-            "epilog" | "prolog" | "task-epilog" | "task-prolog" if value != "none" => {
-                return Err("call it in your command instead".into());
-            }
-            "container" | "export-file" | "gid" | "gpus-per-socket" | "multi-prog"
-            | "tres-per-task" | "uid" => {
-                return Err("gpuvine has no such option".into());
-            }
-            _ => return Ok(false),
+            "immediate" => _ = patience(value)?,
+            name => return refusal(name, value).map_or(Ok(false), |why| Err(why.into())),
         }
         Ok(true)
+    }
+}
+
+/// Why neither a job nor a step can follow an option that would change what it does.
+pub(crate) fn refusal(name: &str, value: &str) -> Option<&'static str> {
+    match name {
+        "mpi" if value != "none" => Some("use `mpirun` instead"),
+        "epilog" | "prolog" | "task-epilog" | "task-prolog" if value != "none" => {
+            Some("call it in your command instead")
+        }
+        "container" | "export-file" | "gid" | "gpus-per-socket" | "multi-prog"
+        | "tres-per-task" | "uid" => Some("gpuvine has no such option"),
+        _ => None,
     }
 }
 
@@ -193,10 +199,12 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
         "exclude" => job.exclude.extend(node_list(value)?),
         "exclusive" if value.is_empty() => job.exclusive = true,
         "gpus" => shares.gpus_in_all = Some(parse(value)?),
-        "gpus-per-node" => job.gpus = Some(parse(value)?),
+        "gpus-per-node" => job.gpus = first_with_gpus(job.gpus.take(), Some(parse(value)?)),
         "gpus-per-task" => shares.gpus_per_task = Some(parse(value)?),
-        "gres" if value.eq_ignore_ascii_case("none") => job.gpus = Some(GpuSpec::default()),
-        "gres" if value.split(':').next() == Some("gpu") => job.gpus = Some(parse(value)?),
+        "gres" if value.eq_ignore_ascii_case("none") => _ = job.gpus.get_or_insert_default(),
+        "gres" if value.split(':').next() == Some("gpu") => {
+            job.gpus = first_with_gpus(Some(parse(value)?), job.gpus.take());
+        }
         "gres" => return Err("a job gets GPUs and nothing else".into()),
         "mem" => job.mem = memory(value)?,
         "mem-per-cpu" => shares.mem_per_cpu = memory(value)?,
@@ -215,11 +223,16 @@ fn set_resources(job: &mut JobOptions, name: &str, value: &str) -> Result<bool, 
         "nodes" => job.nodes = Some(node_count(value.split('-').next().unwrap_or_default())?),
         "ntasks" => shares.ntasks_in_all = Some(count(value)?),
         "ntasks-per-gpu" => shares.ntasks_per_gpu = Some(count(value)?),
-        "ntasks-per-node" | "tasks-per-node" => job.ntasks_per_node = Some(parse(value)?),
+        "ntasks-per-node" => job.ntasks_per_node = Some(parse(value)?),
         "oversubscribe" => job.exclusive = false,
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// As in Slurm, `--gres` overrides `--gpus-per-node` in any order, unless it asks for no GPU.
+fn first_with_gpus(gres: Option<GpuSpec>, per_node: Option<GpuSpec>) -> Option<GpuSpec> {
+    if gres.as_ref().is_some_and(|gpus| gpus.count > 0) { gres } else { per_node.or(gres) }
 }
 
 fn without_brackets(value: &str) -> &str {
@@ -278,6 +291,12 @@ fn parse<T: FromStr<Err: Display>>(value: &str) -> Result<T, String> {
 /// The value of `--nice`.
 pub(crate) fn nice(value: &str) -> Result<i32, String> {
     if value.is_empty() { Ok(100) } else { parse(value) }
+}
+
+/// The seconds of `--immediate`, if it names any.
+pub(crate) fn patience(value: &str) -> Result<Option<u64>, String> {
+    let secs = (!value.is_empty()).then(|| value.parse());
+    secs.transpose().map_err(|_| "it is not a number of seconds".into())
 }
 
 /// The nearest priority that gpuvine has.

@@ -278,7 +278,7 @@ fn telling<T>(what: String, step: impl FnOnce() -> T) -> T {
 
 /// Prints a message for the user.
 fn tell(text: &str) {
-    let _ = writeln!(io::stderr(), "gpuvine: {}", printable(text));
+    let _ = io::stderr().write_all(format!("gpuvine: {}\n", printable(text)).as_bytes());
 }
 
 #[cfg(test)]

@@ -32,8 +32,6 @@ const TWICE_WITHIN: Duration = Duration::from_secs(1);
 /// The options of a step that only its client needs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wishes {
-    /// Whether each line begins with the number of its process.
-    pub(crate) labels: bool,
     pub(crate) is_quiet: bool,
     /// It fails if it has to wait for other steps longer than this.
     pub(crate) patience: Option<Duration>,
@@ -102,7 +100,7 @@ impl Connection {
     /// Runs a step to its end. Returns its exit code.
     pub(crate) async fn run(&mut self, step: Step, wishes: Wishes) -> Result<u8, String> {
         let (has_input, appends, is_plain) = (step.has_input, step.appends, step.is_plain);
-        let is_unbuffered = step.is_unbuffered;
+        let (is_unbuffered, has_labels) = (step.is_unbuffered, step.has_labels);
         let folder = std::path::PathBuf::from(std::ffi::OsString::from_vec(step.folder.to_vec()));
         let patterns = step.is_outside.then(|| step.patterns().map(|it| it.cloned()));
         let mut signals = signals(step.is_outside).map_err(|error| error.to_string())?;
@@ -160,8 +158,8 @@ impl Connection {
         started.warnings.iter().for_each(|warning| tell(&format!("srun: warning: {warning}")));
         let mut printer = Printer::new(&started.files, &folder, appends)?;
         let count = started.nodes.len();
-        printer.label = wishes.labels.then(|| count.saturating_sub(1).to_string().len());
-        printer.waits_for_lines = wishes.labels || count > 1 && !is_unbuffered;
+        printer.label = has_labels.then(|| Printer::label_width(count));
+        printer.waits_for_lines = has_labels || count > 1 && !is_unbuffered;
         let follower =
             Follower { ends_all: wishes.ends_all.unwrap_or(!started.is_slurm), is_plain, started };
         match follower.follow(self, printer, has_input).await {

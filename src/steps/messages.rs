@@ -110,6 +110,8 @@ pub(crate) struct Step {
     pub(crate) has_input: bool,
     /// Whether output is passed on before the end of its line.
     pub(crate) is_unbuffered: bool,
+    /// Whether each line begins with the number of its process.
+    pub(crate) has_labels: bool,
     /// The only process that gets the input.
     pub(crate) reader: Option<u32>,
     /// The device and the inode of each output of `srun`. If that is the output of the task, the
@@ -201,6 +203,8 @@ pub(crate) struct Part {
     pub(crate) inherits: [bool; 2],
     /// Whether the keeper writes those outputs itself, in whole lines.
     pub(crate) joins_lines: bool,
+    /// The number of digits in a label, if lines in the files of its processes get one.
+    pub(crate) label: Option<usize>,
     pub(crate) reports_memory: bool,
     pub(crate) appends: bool,
     pub(crate) processes: Vec<Process>,

@@ -42,6 +42,9 @@ const REST_WITHIN: Duration = Duration::from_millis(100);
 /// The most that a pipe holds. What follows it was written after the process had ended.
 const REST_MAX: usize = 1024 * 1024;
 
+/// For each output of a process: what writes it to a file on this node, if its lines get labels.
+type Labellers = [Option<Printer>; 2];
+
 /// The processes of a step on this node.
 pub(super) struct Running {
     report: Box<dyn Fn(Report)>,
@@ -82,11 +85,11 @@ impl Running {
         let before = umask(Mode::from_raw_mode((part.umask & 0o777) as _));
         for process in &part.processes {
             match spawn(part, process, place, &mut emptied) {
-                Ok(mut child) => {
+                Ok((mut child, labellers)) => {
                     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
                     running.groups.borrow_mut().extend(group.map(|it| (process.task, it)));
                     inputs.extend(child.stdin.take());
-                    spawn_local(Rc::clone(&running).follow(process.task, child));
+                    spawn_local(Rc::clone(&running).follow(process.task, child, labellers));
                 }
                 Err((why, code)) => {
                     let line = format!("{}: {why}\n", place.text("GPUVINE_NODE"));
@@ -140,7 +143,7 @@ impl Running {
         }
     }
 
-    async fn follow(self: Rc<Self>, task: u32, mut child: Child) {
+    async fn follow(self: Rc<Self>, task: u32, mut child: Child, [mut out, mut err]: Labellers) {
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let (end, ended) = watch::channel(false);
         let group = self.groups.borrow().get(&task).copied();
@@ -159,8 +162,8 @@ impl Running {
         };
         let ((status, bytes), (), ()) = tokio::join!(
             wait,
-            self.copy(task, Output::Stdout, stdout, ended.clone()),
-            self.copy(task, Output::Stderr, stderr, ended),
+            self.copy(task, Output::Stdout, stdout, out.as_mut(), ended.clone()),
+            self.copy(task, Output::Stderr, stderr, err.as_mut(), ended),
         );
         if let Some(group) = self.groups.borrow_mut().remove(&task).filter(|_| self.kills_rest) {
             // Fails if nothing is left.
@@ -169,6 +172,9 @@ impl Running {
         if let Some(printer) = &self.printer {
             // Fails only if the supervisor is gone, which ends the task.
             let _ = printer.lock().await.finish(task).await;
+        }
+        for mut labeller in [out, err].into_iter().flatten() {
+            labeller.finish(task).await.unwrap_or_else(|error| tell_unwritten(&error));
         }
         if self.reports_memory {
             (self.report)(Report::Memory(bytes));
@@ -181,6 +187,7 @@ impl Running {
         task: u32,
         output: Output,
         pipe: Option<impl AsyncRead + Unpin + 'static>,
+        mut labeller: Option<&mut Printer>,
         mut ended: watch::Receiver<bool>,
     ) {
         let Some(mut pipe) = pipe else { return };
@@ -201,6 +208,12 @@ impl Running {
             rest += if *has_ended.borrow() { len } else { 0 };
             if len == 0 {
                 return;
+            }
+            if let Some(labeller) = &mut labeller {
+                match labeller.print(task, output, &buffer[..len]).await {
+                    Ok(()) => continue,
+                    Err(error) => return tell_unwritten(&error),
+                }
             }
             if let Some(printer) = self.printer.as_ref().filter(|_| self.inherits[output as usize])
             {
@@ -235,6 +248,10 @@ impl Running {
     }
 }
 
+fn tell_unwritten(error: &std::io::Error) {
+    super::tell(&format!("srun: error: {error}"));
+}
+
 /// Gives each process a copy of the input. One that has closed its input gets no more.
 async fn feed(
     running: std::rc::Weak<Running>,
@@ -256,7 +273,7 @@ fn spawn(
     process: &Process,
     place: &Place,
     emptied: &mut BTreeSet<PathBuf>,
-) -> Result<Child, (String, i32)> {
+) -> Result<(Child, Labellers), (String, i32)> {
     let os = OsStr::from_bytes;
     let (program, args) =
         part.command.split_first().ok_or_else(|| ("a command is missing".into(), 1))?;
@@ -273,10 +290,16 @@ fn spawn(
     if pwd != folder.canonicalize().ok() {
         variables.insert("PWD".into(), folder.clone().into());
     }
+    let mut labellers = Labellers::default();
     let mut output = |at: usize| match &process.files[at] {
         Some(name) => {
             let path = folder.join(name);
             let appends = part.appends || !emptied.insert(path.clone());
+            if part.label.is_some() {
+                let printer = Printer::new(&[0, 1].map(|_| Some(name.clone())), &folder, appends);
+                labellers[at].insert(printer.map_err(|why| (why, 1))?).label = part.label;
+                return Ok(Stdio::piped());
+            }
             let file = open(&path, appends);
             file.map(Stdio::from).map_err(|error| (format!("cannot write {name}: {error}"), 1))
         }
@@ -295,7 +318,7 @@ fn spawn(
     let has_input = part.has_input && part.reader.is_none_or(|task| task == process.task);
     command.stdin(if has_input { Stdio::piped() } else { Stdio::null() });
     command.stdout(output(0)?).stderr(output(1)?);
-    part.limits.apply(&mut command).spawn().map_err(|error| {
+    part.limits.apply(&mut command).spawn().map(|child| (child, labellers)).map_err(|error| {
         let (code, why) = not_started(&error)
             .map_or_else(|| (1, error.to_string()), |it| (it.0.into(), it.1.into()));
         // Slurm reports the number of the error, and a shell 126 or 127.

@@ -47,6 +47,11 @@ impl Printer {
         })
     }
 
+    /// The digits of a label in a step with so many processes.
+    pub(super) fn label_width(processes: usize) -> usize {
+        processes.saturating_sub(1).to_string().len()
+    }
+
     pub(super) async fn print(
         &mut self,
         task: u32,

@@ -13,6 +13,7 @@ use serde_bytes::ByteBuf;
 use super::layout::Share;
 use super::messages::{Change, Folder, NodeFacts, Part, Process, Started, Step};
 use super::place::{Place, counts};
+use super::printer::Printer;
 use crate::client::job::output::{NO_INDEX, Piece, pieces};
 use crate::client::job::processes::TASKS;
 
@@ -124,6 +125,7 @@ impl Context<'_> {
         };
         started.files =
             patterns.map(|it| it.filter(is_shared).map(|it| self.file(it, id, (0, ""), 0)));
+        let count = shares.iter().map(|share| share.tasks.len()).sum();
         let mut nodes = BTreeMap::new();
         let part = |(index, share): (usize, &Share)| {
             let (name, facts) = (&place.hosts[share.rank].name, facts(share.rank));
@@ -156,6 +158,7 @@ impl Context<'_> {
                 reader: step.reader,
                 inherits,
                 joins_lines: share.tasks.len() > 1 && !step.is_unbuffered,
+                label: step.has_labels.then(|| Printer::label_width(count)),
                 reports_memory: place.is_accounted(),
                 limits: step.limits.clone(),
                 appends: step.appends,

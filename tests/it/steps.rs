@@ -169,3 +169,42 @@ async fn scripts_of_run_keep_their_leftovers_wrappers_and_numbers_of_processes()
     }
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_step_refuses_wrong_values_and_takes_the_last_of_two_spellings() {
+    let mesh = mesh(&TWO[..1]).await;
+    let script = "for option in --uid=none --immediate=soon --prolog=none; do
+            srun $option echo started 2>&1
+        done
+        srun --ntasks-per-node=1 --tasks-per-node=2 echo twice";
+    let line = ["run", "-q", "--no-upload", "--", "sh", "-c", script];
+    let expected = "srun: error: --uid: gpuvine has no such option\n\
+        srun: error: --immediate=soon: it is not a number of seconds\nstarted\ntwice\ntwice\n";
+    assert_eq!(mesh.nodes[0].output(&line).await.unwrap(), expected);
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_rejected_script_is_told_which_options_to_compare() {
+    let mesh = mesh(&TWO[..1]).await;
+    let script = mesh.root().join("job.sh");
+    std::fs::write(&script, "#!/bin/sh\n#SBATCH -n 2 -c 9000\ntrue\n").unwrap();
+    for command in ["run", "submit"] {
+        let line = [command, "--no-upload", script.to_str().unwrap()];
+        let output = gpuvine(&mesh.nodes[0], &line, b"").await;
+        assert_eq!(code(&output), 1);
+        assert!(text(&output.stderr).contains("hint: compare --cpus-per-task"), "{output:?}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn labels_are_also_in_the_files_of_a_process_or_a_node() {
+    let mesh = mesh(&TWO[..1]).await;
+    let script = "cd $TMPDIR; srun -l -n2 -o %t.out -e %N.err sh -c 'echo a; printf b; echo c >&2'
+        cat 0.out 1.out; sort alpha.err";
+    let line = ["run", "-q", "--no-upload", "--", "sh", "-c", script];
+    let printed = mesh.nodes[0].output(&line).await.unwrap();
+    assert_eq!(printed, "0: a\n0: b\n1: a\n1: b\n0: c\n1: c\n");
+    mesh.stop().await.unwrap();
+}

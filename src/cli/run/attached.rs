@@ -24,6 +24,7 @@ pub(super) struct Attached {
     pub(super) ports: Vec<Ports>,
     pub(super) quiet: bool,
     pub(super) has_labels: bool,
+    pub(super) rejection_hint: Option<String>,
 }
 
 impl Attached {
@@ -35,7 +36,7 @@ impl Attached {
         client: &Client,
         printer: &Printer,
     ) -> Result<Exit, Failure> {
-        let Self { files, ports, quiet, has_labels } = self;
+        let Self { files, ports, quiet, has_labels, rejection_hint } = self;
         let names_files = results.is_none() && !quiet;
         // The node's message does not belong into a file, and several nodes would repeat it.
         let asks_node = names_files && (files.is_some() || submit.nodes.is_some());
@@ -46,6 +47,7 @@ impl Attached {
         let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
         let mut session = Session::new(client, folder, printer, quiet, files, signals);
         session.ranks.lines.has_labels = has_labels;
+        session.rejection_hint = rejection_hint;
         let results = results.map(Arriving::new).transpose()?;
         let pipeline = *submit.details.pipeline.clone().unwrap_or_default();
         let results = results.map(|own| Returning { own, pipeline, held: held.into() });

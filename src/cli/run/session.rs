@@ -27,6 +27,7 @@ use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::{Ports, forward};
 use crate::cli::output::Printer;
 use crate::cli::ranks::Ranks;
+use crate::cli::stderr;
 use crate::cli::terminal::{RawMode, UserInput};
 use crate::cli::usage;
 use crate::client::pipeline::arrival::Returning;
@@ -68,6 +69,8 @@ pub(in crate::cli) struct Session<'a> {
     tail: Option<u64>,
     /// Whether some input or output was lost.
     incomplete: bool,
+    /// Printed if no node could ever run the job.
+    pub(super) rejection_hint: Option<String>,
     has_printed_all: bool,
     interrupts: Interrupts,
     shown_reason: Option<String>,
@@ -120,6 +123,7 @@ impl<'a> Session<'a> {
             next: Position::default(),
             tail: None,
             incomplete: false,
+            rejection_hint: None,
             has_printed_all: false,
             interrupts: Interrupts::default(),
             shown_reason: None,
@@ -423,6 +427,10 @@ impl<'a> Session<'a> {
             || job.cause.as_ref().is_some_and(JobReason::is_from_node);
         if explain {
             self.message(&messages::with_reason(&messages::job_state(job), job));
+        }
+        if let (Some(JobReason::Infeasible { .. }), Some(hint)) = (&job.cause, &self.rejection_hint)
+        {
+            stderr::hint(hint);
         }
         self.job = Some(job.clone());
         // Incomplete output must not look like success.

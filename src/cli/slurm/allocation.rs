@@ -10,7 +10,7 @@ use crate::api::client::Client;
 use crate::api::{ExpectedEnd, SubmitAfter};
 use crate::cli::exit::{Exit, Failure};
 use crate::client::job::{Job, JobOptions};
-use crate::client::slurm::job::lay_out;
+use crate::client::slurm::job::{lay_out, single_node_option};
 use crate::client::slurm::{SlurmOptions, getopt, one_of, require};
 use crate::core::jobs::AFTER_MAX;
 use crate::model::filter::Text;
@@ -76,7 +76,7 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
     }
     resolve_dependencies(job, client).await?;
     if let Some(count) = fewest_nodes(&job.options, client).await? {
-        match single_node_option(&job.options) {
+        match single_node_option(&job.options).or_else(|| job.options.tty.then_some("a terminal")) {
             Some(option) => job.differences.push(format!(
                 "{option} keeps the job on one node, where it may be rejected; Slurm would take {count} nodes"
             )),
@@ -101,15 +101,6 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
     }
     job.options.nodes.take_if(|nodes| *nodes == 1 && !job.options.keep_going);
     Ok(())
-}
-
-fn single_node_option(job: &JobOptions) -> Option<&'static str> {
-    let options = [
-        ("--array", job.array.is_some()),
-        ("--nodelist or --nodefile", job.node.is_some()),
-        ("a terminal", job.tty),
-    ];
-    options.into_iter().find_map(|(option, is_given)| is_given.then_some(option))
 }
 
 /// The fewest nodes with room for a job that names no number of them, if one is too few.

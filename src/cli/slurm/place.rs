@@ -6,8 +6,8 @@ use super::Context;
 use crate::api::Code;
 use crate::cli::exit::Failure;
 use crate::client::in_place;
-use crate::client::job::{Job, JobOptions};
-use crate::client::slurm::job::folder;
+use crate::client::job::Job;
+use crate::client::slurm::job::{folder, rejection_hint};
 use crate::client::sources::Script;
 
 /// Set to `0`, jobs get a copy of the project also if a node sees its directory. Set to `1`, they
@@ -45,9 +45,7 @@ pub(super) async fn choose(
     let needed = job.options.nodes.unwrap_or(1) as usize;
     if nodes.fitting < needed {
         let told = "Batch job submission failed: Requested node configuration is not available";
-        let asked = needs(&job.options);
-        let hint = format!("compare {asked} of the job with `sinfo -N -o '%N %c %m %G %f'`");
-        return Err(Code::Rejected.error(told).hint(hint).into());
+        return Err(Code::Rejected.error(told).hint(rejection_hint(&job.options)).into());
     }
     if nodes.seeing.len() < needed {
         let why = format!("no node sees {shown} as you");
@@ -91,23 +89,6 @@ pub(super) async fn choose(
     }
     *job = confined;
     Ok(None)
-}
-
-/// Names the options of a job that may ask for more than a node has.
-fn needs(job: &JobOptions) -> String {
-    let options = [
-        ("--nodes", job.has_several_nodes()),
-        ("--cpus-per-task", job.cpus.is_some()),
-        ("--cpus-per-gpu", job.shares.cpus_per_gpu.is_some()),
-        ("--mem", job.mem.is_some()),
-        ("--mem-per-cpu", job.shares.mem_per_cpu.is_some()),
-        ("--mem-per-gpu", job.shares.mem_per_gpu.is_some()),
-        ("--gres or --gpus", job.gpu_count() > 0),
-        ("--gpus-per-task", job.shares.gpus_per_task.is_some()),
-    ];
-    let given: Vec<_> =
-        options.into_iter().filter_map(|(name, is_given)| is_given.then_some(name)).collect();
-    if given.is_empty() { "the needs".into() } else { given.join(", ") + " and the other needs" }
 }
 
 fn launcher(script: &Script) -> Option<&'static str> {

@@ -16,7 +16,7 @@ use crate::client::job::output::pattern;
 use crate::client::slurm::differences::{self, GPUS};
 use crate::client::slurm::getopt::Given;
 use crate::client::slurm::job::{GPU_MODEL, told};
-use crate::client::slurm::{count, exported, node_list, time_limit};
+use crate::client::slurm::{count, exported, node_list, patience, refusal, time_limit};
 use crate::model::command_line::StepView;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::time::Duration;
@@ -25,22 +25,8 @@ use crate::steps::link::Route;
 use crate::steps::messages::{Answer, Request, Shape, Step};
 use crate::steps::tell;
 
-/// Options that a step cannot follow, although they would change what it does.
-const REFUSED: [&str; 13] = [
-    "container",
-    "container-image",
-    "epilog",
-    "gid",
-    "gpus-per-socket",
-    "multi-prog",
-    "nodefile",
-    "prolog",
-    "task-epilog",
-    "task-prolog",
-    "test-only",
-    "tres-per-task",
-    "uid",
-];
+/// Options that only a new job can follow.
+const ONLY_OF_JOB: [&str; 3] = ["container-image", "nodefile", "test-only"];
 
 /// Options that limit or bind the processes of a step in Slurm, and have no effect here.
 const IGNORED: &str = "accel-bind constraint cores-per-socket cpu-freq cpus-per-gpu extra-node-info \
@@ -48,7 +34,7 @@ const IGNORED: &str = "accel-bind constraint cores-per-socket cpu-freq cpus-per-
     preserve-env signal sockets-per-node threads-per-core";
 
 const OF_LAYOUT: &str = "cpus-per-task exclude nodelist nodes ntasks ntasks-per-gpu ntasks-per-node \
-    relative tasks-per-node";
+    relative";
 
 /// Variables that are defaults of options.
 const DEFAULTS: [(&str, &str); 10] = [
@@ -87,13 +73,11 @@ pub(super) fn describe(
     caller: Caller,
 ) -> Result<(Step, Wishes), String> {
     let options = &with_defaults(options);
-    if let Some(option) =
-        options.0.iter().find(|it| REFUSED.contains(&it.name) && it.value != "none")
-    {
-        return Err(format!("{}: this option does not work here", option.typed));
-    }
-    if options.get("mpi").is_some_and(|kind| kind != "none") {
-        return Err("--mpi: use `mpirun` instead".into());
+    for Given { name, typed, value } in &options.0 {
+        let of_job = ONLY_OF_JOB.contains(name).then_some("this option does not work here");
+        if let Some(why) = refusal(name, &value.to_string_lossy()).or(of_job) {
+            return Err(format!("{typed}: {why}"));
+        }
     }
     let program = command.first().ok_or("No command given to execute.")?;
     let mut step = step_here()?;
@@ -134,6 +118,7 @@ pub(super) fn describe(
         gpu_options: typed(options, &GPUS.join(" ")),
         is_outside,
         is_unbuffered: options.has("unbuffered"),
+        has_labels: options.has("label"),
         limits: Limits::own(options.get("propagate").as_deref())?,
         files: [file("output")?, file("error")?],
         appends: options.get("open-mode").is_some_and(|mode| mode.starts_with(['a', 'A'])),
@@ -142,7 +127,7 @@ pub(super) fn describe(
     let wishes = wishes(options)?;
     check_folders(&step)?;
     // Labels are added on the way.
-    Ok((Step { outputs: if wishes.labels { [None; 2] } else { step.outputs }, ..step }, wishes))
+    Ok((Step { outputs: if step.has_labels { [None; 2] } else { step.outputs }, ..step }, wishes))
 }
 
 fn choose_input(step: &mut Step, options: &Options) -> Result<(), String> {
@@ -167,12 +152,13 @@ fn wishes(options: &Options) -> Result<Wishes, String> {
         .transpose()
         .map_err(|why| format!("--time: {why}"))?
         .filter(|secs| *secs > 0);
+    let patience = options
+        .get("immediate")
+        .map(|value| patience(&value).map_err(|why| format!("--immediate={value}: {why}")))
+        .transpose()?;
     Ok(Wishes {
-        labels: options.has("label"),
         is_quiet: options.has("quiet"),
-        patience: options
-            .get("immediate")
-            .map(|secs| Duration::from_secs(secs.parse().unwrap_or(0))),
+        patience: patience.map(|secs| Duration::from_secs(secs.unwrap_or(0))),
         ends_all: options.get("kill-on-bad-exit").map(|value| value != "0"),
         time_limit: secs.map(|secs| Duration::from_secs(secs.next_multiple_of(60))),
     })
@@ -276,7 +262,7 @@ fn tell_options(variables: &mut Vec<(ByteBuf, ByteBuf)>, options: &Options) {
                 told(option.name, &value)
             }
             "job-name" => Some(("JOB_NAME", value)),
-            "ntasks-per-node" | "tasks-per-node" => Some(("NTASKS_PER_NODE", value)),
+            "ntasks-per-node" => Some(("NTASKS_PER_NODE", value)),
             _ => None,
         };
         if let Some((name, value)) = told {
@@ -346,7 +332,7 @@ fn shape(options: &Options) -> Result<Shape, String> {
             it.parse().map_err(|_| wrong("relative", &it, "it is not a number from 0"))
         })?,
         tasks: positive("ntasks")?,
-        tasks_per_node: positive("ntasks-per-node")?.or(positive("tasks-per-node")?),
+        tasks_per_node: positive("ntasks-per-node")?,
         gpus_in_all: gpus("gpus")?,
         gpus_per_node: gpus("gpus-per-node")?.or(gpus("gres")?),
         gpus_per_task: gpus("gpus-per-task")?,

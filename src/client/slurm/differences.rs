@@ -8,18 +8,17 @@ use crate::client::job::JobOptions;
 use crate::client::job::processes::Shares;
 
 /// Options that have no effect on what a job does, or that a command handles itself.
-const SILENT: &str = "account bell clusters comment cpu-bind cpu_bind distribution exact gpu-bind \
-    immediate kill-on-bad-exit label no-bell no-requeue no-shell overcommit overlap \
+const SILENT: &str = "account bell clusters comment cpu-bind distribution exact gpu-bind \
+    kill-on-bad-exit label no-bell no-requeue no-shell overcommit overlap \
     parsable partition preserve-env qos quiet requeue unbuffered verbose wait wait-all-nodes wckey \
     wrap";
 
 /// Of each of these sets, Slurm accepts only one option.
-const EXCLUSIVE: [&[&str]; 9] = [
+const EXCLUSIVE: [&[&str]; 8] = [
     &MEMORY,
     &["cpus-per-gpu", "cpus-per-task"],
     &["ntasks-per-gpu", "gpus-per-task"],
     &["ntasks-per-gpu", "ntasks-per-node"],
-    &["ntasks-per-gpu", "tasks-per-node"],
     &["exclusive", "overlap"],
     &["relative", "exclude"],
     &["relative", "nodelist"],
@@ -82,7 +81,7 @@ pub(super) fn of_options(slurm: &SlurmOptions, has_steps: bool) -> Vec<String> {
     let specs: Vec<_> = specs.into_iter().flatten().collect();
     let ways: Vec<_> = GPUS.into_iter().filter(|name| slurm.has(name)).collect();
     let has_gpus = specs.iter().any(|spec| spec.count > 0);
-    let counts = ["ntasks", "ntasks-per-node", "tasks-per-node", "gpus"];
+    let counts = ["ntasks", "ntasks-per-node", "gpus"];
     let mut warn = |applies: bool, warning: &str| warnings.extend(applies.then(|| warning.into()));
     warn(
         slurm.has("gres") && slurm.has("gpus-per-node")
@@ -99,6 +98,10 @@ pub(super) fn of_options(slurm: &SlurmOptions, has_steps: bool) -> Vec<String> {
     warn(
         slurm.has("ntasks-per-gpu") && slurm.has("cpus-per-task") && !slurm.has("ntasks"),
         "each process of --ntasks-per-gpu gets --cpus-per-task; Slurm may count them only once",
+    );
+    warn(
+        slurm.has("cpus-per-gpu") && slurm.job.exclusive,
+        "with --exclusive, Slurm may count --cpus-per-gpu for all GPUs of a node, and refuse the job",
     );
     warn(
         slurm.text("export").eq_ignore_ascii_case("nil"),

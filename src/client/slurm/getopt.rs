@@ -6,6 +6,10 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
+/// Old names that Slurm still accepts, each with the present one.
+const ALIASES: [(&str, &str); 2] =
+    [("cpu_bind", "cpu-bind"), ("tasks-per-node", "ntasks-per-node")];
+
 /// One option on a command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Given {
@@ -57,7 +61,8 @@ pub(crate) fn scan<'a>(
                 }
                 None => OsString::new(),
             };
-            given.push(Given { name: known.name, typed, value });
+            let alias = ALIASES.into_iter().find(|(alias, _)| *alias == known.name);
+            given.push(Given { name: alias.map_or(known.name, |(_, name)| name), typed, value });
             Ok(())
         };
         if let Some(long) = letters.strip_prefix(b"-") {

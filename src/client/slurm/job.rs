@@ -199,21 +199,47 @@ pub(crate) fn use_copy(job: &mut Job, project: Option<&Project>) {
     }
 }
 
+/// Names the options of a job that may ask for more than a node has.
+pub(crate) fn rejection_hint(job: &JobOptions) -> String {
+    let options = [
+        ("--nodes", job.has_several_nodes()),
+        ("--nodelist", job.node.is_some()),
+        ("--exclude", !job.exclude.is_empty()),
+        ("--cpus-per-task", job.cpus.is_some()),
+        ("--cpus-per-gpu", job.shares.cpus_per_gpu.is_some()),
+        ("--mem", job.mem.is_some()),
+        ("--mem-per-cpu", job.shares.mem_per_cpu.is_some()),
+        ("--mem-per-gpu", job.shares.mem_per_gpu.is_some()),
+        ("--gres or --gpus", job.gpu_count() > 0),
+        ("--gpus-per-task", job.shares.gpus_per_task.is_some()),
+    ];
+    let given: Vec<_> =
+        options.into_iter().filter_map(|(name, is_given)| is_given.then_some(name)).collect();
+    let needs = if given.is_empty() {
+        "the needs".into()
+    } else {
+        given.join(", ") + " and the other needs"
+    };
+    format!("compare {needs} of the job with `gpuvine nodes`")
+}
+
+/// The option that keeps a job on one node.
+pub(crate) fn single_node_option(job: &JobOptions) -> Option<&'static str> {
+    let options = [
+        ("--array", job.array.is_some()),
+        ("--nodelist or --nodefile with one name", job.node.is_some()),
+    ];
+    options.into_iter().find_map(|(option, is_given)| is_given.then_some(option))
+}
+
 /// Divides a job among its nodes, and gives it the counts that Slurm would.
 pub(crate) fn lay_out(job: &mut Job) -> Result<(), Error> {
     let asked = job.options.clone();
     job.differences.extend(differences::of_layout(&asked));
     processes::divide(&mut job.options)?;
-    if let Some(nodes) = job.options.nodes.filter(|nodes| *nodes > 1) {
-        let conflicts = [
-            ("--array", asked.array.is_some()),
-            ("--nodelist or --nodefile with one name", asked.node.is_some()),
-        ];
-        if let Some((option, _)) = conflicts.into_iter().find(|(_, is_given)| *is_given) {
-            return Err(Error::usage(format!(
-                "{option} works only for a job on one node, not on {nodes}"
-            )));
-        }
+    if let (Some(nodes @ 2..), Some(option)) = (job.options.nodes, single_node_option(&asked)) {
+        let told = format!("{option} works only for a job on one node, not on {nodes}");
+        return Err(Error::usage(told));
     }
     // `srun --pty -n 1` has one process, which gets the terminal.
     JobOptions { tty: asked.tty && !job.setup.is_slurm, ..job.options.clone() }.check()?;

@@ -31,6 +31,14 @@ fn a_line_is_split_as_by_getopt() {
 }
 
 #[test]
+fn gres_overrides_the_gpus_of_each_node_unless_it_asks_for_none() {
+    for (gres, count) in [("gpu:1", 1), ("gpu:4", 4), ("gpu:0", 2), ("none", 2)] {
+        assert_eq!(job(&format!("--gres={gres} --gpus-per-node=2")).gpu_count(), count);
+        assert_eq!(job(&format!("--gpus-per-node=2 --gres={gres}")).gpu_count(), count);
+    }
+}
+
+#[test]
 fn options_of_slurm_mean_the_same() {
     let gpus = |spec: &str| Some(spec.parse::<GpuSpec>().unwrap());
     assert_eq!(job("--gres=gpu").gpus, gpus("1"));

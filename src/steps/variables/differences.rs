@@ -21,7 +21,7 @@ impl Context<'_> {
         let Shape { tasks: named, tasks_per_node, .. } = self.shape();
         if let (None, Some(each @ 2..)) = (named.or(tasks_per_node), self.fitting()) {
             Some(format!(
-                "with --cpus-per-task and no --ntasks, a node gets one process; Slurm would start {each}"
+                "with {options} and no --ntasks, a node gets one process; Slurm would start {each}"
             ))
         } else if in_slurm.is_none()
             && self.fitting().is_some()
