@@ -58,6 +58,12 @@ pub(super) struct Context<'a> {
     pub(super) step: &'a Step,
 }
 
+/// Whether a pattern names one file for all processes of a step.
+fn is_shared(pattern: &str) -> bool {
+    let is_own = |it: &Piece| matches!(it, Piece::Value { letter: 'N' | 'n' | 't', .. });
+    !pieces(pattern).is_ok_and(|pieces| pieces.iter().any(is_own))
+}
+
 impl Context<'_> {
     /// The value of a variable for `srun`.
     fn text(&self, name: &str) -> String {
@@ -113,18 +119,14 @@ impl Context<'_> {
             false => place.describe(&step.folder),
         };
         let patterns = step.patterns();
-        let is_shared = |pattern: &&String| {
-            let is_own = |it: &Piece| matches!(it, Piece::Value { letter: 'N' | 'n' | 't', .. });
-            !pieces(pattern).is_ok_and(|pieces| pieces.iter().any(is_own))
-        };
         let mut started = Started {
             is_slurm: place.setup.is_slurm,
             is_batch: place.setup.is_batch,
             warnings: self.warnings(shares, &facts),
             ..Started::default()
         };
-        started.files =
-            patterns.map(|it| it.filter(is_shared).map(|it| self.file(it, id, (0, ""), 0)));
+        started.files = patterns
+            .map(|it| it.filter(|it| is_shared(it)).map(|it| self.file(it, id, (0, ""), 0)));
         let count = shares.iter().map(|share| share.tasks.len()).sum();
         let mut nodes = BTreeMap::new();
         let part = |(index, share): (usize, &Share)| {
