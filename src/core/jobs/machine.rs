@@ -235,6 +235,9 @@ impl Jobs {
             Input::Submit(spec, holders) => self.on_submit(*spec, holders, now, at, out),
             Input::UnknownTask { task } => self.on_unknown(task, now, at, out),
             Input::Update(job, change) => self.on_update(job, *change, now, at, out),
+            // Streams open in any order. One that is open reports its own loss, and the node would
+            // not say on it again that the task runs.
+            Input::Unreachable { task, .. } if self.is_connected(task.job) => {}
             // Nothing was sent this time, but an earlier offer may have arrived.
             Input::Unreachable { task, .. } if self.may_be_alive(task) => {
                 self.on_stream_lost(task, now, at, out);

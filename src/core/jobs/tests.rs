@@ -277,6 +277,15 @@ fn a_lost_stream_is_opened_again_at_once_when_the_node_is_back() {
     assert_eq!(attaches(&home.handle(Input::NodeUp(node(NODE)))), 0);
 }
 
+#[test]
+fn a_late_failure_to_open_a_stream_leaves_a_job_connected() {
+    let mut home = Home::with_job();
+    home.hear(Message::Granted(grant(1)));
+    home.handle(Input::Attached { task: task(1), since: AT });
+    home.handle(Input::Unreachable { task: task(1), why: "no link".into() });
+    assert!(matches!(home.state(), JobState::Running { connected: true, .. }));
+}
+
 /// If a node refuses something on a stream, it refuses it on the next one, too. Before the fix, the
 /// home reopened the stream ten times a second.
 #[test]

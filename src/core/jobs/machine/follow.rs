@@ -256,6 +256,11 @@ impl Jobs {
         self.reject(job, Rejection::NoDirectory { nodes }, at, out);
     }
 
+    pub(super) fn is_connected(&self, job: JobId) -> bool {
+        let state = self.jobs.get(&job).map(|entry| &entry.record.state);
+        matches!(state, Some(JobState::Running { connected: true, .. }))
+    }
+
     /// Whether a task is running, or may be because an offer was not answered.
     pub(super) fn may_be_alive(&self, task: TaskId) -> bool {
         let entry = self.jobs.get(&task.job).filter(|entry| entry.record.task() == task);
