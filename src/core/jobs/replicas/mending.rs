@@ -17,7 +17,7 @@ impl Replicas {
         }
     }
 
-    /// Offers a server that has come up the jobs with too few holders, without waiting for the next
+    /// Offers a server that has come up the jobs with two holders, without waiting for the next
     /// look. Nobody can take such a job over, and in a series of reboots its home may be next.
     pub(super) fn add_holder(&mut self, node: NodeId, now: Instant, out: &mut Outbox<Effect>) {
         if !self.stays_on || !self.standby.is_server(node) {
@@ -25,7 +25,7 @@ impl Replicas {
         }
         let lacks_it = |(job, entry): (&JobId, &Entry)| {
             let holders = &entry.record.holders.nodes;
-            (holders.len() < HOLDERS && !holders.contains(&node)).then_some(*job)
+            (holders.len() == HOLDERS - 1 && !holders.contains(&node)).then_some(*job)
         };
         let jobs: Vec<_> = self.entries.iter().filter_map(lacks_it).take(TAKE_OVER_MAX).collect();
         for job in jobs {
