@@ -20,8 +20,8 @@ const BEGUN_ABANDONED_SECS: i64 = 14 * ABANDONED_SECS;
 /// Begins and ends the name of a file that a later transfer can continue. The name has no job in
 /// it, so `run`, `pull` and `cp` continue each other's files.
 const BEGUN: [&[u8]; 2] = [b".gpuvine-begun-", b".part"];
-/// How long a copy waits for the lock of its beginning. The copy before it may have been killed
-/// while some of its bytes were still on their way.
+/// How long a transfer waits for the lock of its beginning. Bytes of the transfer before it may
+/// still be on their way, and a child process shares the lock until it has started its program.
 const RELEASED_WITHIN: Duration = Duration::from_secs(3);
 
 impl Destination {
@@ -70,9 +70,7 @@ impl Destination {
 
     /// Opens a beginning to continue it.
     pub(super) fn take_begun(&self, folder: &OwnedFd, name: &[u8]) -> Option<File> {
-        // A delivery is written by its own process, whose locks end with it.
-        let wait = if self.guard.is_none() { RELEASED_WITHIN } else { Duration::ZERO };
-        self.lock_begun(folder, name, wait)
+        self.lock_begun(folder, name, RELEASED_WITHIN)
     }
 
     fn lock_begun(&self, folder: &OwnedFd, name: &[u8], wait: Duration) -> Option<File> {

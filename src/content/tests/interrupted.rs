@@ -43,10 +43,20 @@ async fn a_result_continues_unless_its_beginning_was_tampered_with() {
     let whole = content(10);
     let damage: fn(&Path) = |part| fs::write(part, vec![0; 8 * MB as usize]).unwrap();
     let link: fn(&Path) = |part| fs::hard_link(part, part.with_file_name("other")).unwrap();
+    let hold: fn(&Path) = |part| {
+        let held = File::open(part).unwrap();
+        held.lock().unwrap();
+        let mut child = std::process::Command::new("sleep").arg("0.2").stdin(held).spawn().unwrap();
+        std::thread::spawn(move || child.wait());
+    };
     // With a shorter version of the file here, only the rest is sent at all.
-    for (here, tamper, sent) in
-        [(0, None, 2), (MB, None, 1), (0, Some(damage), 12), (0, Some(link), 10)]
-    {
+    for (here, tamper, sent) in [
+        (0, None, 2),
+        (MB, None, 1),
+        (0, Some(damage), 12),
+        (0, Some(link), 10),
+        (0, Some(hold), 2),
+    ] {
         let (place, to) = (place(), tempfile::tempdir().unwrap());
         let (hash, serve) = files(&place.source, &[b"first", &whole, b"last"]);
         if here > 0 {
