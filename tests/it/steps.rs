@@ -176,7 +176,7 @@ async fn a_step_refuses_wrong_values_and_takes_the_last_of_two_spellings() {
     let script = "for option in --uid=none --immediate=soon --prolog=none; do
             srun $option echo started 2>&1
         done
-        srun --ntasks-per-node=1 --tasks-per-node=2 echo twice";
+        srun --ntasks-per-node=1 --tasks-per-node=2 --mpi=pmi2 --mpi=none echo twice";
     let line = ["run", "-q", "--no-upload", "--", "sh", "-c", script];
     let expected = "srun: error: --uid: gpuvine has no such option\n\
         srun: error: --immediate=soon: it is not a number of seconds\nstarted\ntwice\ntwice\n";

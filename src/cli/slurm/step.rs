@@ -73,12 +73,7 @@ pub(super) fn describe(
     caller: Caller,
 ) -> Result<(Step, Wishes), String> {
     let options = &with_defaults(options);
-    for Given { name, typed, value } in &options.0 {
-        let of_job = ONLY_OF_JOB.contains(name).then_some("this option does not work here");
-        if let Some(why) = refusal(name, &value.to_string_lossy()).or(of_job) {
-            return Err(format!("{typed}: {why}"));
-        }
-    }
+    check_supported(options)?;
     let program = command.first().ok_or("No command given to execute.")?;
     let mut step = step_here()?;
     let (is_outside, exported) =
@@ -128,6 +123,19 @@ pub(super) fn describe(
     check_folders(&step)?;
     // Labels are added on the way.
     Ok((Step { outputs: if step.has_labels { [None; 2] } else { step.outputs }, ..step }, wishes))
+}
+
+fn check_supported(options: &Options) -> Result<(), String> {
+    // A later `--mpi=none` overrides the kind that a wrapper has named.
+    let has_no_mpi = options.get("mpi").is_some_and(|kind| kind == "none");
+    let in_force = options.0.iter().filter(|it| !(has_no_mpi && it.name == "mpi"));
+    for Given { name, typed, value } in in_force {
+        let of_job = ONLY_OF_JOB.contains(name).then_some("this option does not work here");
+        if let Some(why) = refusal(name, &value.to_string_lossy()).or(of_job) {
+            return Err(format!("{typed}: {why}"));
+        }
+    }
+    Ok(())
 }
 
 fn choose_input(step: &mut Step, options: &Options) -> Result<(), String> {
