@@ -9,13 +9,13 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # tests/upgrade builds the last release.
+          # tests/e2e/upgrade builds the last release.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      # tests/real installs torch twice, which needs 15 GB.
+      # tests/e2e/real installs torch twice, which needs 15 GB.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       # Some tests need root, and a skipped test fails in CI.
       - run: sudo -E env "PATH=$PATH" bash .ci/run

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from lab import Lab, open_lab
+from web_mesh import WebMesh
 
 # Name: user, number of GPUs, model, GiB and most watts of each.
 NODES = {
@@ -70,7 +70,7 @@ def reading(node: str, index: int, job: str | None) -> dict[str, Any]:
     }
 
 
-def play(lab: Lab, node: str, jobs: dict[tuple[str, int], str]) -> None:
+def play(lab: WebMesh, node: str, jobs: dict[tuple[str, int], str]) -> None:
     gpus = [reading(node, index, jobs.get((node, index))) for index in range(NODES[node][1])]
     new = lab.root / node / "nvml.new"
     new.write_text(json.dumps({"gpus": gpus}))
@@ -78,7 +78,7 @@ def play(lab: Lab, node: str, jobs: dict[tuple[str, int], str]) -> None:
     new.rename(new.with_suffix(".json"))
 
 
-def drive(lab: Lab, stop: threading.Event) -> None:
+def drive(lab: WebMesh, stop: threading.Event) -> None:
     """Gives each GPU the load of the job that has it."""
     while not stop.wait(1.5):
         gpus = lab.json("atlas", "gpus")
@@ -87,7 +87,7 @@ def drive(lab: Lab, stop: threading.Event) -> None:
             play(lab, node, jobs)
 
 
-def start_node(lab: Lab, node: str) -> None:
+def start_node(lab: WebMesh, node: str) -> None:
     folder = lab.root / node
     folder.mkdir(mode=0o700)
     library = shutil.copy(lab.program.parent / "deps/libfake_nvml.so", folder / "nvml.so")
@@ -99,9 +99,9 @@ def start_node(lab: Lab, node: str) -> None:
 
 
 @contextlib.contextmanager
-def open_scene() -> Iterator[Lab]:
+def open_scene() -> Iterator[WebMesh]:
     """Yields the mesh when all jobs have run for a while."""
-    with open_lab() as lab:
+    with WebMesh.temporary() as lab:
         for node in NODES:
             start_node(lab, node)
         stop = threading.Event()

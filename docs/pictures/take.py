@@ -5,11 +5,11 @@ import itertools
 import shlex
 from pathlib import Path
 
-from lab import PATIENCE, Lab, open_browser
 from mesh import until
 from PIL import Image
 from playwright.sync_api import Browser
 from scene import open_scene
+from web_mesh import PATIENCE, WebMesh, open_browser
 
 ALL = Path("target/pictures")
 
@@ -55,7 +55,7 @@ def take_page(browser: Browser, link: str) -> None:
         page.close()
 
 
-def take_top(browser: Browser, link: str, lab: Lab) -> None:
+def take_top(browser: Browser, link: str, lab: WebMesh) -> None:
     tmux = ["tmux", "-u", "-f", "/dev/null", "-S", lab.root / "tmux"]
     top = shlex.join([str(lab.program), "--dir", str(lab.root / "atlas"), "top"])
     # In the foreground, the server is a process of the lab and ends with it.

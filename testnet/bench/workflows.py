@@ -1,0 +1,75 @@
+"""Measures the way of a result to the next step, an array in this repository, and an idle node."""
+
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from mesh import LAPTOP, Mesh
+
+ROUNDS = 3
+ELEMENTS = 3000
+WRITE = "mkdir -p work; head -c 1000000000 /dev/urandom >work/big; sync work/big; date +%s.%N"
+MANY_FILES = "for d in $(seq 1000); do mkdir $d; (cd $d; seq 1000 | xargs touch); done"
+
+
+def timed(work):
+    began = time.monotonic()
+    work()
+    return time.monotonic() - began
+
+
+def gpuvine(mesh, folder, *arguments):
+    return mesh.gpuvine(*arguments, folder=folder).output().strip()
+
+
+def step(mesh):
+    """From the end of a step that has written 1 GB to the start of the next; `cp` of that file."""
+    folder = Path(tempfile.mkdtemp(dir=mesh.root))
+    (folder / "write.sh").write_text(WRITE)
+    first = gpuvine(mesh, folder, "submit", "--hold", "--out", "work", "sh", "write.sh")
+    read = "date +%s.%N; test $(wc -c <work/big) = 1000000000"
+    second = gpuvine(mesh, folder, "submit", "--after", first, "sh", "-c", read)
+    gpuvine(mesh, folder, "release", first)
+    gpuvine(mesh, folder, "wait", first, second)
+    ended, began = (float(gpuvine(mesh, "/", "logs", "--stdout", it)) for it in (first, second))
+    copied = timed(mesh.start(["cp", "work/big", "copy"], folder).output)
+    shutil.rmtree(folder)
+    return began - ended, copied
+
+
+def array(mesh):
+    """An array of `true` with the files of this repository; as many bare processes, 8 at once."""
+    folder = Path(__file__).parents[2]
+    submit = ["submit", f"--array=1-{ELEMENTS}", "true"]
+    elements = timed(lambda: gpuvine(mesh, folder, "wait", "-q", gpuvine(mesh, folder, *submit)))
+    bare = f"seq {ELEMENTS} | xargs -P8 -n1 true"
+    return elements, timed(lambda: subprocess.run(bare, shell=True, check=True))
+
+
+def idle(mesh):
+    """A server that keeps a million files of an ended task, over two minutes."""
+    gpuvine(mesh, "/", "run", "-q", "--no-upload", "sh", "-c", MANY_FILES)
+    time.sleep(30)
+    daemon = mesh.daemon("alpha")
+    print(
+        f"idle: {daemon.cpu_percent(120)} % of a core, {daemon.memory_info().rss / 2**20:.1f} MiB"
+    )
+
+
+def main(names):
+    with Mesh.temporary(prints_logs=False) as mesh:
+        mesh.add("alpha", "--gpus", "sim:8xA100-80G")
+        mesh.add("laptop", *LAPTOP)
+        if "idle" in names:
+            idle(mesh)
+        for work in [it for it in (array, step) if it.__name__ in names]:
+            own, baseline = zip(*(work(mesh) for _ in range(ROUNDS)))
+            rounds = ", ".join(f"{it:.2f}" for it in own)
+            print(f"{work.__name__}: {rounds} s; baseline {statistics.median(baseline):.2f} s")
+
+
+main(sys.argv[1:] or ["array", "step"])
