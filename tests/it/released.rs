@@ -2,14 +2,16 @@
 
 mod program_3df14bfa;
 mod program_5792daa2;
+mod program_7a481795;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
 use gpuvine::api::{GpuView, JobStatus};
-use testnet::live::mesh::{Mesh, Node};
+use serde_json::{Value, json};
 
-use crate::support::{code, gpuvine, mesh, program, text};
+use crate::live::mesh::{Mesh, Node, View};
+use crate::support::{code, gpuvine, lacks, mesh, program, text};
 
 /// Starts a daemon on a state folder that `tests/fixtures/make-state.sh` has packed, and checks the
 /// jobs that had ended.
@@ -43,14 +45,19 @@ async fn opened(commit: &str) -> Mesh {
             node.leave().await.unwrap();
         }
     }
-    assert_eq!(node.output(&["run", "-q", "--", "echo", "new"]).await.unwrap(), "new\n");
     mesh.nodes.push(node);
     mesh
 }
 
+async fn check_new_job(node: &Node) {
+    assert_eq!(node.output(&["run", "-q", "--", "echo", "new"]).await.unwrap(), "new\n");
+}
+
 #[deadline::test]
 async fn a_state_folder_of_format_1_opens_whole() {
-    opened("828d138").await.stop().await.unwrap();
+    let mesh = opened("828d138").await;
+    check_new_job(&mesh.nodes[0]).await;
+    mesh.stop().await.unwrap();
 }
 
 #[deadline::test]
@@ -58,6 +65,7 @@ async fn a_state_folder_of_format_2_opens_whole() {
     for commit in ["5792daa2", "3df14bfa"] {
         let mesh = opened(commit).await;
         let node = &mesh.nodes[0];
+        check_new_job(node).await;
         assert!(node.output(&["why", "held"]).await.unwrap().contains("held"));
         node.output(&["release", "held"]).await.unwrap();
         assert_eq!(node.output(&["logs", "-f", "held"]).await.unwrap(), "kept\n");
@@ -67,11 +75,105 @@ async fn a_state_folder_of_format_2_opens_whole() {
 }
 
 #[deadline::test]
+async fn a_state_folder_keeps_services_shared_paths_reservations_and_preempted_jobs() {
+    // The server of the stored service is a Perl script.
+    if lacks("perl") {
+        return;
+    }
+    let mut mesh = opened("7a481795").await;
+    let node = &mesh.nodes[0];
+    check_service(node).await;
+    // Only the shared path has the file that this job prints.
+    assert_eq!(release_and_finish(node, "reader").await, "shared\n");
+    // The only GPU is still reserved here, and a preemptible job may use it.
+    check_preempted_job(node).await;
+    check_reservation(node).await;
+    assert!(node.output(&["ls", "failed"]).await.unwrap().contains("model.pt"));
+    check_new_job(node).await;
+    mesh.nodes[0].leave().await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+/// The list that a command prints with `--json`.
+async fn listed(node: &Node, command: &str) -> Vec<Value> {
+    serde_json::from_str(&node.output(&[command, "--json"]).await.unwrap()).unwrap()
+}
+
+/// Releases a held job, checks that it succeeds, and returns its output. `gpuvine wait` would also
+/// wait for results, but the project folder of the fixture does not exist any more.
+async fn release_and_finish(node: &Node, name: &str) -> String {
+    let client = node.client();
+    let mut job = client.release(name).await.unwrap();
+    while !job.state.is_ended() {
+        job = client.wait(&job.id).await.unwrap();
+    }
+    assert_eq!((job.state, job.exit_code), (JobStatus::Succeeded, Some(0)), "{:?}", job.reason);
+    node.output(&["logs", name]).await.unwrap()
+}
+
+/// Wakes the service `store`, and asks it for the word that it has stored.
+async fn check_service(node: &Node) {
+    // The daemon may publish its services after it has become ready.
+    let mut services = Vec::new();
+    while services.is_empty() {
+        services = listed(node, "services").await;
+    }
+    assert_eq!(services.len(), 1, "{services:?}");
+    for (field, value) in [
+        ("name", json!("store")),
+        ("owner", json!("ada")),
+        ("state", json!("idle")),
+        ("proven", json!(true)),
+        ("replicas_min", json!(0)),
+        ("replicas_max", json!(1)),
+    ] {
+        assert_eq!(services[0][field], value, "{field}");
+    }
+    let script = "exec 3<>/dev/tcp/127.0.0.1/$GPUVINE_SERVICE_STORE_PORT; echo get >&3; cat <&3";
+    let call = ["run", "-q", "--gpus", "0", "--service", "store", "--", "bash", "-c", script];
+    assert_eq!(node.output(&call).await.unwrap(), "stored\n");
+}
+
+/// Lets `trainer` continue from the checkpoint that it saved when it gave way.
+async fn check_preempted_job(node: &Node) {
+    let job = node.client().job("trainer").await.unwrap();
+    assert_eq!((job.state, job.attempt, job.details.grace_secs), (JobStatus::Waiting, 2, Some(45)));
+    let [first] = job.earlier.as_slice() else { panic!("{:?}", job.earlier) };
+    assert_eq!((first.attempt, first.node_name.as_str(), first.exit_code), (1, "old", 75));
+    assert_eq!(first.reason, "gave way to a job of ada");
+    assert_eq!(json!(job.details)["interruptions"]["count"], 1);
+    assert_eq!(release_and_finish(node, "trainer").await, "step 7\n");
+}
+
+/// Checks that the reservation of another user keeps `held` waiting until it is removed.
+async fn check_reservation(node: &Node) {
+    let reservation = json!({
+        "id": "4f0be8ae",
+        "user": "bob",
+        "gpus": 1,
+        "nodes": "old",
+        "from": "2026-12-31T17:04:42.786Z",
+        "until": "2200-01-01T00:00:00.000Z",
+    });
+    assert_eq!(listed(node, "reserve").await, [reservation]);
+    node.output(&["release", "held"]).await.unwrap();
+    let is_kept_out = |view: &View| {
+        let job = view.jobs.iter().find(|job| job.name == "held")?;
+        let names_reservation = job.reason.as_ref()?.contains("reserved for bob");
+        (job.state == JobStatus::Waiting && names_reservation).then_some(())
+    };
+    node.until("the reservation keeps the job waiting", is_kept_out).await.unwrap();
+    node.output(&["reserve", "--remove", "4f0be8ae"]).await.unwrap();
+    assert_eq!(node.output(&["logs", "-f", "held"]).await.unwrap(), "kept\n");
+}
+
+#[deadline::test]
 async fn programs_for_released_libraries_work() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let socket = mesh.nodes[0].dir.join("gpuvine.sock");
     program_5792daa2::run(&socket).await.unwrap();
     program_3df14bfa::run(&socket).await.unwrap();
+    program_7a481795::run(&socket).await.unwrap();
     mesh.stop().await.unwrap();
 }
 
