@@ -17,8 +17,8 @@ jobs:
         with:
           fetch-depth: 0
       - run: rustup update stable && cargo install --locked cargo-semver-checks
-      # Without `minor`, a step from 0.1 to 0.2 would be allowed to break anything.
-      - run: cargo semver-checks -p gpuvine --baseline-rev 3df14bfa --release-type minor
+      # Without `minor`, a step from 0.2 to 0.3 would be allowed to break anything.
+      - run: cargo semver-checks -p gpuvine --baseline-rev 7a481795 --release-type minor
   packages:
     strategy:
       matrix:

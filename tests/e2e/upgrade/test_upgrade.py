@@ -2,7 +2,6 @@
 
 import pytest
 from mesh import until
-from mixed_mesh import MixedMesh
 
 # For each mesh: its nodes with the users that their tickets name, and the order of the update.
 # The first node is the founder, and the first controller.
@@ -20,13 +19,6 @@ MESHES = {
         ["server1", "laptop2", "laptop1"],
     ),
 }
-
-
-@pytest.fixture
-def lab():
-    with MixedMesh.temporary() as lab:
-        yield lab
-        lab.print_jobs()
 
 
 def submit_long_jobs(lab):
@@ -128,7 +120,8 @@ def test_a_job_leaves_a_workstation_for_a_node_of_the_last_release(lab):
     assert lab.run("server2", "logs", job) == "halfway\n"
 
 
-def test_what_a_node_of_the_last_release_lacks_is_said_at_the_submission(lab):
+@pytest.mark.released_before_0_2
+def test_what_a_node_of_0_1_lacks_is_said_at_the_submission(lab):
     lab.add("server1", user=None)
     lab.updated.add("server2")
     lab.add("server2", user=None)
