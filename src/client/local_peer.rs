@@ -141,7 +141,7 @@ mod tests {
 
     #[tokio::test]
     async fn lsof_finds_only_the_open_sockets_of_a_user() {
-        if testnet::testing::lacks("lsof") {
+        if test_support::lacks("lsof") {
             return;
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn openssh_reads_our_keys() {
-        if testnet::testing::lacks("ssh-keygen") {
+        if test_support::lacks("ssh-keygen") {
             return;
         }
         let folder = tempfile::tempdir().unwrap();

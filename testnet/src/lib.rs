@@ -11,9 +11,15 @@ mod replay;
 mod scale;
 mod sim;
 pub mod stopwatch;
-#[cfg(feature = "live")]
-pub mod testing;
 
+/// Shared with the whole-program tests.
+#[cfg(feature = "live")]
+#[path = "../../tests/support/live"]
+#[expect(dead_code, reason = "only the tests use some of it")]
+mod daemons {
+    pub(crate) mod mesh;
+    pub(crate) mod task;
+}
 #[cfg(feature = "live")]
 pub mod live;
 #[cfg(feature = "live")]

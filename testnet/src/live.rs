@@ -4,12 +4,11 @@ mod bench;
 pub mod command;
 mod demo;
 mod files;
-pub mod leftovers;
-pub mod mesh;
-pub mod port;
+mod joining;
 mod queue;
 mod report;
 mod talk;
-pub mod task;
 mod up;
 mod witness;
+
+pub(crate) use crate::daemons::{mesh, task};

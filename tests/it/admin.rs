@@ -2,10 +2,10 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use gpuvine::api::client::ClientError;
 use gpuvine::api::{JobStatus, JobView, NodeStatus};
 use serde_json::{Value, json};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::support::{LOOPBACK, code, gpuvine, laptop_options, mesh, program, text};

@@ -1,11 +1,11 @@
 //! Admission: which nodes can join a mesh, and which are refused.
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{GpuStatus, NodeStatus};
 use gpuvine::auth::{Credential, Endorsed, Endorsement};
 use gpuvine::model::signed::Key;
 use gpuvine::model::time::WallTime;
 use gpuvine::store::{StoreWrite, secret, write_once};
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::{LOOPBACK, code, gpuvine, mesh, program, text};
 

@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{GpuStatus, JobStatus, JobView};
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::mesh::{Mesh, Node, View};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 

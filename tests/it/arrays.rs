@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View, share_with_tasks};
 use gpuvine::api::{ArrayView, JobStatus, JobView};
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View, share_with_tasks};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe::OpenOptions;
 use tokio::time::timeout;

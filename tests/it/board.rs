@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node};
 use gpuvine::api::client::{Client, ClientError};
 use gpuvine::api::events::{EventsQuery, What};
 use gpuvine::api::history::{HistoryQuery, UsageQuery};
@@ -9,7 +10,6 @@ use gpuvine::api::mesh::{JobPage, JobsQuery, MeshView};
 use gpuvine::api::{JobStatus, NodeStatus};
 use gpuvine::model::time::WallTime;
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node};
 
 use crate::support::{mesh, mesh_of_users, program, text};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node};
 use gpuvine::api::{JobReason, JobStatus, JobView};
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node};
 use tokio::time::timeout;
 
 use crate::isolation::{each_kind, without_namespaces};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use testnet::live::mesh::{Node, PATIENCE};
+use crate::live::mesh::{Node, PATIENCE};
 
 use crate::support::{Fifo, code, gpuvine, mesh, text};
 

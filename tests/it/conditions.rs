@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::Mesh;
 use fake_nvml::{Gpu, Scenario};
-use testnet::live::mesh::Mesh;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::{code, gpuvine, program, text};

@@ -4,9 +4,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, Program, View};
 use fake_nvml::{FakeNvml, Gpu, Scenario};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node, PATIENCE, Program, View};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::isolation::{SOMEBODY, as_somebody};

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, Program, View};
+use crate::live::task::process;
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::leftovers::parent;
-use testnet::live::mesh::{Mesh, Node, Program, View};
-use testnet::live::task::process;
+use test_support::leftovers::parent;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::isolation::each_kind;
@@ -424,7 +424,7 @@ async fn the_network_sees_neither_the_commands_of_srun_and_mpirun_nor_their_outp
     if !["mpirun.mpich", "mpirun.openmpi"].into_iter().all(on_all_nodes) {
         return skipped("a test of MPI: it needs mpich and openmpi-bin");
     }
-    let listen = testnet::live::port::listen("10.77.0.N", 0);
+    let listen = test_support::port::listen("10.77.0.N", 0);
     let mesh = crate::lan::mesh(&lan, &listen, &[], &["sim:1xA100-80G"; 2]).await;
     let Some(root) = project(&mesh) else { return };
     let python = |host, script| {

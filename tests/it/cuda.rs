@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Stdio;
 
+use crate::live::mesh::Mesh;
 use fake_nvml::{Gpu, Scenario, code as nvml};
 use gpuvine::api::{GpuStatus, GpuView};
-use testnet::live::mesh::Mesh;
-use testnet::live::port;
+use test_support::port;
 
 use crate::lan::lan;
 use crate::nvml::{mesh, states, until};

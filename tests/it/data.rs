@@ -5,8 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, Program, View};
 use futures::future::select_ok;
-use testnet::live::mesh::{Mesh, Node, Program, View};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -342,7 +342,7 @@ async fn a_node_gets_the_data_of_its_next_job_while_its_gpu_is_in_use() {
     while !has_content(alpha, 12_345) {
         // A request takes some time, and fails when the daemon is gone.
         alpha.output(&["status"]).await.unwrap();
-        assert!(start.elapsed() < testnet::live::mesh::PATIENCE, "the data has not arrived");
+        assert!(start.elapsed() < crate::live::mesh::PATIENCE, "the data has not arrived");
     }
     alpha.output(&["cancel", first.trim()]).await.unwrap();
     assert_eq!(text(&next.wait_with_output().await.unwrap().stdout), "12345 set/x\n");

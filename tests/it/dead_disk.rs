@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
+use crate::live::mesh::{Mesh, Node, View};
 use crate::support::dead_disk::DeadDisk;
 use gpuvine::api::GpuStatus;
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::{all_free, code, gpuvine, mesh, program, skipped, text};
 

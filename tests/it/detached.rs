@@ -1,7 +1,7 @@
 //! Jobs that continue without the command that submitted them.
 
+use crate::live::mesh::Node;
 use gpuvine::api::Submit;
-use testnet::live::mesh::Node;
 
 use crate::support::{Fifo, code, gpuvine, mesh, submit as request, text};
 

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::live::mesh::{Mesh, Node, View};
 use crate::support::small_disk::SmallDisk;
 use futures::StreamExt as _;
 use gpuvine::api::{GpuStatus, NodeStatus};
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::files::{project, run};
 use crate::support::{Fifo, code, gpuvine, mesh, noise, program, skipped, text};

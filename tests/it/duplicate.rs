@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use crate::live::mesh::{Node, View};
+use crate::live::task::Counter;
 use futures::future::select_ok;
 use gpuvine::api::Status;
-use testnet::live::mesh::{Node, View};
-use testnet::live::task::Counter;
 
 use crate::support::{LOOPBACK, code, gpuvine, mesh, program, text};
 

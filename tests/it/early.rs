@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{JobStatus, NodeStatus};
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node, View};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::{call, code, gpuvine, mesh, program, text};

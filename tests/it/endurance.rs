@@ -4,10 +4,10 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use crate::live::mesh::{Mesh, Node, View};
 use futures::future::join_all;
 use gpuvine::clock;
-use testnet::live::leftovers::belonging;
-use testnet::live::mesh::{Mesh, Node, View};
+use test_support::leftovers::belonging;
 
 use crate::support::{all_free, code, gpuvine, mesh, open_files, rounds, text};
 

@@ -1,6 +1,6 @@
 //! Failures of the controller.
 
-use testnet::live::task::Counter;
+use crate::live::task::Counter;
 
 use crate::support::mesh;
 

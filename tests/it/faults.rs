@@ -5,15 +5,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, View};
+use crate::live::task::Counter;
 use crate::support::lan::{Lan, PORT};
 use crate::support::load::Load;
 use crate::support::small_disk::SmallDisk;
 use crate::support::witness::{Told, Witness};
 use futures::TryFutureExt as _;
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node, View};
-use testnet::live::port;
-use testnet::live::task::Counter;
+use test_support::port;
 
 use crate::lan::{self, lan};
 use crate::support::{all_free, code, gpuvine, program, text};

@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::{Fifo, call, code, gpuvine, lacks, mesh, noise, text};
 

@@ -4,6 +4,7 @@ mod peers;
 
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, View};
 use futures::StreamExt as _;
 use gpuvine::clock;
 use gpuvine::core::mesh::message::{Gossip, Message};
@@ -16,7 +17,6 @@ use gpuvine::wire::{API, LINK, TASK, codec};
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use testnet::live::mesh::{Mesh, Node, View};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

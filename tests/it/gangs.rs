@@ -5,9 +5,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, Program, View};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node, Program, View};
-use testnet::live::port;
+use test_support::port;
 
 use crate::support::{Fifo, all_free, code, gpuvine, mesh, program, skipped, text};
 

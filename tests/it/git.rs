@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use testnet::live::mesh::Mesh;
+use crate::live::mesh::Mesh;
 
 use crate::support::{call, code, lacks, mesh, skipped, text};
 

@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{GpuStatus, JobStatus, NodeStatus};
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::{Fifo, LOOPBACK, all_free, code, gpuvine, mesh, program, text};
 

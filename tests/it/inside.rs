@@ -5,11 +5,11 @@ use std::io::Seek as _;
 use std::net::{Ipv4Addr, Shutdown};
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use gpuvine::api::{JobStatus, JobView};
 use pty_process::{Pty, Size};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::{LocalModes, tcgetattr};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Child;

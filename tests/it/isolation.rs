@@ -9,11 +9,11 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, Program, View};
+use crate::live::task::process;
 use gpuvine::api::GpuStatus;
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::leftovers::parent;
-use testnet::live::mesh::{Mesh, Node, Program, View};
-use testnet::live::task::process;
+use test_support::leftovers::parent;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 

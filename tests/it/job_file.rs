@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use testnet::live::mesh::{Node, PATIENCE};
+use crate::live::mesh::{Node, PATIENCE};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::OpenOptions;
 use tokio::time::timeout;

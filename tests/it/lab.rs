@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{JobStatus, JobView, NodeStatus};
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::{call, text};
 

@@ -1,9 +1,9 @@
 //! Daemons on separate machines, simulated with network namespaces. Covers what loopback cannot.
 //! Needs root; otherwise the tests are skipped with a message.
 
+use crate::live::mesh::{Mesh, Node};
 use crate::support::lan::{Lan, PORT};
-use testnet::live::mesh::{Mesh, Node};
-use testnet::live::port;
+use test_support::port;
 
 use crate::support::{code, gpuvine, program, skipped, text};
 

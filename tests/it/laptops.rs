@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{DeliveryState, JobReason, JobStatus, JobView};
 use rustix::process::Signal;
-use testnet::live::mesh::{Mesh, Node, View};
-use testnet::live::port;
+use test_support::port;
 
 use crate::support::lan::{Lan, PORT, Uplink};
 use crate::support::{

@@ -1,7 +1,7 @@
 //! System limits of the daemon, and the limits that tasks inherit.
 
+use crate::live::mesh::{Mesh, Program};
 use gpuvine::api::Submit;
-use testnet::live::mesh::{Mesh, Program};
 
 use crate::support::{gpuvine, program, submit, text};
 

@@ -3,6 +3,14 @@
 
 #![expect(clippy::expect_used, clippy::unwrap_used, reason = "a test fails by panicking")]
 
+/// Shared with the demo and the benchmarks.
+#[path = "../support/live"]
+#[expect(dead_code, reason = "only the benchmarks use some of it")]
+mod live {
+    pub(crate) mod mesh;
+    pub(crate) mod task;
+}
+
 mod admin;
 mod admission;
 mod adopt;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use fake_nvml::{FakeNvml, Gpu, Scenario};
 use gpuvine::api::JobStatus;
 use serde_json::{Value, json};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};

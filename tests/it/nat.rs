@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use gpuvine::clock;
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 

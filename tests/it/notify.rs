@@ -7,13 +7,13 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, View};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use gpuvine::api::{JobStatus, JobView, NotificationStatus};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use testnet::live::mesh::{Mesh, Node, View};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::process::Command;

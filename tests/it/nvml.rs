@@ -3,9 +3,9 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, Program};
 use fake_nvml::{FakeNvml, Gpu, Process, Scenario, code};
 use gpuvine::api::{GpuStatus, GpuView, JobStatus};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, Program};
 
 use crate::support::{code as exit_code, gpuvine, program, text};
 

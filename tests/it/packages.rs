@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use testnet::live::mesh::{Mesh, Node, View};
+use crate::live::mesh::{Mesh, Node, View};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::support::{Fifo, call, code, gpuvine, mesh, on_all_nodes, skipped, text};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use testnet::live::mesh::Mesh;
+use crate::live::mesh::Mesh;
 
 use crate::manual;
 use crate::support::{call, code, mesh, on_all_nodes, skipped, text};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::live::mesh::share_with_tasks;
 use gpuvine::api::{GpuStatus, JobStatus};
-use testnet::live::mesh::share_with_tasks;
 
 use crate::support::{code, gpuvine, mesh, text};
 

@@ -3,8 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use testnet::live::mesh::{Mesh, Node, View};
-use testnet::live::port;
+use crate::live::mesh::{Mesh, Node, View};
+use test_support::port;
 use tokio::io::AsyncReadExt as _;
 
 use crate::lan::{lan, mesh};

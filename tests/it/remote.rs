@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::Node;
 use gpuvine::api::client::{ClientError, Wanted};
 use gpuvine::api::{JobStatus, JobView};
-use testnet::live::mesh::Node;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Child;
 

@@ -1,10 +1,10 @@
 //! Daemons are killed and restarted: tasks are not affected, and users hardly notice.
 
+use crate::live::mesh::{Node, View};
+use crate::live::task::Counter;
 use futures::{StreamExt as _, TryStreamExt as _};
 use gpuvine::api::{GpuStatus, JobStatus, JobView};
 use rustix::process::{Resource, Signal, getrlimit, kill_process, setrlimit};
-use testnet::live::mesh::{Node, View};
-use testnet::live::task::Counter;
 
 use crate::supervisor::supervisor_of;
 use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, submit, text};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use testnet::live::mesh::{Mesh, Node};
+use crate::live::mesh::{Mesh, Node};
 
 use crate::support::{Fifo, call, code, mesh, mesh_of_users, text};
 
@@ -417,7 +417,7 @@ pub(crate) async fn arrived(path: PathBuf, text: &str) {
             look.tick().await;
         }
     };
-    tokio::time::timeout(testnet::live::mesh::PATIENCE, arrived).await.expect(text);
+    tokio::time::timeout(crate::live::mesh::PATIENCE, arrived).await.expect(text);
 }
 
 #[deadline::test]

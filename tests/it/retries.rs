@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use gpuvine::api::attach::Frame;
 use gpuvine::api::client::{OutputReader, Wanted};
-use testnet::live::leftovers::belonging;
+use test_support::leftovers::belonging;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 
 use crate::support::{Fifo, code, gpuvine, mesh, text};

@@ -1,7 +1,7 @@
 //! A member gets no more than its rights.
 
+use crate::live::mesh::{Node, View};
 use gpuvine::api::{JobReason, JobStatus};
-use testnet::live::mesh::{Node, View};
 
 use crate::admin::has_act;
 use crate::support::{code, gpuvine, mesh_of_users, program, text};

@@ -5,9 +5,9 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::live::mesh::Node;
+use crate::live::mesh::{PATIENCE, View};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::Node;
-use testnet::live::mesh::{PATIENCE, View};
 use tokio::io::AsyncReadExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use testnet::live::mesh::{Mesh, Node};
+use crate::live::mesh::{Mesh, Node};
 
 use crate::results::{gpuvine, project, read, run};
 use crate::support::{call, code, mesh, noise, on_all_nodes, skipped, text};

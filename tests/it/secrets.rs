@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, Program};
 use data_encoding::BASE64;
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node, PATIENCE, Program};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 

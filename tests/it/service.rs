@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 use std::path::Path;
 use std::process::Output;
 
-use testnet::live::mesh::PATIENCE;
+use crate::live::mesh::PATIENCE;
 use tokio::net::UnixDatagram;
 use tokio::process::Command;
 use tokio::time::timeout;

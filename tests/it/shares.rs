@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, Program};
 use fake_nvml::{FakeNvml, Gpu, Process, Scenario};
 use gpuvine::api::{GpuStatus, JobStatus};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, Program};
 
 use crate::support::{code, gpuvine, program, text};
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
-use testnet::live::mesh::{Node, PATIENCE};
+use crate::live::mesh::{Node, PATIENCE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::Command;
@@ -140,7 +140,7 @@ async fn socks(client: &Client, host: &str) {
         listener.accept().await.unwrap().0.write_all(b"pong").await.unwrap();
     });
     // `ssh` cannot choose a free port itself.
-    let port = testnet::live::port::ReservedPort::new().unwrap();
+    let port = test_support::port::ReservedPort::new().unwrap();
     let free = format!("127.0.0.1:{}", port.number);
     let forward = ["-o", "ExitOnForwardFailure=yes", "-D", &free, host];
     let mut ssh = client.command("ssh", &forward);

@@ -3,8 +3,8 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
+use crate::live::mesh::{Mesh, Node};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node};
 
 use crate::support::{Fifo, code, gpuvine, mesh, mesh_of_users, text};
 

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use crate::support::lan::PORT;
 use futures::TryStreamExt as _;
 use gpuvine::api::attach::{self, Frame};
 use gpuvine::api::client::{ClientError, Wanted};
 use gpuvine::api::{JobStatus, Submit};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;

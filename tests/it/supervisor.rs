@@ -1,9 +1,9 @@
 //! Supervisors that are killed or reused, and what they must not leave behind.
 
+use crate::live::mesh::Node;
+use crate::live::task::{Counter, process};
 use gpuvine::api::{GpuStatus, JobStatus};
-use testnet::live::leftovers::{belonging, parent, pids};
-use testnet::live::mesh::Node;
-use testnet::live::task::{Counter, process};
+use test_support::leftovers::{belonging, parent, pids};
 
 use crate::support::{all_free, code, gpuvine, mesh, open_files, root_or_skip, text};
 

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, Program, View, share_with_tasks, without_gpus};
 use anyhow::Result;
 use data_encoding::BASE64;
 use gpuvine::api::{GpuStatus, Submit};
-use testnet::live::mesh::{Mesh, Node, Program, View, share_with_tasks, without_gpus};
-pub(crate) use testnet::testing::{lacks, skipped};
+pub(crate) use test_support::{lacks, skipped};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe::{OpenOptions, Receiver};
 

@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, Program, View};
 use futures::future::select_ok;
 use gpuvine::api::{JobReason, JobStatus, JobView};
-use testnet::live::mesh::{Mesh, Node, Program, View};
 use tokio::io::AsyncReadExt as _;
 
 use crate::support::{Fifo, code, gpuvine, mesh_of_users, program, text};

@@ -6,8 +6,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use crate::live::mesh::{Mesh, Node, Program};
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::mesh::{Mesh, Node, Program};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
@@ -145,7 +145,7 @@ async fn a_task_finds_its_directory_its_program_and_its_state_folder_in_tmp() {
     assert_eq!(printed(alpha, "/", &[], "echo kept > file; cat $PWD/file").await, "kept\n");
     assert!(directory.join("0").exists() && echo.exists());
     mesh.stop().await.unwrap();
-    testnet::live::leftovers::end_leftovers(state);
+    test_support::leftovers::end_leftovers(state);
 }
 
 /// The workers of a `DataLoader` pass their tensors through such a socket.

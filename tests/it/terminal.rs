@@ -7,8 +7,8 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use gpuvine::api::{JobStatus, JobView, NodeStatus};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::pipe::OpenOptions;
 use tokio::process::{Child, ChildStdin, Command};

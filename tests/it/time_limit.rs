@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use testnet::live::mesh::{PATIENCE, View};
+use crate::live::mesh::{PATIENCE, View};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe::OpenOptions;
 use tokio::time::timeout;

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, View};
 use fake_nvml::{Gpu, Scenario};
 use gpuvine::api::JobStatus;
 use gpuvine::api::mesh::MeshView;
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::mesh::{Mesh, Node, PATIENCE, View};
 
 use crate::support::{mesh, mesh_of_users, on_all_nodes, program, skipped, text};
 

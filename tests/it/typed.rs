@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use testnet::live::mesh::Node;
+use crate::live::mesh::Node;
 
 use crate::support::{call, code, gpuvine, lacks, mesh, program, text};
 

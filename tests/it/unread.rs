@@ -3,8 +3,8 @@
 use std::io::{PipeReader, PipeWriter, Write as _};
 use std::process::Stdio;
 
+use crate::live::mesh::{Node, PATIENCE};
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::mesh::{Node, PATIENCE};
 use tokio::process::Child;
 use tokio::time::timeout;
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use crate::live::mesh::{Mesh, Node, Program};
 use gpuvine::api::JobStatus;
 use serde_json::Value;
-use testnet::live::mesh::{Mesh, Node, Program};
 
 use crate::support::{code, lacks, program, root_or_skip, text};
 
@@ -80,7 +80,7 @@ async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
         let line = ["submit", &name, "--", "sh", "-c", script, root.to_str().unwrap()];
         mesh.nodes[1].output(&line).await.unwrap();
     }
-    let running = |view: &testnet::live::mesh::View| {
+    let running = |view: &crate::live::mesh::View| {
         (view.jobs.iter().filter(|job| job.state == JobStatus::Running).count() == 5).then_some(())
     };
     mesh.nodes[1].until("five jobs run", running).await.unwrap();

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, PATIENCE, share_with_tasks};
 use fake_nvml::{Gpu, Scenario};
 use gpuvine::api::history::{Usage, UsageRow};
 use serde_json::Value;
-use testnet::live::leftovers::end_leftovers;
-use testnet::live::mesh::{Mesh, Node, PATIENCE, share_with_tasks};
+use test_support::leftovers::end_leftovers;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, BufReader, Lines};
 
 use crate::support::{Fifo, all_free, code, gpuvine, mesh, mesh_of_users, program, text};

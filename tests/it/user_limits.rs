@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node, View};
 
 use crate::support::{Fifo, code, gpuvine, program, text};
 

@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use crate::live::task::{Counter, process};
 use gpuvine::api::{GpuStatus, JobStatus};
-use testnet::live::task::{Counter, process};
 
 use crate::support::{code, gpuvine, mesh, text};
 

@@ -2,8 +2,8 @@
 
 use std::process::Stdio;
 
+use crate::live::mesh::{Node, PATIENCE};
 use serde_json::Value;
-use testnet::live::mesh::{Node, PATIENCE};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Child;

@@ -81,7 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_repository_without_commits_has_no_revision() {
-        if testnet::testing::lacks("git") {
+        if test_support::lacks("git") {
             return;
         }
         let root = tempfile::tempdir().unwrap();
@@ -92,7 +92,7 @@ mod tests {
     /// The repository may be somebody else's.
     #[tokio::test]
     async fn git_runs_no_program_that_the_repository_names() {
-        if testnet::testing::lacks("git") {
+        if test_support::lacks("git") {
             return;
         }
         let root = tempfile::tempdir().unwrap();

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::live::mesh::{Node, PATIENCE};
 use futures::AsyncWriteExt as _;
 use gpuvine::auth::{Credential, Membership, Ticket, Tickets};
 use gpuvine::clock;
@@ -20,7 +21,6 @@ use libp2p::core::transport::{Boxed, DialOpts, PortUse};
 use libp2p::core::{Endpoint, upgrade};
 use libp2p::identity::Keypair;
 use libp2p::{Multiaddr, PeerId, Transport as _, quic, tcp, tls, yamux};
-use testnet::live::mesh::{Node, PATIENCE};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::JobStatus;
-use testnet::live::mesh::{Mesh, Node, View};
 
 use super::{GPU, Gate, project, reaches, read, submit};
 use crate::admin::has_act;

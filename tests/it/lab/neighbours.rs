@@ -1,7 +1,7 @@
 //! One user's job does not harm another's.
 
+use crate::live::mesh::{Mesh, Node, View};
 use gpuvine::api::{JobStatus, JobView};
-use testnet::live::mesh::{Mesh, Node, View};
 
 use super::{GPU, Gate, project, reaches, submit};
 use crate::support::small_disk::SmallDisk;

@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use crate::live::mesh::Mesh;
 use gpuvine::api::JobStatus;
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::leftovers::belonging;
-use testnet::live::mesh::Mesh;
+use test_support::leftovers::belonging;
 
 use super::{GPU, Gate, project, reaches, read, submit};
 use crate::support::{call, code, gpuvine, mesh, mesh_of_users, program, text};

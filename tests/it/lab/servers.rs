@@ -1,9 +1,9 @@
 //! Servers stop, crash and lose files while jobs wait.
 
+use crate::live::mesh::{Mesh, View};
 use gpuvine::api::{JobStatus, JobView, NodeStatus};
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::leftovers::belonging;
-use testnet::live::mesh::{Mesh, View};
+use test_support::leftovers::belonging;
 
 use super::{GPU, Gate, misses, project, reaches, read, submit};
 use crate::support::{code, gpuvine, mesh, program};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use testnet::live::mesh::{Mesh, Program, View};
+use crate::live::mesh::{Mesh, Program, View};
 
 use super::index::Lab;
 use super::run;
@@ -141,7 +141,7 @@ async fn a_daemon_runs_no_uv_that_a_task_could_have_written() {
     let folder = lab.project("planted", &[("uv", script)]);
     let executable = fs::Permissions::from_mode(0o777);
     fs::set_permissions(folder.join("uv"), executable).unwrap();
-    testnet::live::mesh::share_with_tasks(&folder).unwrap();
+    crate::live::mesh::share_with_tasks(&folder).unwrap();
     let path = format!("PATH={}:/usr/bin:/bin", folder.display());
     let prefix = vec![path.clone().into(), program().path.into()];
     let mut mesh = Mesh::empty().unwrap();

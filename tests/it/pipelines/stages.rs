@@ -1,7 +1,7 @@
 //! A job starts with the results of those before it.
 
+use crate::live::mesh::View;
 use gpuvine::api::{JobStatus, Submit};
-use testnet::live::mesh::View;
 
 use super::{Desk, GPUS, has};
 use crate::support::{call, mesh_of_users, text};

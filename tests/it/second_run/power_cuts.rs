@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::live::mesh::{Mesh, Node};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::mesh::{Mesh, Node};
 use tokio::io::AsyncReadExt as _;
 
 use super::{IGNORED, succeeds};

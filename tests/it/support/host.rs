@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 
+use crate::live::mesh::Program;
 use fake_nvml::{FakeNvml, Scenario};
-use testnet::live::mesh::Program;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 

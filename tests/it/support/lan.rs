@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 
-use testnet::live::mesh::Program;
+use crate::live::mesh::Program;
 
 /// Every namespace has its own ports, so all daemons can use this one.
 pub(crate) const PORT: u16 = 47600;

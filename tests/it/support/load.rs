@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::witness::{Told, Witness};
-use testnet::live::mesh::{self, Mesh};
+use crate::live::mesh::{self, Mesh};
 
 /// How long one task may take, including faults.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use testnet::live::leftovers::pids;
-use testnet::live::mesh::share_with_tasks;
+use crate::live::mesh::share_with_tasks;
+use test_support::leftovers::pids;
 
 /// The environment variable that tells tasks where the folder is. It also identifies their
 /// processes.

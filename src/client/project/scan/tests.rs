@@ -1,6 +1,6 @@
 //! Which files of a project are sent.
 
-use testnet::testing::lacks;
+use test_support::lacks;
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::net::UnixListener;

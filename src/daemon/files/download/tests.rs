@@ -1,6 +1,6 @@
 //! Downloads from servers that break off, or whose file changes meanwhile. They use a real curl.
 
-use testnet::testing::lacks;
+use test_support::lacks;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Receiver, channel};
 

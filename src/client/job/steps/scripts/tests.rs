@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use rustix::process::{Pid, Signal, kill_process};
-use testnet::live::port::ReservedPort;
-use testnet::testing::lacks;
+use test_support::lacks;
+use test_support::port::ReservedPort;
 
 use super::*;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
-use testnet::testing::lacks;
+use test_support::lacks;
 
 use super::Sent;
 use super::history::COMMITS;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
+use test_support::leftovers::{parent, pids, signal};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::sync::watch;
 
-use super::leftovers::{parent, pids, signal};
 use super::mesh::{Node, PATIENCE};
 
 /// Prints its PID namespace and process id, then a number every 20 ms.
@@ -21,7 +21,7 @@ const SCRIPT: &str = "echo $(readlink /proc/self/ns/pid) $$; \
 
 /// Finds a living process by its PID namespace and its id there, as a task prints them with `echo
 /// $(readlink /proc/self/ns/pid) $$`.
-pub fn process(named: &str) -> Option<u32> {
+pub(crate) fn process(named: &str) -> Option<u32> {
     let (namespace, id) = named.trim().split_once(' ')?;
     let is_meant = |pid: &u32| {
         let proc = PathBuf::from(format!("/proc/{pid}"));
@@ -35,7 +35,7 @@ pub fn process(named: &str) -> Option<u32> {
 
 /// A counting task, and the `gpuvine run` that shows its output.
 #[derive(Debug)]
-pub struct Counter {
+pub(crate) struct Counter {
     watcher: Child,
     pid: u32,
     /// The last number received, or what was wrong with it.
@@ -44,7 +44,7 @@ pub struct Counter {
 
 impl Counter {
     /// Submits the task on `home`, to run on the node `place` if given. Returns when it counts.
-    pub async fn start(home: &Node, place: Option<&str>) -> Result<Self> {
+    pub(crate) async fn start(home: &Node, place: Option<&str>) -> Result<Self> {
         let mut arguments = vec!["run", "-q", "--name", "counter", "--gpus", "1"];
         if let Some(place) = place {
             arguments.extend(["--node", place]);
@@ -69,7 +69,7 @@ impl Counter {
     }
 
     /// Waits for the next number, and checks that none was lost or repeated.
-    pub async fn goes_on(&mut self) -> Result<()> {
+    pub(crate) async fn goes_on(&mut self) -> Result<()> {
         self.last.borrow_and_update();
         let changed = tokio::time::timeout(PATIENCE, self.last.changed()).await;
         changed.context("no output in time")?.context("the output ended")?;
@@ -78,12 +78,12 @@ impl Counter {
     }
 
     /// Whether the task's original process is still alive.
-    pub fn runs_on(&self) -> bool {
+    pub(crate) fn runs_on(&self) -> bool {
         parent(self.pid).is_some_and(|(_, is_zombie)| !is_zombie)
     }
 
     /// Ends the task with Ctrl-C and waits until `gpuvine run` has exited.
-    pub async fn stop(mut self) -> Result<()> {
+    pub(crate) async fn stop(mut self) -> Result<()> {
         let pid = self.watcher.id().context("`gpuvine run` has exited")?;
         signal(pid, rustix::process::Signal::INT)?;
         let ended = tokio::time::timeout(PATIENCE, self.watcher.wait()).await;

@@ -16,26 +16,25 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use fake_nvml::{FakeNvml, Scenario};
 use gpuvine::api::client::Client;
 use rustix::process::Signal;
+use test_support::leftovers::{self, end_leftovers};
+use test_support::port::{ReservedPort, listen};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 
-pub use self::view::View;
-use super::leftovers::{self, end_leftovers};
-use super::port::{ReservedPort, listen};
-use crate::stopwatch::Stopwatch;
+pub(crate) use self::view::View;
 
 /// How to run `gpuvine`: a path and its first arguments.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub(crate) struct Program {
     /// The executable.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// Arguments that go before all others.
-    pub prefix: Vec<OsString>,
+    pub(crate) prefix: Vec<OsString>,
 }
 
 impl Program {
     /// A command with a minimal environment; its process is killed when dropped.
-    pub fn command(&self) -> Command {
+    pub(crate) fn command(&self) -> Command {
         static SIGNALS: Once = Once::new();
         SIGNALS.call_once(restore_signals_of_children);
         let mut command = Command::new(&self.path);
@@ -66,11 +65,11 @@ fn restore_signals_of_children() {
 
 /// A daemon.
 #[derive(Debug)]
-pub struct Node {
+pub(crate) struct Node {
     /// Its name in the mesh.
-    pub name: String,
+    pub(crate) name: String,
     /// Its state folder.
-    pub dir: PathBuf,
+    pub(crate) dir: PathBuf,
     program: Program,
     arguments: Vec<OsString>,
     is_on_loopback: bool,
@@ -80,19 +79,19 @@ pub struct Node {
 }
 
 /// How long to wait for a daemon to start, or for a state to be reached.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The group of `nobody`, which the tasks of a root daemon have.
 const TASK_GROUP: u32 = 65_534;
 
 impl Node {
     /// A node on loopback, not started yet. `arguments` are passed to `gpuvine up` at every start.
-    pub fn new(program: &Program, root: &Path, name: &str, arguments: &[&str]) -> Self {
+    pub(crate) fn new(program: &Program, root: &Path, name: &str, arguments: &[&str]) -> Self {
         Self { is_on_loopback: true, ..Self::anywhere(program, root, name, arguments) }
     }
 
     /// A node that listens where `arguments` say, not started yet.
-    pub fn anywhere(program: &Program, root: &Path, name: &str, arguments: &[&str]) -> Self {
+    pub(crate) fn anywhere(program: &Program, root: &Path, name: &str, arguments: &[&str]) -> Self {
         Self {
             name: name.to_owned(),
             dir: root.join(name),
@@ -105,14 +104,14 @@ impl Node {
     }
 
     /// A `gpuvine` command for this node.
-    pub fn gpuvine(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn gpuvine(&self, arguments: &[&str]) -> Command {
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         self.caller()(&arguments)
     }
 
     /// A function that creates `gpuvine` commands for this node. It does not borrow the node, so it
     /// can be used while the node restarts.
-    pub fn caller(&self) -> impl Fn(&[String]) -> Command + Send + use<> {
+    pub(crate) fn caller(&self) -> impl Fn(&[String]) -> Command + Send + use<> {
         let (program, dir) = (self.program.clone(), self.dir.clone());
         move |arguments| {
             let mut command = program.command();
@@ -126,7 +125,7 @@ impl Node {
     }
 
     /// Runs `gpuvine` with these arguments and returns its standard output.
-    pub async fn output(&self, arguments: &[&str]) -> Result<String> {
+    pub(crate) async fn output(&self, arguments: &[&str]) -> Result<String> {
         let output = self.gpuvine(arguments).stdin(Stdio::null()).output();
         let output = tokio::time::timeout(3 * PATIENCE, output).await.with_context(|| {
             format!("`gpuvine {}` on {} did not end in time", arguments.join(" "), self.name)
@@ -143,7 +142,7 @@ impl Node {
     }
 
     /// Starts the daemon and waits until it is ready. With a ticket, it joins the ticket's mesh.
-    pub async fn start(&mut self, ticket: Option<&str>) -> Result<()> {
+    pub(crate) async fn start(&mut self, ticket: Option<&str>) -> Result<()> {
         std::fs::create_dir_all(&self.dir)?;
         let log = std::fs::File::options().create(true).append(true).open(self.log())?;
         let mut command = self.gpuvine(&["--json", "up"]);
@@ -173,19 +172,19 @@ impl Node {
     }
 
     /// The next start uses this program.
-    pub fn update(&mut self, program: &Program) {
+    pub(crate) fn update(&mut self, program: &Program) {
         self.program = program.clone();
     }
 
     /// Kills the daemon with SIGKILL. Its tasks keep running.
-    pub async fn kill(&mut self) -> Result<()> {
+    pub(crate) async fn kill(&mut self) -> Result<()> {
         let mut process = self.process.take().with_context(|| format!("{} is down", self.name))?;
         process.kill().await?;
         Ok(())
     }
 
     /// Runs `gpuvine leave` and waits for the daemon to exit.
-    pub async fn leave(&mut self) -> Result<()> {
+    pub(crate) async fn leave(&mut self) -> Result<()> {
         self.output(&["leave"]).await?;
         let mut process = self.process.take().with_context(|| format!("{} is down", self.name))?;
         let status = tokio::time::timeout(PATIENCE, process.wait()).await??;
@@ -194,39 +193,39 @@ impl Node {
     }
 
     /// Sends the daemon a signal, for example SIGSTOP.
-    pub fn signal(&self, signal: Signal) -> Result<()> {
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         leftovers::signal(self.pid().with_context(|| format!("{} is down", self.name))?, signal)
     }
 
     /// Whether the daemon was started and not killed.
-    pub fn runs(&self) -> bool {
+    pub(crate) fn runs(&self) -> bool {
         self.process.is_some()
     }
 
     /// The daemon's process id, while it runs.
-    pub fn pid(&self) -> Option<u32> {
+    pub(crate) fn pid(&self) -> Option<u32> {
         self.process.as_ref().and_then(Child::id)
     }
 
     /// The path of its log.
-    pub fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.dir.with_extension("log")
     }
 
     /// The last lines of its log.
-    pub fn log_tail(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(15)..].join("\n")
     }
 
     /// A client for its local API.
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         Client::new(self.dir.join("gpuvine.sock"))
     }
 
     /// Waits until `wanted` returns a value for what this node sees.
-    pub async fn until<T>(
+    pub(crate) async fn until<T>(
         &self,
         what: &str,
         mut wanted: impl FnMut(&View) -> Option<T>,
@@ -263,7 +262,7 @@ impl Node {
 }
 
 /// The value of `--gpus` for a node without GPUs: the default, unless that would find real ones.
-pub fn without_gpus() -> &'static str {
+pub(crate) fn without_gpus() -> &'static str {
     let has_driver =
         ["/proc/driver/nvidia", "/dev/dxg"].iter().any(|path| Path::new(path).exists());
     if has_driver { "none" } else { "auto" }
@@ -271,7 +270,7 @@ pub fn without_gpus() -> &'static str {
 
 /// Lets tasks write to a file, or create files in a folder. Those of a root daemon run under other
 /// ids than the test.
-pub fn share_with_tasks(path: &Path) -> std::io::Result<()> {
+pub(crate) fn share_with_tasks(path: &Path) -> std::io::Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
@@ -282,16 +281,16 @@ pub fn share_with_tasks(path: &Path) -> std::io::Result<()> {
 
 /// Nodes of one mesh, in one temporary folder.
 #[derive(Debug)]
-pub struct Mesh {
+pub(crate) struct Mesh {
     /// The nodes; the first is the founder.
-    pub nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     root: tempfile::TempDir,
 }
 
 impl Mesh {
     /// Creates a mesh of nodes, each given by its name and its `--gpus` argument. Returns when all
     /// nodes see each other and follow one controller.
-    pub async fn start(program: &Program, nodes: &[(&str, &str)]) -> Result<Self> {
+    pub(crate) async fn start(program: &Program, nodes: &[(&str, &str)]) -> Result<Self> {
         let mut mesh = Self::empty()?;
         for (name, gpus) in nodes {
             mesh.add(program, name, &["--gpus", gpus]).await?;
@@ -302,42 +301,30 @@ impl Mesh {
     }
 
     /// A mesh without nodes.
-    pub fn empty() -> Result<Self> {
+    pub(crate) fn empty() -> Result<Self> {
         let root = tempfile::Builder::new().prefix("gpuvine-").tempdir()?;
         share_with_tasks(root.path())?;
         Ok(Self { nodes: Vec::new(), root })
     }
 
     /// The temporary folder with the files of all nodes.
-    pub fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         self.root.path()
     }
 
     /// Creates and starts a node. The first creates the mesh, the others join with a ticket of the
     /// first.
-    pub async fn add(&mut self, program: &Program, name: &str, arguments: &[&str]) -> Result<()> {
-        self.join(Node::new(program, self.root.path(), name, arguments)).await
-    }
-
-    /// Adds a node and waits until it is a member and knows the controller. Returns how many
-    /// milliseconds that took.
-    pub(super) async fn add_timed(
+    pub(crate) async fn add(
         &mut self,
         program: &Program,
         name: &str,
         arguments: &[&str],
-    ) -> Result<f64> {
-        let watch = Stopwatch::start();
-        self.add(program, name, arguments).await?;
-        let members = self.nodes.len();
-        let is_member =
-            |view: &View| (view.alive() == members && view.controller().is_some()).then_some(());
-        self.node(name)?.until("it is a member and knows the controller", is_member).await?;
-        Ok(watch.ms())
+    ) -> Result<()> {
+        self.join(Node::new(program, self.root.path(), name, arguments)).await
     }
 
     /// Creates and starts a node with a fake of NVIDIA's driver.
-    pub async fn add_with_driver(
+    pub(crate) async fn add_with_driver(
         &mut self,
         program: &Program,
         name: &str,
@@ -353,7 +340,7 @@ impl Mesh {
     }
 
     /// Starts a node. The first creates the mesh, the others join with a ticket of the first.
-    pub async fn join(&mut self, mut node: Node) -> Result<()> {
+    pub(crate) async fn join(&mut self, mut node: Node) -> Result<()> {
         match self.nodes.first() {
             None => {
                 node.output(&["init"]).await?;
@@ -370,7 +357,7 @@ impl Mesh {
 
     /// Waits until the first node knows the join order of all. A node that joins before that may
     /// rank ahead of an earlier one.
-    pub async fn await_join_order(&self) -> Result<()> {
+    pub(crate) async fn await_join_order(&self) -> Result<()> {
         let founder = self.nodes.first().context("the mesh has no nodes")?;
         let has_all = |view: &View| {
             let ranked = view.nodes.iter().filter(|node| node.seniority.is_some());
@@ -381,7 +368,7 @@ impl Mesh {
 
     /// Waits until all running nodes see each other as alive and follow one controller. Returns its
     /// name.
-    pub async fn settle(&self) -> Result<String> {
+    pub(crate) async fn settle(&self) -> Result<String> {
         let running: Vec<&Node> = self.nodes.iter().filter(|node| node.runs()).collect();
         let mut controller = None;
         for node in &running {
@@ -398,7 +385,7 @@ impl Mesh {
     }
 
     /// The node with this name.
-    pub fn node(&mut self, name: &str) -> Result<&mut Node> {
+    pub(crate) fn node(&mut self, name: &str) -> Result<&mut Node> {
         self.nodes
             .iter_mut()
             .find(|node| node.name == name)
@@ -406,7 +393,7 @@ impl Mesh {
     }
 
     /// Kills all daemons and all processes of their tasks.
-    pub async fn stop(mut self) -> Result<()> {
+    pub(crate) async fn stop(mut self) -> Result<()> {
         for node in self.nodes.iter_mut().filter(|node| node.runs()) {
             // Dropping the mesh kills a daemon that does not react.
             let _ = node.kill().await;
@@ -444,7 +431,7 @@ impl Mesh {
     }
 
     /// The CPU seconds that each daemon has used so far.
-    pub fn cpu_seconds(&self) -> Result<Vec<f64>> {
+    pub(crate) fn cpu_seconds(&self) -> Result<Vec<f64>> {
         let ticks = rustix::param::clock_ticks_per_second() as f64;
         self.each_daemon(|pid| {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
@@ -461,7 +448,7 @@ impl Mesh {
     }
 
     /// The resident memory of each daemon, in MiB.
-    pub fn resident_mib(&self) -> Result<Vec<f64>> {
+    pub(crate) fn resident_mib(&self) -> Result<Vec<f64>> {
         self.each_daemon(|pid| {
             let statm = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
             let pages: u64 =

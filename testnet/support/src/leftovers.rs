@@ -37,7 +37,7 @@ pub fn end_leftovers(root: &Path) {
 }
 
 /// Sends a signal to a process.
-pub(super) fn signal(pid: u32, signal: Signal) -> Result<()> {
+pub fn signal(pid: u32, signal: Signal) -> Result<()> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("bad PID")?;
     Ok(kill_process(pid, signal)?)
 }
