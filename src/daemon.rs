@@ -23,7 +23,7 @@ mod views;
 mod watch;
 
 pub(crate) use self::host::gpus::{inventory, probe};
-pub(crate) use self::host::isolation::{NOT_ISOLATED, explain as explain_isolation};
+pub(crate) use self::host::isolation::explain as explain_isolation;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use self::files::ToStage;

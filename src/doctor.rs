@@ -22,6 +22,7 @@ use crate::api::{GpuView, NodeView, Status};
 use crate::clock;
 use crate::config::{Config, Options, Paths};
 use crate::daemon::start;
+use crate::model::compat::sentences::Sentence;
 use crate::model::time::{Duration, Instant};
 
 /// How long the daemon may take to answer, and all checks together with that. A busy machine needs
@@ -211,15 +212,18 @@ fn daemon(machine: &Machine) -> Vec<Finding> {
     };
     let Status { name, version, members_alive, members_known, .. } = status;
     let about = format!("{name}, version {version}, sees {members_alive} of {members_known} nodes");
-    found.push(match status.notes.iter().find(|note| note.starts_with("not yet admitted")) {
-        Some(note) => Finding::problem("daemon", note)
-            .fix(format!("{gpuvine} start --peer /ip4/ADDRESS/tcp/47600")),
-        None if machine.is_of_other_user() => {
-            let found = format!("{about}; only root can check its settings and its state folder");
-            Finding::warning("daemon", found).fix("sudo gpuvine doctor")
-        }
-        None => Finding::ok("daemon", about),
-    });
+    found.push(
+        match status.notes.iter().find(|note| Sentence::of(note) == Some(Sentence::NotAdmitted)) {
+            Some(note) => Finding::problem("daemon", note)
+                .fix(format!("{gpuvine} start --peer /ip4/ADDRESS/tcp/47600")),
+            None if machine.is_of_other_user() => {
+                let found =
+                    format!("{about}; only root can check its settings and its state folder");
+                Finding::warning("daemon", found).fix("sudo gpuvine doctor")
+            }
+            None => Finding::ok("daemon", about),
+        },
+    );
     found
 }
 

@@ -9,6 +9,8 @@ pub mod card;
 pub mod cbor;
 pub mod change;
 pub mod command_line;
+#[cfg_attr(not(feature = "daemon"), allow(dead_code, reason = "the simulator has no files"))]
+pub(crate) mod compat;
 pub mod contact;
 pub mod control;
 pub mod data;
@@ -47,7 +49,7 @@ pub mod saved_text;
 pub(crate) mod secret;
 #[doc(hidden)]
 pub mod service;
-#[cfg(feature = "daemon")]
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no streams"))]
 pub(crate) mod service_call;
 pub mod signed;
 pub mod stream;

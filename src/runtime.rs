@@ -44,7 +44,7 @@ pub(crate) use self::storage::copies::{
 pub(crate) use self::storage::data::{DataFolder, Download};
 pub(crate) use self::storage::folder::{Ending, task_of};
 pub(crate) use self::storage::folders::{bytes as bytes_in, remove as remove_folder};
-pub(crate) use self::storage::keeping::{Keeping, Left, Owed, RESULTS, ResultsState};
+pub(crate) use self::storage::keeping::{Keeping, Left, Owed, ResultsState};
 pub(crate) use self::storage::live::LiveFolder;
 pub(crate) use self::storage::output::Chunk;
 pub(crate) use self::storage::shared_data::SharedData;
@@ -53,7 +53,7 @@ pub(crate) use self::storage::task_files::TaskFiles;
 pub(crate) use self::storage::task_folder::TaskFolder;
 pub(crate) use self::storage::task_outputs::TaskOutputs;
 pub(crate) use self::storage::unsaved::{Reading, Unsaved};
-pub(crate) use self::storage::written::{TELL_WRITTEN, tell_written};
+pub(crate) use self::storage::written::tell_written;
 pub use self::supervisor::supervisor_main;
 
 /// First argument that makes this program run as the fork server for supervisors.

@@ -288,6 +288,23 @@ fn only_the_command_line_starts_and_founds_daemons() {
     });
 }
 
+fn spells_an_option(source: &Source) -> Vec<usize> {
+    let is_product = source.path.starts_with("src/") && !source.is_test();
+    if !is_product || source.path == "src/model/compat/variables.rs" {
+        return Vec::new();
+    }
+    let variables = include_str!("../src/model/compat/variables.rs").split('"');
+    let names: Vec<&str> = variables.filter(|text| text.starts_with("GPUVINE_")).collect();
+    lines_with(source, &names)
+}
+
+#[test]
+fn only_one_file_knows_the_variables_that_carry_options() {
+    enforce("use `TaskOptions` of src/model/compat/task.rs", spells_an_option);
+    let bad = Source::new("src/daemon/x.rs", "const PLAN: &str = \"GPUVINE_PLAN\";\n");
+    assert_eq!(spells_an_option(&bad), [1]);
+}
+
 #[test]
 fn every_file_says_what_it_is_for() {
     enforce("a file must begin with a `//!` comment that says what it is for", |source| {

@@ -1,11 +1,13 @@
 //! A new job, as clients describe it.
 
+use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{ExpectedEnd, NotifyEvent, NotifyUrl, Results, SubmitData};
 use crate::model::cbor::is_default;
 use crate::model::command_line::Details;
+use crate::model::compat::task::TaskOptions;
 use crate::model::contact::ContactLimit;
 use crate::model::filter::Filter;
 use crate::model::gpu_spec::GpuSpec;
@@ -142,6 +144,23 @@ impl Submit {
     pub fn gpu_spec(&self) -> GpuSpec {
         let (model, memory_bytes) = (self.gpu_model.clone(), self.gpu_memory_bytes);
         GpuSpec { model, memory_bytes, count: self.gpus, most: self.gpus_most }
+    }
+
+    pub(crate) fn add_variable(&mut self, name: &[u8], value: &[u8]) {
+        self.env.push((BASE64.encode(name), BASE64.encode(value)));
+    }
+
+    /// Adds the options that are set, and keeps all others.
+    pub(crate) fn add_options(&mut self, options: &TaskOptions) {
+        for (name, value) in options.variables() {
+            self.add_variable(&name, &value);
+        }
+    }
+
+    /// The options that its variables carry.
+    pub(crate) fn options(&self) -> TaskOptions {
+        let decode = |text: &String| BASE64.decode(text.as_bytes()).unwrap_or_default();
+        TaskOptions::read(self.env.iter().map(|(name, value)| (decode(name), decode(value))))
     }
 }
 

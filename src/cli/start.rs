@@ -31,6 +31,7 @@ use crate::config::Config;
 use crate::config::machine::is_wsl;
 use crate::config::{Options, Paths, SYSTEM_SOCKET};
 use crate::daemon::setup;
+use crate::model::compat::sentences::Sentence;
 use crate::model::time::Duration;
 use crate::store::atomic_file;
 
@@ -286,8 +287,10 @@ async fn wait(
             }
             Ok((status, _)) => {
                 has_answered = true;
-                let waits =
-                    status.notes.into_iter().find(|note| note.starts_with("not yet admitted"));
+                let waits = status
+                    .notes
+                    .into_iter()
+                    .find(|note| Sentence::of(note) == Some(Sentence::NotAdmitted));
                 lacks = format!(
                     "the daemon runs, but {}",
                     waits.map_or_else(|| "knows no controller yet".into(), |it| format!("is {it}"))

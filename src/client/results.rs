@@ -21,6 +21,7 @@ use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
 use crate::client::task_files::{LeftOut, TaskFiles, files_of, not_copied, received};
 use crate::content::sqlite::is_database;
+use crate::model::compat::sentences::Sentence;
 use crate::runtime::Replaced;
 
 use crate::content::{Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, is_link};
@@ -29,7 +30,6 @@ use crate::fs::stamp::file_time;
 use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
 use crate::model::id::split_element;
-use crate::model::results::FILES_REMOVED;
 use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable};
 
@@ -349,7 +349,7 @@ impl Arriving {
         let what = || format!("getting the results from {node}");
         let got = notice.during(what, Box::pin(self.fetch(job, client))).await;
         let got = got.map_err(|failure| {
-            if failure.error.message.starts_with(FILES_REMOVED) {
+            if Sentence::of(&failure.error.message) == Some(Sentence::FilesRemoved) {
                 let told = format!("the results are gone: {}", failure.error.message);
                 return Error { error: Code::NoFiles.error(told), ..failure };
             }

@@ -6,7 +6,6 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use data_encoding::BASE64;
 use futures::future::OptionFuture;
 
 use super::job::Job;
@@ -22,10 +21,8 @@ use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
 use crate::api::{NodeView, SubmitFiles, messages};
 use crate::clock;
 use crate::content::hash;
-use crate::model::files::PROJECT_DIR;
-use crate::model::files::claims::{REFRESH, VENV};
+use crate::model::compat::task::{ResultFiles, TaskOptions};
 use crate::model::text::printable;
-use crate::runtime::RESULTS;
 use crate::runtime::environment::JOB_NAME;
 
 /// The default of `--upload-max` for the project.
@@ -96,7 +93,6 @@ impl Sender<'_> {
         let project = Project::find(options, &job.start_in)?;
         let shared = pipeline::named(&mut job.options, project.as_ref())?;
         let of_hub = hub::take(&mut job.options, self.progress, self.quiet).await?;
-        job.options.env.extend(job.options.refresh.then(|| format!("{REFRESH}=1").into()));
         let options = &job.options;
         if project.is_none() && !self.quiet {
             project::tell_unsent(options, self.progress);
@@ -169,8 +165,7 @@ impl Sender<'_> {
             options.node.as_ref().is_some_and(|name| *name == node.name || node.id.ends_with(name))
         };
         let is_earlier = |node: &&NodeView| {
-            let matters =
-                node.holds_back_jobs() || is_named(node) && node.version.starts_with("0.1.");
+            let matters = node.holds_back_jobs() || is_named(node) && node.is_before_0_2();
             matters && (is_new || !node.runs_steps)
         };
         let Some(earlier) = nodes.iter().find(is_earlier) else { return Ok(false) };
@@ -232,25 +227,26 @@ impl Sender<'_> {
         }
         let mut packages = draft.packages;
         if let Some(project) = &project {
-            if submit.files.is_some() {
-                set_variable(&mut submit, PROJECT_DIR, project.root.as_os_str().as_bytes());
-            }
+            let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec().into();
+            let project_dir = submit.files.is_some().then(|| bytes(&project.root));
+            let mut options = TaskOptions { project_dir, ..TaskOptions::default() };
             if submit.image.is_none() {
                 let deps = draft.deps.as_deref();
                 packages = packages::of_project(deps, project, &sent.manifest, &command)?;
                 packages = packages::unless_too_new(packages, upload).await?;
-                let own = packages::environment(project, &sent.manifest);
-                own.inspect(|path| set_variable(&mut submit, VENV, path.as_os_str().as_bytes()));
+                options.venv =
+                    packages::environment(project, &sent.manifest).map(|path| bytes(&path));
                 if let Some(list) = &packages {
                     packages::tell_neighbours(list, project, &data, self.progress);
                 }
             }
+            submit.add_options(&options);
         }
         let list = project.as_ref().zip(packages.as_ref());
         let list = list.map(|(project, list)| project.root.join(&project.folder).join(list));
         let has_lightning = || list.is_some_and(|list| interactive::has_lightning(&list));
         if draft.is_plain && (!draft.is_named || has_lightning()) {
-            set_variable(&mut submit, JOB_NAME, interactive::NAME);
+            submit.add_variable(JOB_NAME.as_bytes(), interactive::NAME);
         }
         submit.packages = packages.map(|list| packages::announce(&list, self.progress, self.quiet));
         if submit.image.is_none() && submit.files.is_some() {
@@ -300,16 +296,13 @@ impl Sender<'_> {
 /// Names the results in a submission. Returns them unless the daemon will get them.
 fn add_results(submit: &mut Submit, results: Results) -> Option<Results> {
     if !submit.detached {
-        set_variable(submit, RESULTS, &serde_json::to_vec(&results.wanted).unwrap_or_default());
+        let named = Some(ResultFiles::Named(results.wanted.clone()));
+        submit.add_options(&TaskOptions { results: named, ..TaskOptions::default() });
         return Some(results);
     }
     submit.details.umask = Some(own_umask()).filter(|mask| *mask != 0o022);
     submit.results = Some(Results { has_project: submit.files.is_some(), ..results });
     None
-}
-
-pub(crate) fn set_variable(submit: &mut Submit, name: &str, value: &[u8]) {
-    submit.env.push((BASE64.encode(name.as_bytes()), BASE64.encode(value)));
 }
 
 /// Replaces the names of the jobs that have to end first by their ids.

@@ -38,7 +38,7 @@ use sha2::{Digest as _, Sha256};
 use crate::model::array::{Array, Batch};
 use crate::model::cbor::is_default;
 use crate::model::change::REQUEUES_MAX;
-use crate::model::command_line::CommandLine;
+use crate::model::command_line::{CommandLine, Details};
 use crate::model::exit_status::ExitStatus;
 use crate::model::gang::Gang;
 use crate::model::grant::Grant;
@@ -108,6 +108,15 @@ pub struct JobSpec {
 }
 
 impl JobSpec {
+    /// The options and the state that have no field here.
+    pub(crate) fn details(&self) -> &Details {
+        Details::of(self.command_line.as_deref())
+    }
+
+    fn details_mut(&mut self) -> &mut Details {
+        &mut self.command_line.get_or_insert_default().details
+    }
+
     /// Whether its user allows that it runs more than once.
     pub fn may_restart(&self) -> bool {
         self.start.retries > 0 || self.leaves_lost_nodes() || self.is_preemptible()

@@ -6,7 +6,7 @@
 mod config;
 mod events;
 mod following;
-pub(crate) mod giving_way;
+mod giving_way;
 mod holders;
 mod home;
 mod leading;
@@ -28,6 +28,8 @@ use rand::rngs::ChaCha12Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
 pub use self::config::Config;
+#[doc(hidden)]
+pub use self::events::LaterEffect;
 pub use self::events::{Effect, Input};
 pub use self::mesh_snapshot::MeshSnapshot;
 use crate::core::executor::ledger::{self, Ledger};
@@ -79,6 +81,7 @@ pub struct Node {
     jobs: Jobs,
     replicas: Replicas,
     giving_way: giving_way::GivingWay,
+    later_effects: Vec<LaterEffect>,
 }
 
 impl Node {
@@ -124,6 +127,7 @@ impl Node {
             peer_rights,
             user_rules: UserRules::new(),
             giving_way: Default::default(),
+            later_effects: Vec::new(),
             remembered: Remembered::new(config.reports, now),
             membership: Membership::new(me, start, fork()),
             repair: Repair::new(fork()),
@@ -208,6 +212,12 @@ impl Node {
     /// This node's latest report.
     pub fn report(&self) -> &Report {
         self.reporting.signed().value()
+    }
+
+    /// The effects that have no variant in [`Effect`]. The caller takes them after each input.
+    #[doc(hidden)]
+    pub fn take_later_effects(&mut self) -> Vec<LaterEffect> {
+        std::mem::take(&mut self.later_effects)
     }
 
     /// When [`Input::Deadline`] is due, if at all.

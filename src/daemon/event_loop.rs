@@ -42,6 +42,7 @@ use crate::api::{Status, messages};
 use crate::auth::Expulsion;
 use crate::clock;
 use crate::core::executor::ledger;
+use crate::core::node::LaterEffect;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::node::{Effect, Input, Node};
 use crate::model::id::JobId;
@@ -186,12 +187,16 @@ impl EventLoop {
             tracing::trace!(effect = %trace::without_bytes(&effect), "out");
             self.perform(effect);
         }
-        self.interrupt();
+        self.perform_later_effects();
     }
 
-    fn interrupt(&mut self) {
-        for (task, why) in self.node.take_interruptions() {
-            tokio::spawn(Arc::clone(&self.streams.executor.launcher).give_way(task, why));
+    fn perform_later_effects(&mut self) {
+        for effect in self.node.take_later_effects() {
+            match effect {
+                LaterEffect::GiveWay { task, why } => {
+                    tokio::spawn(Arc::clone(&self.streams.executor.launcher).give_way(task, why));
+                }
+            }
         }
     }
 
@@ -200,7 +205,7 @@ impl EventLoop {
         let (loan, mut out) = (self.streams.executor.launcher.lender.loan(), Outbox::new());
         self.node.set_loan(loan, clock::now(), clock::wall(), &mut out);
         out.drain().for_each(|effect| self.perform(effect));
-        self.interrupt();
+        self.perform_later_effects();
     }
 
     fn perform(&mut self, effect: Effect) {

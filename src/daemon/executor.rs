@@ -49,7 +49,7 @@ use crate::model::stream::{
     Frame, Latest, Offer, Offsets, Output, Progress, ProtocolError, ToExecutor, ToHome,
 };
 use crate::model::task::{Outcome, TaskId};
-use crate::model::terms::{LEAST_RUN, Terms};
+use crate::model::terms::{LEAST_RUN, LeaseTerms};
 use crate::model::time::Duration;
 use crate::wire::stream::{Ends, StreamError, TaskStream, split};
 
@@ -184,7 +184,7 @@ impl Executor {
         // Each element of a batch has the whole time limit, but none starts after `BATCH_TIME`.
         let before = if offer.batch.is_some() { BATCH_TIME } else { Duration::ZERO };
         let least_run = self.launcher.extra.least_run_time.unwrap_or(LEAST_RUN);
-        let terms = Terms::of_lease(offer.command.grace_secs(), least_run, offer.restarts);
+        let terms = LeaseTerms::new(offer.command.grace_secs(), least_run, offer.restarts);
         let rest = (before + self.launcher.grace_of(terms.grace_secs)).as_secs();
         let max_secs = offer.command.time_limit.map(|limit| limit.secs.saturating_add(rest));
         ledger::Offer {
@@ -192,7 +192,9 @@ impl Executor {
             offer: 0,
             home,
             may_submit: owner.may_submit,
-            submitter: owner.submitter.map(|it| Submitter { terms, ..it }),
+            submitter: owner
+                .submitter
+                .map(|submitter| Submitter { terms: terms.into(), ..submitter }),
             forbidden: owner.refusal.clone(),
             grant: offer.grant.clone(),
             owner: offer.owner.clone(),

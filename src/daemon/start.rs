@@ -53,10 +53,10 @@ use crate::config::Config;
 use crate::core::executor::ledger;
 use crate::core::jobs;
 use crate::core::node::Input;
-use crate::core::node::giving_way::ON_TRIAL;
 use crate::core::policy::{Action, Principal};
 use crate::gpu::MPS;
 use crate::gpu::{Inventory, Reading};
+use crate::model::compat::sentences::Drain;
 use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::{self, LABELS_MAX};
@@ -197,7 +197,7 @@ async fn left_by_previous(
     // must be known before a home asks for them.
     let leases = launcher.recover().await.into_iter();
     let leases = leases.map(|lease| Input::Ledger(ledger::Input::Adopt(lease)));
-    let trial = config.is_trial.then(|| ON_TRIAL.to_owned());
+    let trial = config.is_trial.then(|| Drain::OnTrial.text());
     let drained = loaded.drained.take().or(trial).map(|why| Input::Drain(Some(why)));
     let known = founder.into_iter().chain(drained).chain(leases);
     known.chain(stored_jobs(loaded)).collect()

@@ -14,6 +14,7 @@ use crate::core::node::snapshot::{
 };
 use crate::model::array::Indexes;
 use crate::model::command_line::CommandLine;
+use crate::model::compat::features::Feature;
 use crate::model::exit_status::ExitStatus;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::report::{Gpu, LeaseView, NO_SENIORITY};
@@ -147,8 +148,8 @@ pub(super) fn nodes(
             version: report.software.clone(),
             addresses: report.addresses.clone(),
             always_on: report.always_on,
-            runs_steps: report.runs_steps,
-            unpacks_data: report.unpacks_data,
+            runs_steps: report.supports(Feature::Steps),
+            unpacks_data: report.supports(Feature::PackedData),
             allow_users: report.allow_users.clone(),
             seniority: Some(report.seniority).filter(|seniority| *seniority != NO_SENIORITY),
             priority: report.priority,
@@ -336,7 +337,7 @@ pub(super) fn job(job: &JobSnapshot) -> JobView {
         command: None,
         notify: None,
         machine: job.need.machine,
-        details: job.command_line.as_ref().map(|it| it.details.public()).unwrap_or_default().into(),
+        details: job.details().public().into(),
         submitted: job.submitted.map(utc),
         started: job.started.map(utc),
         ends_by: job.ends_by.map(utc),

@@ -8,8 +8,9 @@ use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::{Finding, Machine, block_on, output};
 use crate::config::machine::is_on_nfs;
-use crate::daemon::{NOT_ISOLATED, explain_isolation};
+use crate::daemon::explain_isolation;
 use crate::fs::space::Space;
+use crate::model::compat::sentences::Sentence;
 use crate::runtime::environment::PATH;
 use crate::runtime::{ControlGroups, SupervisorPool, UV_MIN, find_program};
 
@@ -81,13 +82,13 @@ pub(super) fn namespaces(machine: &Machine) -> Vec<Finding> {
     // A service may have other rights than this shell.
     let note =
         machine.daemon.as_ref().map(|daemon| daemon.node.gpus_note.clone().unwrap_or_default());
-    let part = |start: &str| {
-        let rest = &note.as_ref()?[note.as_ref()?.find(start)?..];
+    let part = |sentence: Sentence| {
+        let rest = sentence.find_in(note.as_ref()?)?;
         rest.split("; run `gpuvine doctor`").next().map(str::to_owned)
     };
-    let why = if note.is_some() { part(NOT_ISOLATED) } else { try_namespaces().err() };
+    let why = if note.is_some() { part(Sentence::NotIsolated) } else { try_namespaces().err() };
     let Some(why) = why else {
-        let shared = part("users share").map(|why| match why.contains("nft is missing") {
+        let shared = part(Sentence::UsersShare).map(|why| match why.contains("nft is missing") {
             true => Finding::warning("users", why)
                 .fix(format!("sudo apt install nftables && {} start --restart", machine.gpuvine())),
             false => Finding::warning("users", why),

@@ -199,9 +199,9 @@ pub(super) fn run(input: &[u8]) -> bool {
             Reader::Stage => {
                 read(&parts, |asked| {
                     if let Frame::Control(ToStage::Results(plan, _)) = asked
-                        && plan.value().pipeline.is_valid()
+                        && plan.value().inputs.is_valid()
                     {
-                        plan.value().pipeline.ancestors();
+                        plan.value().inputs.ancestors();
                     }
                 })
                 .await

@@ -1,4 +1,7 @@
-//! How a job was submitted, for people. Its home keeps that after the end of the job, too.
+//! How a job was submitted, and the facts about it that released types have no field for. Its home
+//! keeps them after the end of the job, too.
+
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -41,8 +44,8 @@ pub struct CommandLine {
     pub details: Details,
 }
 
-/// Further facts and options of a job. This type can get new fields; those that contain it cannot.
-/// Texts may be empty.
+/// Further options of a job, and parts of its state. This type can get new fields; those that
+/// contain it cannot. Texts may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -152,6 +155,14 @@ pub struct StepView {
     /// The most memory that one of its processes has used, with the children of that process.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_rss_bytes: Option<u64>,
+}
+
+impl Details {
+    /// The details in a command line. Jobs of early versions have no command line.
+    pub(crate) fn of(line: Option<&CommandLine>) -> &Self {
+        static NONE: LazyLock<Details> = LazyLock::new(Details::default);
+        line.map_or_else(|| &*NONE, |line| &line.details)
+    }
 }
 
 #[cfg(feature = "daemon")]

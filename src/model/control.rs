@@ -5,50 +5,12 @@ use serde::{Deserialize, Serialize};
 use crate::model::following;
 use crate::model::grant::Grant;
 use crate::model::id::{JobId, Leadership, NodeId, OrderKey, Term};
-use crate::model::renewal::Renewal;
 use crate::model::replica;
 use crate::model::report::Report;
 use crate::model::request::{Best, WaitReason};
 pub use crate::model::resource_request::{EXCLUDED_MAX, REFUSED_MAX, ResourceRequest};
 use crate::model::signed::{Signable, Signed};
 use crate::model::task::{AttemptId, TaskId};
-use crate::model::terms::Notice;
-
-impl Renewal {
-    /// The message with it.
-    pub fn into_message(self) -> Message {
-        Message::Following {
-            job: JobId::from_bits(0),
-            secret: 0,
-            message: following::Message::Renewal(self),
-        }
-    }
-
-    /// The renewal in a message, if it is one.
-    pub fn find(message: &Message) -> Option<&Self> {
-        match message {
-            Message::Following { message: following::Message::Renewal(it), .. } => Some(it),
-            _ => None,
-        }
-    }
-}
-
-impl Notice {
-    /// The message with it.
-    pub fn about(self, AttemptId { job, attempt }: AttemptId) -> Message {
-        Message::Following { job, secret: 0, message: following::Message::Notice(attempt, self) }
-    }
-
-    /// The notice in a message, if it is one.
-    pub fn find(message: &Message) -> Option<(AttemptId, &Self)> {
-        match message {
-            Message::Following {
-                job, message: following::Message::Notice(attempt, it), ..
-            } => Some((AttemptId { job: *job, attempt: *attempt }, it)),
-            _ => None,
-        }
-    }
-}
 
 /// Most requests in one [`Message::Present`]. A home sends further ones separately.
 pub const PRESENT_REQUESTS_MAX: usize = 256;

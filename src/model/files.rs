@@ -21,21 +21,6 @@ pub const ENTRIES_MAX: usize = 250_000;
 /// Most bytes of an encoded manifest.
 pub const MANIFEST_MAX: u64 = 64 * 1024 * 1024;
 
-/// The variable with the path of a job's project. A client sets it to the path on the user's
-/// machine, and the executor to the path that the task gets. It is no field of the task's spec,
-/// because daemons of earlier versions refuse or drop unknown fields.
-#[cfg(feature = "daemon")]
-pub(crate) const PROJECT_DIR: &str = "GPUVINE_PROJECT_DIR";
-
-/// Further variables of that kind: the paths that a job's data has on the user's machine, as JSON
-/// by their places in the project; the place of the user's virtual environment; and `--refresh`.
-#[cfg(feature = "daemon")]
-pub(crate) mod claims {
-    pub(crate) const DATA_PATHS: &str = "GPUVINE_DATA_PATHS";
-    pub(crate) const VENV: &str = "GPUVINE_VENV";
-    pub(crate) const REFRESH: &str = "GPUVINE_REFRESH";
-}
-
 /// Longest path and longest name on Linux, in bytes.
 const PATH_MAX: usize = 4_095;
 const NAME_MAX: usize = 255;

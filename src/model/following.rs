@@ -69,10 +69,9 @@ pub enum Message {
     /// Home to submitter: why the job waits, or what else users should know. Encoded, so that a
     /// reason of a later version does not make the message unreadable.
     Remark(ByteBuf),
-    /// Controller to any node. It is here because the released messages of controllers cannot get
-    /// a variant.
+    /// Carries a later control message. Only `compat/messages.rs` uses this variant.
     Notice(Attempt, Notice),
-    /// Between a home and the controller, for the same reason.
+    /// Carries a later control message, too.
     Renewal(Renewal),
     /// Holder to submitter: it has no record of the job.
     Unknown {

@@ -8,7 +8,7 @@ use super::id::{JobId, NodeId};
 use super::notify::NotifyUrl;
 use super::signed::{Key, Signable, Signed};
 use super::task::TaskSpec;
-use super::terms::Terms;
+use super::terms::{LeaseTerms, RequestTerms, Terms};
 
 /// The node on which a job was submitted. It says whose job it is, whichever node is the home.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -27,6 +27,23 @@ impl Submitter {
     /// The submitter of a job without special terms.
     pub fn new(node: NodeId, in_mesh: bool) -> Self {
         Self { node, in_mesh, terms: Terms::default() }
+    }
+
+    /// The terms of the job, if this is the submitter of a request.
+    pub(crate) const fn request_terms(self) -> RequestTerms {
+        let Terms { grace_secs, ran_secs, waited_mins, is_element, .. } = self.terms;
+        RequestTerms { grace_secs, ran_secs, waited_mins, is_element }
+    }
+
+    /// The terms of the job, if this is the submitter of a lease.
+    pub(crate) const fn lease_terms(self) -> LeaseTerms {
+        let Terms { grace_secs, protected_secs, gives_way, .. } = self.terms;
+        LeaseTerms { grace_secs, protected_secs, gives_way }
+    }
+
+    /// Whether the job has agreed to give way.
+    pub(crate) const fn is_preemptible(self) -> bool {
+        self.terms.grace_secs.is_some()
     }
 
     /// Whether others need it in order to understand a request or a lease of this home.

@@ -1,7 +1,7 @@
 //! How jobs see each other's results: the stages whose results a job starts with, and the paths in
 //! which several jobs work at the same time.
 //!
-//! The submitter's node signs a [`Plan`], which travels in a variable of the task. With it, the
+//! The submitter's node signs a [`Plan`], which is an option of the task. With it, the
 //! executor asks where the stages have run, and gets their results from those nodes.
 
 use std::collections::BTreeSet;
@@ -11,23 +11,17 @@ use serde_bytes::ByteBuf;
 
 use super::cbor::is_default;
 use super::files::{is_in_or_at, is_path};
-use super::id::{Attempt, JobId, NodeId, as_text};
+use super::id::{JobId, NodeId, as_text};
 use super::signed::Signable;
 use super::task::TaskId;
 use super::time::WallTime;
-
-/// The variable with a signed [`Plan`], as CBOR in base64. The task does not get it.
-pub(crate) const PLAN: &str = "GPUVINE_PLAN";
 
 /// Most stages whose results a job gets from nodes, and most paths that it shares.
 pub(crate) const STAGES_MAX: usize = 1_000;
 pub(crate) const SHARED_MAX: usize = 32;
 
-/// How a refusal begins if results are out of reach. Their job waits, however often it hears that.
-pub(crate) const AWAITS_RESULTS: &str = "waiting for the results of ";
-
-/// Why a job has no [`Whereabouts`] if it has left no results.
-pub(crate) const LOST: &str = "it was lost with its node";
+/// Most bytes of a path on Linux, with the NUL at its end.
+const PATH_MAX: usize = 4_096;
 
 /// What connects a job with others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -87,7 +81,21 @@ pub(crate) struct Plan {
     /// The submitter's account, and the credential of its node.
     pub(crate) account: String,
     pub(crate) proof: ByteBuf,
-    pub(crate) pipeline: Pipeline,
+    #[serde(rename = "pipeline")]
+    pub(crate) inputs: PlannedInputs,
+}
+
+/// The part of a [`Pipeline`] that the executor needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PlannedInputs {
+    /// The path of the project on the user's machine.
+    pub(crate) root: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) shared: Vec<SharedPath>,
+    /// All stages whose results the user's machine lacks, earlier ones first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) stages: Vec<Stage>,
 }
 
 impl Signable for Plan {
@@ -106,25 +114,13 @@ pub(crate) struct Ran {
 /// The tasks of an ended job, earlier ones first, or why its results are not known.
 pub(crate) type Whereabouts = Result<Vec<Ran>, String>;
 
-impl SharedPath {
-    /// Requests for files name a shared path like a task. No task has the attempt 0.
-    pub(crate) const fn task(&self) -> TaskId {
-        TaskId { job: self.id, attempt: Attempt(0), rank: 0 }
-    }
-
-    /// The id of the shared path that a request means, if it means no task.
-    pub(crate) fn id_in(task: TaskId) -> Option<JobId> {
-        (task.attempt.0 == 0).then_some(task.job)
-    }
-}
-
 /// Whether one of two paths is the other, or in it.
 pub(crate) fn overlap(one: &[u8], other: &[u8]) -> bool {
     is_in_or_at(one, other) || is_in_or_at(other, one)
 }
 
-impl Pipeline {
-    /// Whether a node can act on it. A shared path in another one could be a link to anywhere.
+impl PlannedInputs {
+    /// Whether a node can use them. A shared path in another one could be a link to anywhere.
     pub(crate) fn is_valid(&self) -> bool {
         let is_apart = |(at, shared): (usize, &SharedPath)| {
             let path = shared.path.as_bytes();
@@ -136,15 +132,14 @@ impl Pipeline {
         let is_in_order = |(at, stage): (usize, &Stage)| {
             stage.after.len() <= at && stage.after.iter().all(|before| *before < at)
         };
-        self.stages.len().max(self.after.len()) <= STAGES_MAX
+        self.stages.len() <= STAGES_MAX
             && self.shared.len() <= SHARED_MAX
-            && self.root.len().max(self.registry.len()) < 4_096
-            && self.after.iter().all(|id| id.parse::<JobId>().is_ok())
+            && self.root.len() < PATH_MAX
             && self.shared.iter().enumerate().all(is_apart)
             && self.stages.iter().enumerate().all(is_in_order)
     }
 
-    /// For each stage of a valid pipeline, the positions of all that come before it.
+    /// For each stage of valid inputs, the positions of all that come before it.
     pub(crate) fn ancestors(&self) -> Vec<BTreeSet<usize>> {
         let mut all: Vec<BTreeSet<usize>> = Vec::new();
         for stage in &self.stages {
@@ -157,6 +152,17 @@ impl Pipeline {
             all.push(own);
         }
         all
+    }
+}
+
+impl Pipeline {
+    /// What the executor needs, if the pipeline is valid.
+    pub(crate) fn inputs(&self) -> Option<PlannedInputs> {
+        let Self { root, shared, stages, .. } = self.clone();
+        let is_valid = self.after.len() <= STAGES_MAX
+            && self.registry.len() < PATH_MAX
+            && self.after.iter().all(|id| id.parse::<JobId>().is_ok());
+        Some(PlannedInputs { root, shared, stages }).filter(|inputs| is_valid && inputs.is_valid())
     }
 
     /// The jobs whose results must reach the user's folder before those of this one.

@@ -192,15 +192,6 @@ impl Report {
         self.always_on == Some(true)
     }
 
-    /// Whether it can be one of a pair of holders. Version 0.1 would need both for each change.
-    pub(crate) fn can_stand_by(&self) -> bool {
-        self.stays_on() && self.knows_pairs()
-    }
-
-    pub(crate) fn knows_pairs(&self) -> bool {
-        !self.software.starts_with("0.1.")
-    }
-
     /// Whether the machine is known to be closed or switched off at times.
     pub(crate) fn sleeps(&self) -> bool {
         self.always_on == Some(false)

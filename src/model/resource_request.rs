@@ -10,7 +10,7 @@ use super::mandate::Submitter;
 use super::report::{GPUS_MAX, fits};
 use super::request::{Need, PRIORITY_MAX};
 use super::task::AttemptId;
-use super::terms::{SHORT, Terms};
+use super::terms::{RequestTerms, SHORT};
 
 /// A home's request for GPUs for one attempt. Idempotent: a new request replaces the old one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -46,8 +46,8 @@ pub struct ResourceRequest {
 }
 
 impl ResourceRequest {
-    pub(crate) fn terms(&self) -> Terms {
-        self.submitter.map(|it| it.terms).unwrap_or_default()
+    pub(crate) fn terms(&self) -> RequestTerms {
+        self.submitter.map(Submitter::request_terms).unwrap_or_default()
     }
 
     pub(crate) fn is_short(&self) -> bool {

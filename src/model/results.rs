@@ -110,7 +110,3 @@ impl DeliveryState {
         matches!(self, Self::Arrived(_) | Self::Partial(_) | Self::Failed(_))
     }
 }
-
-/// How a node begins its answer about files that it has removed.
-#[cfg(feature = "daemon")]
-pub(crate) const FILES_REMOVED: &str = "files removed ";

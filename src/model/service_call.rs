@@ -3,20 +3,13 @@
 //! They use task streams. The released `ToExecutor` cannot get a variant, so such a stream begins
 //! with a data frame that contains an [`Ask`]. Earlier versions close it.
 
-use data_encoding::BASE64;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::cbor;
 use super::id::{JobId, NodeId};
 use super::service::Listing;
 use super::signed::{Signable, Signed};
-use super::task::{TaskId, TaskSpec};
-
-/// The variables of a task that have its `ServiceSpec` and its [`Pass`]es. A mandate covers them.
-pub(crate) const SERVES: &str = "GPUVINE_SERVES";
-pub(crate) const CALLS: &str = "GPUVINE_CALLS";
+use super::task::TaskId;
 
 /// Most services of one job.
 pub(crate) const CALLED_MAX: usize = 16;
@@ -90,15 +83,6 @@ pub(crate) struct Listings {
     pub(crate) unconfirmed: Vec<JobId>,
     /// Other homes that it knows. In a large mesh, a node has no link to most of them.
     pub(crate) homes: Vec<NodeId>,
-}
-
-pub(crate) fn to_variable(name: &str, value: &impl Serialize) -> (ByteBuf, ByteBuf) {
-    (ByteBuf::from(name), ByteBuf::from(BASE64.encode(&cbor::encode(value))))
-}
-
-pub(crate) fn from_variable<T: DeserializeOwned>(task: &TaskSpec, wanted: &str) -> Option<T> {
-    let (_, value) = task.env.iter().rfind(|(name, _)| name == wanted.as_bytes())?;
-    cbor::decode(&BASE64.decode(value).ok()?).ok()
 }
 
 /// The variable in which a job finds the address of a service.

@@ -95,14 +95,6 @@ impl TaskSpec {
         self.chdir.iter().map(|chdir| chdir.as_slice()).chain(data)
     }
 
-    /// The path that its project has on the user's machine, as the job claims. The first value
-    /// counts, so that `-e` can replace the one that the command line adds.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn project_path(&self) -> Option<&serde_bytes::ByteBuf> {
-        let name = super::files::PROJECT_DIR.as_bytes();
-        self.env.iter().find(|variable| variable.0 == name).map(|(_, path)| path)
-    }
-
     /// Whether something has to be installed before it starts.
     pub fn needs_installation(&self) -> bool {
         self.packages.is_some() || self.image.is_some()
@@ -153,12 +145,21 @@ pub struct SharedSpec {
     hash: SpecHash,
     #[serde(skip)]
     spec: Arc<TaskSpec>,
+    /// Read once, because the core asks for it with each request.
+    #[serde(skip)]
+    grace_secs: Option<u32>,
 }
 
 impl SharedSpec {
     /// A spec that was stored under this hash. A newer version may encode it differently.
     pub fn stored(hash: SpecHash, spec: TaskSpec) -> Self {
-        Self { hash, spec: Arc::new(spec) }
+        Self { hash, grace_secs: spec.grace_secs(), spec: Arc::new(spec) }
+    }
+
+    /// Set if the task is preemptible: the seconds that it has to save its work.
+    #[doc(hidden)]
+    pub const fn grace_secs(&self) -> Option<u32> {
+        self.grace_secs
     }
 
     /// The name of the spec.
@@ -169,8 +170,7 @@ impl SharedSpec {
 
 impl From<TaskSpec> for SharedSpec {
     fn from(spec: TaskSpec) -> Self {
-        let hash = SpecHash(Sha256::digest(encode(&spec)).into());
-        Self { hash, spec: Arc::new(spec) }
+        Self::stored(SpecHash(Sha256::digest(encode(&spec)).into()), spec)
     }
 }
 

@@ -3,13 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::cbor::is_default;
+pub use super::compat::terms::Terms;
+pub use super::compat::variables::PREEMPTIBLE;
 use super::id::GpuUuid;
-use super::task::TaskSpec;
 use super::time::{Duration, WallTime};
-
-/// The variable with the seconds that a preemptible task has to save its work. A job's mandate
-/// covers its variables, so no other node can make it preemptible.
-pub const PREEMPTIBLE: &str = "GPUVINE_PREEMPTIBLE";
 
 /// The default and the highest value of `--grace`. Another job waits for so long.
 pub const GRACE_SECS: u32 = 60;
@@ -25,69 +22,67 @@ pub const LEAST_RUN: Duration = Duration::from_mins(1);
 /// Each restart adds the least run time once more, so that a job with a slow start gets ahead.
 const LEAST_RUNS_MAX: u64 = 3;
 
-/// What a request or a lease says about its job.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(default)]
-pub struct Terms {
+/// What a request says about its job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct RequestTerms {
     /// Set if the job is preemptible: seconds between the signal and SIGKILL.
-    #[serde(skip_serializing_if = "is_default")]
-    pub grace_secs: Option<u32>,
-    /// In a request: how long earlier attempts of a preemptible job have run.
-    #[serde(skip_serializing_if = "is_default")]
-    pub ran_secs: u32,
-    /// In a request: how long the job has been in queues, also in those of earlier controllers.
-    #[serde(skip_serializing_if = "is_default")]
-    pub waited_mins: u32,
-    /// In a request: whether it is for elements of a preemptible array.
-    #[serde(skip_serializing_if = "is_default")]
-    pub is_element: bool,
-    /// In a lease: its least run time. The node sets it to 0 when that has passed.
-    #[serde(skip_serializing_if = "is_default")]
-    pub protected_secs: u32,
-    /// In a lease: whether the task was told to give way.
-    #[serde(skip_serializing_if = "is_default")]
-    pub gives_way: bool,
+    pub(crate) grace_secs: Option<u32>,
+    /// How long earlier attempts of a preemptible job have run.
+    pub(crate) ran_secs: u32,
+    /// How long the job has been in queues, also in those of earlier controllers.
+    pub(crate) waited_mins: u32,
+    /// Whether the request is for elements of a preemptible array.
+    pub(crate) is_element: bool,
 }
 
-impl Terms {
+impl RequestTerms {
+    /// Whether the job has agreed to give way.
+    pub(crate) const fn is_preemptible(self) -> bool {
+        self.grace_secs.is_some()
+    }
+}
+
+/// What a lease says about its job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// Set if the job is preemptible: seconds between the signal and SIGKILL.
+    pub(crate) grace_secs: Option<u32>,
+    /// The least run time of the task. The node sets it to 0 when that time has passed.
+    pub(crate) protected_secs: u32,
+    /// Whether the task was told to give way.
+    pub(crate) gives_way: bool,
+}
+
+impl LeaseTerms {
     /// The terms of a new lease, for a job that has run so often before.
-    pub fn of_lease(grace_secs: Option<u32>, least_run: Duration, restarts: u64) -> Self {
+    pub fn new(grace_secs: Option<u32>, least_run: Duration, restarts: u64) -> Self {
         let secs = least_run.as_secs().saturating_mul(restarts.min(LEAST_RUNS_MAX - 1) + 1);
         let protected_secs =
             grace_secs.map_or(0, |_| u32::try_from(secs.max(1)).unwrap_or(u32::MAX));
-        Self { grace_secs, protected_secs, ..Self::default() }
+        Self { grace_secs, protected_secs, gives_way: false }
     }
 
     /// Whether the job has agreed to give way.
-    pub const fn is_preemptible(self) -> bool {
+    pub(crate) const fn is_preemptible(self) -> bool {
         self.grace_secs.is_some()
-    }
-
-    /// What GPU time of the job counts in the fair share: half, if it is preemptible.
-    pub(crate) const fn cost(self, time: u64) -> u64 {
-        if self.is_preemptible() { time / 2 } else { time }
     }
 }
 
-impl TaskSpec {
-    /// See [`Terms::grace_secs`].
-    #[doc(hidden)]
-    pub fn grace_secs(&self) -> Option<u32> {
-        let (_, value) = self.env.iter().rfind(|(name, _)| name == PREEMPTIBLE.as_bytes())?;
-        Some(str::from_utf8(value).ok()?.parse::<u32>().ok()?.min(GRACE_SECS_MAX))
+impl From<RequestTerms> for Terms {
+    fn from(RequestTerms { grace_secs, ran_secs, waited_mins, is_element }: RequestTerms) -> Self {
+        Self { grace_secs, ran_secs, waited_mins, is_element, ..Self::default() }
     }
+}
 
-    /// Makes it preemptible or not, whatever variables it has inherited from another job.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_grace(mut self, secs: Option<u32>) -> Self {
-        self.env.retain(|(name, _)| name != PREEMPTIBLE.as_bytes());
-        let bytes = |text: &str| text.as_bytes().to_vec().into();
-        self.env.extend(secs.map(|secs| (bytes(PREEMPTIBLE), bytes(&secs.to_string()))));
-        self
+impl From<LeaseTerms> for Terms {
+    fn from(LeaseTerms { grace_secs, protected_secs, gives_way }: LeaseTerms) -> Self {
+        Self { grace_secs, protected_secs, gives_way, ..Self::default() }
     }
+}
+
+/// What GPU time counts in the fair share: half, if its job is preemptible.
+pub(crate) const fn fair_share_cost(time: u64, is_preemptible: bool) -> u64 {
+    if is_preemptible { time / 2 } else { time }
 }
 
 /// What a controller says about an attempt, besides its grant and its reason to wait.

@@ -15,9 +15,9 @@ use super::budget::Budget;
 use super::connection_stream::ConnectionStream;
 use super::frames::{read_frame, write_frame};
 use crate::core::mesh::message::Message;
+use crate::model::control;
 use crate::model::id::NodeId;
 use crate::model::limits::{LINK_FRAME_MAX, LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MAX};
-use crate::model::{control, following};
 use crate::wire::codec::{self, DecodeError};
 
 /// The outgoing side of a link.
@@ -69,9 +69,7 @@ impl Link {
 const fn can_wait(message: &Message) -> bool {
     use control::Message::{Following, Replica};
     match message {
-        Message::Control(Following { message, .. }) => {
-            !matches!(message, following::Message::Notice(..) | following::Message::Renewal(_))
-        }
+        Message::Control(message @ Following { .. }) => message.later().is_none(),
         message => matches!(message, Message::Repair(_) | Message::Control(Replica { .. })),
     }
 }

@@ -15,12 +15,11 @@ use std::sync::LazyLock;
 use serde_bytes::ByteBuf;
 
 use crate::model::array::Batch;
-use crate::model::files::PROJECT_DIR;
+use crate::model::compat::task::TaskOptions;
+use crate::model::compat::variables::is_for_node;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::machine_need::MachineNeed;
-use crate::model::pipeline::PLAN;
 use crate::model::task::TaskId;
-use crate::runtime::storage::keeping::RESULTS;
 
 use self::gpus::GpuFacts;
 use self::team::{NO_MPIRUN, TeamContext};
@@ -111,10 +110,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables.extend(network::inherited(user));
     // They would choose other GPUs. CUDA_VISIBLE_DEVICES works for AMD, too.
     let chooses = |name: &[u8]| AMD_CHOICES.iter().any(|choice| choice.as_bytes() == name);
-    // These are for the node. The supervisor sets the first to the path that the task really gets.
-    let is_claim =
-        |name: &[u8]| [PROJECT_DIR, RESULTS, PLAN].iter().any(|it| it.as_bytes() == name);
-    let user = user.iter().filter(|(name, _)| !chooses(name) && !is_claim(name));
+    let user = user.iter().filter(|(name, _)| !chooses(name) && !is_for_node(name));
     let name = user.clone().filter(|(name, _)| name == JOB_NAME.as_bytes()).cloned();
     variables.extend_from_slice(context.account);
     let of_node = context.node_variables.iter().filter(|(name, _)| *name != "PATH");
@@ -128,17 +124,18 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables
 }
 
-/// A job that sets this variable gets [`PROGRAM`] and [`TASK_KEY`]. With the value [`IN_PLACE`], it
-/// also asks to use the API as its account. With [`ON_OWN_NODE`], its nodes cannot start processes
-/// on each other.
-pub(crate) const USES_STEPS: &str = "GPUVINE_USES_STEPS";
-pub(crate) const IN_PLACE: &str = "in-place";
-pub(crate) const ON_OWN_NODE: &str = "on-own-node";
+/// The options of the task that this process runs in, as far as a task sees them.
+pub(crate) fn own_options() -> TaskOptions {
+    let variables = std::env::vars_os();
+    TaskOptions::read(
+        variables.map(|(name, value)| (name.into_encoded_bytes(), value.into_encoded_bytes())),
+    )
+}
 
 /// Has the value of `LD_PRELOAD` while this program runs in a container.
 pub(crate) const PRELOAD: &str = "GPUVINE_PRELOAD";
 
-/// The path of this program in a task. The socket for tasks is beside it.
+/// The path of this program in a task with steps. The socket for tasks is beside it.
 pub(crate) const PROGRAM: &str = "GPUVINE_PROGRAM";
 pub(crate) const TASK_SOCKET: &str = "socket";
 

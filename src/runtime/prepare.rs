@@ -27,11 +27,11 @@ use super::environment::Variable;
 use super::os::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
 use super::storage::folders::WORK;
-use crate::model::files::claims::VENV;
 use crate::model::grant::Refusal;
 use crate::model::task::Unprepared;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+use crate::runtime::environment::own_options;
 
 /// First argument that makes this program prepare a task.
 pub const PREPARE: &str = "__prepare";
@@ -224,7 +224,7 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
     match prepared {
         Ok((mut command, _place)) => {
             command.envs(kernel_cache().filter(|_| tool != IMAGE));
-            if std::env::var_os(VENV).is_some() && std::env::var_os("UV_VENV_CLEAR").is_none() {
+            if own_options().venv.is_some() && std::env::var_os("UV_VENV_CLEAR").is_none() {
                 // A script that creates its environment must not fail at the one that stands in.
                 command.env("UV_VENV_CLEAR", "1");
             }

@@ -21,7 +21,6 @@ use crate::model::array::Batch;
 use crate::model::cbor;
 use crate::model::change::TaskChange;
 use crate::model::contact::ContactLimit;
-use crate::model::files::claims::DATA_PATHS;
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
 use crate::model::machine_need::MachineNeed;
@@ -148,12 +147,10 @@ pub(crate) struct Start {
 impl Start {
     /// Its data that is outside of the project on the user's machine, with its path there.
     pub(super) fn data_paths(&self) -> Vec<(&SharedData, std::path::PathBuf)> {
-        let claimed =
-            self.variable(DATA_PATHS).and_then(|it| serde_json::from_slice(it.as_bytes()).ok());
-        let mut paths: std::collections::BTreeMap<String, _> = claimed.unwrap_or_default();
+        let mut paths = self.command.options().data_paths;
         self.data
             .iter()
-            .filter_map(|it| Some((it, paths.remove(str::from_utf8(&it.at).ok()?)?)))
+            .filter_map(|data| Some((data, paths.remove(str::from_utf8(&data.at).ok()?)?.into())))
             .collect()
     }
 

@@ -20,8 +20,8 @@ use crate::client::job::processes::TASKS;
 use crate::client::job::steps::Setup;
 use crate::client::slurm::hostlist;
 use crate::inside::{STEPS_FOLDER, steps_folder};
-use crate::model::files::PROJECT_DIR;
-use crate::runtime::environment::{PROGRAM, TASK_KEY, TASK_SOCKET, USES_STEPS};
+use crate::model::compat::variables::{FOR_KEEPER, PROJECT_DIR};
+use crate::runtime::environment::{PROGRAM, TASK_KEY, TASK_SOCKET};
 use crate::runtime::{REMOTE, find_program};
 use crate::wire::short_path::ShortPath;
 
@@ -204,7 +204,9 @@ impl Place {
         self.set("PATH", path);
         self.set(STEPS_FOLDER, self.folder.clone());
         self.set(NODES, self.text("SLURM_JOB_NODELIST"));
-        self.unset(USES_STEPS);
+        for name in FOR_KEEPER {
+            self.unset(name);
+        }
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use super::{Client, ClientError};
 use crate::api::Code;
+use crate::model::compat::features::Release;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -45,6 +46,10 @@ impl crate::api::NodeView {
     /// Whether this is a node of 0.1 that a new job may meet. Laptops of others do not count.
     pub(crate) fn holds_back_jobs(&self) -> bool {
         let matters = self.me || self.gpus_total > 0 || self.always_on != Some(false);
-        matters && self.version.starts_with("0.1.") && !self.state.has_left()
+        matters && self.is_before_0_2() && !self.state.has_left()
+    }
+
+    pub(crate) fn is_before_0_2(&self) -> bool {
+        Release::of(&self.version) < Release::V0_2
     }
 }

@@ -3,7 +3,7 @@
 use super::{JobId, JobSnapshot, UserLimit, count};
 
 pub(super) fn held(job: &JobSnapshot) -> String {
-    let may_have_run = job.command_line.as_ref().is_some_and(|it| it.details.may_have_run);
+    let may_have_run = job.details().may_have_run;
     let why =
         if may_have_run { "because it may have started on a lost node" } else { "by its user" };
     format!("held {why}; `gpuvine release {}` lets it start", job.task.job)

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use super::{count, list};
 use crate::core::mesh::election::Why;
+use crate::model::compat::sentences::Sentence;
 use crate::model::id::{MeshId, NodeId};
 
 /// Says that the nodes which could run a job do not allow its user.
@@ -28,7 +29,7 @@ pub fn no_node_role(roles: impl Display) -> String {
 
 /// Why this node is not a member yet. `tried` are addresses, and why each failed.
 pub fn not_admitted(mesh: MeshId, tried: &BTreeMap<String, String>) -> String {
-    let start = format!("not yet admitted to mesh {mesh}");
+    let start = Sentence::NotAdmitted.with(mesh);
     if tried.is_empty() {
         return format!("{start}: no member found yet; use --peer MULTIADDR to add an address");
     }

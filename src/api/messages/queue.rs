@@ -6,7 +6,7 @@ use crate::model::report::Report;
 use crate::model::terms::Standing;
 
 fn standing(job: &JobSnapshot) -> Option<&Standing> {
-    job.command_line.as_ref()?.details.standing.as_deref()
+    job.details().standing.as_deref()
 }
 
 pub(super) fn has_note(job: &JobSnapshot) -> bool {
@@ -28,7 +28,7 @@ pub(super) fn reservation(job: &JobSnapshot, reserved: Option<&NodeRef>) -> Stri
 /// Which rules of the queue apply to a job, and how often it has given way.
 pub(super) fn queue_notes(job: &JobSnapshot) -> impl Iterator<Item = String> {
     let note = standing(job).map(|it| it.note.clone()).filter(|it| !it.is_empty());
-    let all = job.command_line.as_ref().and_then(|line| line.details.interruptions);
+    let all = job.details().interruptions;
     // The last one of a job is told with its attempt.
     let all = all.filter(|it| job.element.is_none() && (it.count > 1 || job.array.is_some()));
     note.into_iter().chain(all.map(|it| count(it.count, "interruption")))

@@ -62,7 +62,7 @@ pub(crate) fn service_state(version: &Version, is_heard: bool) -> String {
 
 /// The reason of a job that is a version of a service.
 pub(super) fn of_job(job: &JobSnapshot) -> Option<String> {
-    let service = job.command_line.as_ref()?.details.service.as_ref()?;
+    let service = job.details().service.as_ref()?;
     let state = match (job.array.as_ref()?.running, &job.reason) {
         (_, Some(JobReason::Ended(_) | JobReason::CancelledEarly)) => {
             "a service that was stopped or replaced".into()

@@ -13,9 +13,9 @@ use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
 use crate::client::results::Arriving;
-use crate::client::submit::{Ready, set_variable};
+use crate::client::submit::Ready;
 use crate::client::task_files::tell_left_files;
-use crate::runtime::TELL_WRITTEN;
+use crate::model::compat::task::TaskOptions;
 use crate::signals::Signals;
 
 /// What a user wants who watches a job.
@@ -40,9 +40,8 @@ impl Attached {
         let names_files = results.is_none() && !quiet;
         // The node's message does not belong into a file, and several nodes would repeat it.
         let asks_node = names_files && (files.is_some() || submit.nodes.is_some());
-        if names_files && !asks_node {
-            set_variable(&mut submit, TELL_WRITTEN, b"1");
-        }
+        let tells_written = names_files && !asks_node;
+        submit.add_options(&TaskOptions { tells_written, ..TaskOptions::default() });
         let files = OutputFiles::new(files, false);
         let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);
         let mut session = Session::new(client, folder, printer, quiet, files, signals);

@@ -9,6 +9,7 @@ use super::{Job, processes, steps, time_limit};
 use crate::api::Submit;
 use crate::client::Error;
 use crate::model::command_line::Details;
+use crate::model::compat::task::TaskOptions;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
 use crate::model::machine_need::MachineNeed;
 use crate::model::task::Image;
@@ -26,11 +27,12 @@ impl Job {
         processes::add_up(&mut args, starts_steps)?;
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());
-        if is_for_slurm || starts_steps {
-            steps::enable(&mut args, is_for_slurm, self.setup, &self.prelude.join("; "));
+        let steps = if is_for_slurm || starts_steps {
+            steps::enable(&mut args, is_for_slurm, self.setup, &self.prelude.join("; "))
         } else {
-            steps::start_copies(&mut args, self.setup);
-        }
+            steps::start_copies(&mut args, self.setup)
+        };
+        let options = TaskOptions { steps, refreshes: args.refresh, ..TaskOptions::default() };
         let gpus = processes::gpus(args.gpus, args.gpu_model, args.gpu_mem)?;
         let name = args.name.or(script_name).or_else(|| {
             program.map(|program| printable(program.rsplit('/').next().unwrap_or_default()))
@@ -44,7 +46,7 @@ impl Job {
             .map(|words| words.iter().map(|word| encode(word.as_bytes())).collect());
         // Like srun: useful if the nodes share a file system.
         let directory = args.chdir.as_ref().map(std::path::absolute).transpose()?;
-        Ok(Submit {
+        let mut submit = Submit {
             name: name.unwrap_or_default(),
             gpus: gpus.count,
             gpus_most: gpus.most,
@@ -81,7 +83,9 @@ impl Job {
             notify: args.notifications.chosen()?,
             details,
             ..Submit::default()
-        })
+        };
+        submit.add_options(&options);
+        Ok(submit)
     }
 }
 

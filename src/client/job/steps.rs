@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 use super::JobOptions;
 use super::limits::Limits;
 use super::processes::Processes;
+use crate::model::compat::task::Steps;
 use crate::runtime::STEPS;
-use crate::runtime::environment::{IN_PLACE, ON_OWN_NODE, PROGRAM, USES_STEPS};
+use crate::runtime::environment::PROGRAM;
 
 /// The variable with the value of `--ntasks-per-node`, for `gpuvine show`.
 pub(crate) const COPIES: &str = "GPUVINE_NTASKS_PER_NODE";
@@ -122,8 +123,13 @@ fn is_for_shell(text: &str) -> bool {
 }
 
 /// Lets a command start processes on all nodes of its job. `prelude` is a line for `sh` that runs
-/// before it.
-pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool, mut setup: Setup, prelude: &str) {
+/// before it. Returns what the steps may do, if the job gets a keeper.
+pub(crate) fn enable(
+    args: &mut JobOptions,
+    is_for_slurm: bool,
+    mut setup: Setup,
+    prelude: &str,
+) -> Option<Steps> {
     let has_several = args.has_several_nodes();
     if is_for_slurm && has_several {
         // As in Slurm. For `mpirun` alone, it is one for each GPU.
@@ -136,37 +142,39 @@ pub(crate) fn enable(args: &mut JobOptions, is_for_slurm: bool, mut setup: Setup
     // The others only wait for the first one.
     args.keep_going &= !has_several;
     if setup.uses_scripts {
-        return scripts::add(args, &setup, prelude);
+        scripts::add(args, &setup, prelude);
+        return None;
     }
     let receivers = |only| if only { Receivers::Script } else { Receivers::All };
     setup.warning =
         setup.warning.or_else(|| args.signal.map(|it| (it.signal, receivers(it.command_only))));
-    add_keeper(args, &setup, prelude);
+    Some(add_keeper(args, &setup, prelude))
 }
 
-/// Starts so many copies of a command on each node, if the user wants that.
-pub(crate) fn start_copies(args: &mut JobOptions, setup: Setup) {
-    let Some(copies) = args.ntasks_per_node else { return };
+/// Starts so many copies of a command on each node, if the user wants that. Returns what the
+/// steps may do, if the job gets a keeper.
+pub(crate) fn start_copies(args: &mut JobOptions, setup: Setup) -> Option<Steps> {
+    let copies = args.ntasks_per_node?;
     args.env.push(format!("{COPIES}={copies}").into());
     let ends_all = format!("--kill-on-bad-exit={}", u8::from(!args.keep_going));
     args.command.splice(..0, [&ends_all, "--overlap", "--"].map(OsString::from));
     if setup.uses_scripts {
-        return scripts::start_copies(args, copies);
+        scripts::start_copies(args, copies);
+        return None;
     }
     let is_alone = copies.number(args.gpu_count()) == 1 && !args.has_several_nodes();
     let input = if is_alone { "--input=0" } else { "--input=none" };
     args.command.splice(..0, ["srun", input].map(OsString::from));
     let warning = args.signal.map(|warning| (warning.signal, Receivers::Steps));
-    add_keeper(args, &Setup { copies: Some(copies), warning, ..setup }, "");
+    Some(add_keeper(args, &Setup { copies: Some(copies), warning, ..setup }, ""))
 }
 
-fn add_keeper(args: &mut JobOptions, setup: &Setup, prelude: &str) {
-    let asks = match setup {
-        Setup { is_in_place: true, .. } => IN_PLACE,
-        Setup { copies: Some(_), .. } => ON_OWN_NODE,
-        _ => "1",
+fn add_keeper(args: &mut JobOptions, setup: &Setup, prelude: &str) -> Steps {
+    let steps = match setup {
+        Setup { is_in_place: true, .. } => Steps::InPlace,
+        Setup { copies: Some(_), .. } => Steps::OnOwnNode,
+        _ => Steps::OnAllNodes,
     };
-    args.env.push(format!("{USES_STEPS}={asks}").into());
     let first = if prelude.is_empty() {
         String::new()
     } else {
@@ -176,6 +184,7 @@ fn add_keeper(args: &mut JobOptions, setup: &Setup, prelude: &str) {
     let line = format!("{first}exec \"${{{PROGRAM}:?{missing}}}\" {STEPS} \"$@\"");
     let setup = serde_json::to_string(setup).unwrap_or_default();
     args.command.splice(..0, ["sh", "-c", &line, "gpuvine", &setup].map(OsString::from));
+    steps
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
 use crate::content::hash;
 use crate::model::cbor;
+use crate::model::compat::task::TaskOptions;
 use crate::model::data::{HUB, ON_NODE, name_at, node_folder};
-use crate::model::files::claims::DATA_PATHS;
 use crate::model::files::{FileHash, Manifest};
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
@@ -201,15 +201,11 @@ impl Upload<'_> {
             None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
         };
         submit.files.clone_from(&sent.files);
-        let outside =
-            data.iter().filter_map(|it| Some((it.at.to_str()?, it.outside.as_ref()?.to_str()?)));
-        let outside: std::collections::BTreeMap<_, _> = outside.collect();
-        if !outside.is_empty() {
-            let paths = serde_json::json!(outside).to_string();
-            submit
-                .env
-                .push((BASE64.encode(DATA_PATHS.as_bytes()), BASE64.encode(paths.as_bytes())));
-        }
+        let path_outside = |data: &Data| {
+            Some((data.at.to_str()?.to_owned(), data.outside.as_ref()?.to_str()?.to_owned()))
+        };
+        let data_paths = data.iter().filter_map(path_outside).collect();
+        submit.add_options(&TaskOptions { data_paths, ..TaskOptions::default() });
         submit.data = Self { lends: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
     }

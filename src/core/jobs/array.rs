@@ -348,7 +348,8 @@ impl JobRecord {
     #[cfg(feature = "daemon")]
     pub(crate) fn whereabouts(&self) -> Option<crate::model::pipeline::Whereabouts> {
         use crate::model::array::BATCH_MAX;
-        use crate::model::pipeline::{LOST, Ran};
+        use crate::model::compat::sentences::Sentence;
+        use crate::model::pipeline::Ran;
 
         self.state.ended_at()?;
         let Some(progress) = &self.progress else {
@@ -356,7 +357,7 @@ impl JobRecord {
                 return Some(Ok(Vec::new()));
             };
             return Some(match outcome.is_lost() {
-                true => Err(LOST.into()),
+                true => Err(Sentence::LostWithNode.with("")),
                 false => Ok(vec![Ran { task: self.task(), node: place.node, elements: 0..0 }]),
             });
         };

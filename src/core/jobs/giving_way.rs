@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{JobRecord, JobSpec};
 use crate::model::files::FileHash;
-use crate::model::terms::{Interruptions, Terms};
+use crate::model::terms::{Interruptions, RequestTerms};
 use crate::model::time::{Duration, WallTime};
 
 /// A shorter wait hardly changes a job's turn at a new controller, and is left out of requests.
@@ -32,18 +32,17 @@ impl JobSpec {
 
 impl JobRecord {
     /// The terms of its request, so long after its first one.
-    pub(super) fn terms(&self, since_first: Duration) -> Terms {
+    pub(super) fn terms(&self, since_first: Duration) -> RequestTerms {
         let spans = self.earlier.iter().filter_map(|it| it.at.0.checked_sub(it.started?.0));
         let ran = Duration::from_millis(spans.fold(0, u64::saturating_add));
         let waited = Some(since_first.saturating_sub(ran)).filter(|it| *it >= WAIT_TOLD_FROM);
         let grace_secs = self.spec.grace_secs();
-        Terms {
+        RequestTerms {
             grace_secs,
             ran_secs: grace_secs.map_or(0, |_| u32::try_from(ran.as_secs()).unwrap_or(u32::MAX)),
             waited_mins: waited
                 .map_or(0, |it| u32::try_from(it.as_secs() / 60).unwrap_or(u32::MAX)),
             is_element: grace_secs.is_some() && self.spec.batch.is_some(),
-            ..Terms::default()
         }
     }
 
@@ -70,7 +69,7 @@ impl JobRecord {
 
     /// The job, or an element of it, has given way.
     pub(super) fn count_interruption(&mut self, at: WallTime) {
-        let all = &mut self.spec.command_line.get_or_insert_default().details.interruptions;
+        let all = &mut self.spec.details_mut().interruptions;
         let count = all.map_or(0, |it| it.count).saturating_add(1);
         *all = Some(Interruptions { count, last_at: at });
     }

@@ -42,7 +42,6 @@ use self::following::Following;
 use self::held::Held;
 use self::record::replica;
 pub use self::record::{fits, owner, record};
-pub(crate) use self::standby::STOPS;
 use self::standby::Standby;
 use super::register::{Progress, Register, Writer};
 use super::{Effect as JobEffect, Input as JobInput, JobRecord};

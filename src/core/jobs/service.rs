@@ -9,7 +9,7 @@ use crate::model::text::shorten;
 impl JobSpec {
     #[doc(hidden)]
     pub fn service(&self) -> Option<&Service> {
-        self.command_line.as_ref()?.details.service.as_deref()
+        self.details().service.as_deref()
     }
 
     pub(super) fn service_mut(&mut self) -> Option<&mut Service> {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::model::id::NodeId;
 use crate::model::report::{GPU_TIME_MAX, Gpu, GpuTime};
+use crate::model::terms::fair_share_cost;
 use crate::model::time::{Duration, Instant};
 
 /// When a part of the time is forgotten.
@@ -45,7 +46,8 @@ impl GpuTimes {
                     None => lease.home,
                 };
                 let sum = self.users.entry((node, lease.owner.clone())).or_default();
-                *sum = sum.saturating_add(lease.terms().cost(gpu.part_of(lease, millis)));
+                let time = gpu.part_of(lease, millis);
+                *sum = sum.saturating_add(fair_share_cost(time, lease.terms().is_preemptible()));
             }
         }
         while self.users.len() > GPU_TIME_MAX {

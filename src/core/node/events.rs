@@ -106,3 +106,15 @@ pub enum Effect {
     /// Store this term, then send [`Input::TermStored`].
     StoreTerm(Term),
 }
+
+/// An effect that was added after the release of [`Effect`], which cannot get a variant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LaterEffect {
+    /// End a task so that its job starts again.
+    GiveWay {
+        /// The task.
+        task: TaskId,
+        /// The reason, for its user.
+        why: String,
+    },
+}

@@ -5,22 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{Effect, Node, Turn};
-use crate::core::jobs::replicas::STOPS;
+use super::{Effect, LaterEffect, Node, Turn};
 use crate::core::mesh::reporting;
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
 use crate::model::report::Loan;
 use crate::model::task::{AttemptId, TaskId};
-use crate::model::terms::Terms;
+use crate::model::terms::LeaseTerms;
 use crate::model::text::{printable, shorten};
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// A supervisor is told again after this time: the daemon may just have had no connection to it.
 const TELL_AGAIN: Duration = Duration::from_secs(5);
-
-/// The reason with which a daemon drains itself while an upgrade is not confirmed.
-pub(crate) const ON_TRIAL: &str = "it tries a new version";
 
 #[derive(Debug, Default)]
 pub(super) struct GivingWay {
@@ -28,7 +24,6 @@ pub(super) struct GivingWay {
     protected: BTreeMap<TaskId, Instant>,
     /// Why tasks give way, and when to tell their supervisors next.
     leaving: BTreeMap<TaskId, (String, Instant)>,
-    untold: Vec<(TaskId, String)>,
 }
 
 impl GivingWay {
@@ -38,13 +33,6 @@ impl GivingWay {
 }
 
 impl Node {
-    /// The tasks that the caller has to end so that their jobs start again, each with the reason.
-    /// It asks after each input, because the released [`Effect`] cannot get a variant.
-    #[doc(hidden)]
-    pub fn take_interruptions(&mut self) -> Vec<(TaskId, String)> {
-        std::mem::take(&mut self.giving_way.untold)
-    }
-
     /// The owner lends this node or takes it back. With `None`, it is a node like others.
     #[doc(hidden)]
     pub fn set_loan(
@@ -75,7 +63,7 @@ impl Node {
             && self
                 .ledger
                 .preemptible()
-                .any(|(it, by)| it.task == task && by.terms.protected_secs == 0)
+                .any(|(lease, by)| lease.task == task && by.lease_terms().protected_secs == 0)
         {
             let why = match user {
                 "" => "gave way on another of its nodes".into(),
@@ -95,18 +83,17 @@ impl Node {
         let mut changed = Vec::new();
         for (lease, by) in self.ledger.preemptible() {
             let task = lease.task;
-            let cause = || match &report.drained {
-                _ if report.is_closed_to(by.account_on(), &lease.owner) => Some("the owner"),
-                // Tasks outlive a daemon that only restarts.
-                Some(why) if why != STOPS && why != ON_TRIAL => Some("a drain"),
-                _ => None,
+            let cause = || match report.is_closed_to(by.account_on(), &lease.owner) {
+                true => Some("the owner"),
+                false => report.is_drained_by_operator().then_some("a drain"),
             };
             let leaves = leaving
                 .remove(&task)
                 .or_else(|| Some((format!("gave way to {} of {}", cause()?, report.name), now)));
-            let mut terms = Terms { gives_way: leaves.is_some(), ..by.terms };
+            let mut terms = LeaseTerms { gives_way: leaves.is_some(), ..by.lease_terms() };
             if let Some((why, at)) = leaves {
-                state.untold.extend((at <= now).then(|| (task, why.clone())));
+                let effect = || LaterEffect::GiveWay { task, why: why.clone() };
+                self.later_effects.extend((at <= now).then(effect));
                 state.leaving.insert(task, (why, if at <= now { now + TELL_AGAIN } else { at }));
             }
             match protected
@@ -116,7 +103,7 @@ impl Node {
                 until if until > now => _ = state.protected.insert(task, until),
                 _ => terms.protected_secs = 0,
             }
-            changed.extend((terms != by.terms).then_some((task, terms)));
+            changed.extend((terms != by.lease_terms()).then_some((task, terms)));
         }
         if !changed.is_empty() {
             changed.into_iter().for_each(|(task, terms)| self.ledger.set_terms(task, terms));

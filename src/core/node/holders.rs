@@ -9,6 +9,7 @@ use crate::core::jobs::{JobRecord, JobSpec};
 use crate::core::mesh::neighbours;
 use crate::core::policy::Action;
 use crate::core::scheduler::placement::could_fill;
+use crate::model::compat::features::Feature;
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Mandate;
 use crate::model::report::{NodeState, Report};
@@ -100,7 +101,7 @@ impl Node {
             |node: &NodeId| self.directory.get(*node).is_some_and(|it| it.report().can_stand_by());
         // A submitter of version 0.1 gives up a job when one of two holders is expelled.
         let origin = what.spec.and_then(|spec| self.directory.get(spec.origin?));
-        let is_followed = origin.is_none_or(|it| it.report().knows_pairs());
+        let is_followed = origin.is_none_or(|entry| entry.report().supports(Feature::Pairs));
         let is_pair =
             is_followed && holders.first() == Some(&self.me) && holders.iter().all(can_stand_by);
         holders.truncate(if holders.len() < HOLDERS && !is_pair { 1 } else { HOLDERS });
@@ -124,16 +125,17 @@ impl Node {
         let mandate_counts =
             what.has_mandate && !self.directory.alive().any(Report::is_earlier_server);
         move |report| {
-            let is_mandated =
-                mandate_counts && report.always_on.is_some() && self.may_run_tasks(report.node);
+            let is_mandated = mandate_counts
+                && report.supports(Feature::Mandates)
+                && self.may_run_tasks(report.node);
             let allows = |spec: &JobSpec| report.allows(spec.account_on(self.me), &spec.owner);
-            report.holds_jobs
+            report.supports(Feature::Holding)
                 // An earlier version would forget a part of the record.
-                && (report.data.is_some() || !what.has_files)
+                && (report.supports(Feature::Data) || !what.has_files)
                 && what.spec.is_none_or(|spec| self.may_notify(report, spec))
                 && report.state != NodeState::Leaving
                 && what.spec.is_none_or(allows)
-                && what.spec.is_none_or(|spec| report.knows_terms() || !spec.is_preemptible())
+                && what.spec.is_none_or(|spec| report.supports(Feature::Preemption) || !spec.is_preemptible())
                 && (is_mandated || self.peer_rights.may(report.node, Action::HoldJobs))
         }
     }
@@ -143,7 +145,7 @@ impl Node {
     pub(super) fn may_notify(&self, report: &Report, spec: &JobSpec) -> bool {
         spec.notify.is_none()
             || spec.origin.unwrap_or(self.me) == report.node
-            || report.notifies
+            || report.supports(Feature::Notifying)
                 && self.may_run_tasks(report.node)
                 && report.allows(spec.account_on(self.me), &spec.owner)
     }

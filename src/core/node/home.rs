@@ -7,6 +7,7 @@ use super::{Effect, Node, Turn};
 use crate::core::jobs;
 use crate::core::jobs::replicas;
 use crate::core::mesh::neighbours;
+use crate::model::compat::features::Feature;
 use crate::model::control::{self, VIA_MAX};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
@@ -16,7 +17,9 @@ impl Node {
     pub(super) fn tell_jobs(&mut self, input: jobs::Input, turn: &mut Turn<'_>) {
         let mut effects = Outbox::new();
         let controller = self.election.controller().and_then(|node| self.directory.get(node));
-        self.jobs.set_uses_pages(controller.is_some_and(|it| it.report().knows_terms()));
+        self.jobs.set_uses_pages(
+            controller.is_some_and(|entry| entry.report().supports(Feature::Pages)),
+        );
         self.jobs.handle(input, turn.now, turn.at, &mut effects);
         for effect in effects.drain() {
             match effect {
@@ -88,7 +91,9 @@ impl Node {
             jobs::Effect::Offer { task, grant } => {
                 let node = grant.value().node;
                 let report = self.directory.get(node).map(|entry| entry.report());
-                if node != self.me && report.is_some_and(|report| report.asks_always) {
+                if node != self.me
+                    && report.is_some_and(|report| report.supports(Feature::AskingAlways))
+                {
                     self.jobs.expect_question(*task);
                 }
                 Some(node)
@@ -168,7 +173,10 @@ impl Node {
 
     /// Asks these nodes how a job has ended that this node does not know, or all if there are none.
     fn ask_end(&mut self, job: JobId, nodes: &BTreeSet<NodeId>, turn: &mut Turn<'_>) {
-        let others = self.directory.alive().filter(|it| it.holds_jobs && it.node != self.me);
+        let others = self
+            .directory
+            .alive()
+            .filter(|report| report.supports(Feature::Holding) && report.node != self.me);
         let others = others.map(|report| report.node);
         let others: Vec<NodeId> =
             others.filter(|node| nodes.is_empty() || nodes.contains(node)).collect();

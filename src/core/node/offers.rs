@@ -6,7 +6,6 @@ use crate::core::executor::ledger::{self, Offer};
 use crate::core::mesh::election;
 use crate::core::policy::Action;
 use crate::model::control::{Message, ResourceRequest};
-use crate::model::following;
 use crate::model::grant::Refusal;
 use crate::model::id::{Leadership, NodeId};
 use crate::model::mandate::Submitter;
@@ -39,8 +38,7 @@ impl Node {
     fn claim_of_others(&self, offer: &Offer) -> Option<Refusal> {
         let (report, rules, user) = (self.report(), &self.user_rules, &offer.owner);
         let submitter = offer.submitter.unwrap_or_else(|| Submitter::new(NodeId([0; 32]), false));
-        let (account_on, is_preemptible) =
-            (submitter.account_on(), submitter.terms.is_preemptible());
+        let (account_on, is_preemptible) = (submitter.account_on(), submitter.is_preemptible());
         if report.is_closed_to(account_on, user) || !report.admits(account_on, user, is_preemptible)
         {
             return Some(Refusal::NotServing);
@@ -72,18 +70,12 @@ impl Node {
         home: NodeId,
         message: &mut Message,
     ) -> Vec<ResourceRequest> {
-        match message {
-            Message::Present { requests, .. } => {
-                requests.extract_if(.., |it| !self.may_request(home, it)).collect()
-            }
-            Message::Following {
-                message: following::Message::Renewal(Renewal::Page(page)),
-                ..
-            } => {
-                let forbidden = page.whole.extract_if(.., |it| !self.may_request(home, &it.0));
-                forbidden.map(|(request, ..)| request).collect()
-            }
-            _ => Vec::new(),
+        let is_forbidden = |request: &ResourceRequest| !self.may_request(home, request);
+        if let Message::Present { requests, .. } = message {
+            return requests.extract_if(.., |request| is_forbidden(request)).collect();
         }
+        let Some(Renewal::Page(page)) = message.renewal_mut() else { return Vec::new() };
+        let forbidden = page.whole.extract_if(.., |(request, ..)| is_forbidden(request));
+        forbidden.map(|(request, ..)| request).collect()
     }
 }

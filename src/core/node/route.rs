@@ -14,6 +14,7 @@ use crate::core::mesh::repair;
 use crate::core::mesh::reporting;
 use crate::core::policy::Rights;
 use crate::core::scheduler::controller;
+use crate::model::compat::messages::LaterMessage;
 use crate::model::control::{self, Relayed};
 use crate::model::id::{Incarnation, Leadership, NodeId, Version};
 use crate::model::outbox::Outbox;
@@ -325,13 +326,13 @@ impl Node {
     }
 
     pub(super) fn control(&mut self, from: NodeId, message: control::Message, turn: &mut Turn<'_>) {
-        match Renewal::find(&message) {
-            Some(Renewal::Page(_)) => return self.for_controller(from, message, turn),
-            Some(_) => return self.tell_jobs(jobs::Input::Received(from, Box::new(message)), turn),
-            None => {}
-        }
-        match Notice::find(&message) {
-            Some((task, Notice::GiveWay(user))) => return self.on_give_way(from, task, user, turn),
+        match message.later() {
+            Some(LaterMessage::Renewal(Renewal::Page(_))) => {
+                return self.for_controller(from, message, turn);
+            }
+            Some(LaterMessage::Notice(task, Notice::GiveWay(user))) => {
+                return self.on_give_way(from, task, user, turn);
+            }
             Some(_) => return self.tell_jobs(jobs::Input::Received(from, Box::new(message)), turn),
             None => {}
         }

@@ -44,7 +44,6 @@ use self::fleet::is_settled;
 use self::overdue::Overdue;
 use self::running::Running;
 use self::search::Search;
-use crate::model::following;
 use crate::model::renewal::Renewal;
 
 use self::gpus_left::Reservations;
@@ -59,7 +58,7 @@ use crate::model::machine_need::MachineNeed;
 use crate::model::outbox::Outbox;
 use crate::model::signed::{Key, Signed};
 use crate::model::task::AttemptId;
-use crate::model::terms::{Standing, Terms};
+use crate::model::terms::{RequestTerms, Standing};
 use crate::model::time::{Duration, Instant, WallTime, earliest};
 
 /// How long a new controller waits at most for members to present their requests. Longer than
@@ -165,7 +164,7 @@ struct Granted {
     user: User,
     /// The CPUs and the memory that are kept for the task.
     machine: MachineNeed,
-    terms: Terms,
+    terms: RequestTerms,
     until: Instant,
     /// The incarnation of the home that asked for it: a restarted home does not know the grant.
     home: Option<Incarnation>,
@@ -380,16 +379,15 @@ impl Controller {
                 Self::heard(leadership, from);
                 self.on_fleet_changed(from, fleet, now, out);
             }
-            Message::Following {
-                message: following::Message::Renewal(Renewal::Page(page)),
-                ..
-            } if may_submit => {
-                leadership.on_page(from, page, fleet, now, out);
-            }
             Message::Withdraw { attempt } => leadership.withdraw(attempt..=attempt, from),
-            // Answers are for homes, reports are for the directory, and an old term's requests are
-            // outdated.
-            _ => {}
+            mut other => match other.renewal_mut() {
+                Some(Renewal::Page(page)) if may_submit => {
+                    leadership.on_page(from, std::mem::take(page), fleet, now, out);
+                }
+                // Answers are for homes, reports are for the directory, and an old term's requests
+                // are outdated.
+                _ => {}
+            },
         }
     }
 

@@ -43,6 +43,7 @@ use self::filter::{is_true, names};
 pub use self::gang::{count_able_nodes, count_nodes, feasible_on, place_on_each};
 pub use self::names::matches_model;
 use crate::model::card::card_memory;
+use crate::model::compat::features::Feature;
 use crate::model::id::{GpuUuid, Incarnation, LeaseSeq, NodeId};
 use crate::model::report::{Gpu, GpuHealth, NodeState, Report};
 use crate::model::request::{Best, Need};
@@ -405,7 +406,7 @@ fn is_wanted_node(need: &Need, report: &Report) -> bool {
     };
     need.node.is_none_or(|node| node == report.node)
         && need.machine.fits(report.machine())
-        && (!need.shared || report.shares_gpus)
+        && (!need.shared || report.supports(Feature::SharedGpus))
         && (need.gpus > 0 || need.filter.as_ref().is_none_or(matches))
 }
 

@@ -1,9 +1,7 @@
 //! A replica that has GPUs, as its home sees it.
 
 use super::Facts;
-use crate::core::jobs::replicas::STOPS;
 use crate::core::jobs::{JobRecord, JobState};
-use crate::core::node::giving_way::ON_TRIAL;
 use crate::model::id::NodeId;
 use crate::model::service::GateStatus;
 use crate::model::time::{Duration, Instant};
@@ -90,9 +88,8 @@ impl Replica {
             // It may have become ready without this home hearing of it.
             replica.since = now;
         }
-        let drained = entry.and_then(|entry| entry.report().drained.as_deref());
         let limit = batch.spec.task.as_ref().and_then(|task| task.time_limit);
-        replica.is_leaving = drained.is_some_and(|why| ![STOPS, ON_TRIAL].contains(&why))
+        replica.is_leaving = entry.is_some_and(|entry| entry.report().is_drained_by_operator())
             || limit.is_some_and(|limit| {
                 now.since(replica.started) > Duration::from_secs(limit.secs) / 10 * 9
             });

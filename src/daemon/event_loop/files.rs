@@ -12,6 +12,7 @@ use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::files::ToStage;
 use crate::daemon::home::carrying::{carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
+use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
 use crate::model::grant::Grant;
 use crate::model::id::{Incarnation, JobId, NodeId, Term};
@@ -93,8 +94,7 @@ impl EventLoop {
 
     pub(super) fn planned(&self) -> Vec<SharedSpec> {
         let has_plan = |record: &&JobRecord| {
-            let line = record.spec.command_line.as_ref().filter(|_| record.copy_of.is_none());
-            line.is_some_and(|line| line.details.pipeline.is_some())
+            record.copy_of.is_none() && record.spec.details().pipeline.is_some()
         };
         self.node.jobs().iter().filter(has_plan).filter_map(|it| it.spec.task.clone()).collect()
     }
@@ -113,7 +113,11 @@ impl EventLoop {
         let Some(node) = self.reserved_for(record) else { return };
         let data = record.spec.task.iter().flat_map(|task| &task.data);
         let data: Vec<_> = data.filter(|it| it.address.is_none()).map(|it| it.manifest).collect();
-        let knows_how = self.node.directory().get(node).is_some_and(|it| it.report().unpacks_data);
+        let knows_how = self
+            .node
+            .directory()
+            .get(node)
+            .is_some_and(|entry| entry.report().supports(Feature::PackedData));
         if knows_how && node != self.node.id() && !data.is_empty() {
             self.streams.executor.launcher.job_files.announce(node, record.task(), data);
         }

@@ -18,13 +18,13 @@ use crate::daemon::home::attachment::Attachment;
 use crate::daemon::home::{self, ORDERS_MAX, Order};
 use crate::daemon::inbox::{Changes, Found, Named};
 use crate::daemon::views;
+use crate::model::compat::features::Feature;
 use crate::model::gang::{Rendezvous, Team, TeamNode};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Presented;
 use crate::model::replica::Holders;
 use crate::model::report::Report;
-use crate::model::service_call::{CALLS, SERVES};
 use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::{TaskId, TaskSpec};
@@ -194,7 +194,9 @@ impl EventLoop {
     fn lacks_mandates(&self, report: Option<&Report>, spec: &JobSpec) -> bool {
         let is_of_other = self.streams.own.user().is_some_and(|user| user != spec.owner);
         let is_from_elsewhere = spec.origin.is_some_and(|origin| origin != self.node.id());
-        is_of_other && is_from_elsewhere && report.is_none_or(|report| report.always_on.is_none())
+        is_of_other
+            && is_from_elsewhere
+            && report.is_none_or(|report| !report.supports(Feature::Mandates))
     }
 
     /// Answers an executor that this node still is the home of a task.
@@ -401,33 +403,25 @@ impl EventLoop {
 
 /// What a job needs that the version of a node does not have, if anything.
 fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<&'static str> {
-    let can = |what: fn(&Report) -> bool| report.is_some_and(what);
-    if is_batch && !can(|report| report.runs_arrays) {
-        return Some("arrays");
-    }
-    if command.files.is_some() && !can(|report| report.takes_files) {
-        return Some("the files of jobs");
-    }
-    if !command.data.is_empty() && !can(|report| report.data.is_some()) {
-        return Some("the data of jobs");
-    }
-    if command.data.iter().any(|data| data.packed) && !can(|report| report.unpacks_data) {
-        return Some("data with many files");
-    }
-    let is_on_node = command.data.iter().any(|data| data.node_folder().is_some());
-    if is_on_node && !can(|report| report.unpacks_data) {
-        return Some("data of its own");
-    }
-    let is_of_services = |name: &[u8]| [CALLS, SERVES].map(str::as_bytes).contains(&name);
-    if command.env.iter().any(|(name, _)| is_of_services(name)) && !can(Report::knows_terms) {
-        return Some("services");
-    }
-    if command.terminal && !can(|report| report.gives_terminals) {
-        return Some("terminals for commands");
-    }
-    if command.contact_limit.is_some() && !can(|report| report.asks_before_start) {
-        return Some("jobs that leave a lost node");
-    }
-    let installs = !command.needs_installation() || can(|report| report.installs);
-    (!installs).then_some("images and Python packages")
+    let options = command.options();
+    let data = || command.data.iter();
+    let needs = [
+        (is_batch, Feature::Arrays, "arrays"),
+        (command.files.is_some(), Feature::Files, "the files of jobs"),
+        (!command.data.is_empty(), Feature::Data, "the data of jobs"),
+        (data().any(|data| data.packed), Feature::PackedData, "data with many files"),
+        (data().any(|data| data.node_folder().is_some()), Feature::PackedData, "data of its own"),
+        (options.serves.is_some() || options.calls.is_some(), Feature::Services, "services"),
+        (command.terminal, Feature::Terminals, "terminals for commands"),
+        (
+            command.contact_limit.is_some(),
+            Feature::AskingBeforeStart,
+            "jobs that leave a lost node",
+        ),
+        (command.needs_installation(), Feature::Installing, "images and Python packages"),
+    ];
+    let supports = |feature| report.is_some_and(|report| report.supports(feature));
+    let mut missing =
+        needs.into_iter().filter(|(is_needed, feature, _)| *is_needed && !supports(*feature));
+    missing.next().map(|(.., name)| name)
 }

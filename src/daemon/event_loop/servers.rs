@@ -4,9 +4,9 @@ use tokio::time::{sleep, timeout};
 
 use super::EventLoop;
 use crate::clock;
-use crate::core::jobs::replicas::STOPS;
 use crate::core::node::Input;
 use crate::daemon::inbox::{AboutServers, Inbox, Request};
+use crate::model::compat::sentences::Drain;
 use crate::model::outbox::Outbox;
 use crate::model::time::Duration;
 
@@ -23,7 +23,7 @@ impl EventLoop {
             return false;
         }
         // This is not stored, so the next daemon takes tasks again.
-        self.input(Input::Drain(Some(STOPS.into())));
+        self.input(Input::Drain(Some(Drain::Stopping.text())));
         let inbox = self.inbox.clone();
         tokio::spawn(async move {
             if !inbox.until_handed_over().await {

@@ -20,12 +20,12 @@ use crate::core::policy::files::speaks_for;
 use crate::daemon::files::{FolderLanes, ToStage};
 use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
+use crate::model::compat::folder_id::FolderId;
 use crate::model::files::{FileHash, split};
 use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
 };
 use crate::model::id::NodeId;
-use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::task::Outcome;
@@ -100,8 +100,10 @@ impl Executor {
                 match request {
                     ToFolder::List(path) => list_folder(folder, &path, &lanes.files).await?,
                     ToFolder::Get(wanted) => {
-                        let reader =
-                            SharedPath::id_in(of.task).map_or(Reader::OfTask, |_| Reader::OfShared);
+                        let reader = match FolderId::read(of.task) {
+                            FolderId::Task(_) => Reader::OfTask,
+                            FolderId::SharedPath(_) => Reader::OfShared,
+                        };
                         if let Some(folder) = folder.as_ref().filter(|_| ended.is_some()) {
                             let store = self.launcher.job_files.store.of_node(from).await?;
                             // Without the note, the home sends them again if a job needs them.
@@ -139,7 +141,7 @@ impl Executor {
         (from, user): (NodeId, Option<&str>),
         of: &FolderOf,
     ) -> io::Result<Result<Opened, Refused>> {
-        if let Some(id) = SharedPath::id_in(of.task) {
+        if let FolderId::SharedPath(id) = FolderId::read(of.task) {
             let live = self.launcher.files.live_folder(id).await?;
             let own = live.filter(|(live, _)| speaks_for(from, user, &live.user));
             let opened = own.map(|(live, folder)| Opened { folder, owner: live.user, ended: None });

@@ -12,12 +12,13 @@ use crate::content::{self, Clash, FetchError, Merge, found, is_link, is_unfinish
 use crate::core::node::Input;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::Rights;
-use crate::daemon::files::{Inputs, ToStage, Wanted, plan_of};
+use crate::daemon::files::{Inputs, ToStage, Wanted};
 use crate::daemon::inbox::Request;
+use crate::model::compat::sentences::Sentence;
 use crate::model::files::{Kind, Manifest, is_in_or_at};
 use crate::model::grant::Refusal;
 use crate::model::id::{JobId, NodeId};
-use crate::model::pipeline::{AWAITS_RESULTS, LOST, Plan, Ran, Stage, Whereabouts};
+use crate::model::pipeline::{Plan, Ran, Stage, Whereabouts};
 use crate::model::signed::Signed;
 use crate::model::text::{printable, printable_bytes, shorten};
 use crate::model::time::Duration;
@@ -67,7 +68,9 @@ impl Executor {
         wanted: &Wanted<'_>,
         starting: &Starting,
     ) -> Result<Inputs, Refusal> {
-        let Some((plan, sent)) = plan_of(wanted.command).zip(wanted.command.files.as_ref()) else {
+        let Some((plan, sent)) =
+            wanted.command.options().verified_plan().zip(wanted.command.files.as_ref())
+        else {
             return Ok(Inputs::default());
         };
         if self.user_of(&plan).map_err(|why| refuse(&why, false))? != wanted.user {
@@ -76,7 +79,8 @@ impl Executor {
                 false,
             ));
         }
-        let (files, pipeline) = (&self.launcher.job_files, &plan.value().pipeline);
+        let files = &self.launcher.job_files;
+        let planned = &plan.value().inputs;
         let collect = async {
             let first = ToSource::ForTask(wanted.task);
             let given = files
@@ -90,7 +94,7 @@ impl Executor {
                 starting,
                 given,
                 mesh: mesh.ok_or(Refusal::NotServing)?,
-                ancestors: pipeline.ancestors(),
+                ancestors: planned.ancestors(),
                 sources: Vec::new(),
                 merge: Merge::default(),
                 notices: Vec::new(),
@@ -133,7 +137,7 @@ impl Executor {
 
 impl<'a> Inheriting<'a> {
     fn stages(&self) -> &'a [Stage] {
-        &self.plan.value().pipeline.stages
+        &self.plan.value().inputs.stages
     }
 
     async fn run(mut self) -> Result<Inputs, Refusal> {
@@ -142,7 +146,10 @@ impl<'a> Inheriting<'a> {
             match self.add_stage(position, stage).await {
                 Ok(()) => {}
                 Err(Missing::Away(why)) if stage.is_named => {
-                    return Err(refuse(&format!("{AWAITS_RESULTS}{name}: {why}"), true));
+                    return Err(refuse(
+                        &Sentence::AwaitsResults.with(format_args!("{name}: {why}")),
+                        true,
+                    ));
                 }
                 Err(Missing::Gone(why)) if stage.is_named => {
                     let how = "submit this job again when they are in your directory";
@@ -160,7 +167,7 @@ impl<'a> Inheriting<'a> {
             self.on_clash(clash)?;
         }
         self.notices.truncate(NOTICES_MAX);
-        let shared = self.plan.value().pipeline.shared.clone();
+        let shared = self.plan.value().inputs.shared.clone();
         Ok(Inputs { inherited: self.merge.finish().into(), notices: self.notices, shared })
     }
 
@@ -187,10 +194,10 @@ impl<'a> Inheriting<'a> {
     async fn add_stage(&mut self, position: usize, stage: &Stage) -> Result<(), Missing> {
         let tasks = match &stage.shared {
             Some(shared) => vec![Ran { task: shared.task(), node: shared.node, elements: 0..0 }],
-            None => self
-                .locate(stage.id)
-                .await?
-                .map_err(|why| if why == LOST { Missing::None(why) } else { Missing::Gone(why) })?,
+            None => self.locate(stage.id).await?.map_err(|why| match Sentence::of(&why) {
+                Some(Sentence::LostWithNode) => Missing::None(why),
+                _ => Missing::Gone(why),
+            })?,
         };
         for ran in tasks.into_iter().rev() {
             let node = self.mesh.name(ran.node);

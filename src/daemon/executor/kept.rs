@@ -17,8 +17,8 @@ use crate::clock;
 use crate::content::Selection;
 use crate::core::policy::files::FileUser;
 use crate::fs::space::Space;
+use crate::model::compat::folder_id::FolderId;
 use crate::model::id::JobId;
-use crate::model::pipeline::SharedPath;
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 use crate::runtime::{
@@ -122,7 +122,9 @@ impl Launcher {
 
     /// The shared path that is named like this task, if it belongs to the user.
     async fn own_live(&self, user: &FileUser, task: &str) -> io::Result<Option<LiveFolder>> {
-        let Some(id) = task_of(task).and_then(SharedPath::id_in) else { return Ok(None) };
+        let Some(FolderId::SharedPath(id)) = task_of(task).map(FolderId::read) else {
+            return Ok(None);
+        };
         Ok(self.files.live(id).await?.filter(|live| user.owns(&live.user)))
     }
 

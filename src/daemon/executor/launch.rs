@@ -31,6 +31,7 @@ use super::local_tasks::{LocalTask, Table};
 use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
+use crate::model::compat::task::Steps;
 
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
@@ -49,7 +50,6 @@ use crate::model::task::{Outcome, TaskId, TaskSpec};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
-use crate::runtime::environment::{ON_OWN_NODE, USES_STEPS};
 use crate::runtime::{
     Backend as _, Event, ProcessBackend, Start, StartError, Task, TaskFiles, Unsaved,
 };
@@ -129,9 +129,7 @@ impl Launcher {
         let nodes = accepted.offer.team.iter().flat_map(|team| &team.nodes);
         // Only the nodes of a job with steps may start processes on each other.
         let has_steps =
-            accepted.offer.command.env.iter().any(|(name, value)| {
-                name == USES_STEPS.as_bytes() && value != ON_OWN_NODE.as_bytes()
-            });
+            accepted.offer.command.options().steps.is_some_and(|steps| steps != Steps::OnOwnNode);
         let team = nodes.map_while(|node| node.task.filter(|_| has_steps)).collect();
         let mut about =
             About::new(LeaseRecord { port, team, ..record }, &accepted.offer, &accepted.user);
@@ -401,7 +399,9 @@ impl Launcher {
     }
 
     fn record_end(&self, About { lease, .. }: &About, outcome: &Outcome, at: WallTime) {
-        if lease.submitter.is_some_and(|it| it.terms.is_preemptible()) && outcome.has_requeue() {
+        if lease.submitter.is_some_and(|submitter| submitter.is_preemptible())
+            && outcome.has_requeue()
+        {
             self.history.interrupt(lease.task);
         }
         match outcome.is_lost() {
@@ -430,7 +430,7 @@ impl Launcher {
             gpus: record.gpus.iter().map(|(uuid, _)| uuid.clone()).collect(),
             ended_because: OnceLock::new(),
             interrupted: OnceLock::new(),
-            grace_secs: record.submitter.and_then(|it| it.terms.grace_secs),
+            grace_secs: record.submitter.and_then(|submitter| submitter.lease_terms().grace_secs),
             keeping: Mutex::new(about.keeping.clone()),
             gate: about
                 .roles

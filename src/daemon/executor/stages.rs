@@ -9,9 +9,10 @@ use crate::core::policy::Action;
 use crate::core::policy::files::user_of_files;
 use crate::daemon::files::ToStage;
 use crate::daemon::inbox::Request;
+use crate::model::compat::folder_id::FolderId;
 use crate::model::folder::FromFolder;
 use crate::model::id::JobId;
-use crate::model::pipeline::{Plan, SharedPath};
+use crate::model::pipeline::Plan;
 use crate::model::results::Wanted;
 use crate::model::signed::Signed;
 use crate::model::task::{Outcome, TaskId};
@@ -29,10 +30,10 @@ struct Results {
 impl Executor {
     /// The user for whom a member has signed a plan.
     pub(super) fn user_of(&self, plan: &Signed<Plan>) -> Result<String, String> {
-        let Plan { account, proof, pipeline } = plan.value();
+        let Plan { account, proof, inputs } = plan.value();
         let member = self.members.recognize(plan.signer(), proof);
         let (_, user) = member.map_err(|why| format!("its submitter is not a member: {why}"))?;
-        match pipeline.is_valid() {
+        match inputs.is_valid() {
             true => Ok(user_of_files(user, account, plan.signer())),
             false => Err("its list of earlier jobs and shared paths is invalid".into()),
         }
@@ -98,11 +99,11 @@ impl Executor {
             Ok(user) => user,
             Err(why) => return Ok(Err(why)),
         };
-        let pipeline = &plan.value().pipeline;
+        let inputs = &plan.value().inputs;
         let allows =
-            |id: JobId, whose: &str| whose == user && pipeline.stages.iter().any(|it| it.id == id);
+            |id: JobId, whose: &str| whose == user && inputs.stages.iter().any(|it| it.id == id);
         let unknown = || Ok(Err("that node has no such files of this user".into()));
-        if let Some(id) = SharedPath::id_in(task) {
+        if let FolderId::SharedPath(id) = FolderId::read(task) {
             let Some((live, folder)) = self.launcher.files.live_folder(id).await? else {
                 if self.launcher.files.has_shared(id).await? {
                     return Ok(Err("it has removed them".into()));
@@ -126,7 +127,7 @@ impl Executor {
         }
         let folder = self.launcher.files.started_in(task, None).await?;
         let project = folder.as_ref().map_or(&[][..], |it| &it.top.seen_at);
-        if !project.is_empty() && project != pipeline.root.as_bytes() {
+        if !project.is_empty() && project != inputs.root.as_bytes() {
             let project = printable_bytes(project);
             return Ok(Err(format!("its project is {project}; give both jobs the same --project")));
         }

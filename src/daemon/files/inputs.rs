@@ -14,13 +14,11 @@ use crate::content::{CopyOwner, Inherited, with_results};
 use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, is_in_or_at, split};
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
-use crate::model::pipeline::{PLAN, Plan, SharedPath, overlap};
-use crate::model::service_call::{from_variable, to_variable};
+use crate::model::pipeline::{Plan, SharedPath, overlap};
 use crate::model::signed::Signed;
 use crate::model::stream::Offer;
-use crate::model::task::{TaskId, TaskSpec};
+use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::environment::Variable;
 use crate::runtime::{Live, LiveFolder, TaskFiles};
 
 /// How long the inputs of a job are remembered for its next task.
@@ -70,17 +68,7 @@ impl Sharing<'_> {
     }
 }
 
-/// The plan of a task, if it has one with a valid signature.
-pub(crate) fn plan_of(task: &TaskSpec) -> Option<Signed<Plan>> {
-    from_variable(task, PLAN)
-}
-
 impl Files {
-    /// Signs a plan, as the variable for [`plan_of`].
-    pub(crate) fn sign(&self, plan: Plan) -> Variable {
-        to_variable(PLAN, &self.key.sign(plan))
-    }
-
     /// Collects the inputs with this key, unless another task has just done that.
     pub(crate) async fn inputs_once(
         &self,

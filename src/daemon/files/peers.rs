@@ -14,6 +14,7 @@ use crate::content::{Fetch, Store, in_time};
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, Principal, Rights};
 use crate::daemon::inbox::{Request, Which};
+use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::signed::Signed;
@@ -55,7 +56,7 @@ impl Files {
             return true;
         }
         let home_report = mesh.nodes.get(&home).map(|home| home.report());
-        if !home_report.is_some_and(|report| report.unpacks_data) {
+        if !home_report.is_some_and(|report| report.supports(Feature::PackedData)) {
             return false;
         }
         loop {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::timeout;
 
-use crate::daemon::files::{ToStage, plan_of};
+use crate::daemon::files::ToStage;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::streams::Streams;
 use crate::model::time::Duration;
@@ -21,8 +21,8 @@ pub(crate) async fn run(streams: Streams, inbox: Inbox) -> Option<()> {
             (inbox.ask(Request::Planned).await?, inbox.ask(Request::Snapshot).await?);
         let mut stages = BTreeSet::new();
         for task in tasks {
-            let Some(plan) = plan_of(&task) else { continue };
-            stages.extend(plan.value().pipeline.stages.iter().map(|stage| stage.id));
+            let Some(plan) = task.options().verified_plan() else { continue };
+            stages.extend(plan.value().inputs.stages.iter().map(|stage| stage.id));
             // Checking thousands of signatures must not hold up other work.
             tokio::task::yield_now().await;
         }

@@ -11,6 +11,7 @@ use super::accounts::Accounts;
 use crate::config::Config;
 use crate::config::Extra;
 use crate::config::machine::is_wsl;
+use crate::model::compat::sentences::Sentence;
 use crate::model::enforced::Enforced;
 use crate::model::id::MeshId;
 use crate::runtime::os::abstract_sockets;
@@ -21,9 +22,6 @@ const SSH_CONFIG: &str = "/etc/ssh/ssh_config.d";
 
 /// The folder with the sockets of the service managers of users.
 const SESSIONS: &str = "/run/user";
-
-/// How the note of a node without namespaces begins.
-pub(crate) const NOT_ISOLATED: &str = "not isolated";
 
 /// Prevents other processes of this user from reading this process's memory and environment.
 pub(crate) fn close_memory() -> std::io::Result<()> {
@@ -64,7 +62,7 @@ pub(crate) async fn isolate(
         let why = "abstract Unix sockets (it takes Landlock of Linux 6.12)";
         shared.extend((!accounts.separates_sockets).then(|| why.to_owned()));
     }
-    let note = (!shared.is_empty()).then(|| format!("users share {}", shared.join(" and ")));
+    let note = (!shared.is_empty()).then(|| Sentence::UsersShare.with(shared.join(" and ")));
     note.inspect(|note| tracing::warn!("{note}; run `gpuvine doctor` there"))
 }
 
@@ -104,7 +102,8 @@ async fn enter_namespaces(
         Some(_) => "tasks share one user id and their ports, and see each other's processes",
         None => "tasks can read this node's keys",
     };
-    let note = format!("{NOT_ISOLATED}: {what} ({why}); run `gpuvine doctor` there");
+    let note =
+        Sentence::NotIsolated.with(format_args!("{what} ({why}); run `gpuvine doctor` there"));
     tracing::warn!("{note}");
     Some(note)
 }
@@ -122,7 +121,7 @@ pub(crate) fn explain(error: &std::io::Error) -> String {
 /// Which limits this node enforces on its tasks. `isolation` is the note of [`isolate`].
 pub(crate) fn enforced(config: &Config, isolation: Option<&str>) -> Enforced {
     let has_files = config.hide_gpus && !["all", "amd"].contains(&&*config.gpus) && !is_wsl();
-    let has_namespaces = !isolation.is_some_and(|note| note.starts_with(NOT_ISOLATED));
+    let has_namespaces = isolation.and_then(Sentence::of) != Some(Sentence::NotIsolated);
     Enforced { gpus: has_namespaces && has_files, ..ControlGroups::find().enforced() }
 }
 

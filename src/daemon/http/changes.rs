@@ -63,7 +63,7 @@ fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
         let state = messages::job_state(&views::job(job));
         return Err(Code::Ended.error(format!("{state}: it cannot be changed")));
     }
-    let is_service = job.command_line.as_ref().is_some_and(|line| line.details.service.is_some());
+    let is_service = job.details().service.is_some();
     if is_service && (change.name.is_some() || change.at_once.is_some()) {
         return Err(Code::BadService
             .error("the name and the replicas of a service change only with `gpuvine serve`"));
@@ -87,7 +87,7 @@ fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
 
 /// A node that is not sure to be the home ignores a change.
 fn is_changed(job: &JobSnapshot, change: &JobChange) -> bool {
-    let limit = job.command_line.as_ref().and_then(|it| it.details.time_limit_secs);
+    let limit = job.details().time_limit_secs;
     let at_once = job.array.as_ref().and_then(|array| array.spec.at_once);
     change.time_limit_secs.is_none_or(|secs| secs == limit.unwrap_or(0))
         && change.at_once.is_none_or(|it| it == at_once.unwrap_or(0))
@@ -105,7 +105,7 @@ pub(super) async fn requeue(
     let id = &view.id;
     let refusal = if job.array.is_some() || job.gang.is_some() && job.element.is_some() {
         format!("{id} cannot be requeued: name a whole job, or one element of an array")
-    } else if job.command_line.as_ref().is_some_and(|it| it.details.forbids_requeue) {
+    } else if job.details().forbids_requeue {
         format!("job {id} has --no-requeue")
     } else if !job.detached {
         format!("job {id} is not detached, so its input cannot be sent again")

@@ -84,8 +84,7 @@ pub(super) fn command_line(submit: &Submit) -> CommandLine {
     add_services(&submit.details, &mut options);
     let options = options.into_iter().chain(after).chain(results).chain(data).chain(env);
     let mut details = submit.details.clone().shortened();
-    details.brings_results = !submit.detached
-        && submit.env.iter().any(|(name, _)| text(name) == crate::runtime::RESULTS);
+    details.brings_results = !submit.detached && submit.options().results.is_some();
     details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
     CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
 }

@@ -23,11 +23,11 @@ use crate::core::policy::{Action, Realm};
 use crate::daemon::home::attachment::{Attachment, PIECES_MAX, UserInput};
 use crate::daemon::inbox::{CancelOnDrop, Found, Request};
 use crate::daemon::views;
+use crate::model::compat::task::ResultFiles;
 use crate::model::id::{JobId, NodeId, split_element};
 use crate::model::stream::{Latest, ToExecutor, ToHome};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::RESULTS;
 
 /// How long a request waits for the end of a job. Clients then ask again, so that they notice a
 /// node that is gone.
@@ -118,8 +118,8 @@ pub(super) async fn show(
         }
     }
     let command_line = job.command_line.clone();
+    let details = job.details().clone().into();
     let view = with_files(&api, &[job]).await.into_iter().next().ok_or_else(stopping)?;
-    let details = command_line.as_ref().map(|it| it.details.clone()).unwrap_or_default().into();
     Ok(Json(JobView { command_line, details, ..view }))
 }
 
@@ -331,16 +331,16 @@ pub(super) async fn submit(
     let owner = services::account(&api, &peer).await;
     api.apply_caps(&mut submit, &owner)?;
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
-    let mut variables = services::prepare(&api, &mut submit, &owner).await?;
-    variables.extend(super::plan::sign(&api, &submit, &owner).await?);
+    let mut options = services::prepare(&api, &mut submit, &owner).await?;
+    options.plan = super::plan::sign(&api, &submit, &owner).await?;
     if submit.detached {
         let (results, details) = (submit.results.clone(), submit.details.clone());
         results.as_ref().map_or(Ok(()), check_results)?;
         let mut draft = Box::new(draft(submit, after, owner, None)?);
         draft.command.carried = carried(&draft, results.as_ref());
-        let named = results.as_ref().and_then(|it| serde_json::to_vec(&it.wanted).ok());
-        draft.command.env.extend(named.map(|it| (RESULTS.as_bytes().to_vec().into(), it.into())));
-        draft.command.env.extend(variables);
+        options.results =
+            results.as_ref().map(|results| ResultFiles::Named(results.wanted.clone()));
+        draft.command.add_options(&options);
         api.check_files(&draft.command, &peer, true).await?;
         let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
         if let Some(results) = results {
@@ -360,7 +360,7 @@ pub(super) async fn submit(
     };
     let attachment = Attachment { output, input: stdin };
     let mut draft = Box::new(draft(submit, after, owner, Some(attachment))?);
-    draft.command.env.extend(variables);
+    draft.command.add_options(&options);
     api.check_files(&draft.command, &peer, false).await?;
     let submitted = api.ask(|reply| Request::Submit { draft, reply }).await??;
     let pieces = match queue {

@@ -3,26 +3,25 @@
 use super::{Api, stopping};
 use crate::api::{ApiError, Code, Submit};
 use crate::daemon::inbox::Request;
-use crate::model::pipeline::{Pipeline, Plan, SHARED_MAX, STAGES_MAX};
-use crate::runtime::environment::Variable;
+use crate::model::compat::task::Encoded;
+use crate::model::pipeline::{Plan, SHARED_MAX, STAGES_MAX};
+use crate::model::signed::Signed;
 
-/// The variable with the plan of a submission by this account, if it needs one.
+/// The signed plan of a submission by this account, if it needs one.
 pub(super) async fn sign(
     api: &Api,
     submit: &Submit,
     account: &str,
-) -> Result<Option<Variable>, ApiError> {
+) -> Result<Option<Encoded<Signed<Plan>>>, ApiError> {
     let Some(pipeline) = submit.details.pipeline.as_deref() else { return Ok(None) };
-    if !pipeline.is_valid() {
+    let Some(inputs) = pipeline.inputs() else {
         return Err(Code::BadRequest.error(format!(
             "invalid pipeline: it may have {STAGES_MAX} stages in order, and {SHARED_MAX} separate \
              paths of the project"
         )));
-    }
+    };
     let mesh = api.ask(Request::Snapshot).await?;
     let proof = mesh.nodes.get(&mesh.me).ok_or_else(stopping)?.report().proof.clone().into();
-    let Pipeline { root, shared, stages, .. } = pipeline.clone();
-    let pipeline = Pipeline { root, shared, stages, ..Pipeline::default() };
-    let plan = Plan { account: account.to_owned(), proof, pipeline };
-    Ok(Some(api.streams.executor.launcher.job_files.sign(plan)))
+    let plan = Plan { account: account.to_owned(), proof, inputs };
+    Ok(Some(Encoded::new(&api.streams.executor.launcher.job_files.key.sign(plan))))
 }

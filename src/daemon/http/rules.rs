@@ -21,6 +21,7 @@ use crate::daemon::inbox::Request;
 use crate::daemon::mesh::user_limits;
 use crate::daemon::views;
 use crate::model::change::SECS_MAX;
+use crate::model::compat::features::Feature;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::report::{ALL_USERS, Gpu, GpuHealth, LeaseView, Report};
 use crate::model::request::Need;
@@ -92,7 +93,9 @@ impl Api {
 /// The nodes that know only the limit and the priority of a user.
 fn older_nodes(mesh: &Snapshot) -> Vec<String> {
     let members = mesh.nodes.values().filter(|it| it.may_run_tasks && !it.state.has_left());
-    members.map(|it| it.report()).filter(|it| !it.knows_terms()).map(|it| it.name.clone()).collect()
+    let older =
+        members.map(|node| node.report()).filter(|report| !report.supports(Feature::QueueRules));
+    older.map(|report| report.name.clone()).collect()
 }
 
 pub(super) async fn limits(State(api): State<Api>) -> Result<Json<Limits>, ApiError> {

@@ -17,13 +17,11 @@ use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::files::user_of_files;
 use crate::core::service::{Catalog, Version};
 use crate::daemon::inbox::Request;
+use crate::model::compat::task::{Encoded, TaskOptions};
 use crate::model::contact::ContactLimit;
 use crate::model::id::NodeId;
 use crate::model::service::{ServiceSpec, ServiceState, VERSIONS_MAX};
-use crate::model::service_call::{
-    CALLED_MAX, CALLS, Claim, Pass, Purpose, SERVES, address_variable, to_variable,
-};
-use crate::runtime::environment::Variable;
+use crate::model::service_call::{CALLED_MAX, Claim, Pass, Purpose, address_variable};
 
 /// Most services of one user.
 const OF_USER_MAX: usize = 64;
@@ -130,21 +128,21 @@ pub(super) async fn call(
     }))
 }
 
-/// Makes an array of a submission that is a service. Returns the variables for its nodes.
+/// Makes an array of a submission that is a service. Returns the options for its nodes.
 pub(super) async fn prepare(
     api: &Api,
     submit: &mut Submit,
     account: &str,
-) -> Result<Vec<Variable>, ApiError> {
-    let mut variables = Vec::new();
+) -> Result<TaskOptions, ApiError> {
+    let mut options = TaskOptions::default();
     if submit.details.service.is_none() && submit.details.calls.is_empty() {
-        return Ok(variables);
+        return Ok(options);
     }
     api.services.refresh().await;
     if let Some(service) = &mut submit.details.service {
         service.spec.check().map_err(|why| Code::BadService.error(why))?;
         service.spec.generation = next_generation(api, &service.spec, account)?;
-        variables.push(to_variable(SERVES, &service.spec));
+        options.serves = Some(service.spec.clone());
         submit.name.clone_from(&service.spec.name);
         submit.array = Some("0".into());
         // A replica serves on without its home, which replaces it without waiting for its end.
@@ -158,9 +156,9 @@ pub(super) async fn prepare(
         let key = &api.streams.executor.launcher.job_files.key;
         let sign =
             |service| key.sign(Pass { account: account.into(), proof: proof.clone(), service });
-        variables.push(to_variable(CALLS, &services.into_iter().map(sign).collect::<Vec<_>>()));
+        options.calls = Some(Encoded::new(&services.into_iter().map(sign).collect()));
     }
-    Ok(variables)
+    Ok(options)
 }
 
 /// A generation above those of all known versions. The time orders it after unknown ones.
@@ -204,7 +202,7 @@ fn called(all: &[ServiceView], names: &[String]) -> Result<Vec<(String, String)>
 
 /// The replica that stands for a service in `logs` and `exec`: one that runs, or else the last.
 pub(super) fn latest_replica(job: &JobSnapshot) -> Option<u32> {
-    let service = job.command_line.as_ref()?.details.service.as_ref()?;
+    let service = job.details().service.as_ref()?;
     let array = job.array.as_ref()?;
     let running = array.positions.running.iter().map(|(first, _)| *first).max();
     // The last element never runs, and others may wait for GPUs.

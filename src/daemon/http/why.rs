@@ -31,7 +31,7 @@ pub(super) async fn why(
     if let Some(closeness) = mesh.and_then(|mesh| mesh.closeness(&job)) {
         why = format!("{why}; {}", messages::closeness(closeness));
     }
-    let pipeline = job.command_line.as_ref().and_then(|line| line.details.pipeline.as_ref());
+    let pipeline = job.details().pipeline.as_ref();
     if let Some(shared) =
         pipeline.and_then(|it| it.shared.first()).filter(|_| !job.state.is_ended())
     {

@@ -1,14 +1,10 @@
-//! What a report says about giving way: the terms of its leases, and whether its owner lends the
-//! node. A label says the latter, because reports cannot get fields.
+//! What a report says about giving way: the terms of its leases, and who may use a lent node.
 
 use super::{LeaseView, Report};
 use crate::model::id::NodeId;
+use crate::model::mandate::Submitter;
 use crate::model::task::AttemptId;
-use crate::model::terms::Terms;
-
-/// The keys of the label while others may use the node, and while they may not.
-const LENT: &str = "gpuvine.lent-by";
-const TAKEN_BACK: &str = "gpuvine.taken-back-by";
+use crate::model::terms::LeaseTerms;
 
 /// Whose workstation a node is, and whether preemptible jobs of others may run there at present.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +16,8 @@ pub struct Loan<Name = String> {
 }
 
 impl LeaseView {
-    pub(crate) fn terms(&self) -> Terms {
-        self.submitter.map(|it| it.terms).unwrap_or_default()
+    pub(crate) fn terms(&self) -> LeaseTerms {
+        self.submitter.map(Submitter::lease_terms).unwrap_or_default()
     }
 
     pub(crate) const fn attempt_id(&self) -> AttemptId {
@@ -30,17 +26,6 @@ impl LeaseView {
 }
 
 impl Report {
-    pub(crate) fn loan(&self) -> Option<Loan<&str>> {
-        let with = |key, is_open| Some(Loan { owner: self.labels.get(key)?.as_str(), is_open });
-        with(TAKEN_BACK, false).or_else(|| with(LENT, true))
-    }
-
-    pub(crate) fn set_loan(&mut self, loan: Option<&Loan>) {
-        self.labels.retain(|key, _| key != LENT && key != TAKEN_BACK);
-        let key = |loan: &Loan| if loan.is_open { LENT } else { TAKEN_BACK };
-        self.labels.extend(loan.map(|loan| (key(loan).into(), loan.owner.clone())));
-    }
-
     /// Whether it is the workstation of somebody else. See [`Self::allows`] for the arguments.
     pub(crate) fn is_borrowed_by(&self, account_on: Option<NodeId>, user: &str) -> bool {
         let is_proven = account_on.is_none_or(|node| node == self.node);
@@ -60,10 +45,5 @@ impl Report {
         is_preemptible: bool,
     ) -> bool {
         self.allows(account_on, user) && (is_preemptible || !self.is_borrowed_by(account_on, user))
-    }
-
-    /// Whether its version lets tasks give way, and renews requests in pages.
-    pub(crate) fn knows_terms(&self) -> bool {
-        self.knows_pairs()
     }
 }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::places::Place;
 use super::{PrepareError, cdi, os, value};
-use crate::model::files::PROJECT_DIR;
+use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{IMAGE_FOLDER, Image};
 use crate::runtime::environment::PROGRAM;

@@ -8,6 +8,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -16,9 +17,9 @@ use std::process::Command;
 use serde_bytes::ByteBuf;
 
 use super::node;
-use crate::model::files::PROJECT_DIR;
-use crate::model::files::claims::VENV;
+use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::text::printable;
+use crate::runtime::environment::own_options;
 use crate::runtime::os::programs::{find_first, find_program};
 use crate::runtime::storage::folders::remove;
 
@@ -156,10 +157,10 @@ fn cover(prefix: &Path, path: &OsStr, uv: &OsStr) -> io::Result<Option<OsString>
 /// Shows an environment where the user has theirs, for scripts that activate or call it there. It
 /// is a folder of links, because `python -m venv` refuses a link.
 pub(super) fn stand_in(prefix: &Path, tools: &Path) -> io::Result<()> {
-    let Some((project, at)) = std::env::var_os(PROJECT_DIR).zip(std::env::var_os(VENV)) else {
+    let Some((project, at)) = std::env::var_os(PROJECT_DIR).zip(own_options().venv) else {
         return Ok(());
     };
-    let place = Path::new(&project).join(at);
+    let place = Path::new(&project).join(OsStr::from_bytes(&at));
     // An earlier element of the array may have had another environment.
     if place.join("lib").is_symlink() {
         remove(&place)?;

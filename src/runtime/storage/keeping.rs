@@ -6,10 +6,6 @@ use crate::model::id::JobId;
 use crate::model::results::Wanted;
 use crate::model::time::WallTime;
 
-/// The variable with which a job names its results to its node: a [`Wanted`] as JSON. Homes of
-/// all versions pass variables on. The task does not get this one.
-pub(crate) const RESULTS: &str = "GPUVINE_RESULTS";
-
 /// Stored with a task, and later with its record. Empty if version 0.1 has started the task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -16,10 +16,6 @@ use crate::model::task::TaskId;
 use crate::model::text::{escape_glob, printable_bytes};
 use crate::runtime::environment::team::HOST_FILE;
 
-/// With this variable, the supervisor adds the names to the task's standard error. An attached
-/// client sets it: to ask the node after each job would slow short ones down.
-pub(crate) const TELL_WRITTEN: &str = "GPUVINE_TELL_WRITTEN";
-
 /// Most paths that are named.
 const NAMED_MAX: usize = 5;
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use super::sandbox::{self, Sandbox};
 use super::temporary::Temporary;
+use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::data::HUB;
-use crate::model::files::PROJECT_DIR;
 use crate::runtime::environment::team::HOST_FILE;
 use crate::runtime::os::abstract_sockets;
 use crate::runtime::os::control_groups::{ControlGroups, Group};
@@ -124,7 +124,7 @@ impl SupervisorContext {
         let Some(files) = &start.command.files else { return Ok(None) };
         let mut project = Project::place(&start.folder().join(WORK));
         let mut notice = None;
-        if let Some(path) = start.command.project_path().filter(|path| !path.is_empty())
+        if let Some(path) = start.command.options().project_dir.as_ref().filter(|path| !path.is_empty())
             && let path = Path::new(OsStr::from_bytes(path)).components().collect::<PathBuf>()
             // A message with each job would not help a user whose project contains the node.
             && !start.folder().starts_with(&path)

@@ -11,7 +11,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::runtime::protocol::ToDaemon;
 use crate::runtime::storage::folder::{Ending, OUTCOME, save};
-use crate::runtime::{TELL_WRITTEN, TaskFolder, tell_written};
+use crate::runtime::{TaskFolder, tell_written};
 
 impl Supervisor<'_> {
     /// All processes are gone. Reads what is left in the pipes and reports the outcome.
@@ -70,8 +70,8 @@ impl Supervisor<'_> {
 
     /// Names the files that the task has written, if its user wants that.
     fn tell_written(&mut self) {
-        let job =
-            self.start.variable(TELL_WRITTEN).and_then(|_| self.start.variable("GPUVINE_JOB_ID"));
+        let is_wanted = self.start.command.options().tells_written;
+        let job = self.start.variable("GPUVINE_JOB_ID").filter(|_| is_wanted);
         let Some(job) = job.map(|job| job.to_string_lossy()) else { return };
         let Ok(Some(folder)) = TaskFolder::open(".".into(), None) else { return };
         if let Some(told) = tell_written(&job, &folder.written()) {

@@ -43,7 +43,6 @@ pub(super) use self::names::add_missing as add_missing_names;
 use super::login::replace;
 use super::server::fork_alone;
 use crate::runtime::SLURM_COMMANDS;
-use crate::runtime::environment::USES_STEPS;
 use crate::runtime::environment::team::with_hosts;
 use crate::runtime::os::account::Account;
 use crate::runtime::os::control_groups::ControlGroups;
@@ -215,7 +214,7 @@ impl Sandbox {
         if let Some(own) = &start.gpu_files {
             hide_other_gpus(own)?;
         }
-        if start.variable(USES_STEPS).is_some() {
+        if start.command.options().steps.is_some() {
             cover_slurm(&shown_program(start.tasks()).join("gpuvine"));
         }
         if !start.hosts.is_empty()

@@ -13,7 +13,7 @@ use gpuvine::model::report::{Gpu, LeaseView, Report};
 use gpuvine::model::request::Need;
 use gpuvine::model::signed::{Key, Signed};
 use gpuvine::model::task::AttemptId;
-use gpuvine::model::terms::{LEAST_RUN, Notice, Terms};
+use gpuvine::model::terms::{LEAST_RUN, LeaseTerms, Notice, Terms};
 use gpuvine::model::time::{Duration, Instant};
 use indicatif::ProgressBar;
 
@@ -207,7 +207,8 @@ impl<'a> Cluster<'a> {
         let index = index_of(grants[0].value().job);
         let (job, progress) = (&self.jobs[index], &mut self.progress[index]);
         let grace_secs = job.is_preemptible.then_some(SAVES.as_secs() as u32);
-        let terms = Terms::of_lease(grace_secs, LEAST_RUN, progress.interruptions.into());
+        let terms =
+            Terms::from(LeaseTerms::new(grace_secs, LEAST_RUN, progress.interruptions.into()));
         (progress.key, progress.started) = (Some(grants[0].value().key), self.now);
         progress.ends = self.now + job.runs + 2 * SAVES * progress.interruptions - progress.ran;
         self.agenda.insert((progress.ends, Event::End(index)));

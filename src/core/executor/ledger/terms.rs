@@ -4,23 +4,23 @@ use super::{LeaseRecord, Ledger};
 use crate::model::mandate::Submitter;
 use crate::model::report::LeaseState;
 use crate::model::task::TaskId;
-use crate::model::terms::Terms;
+use crate::model::terms::LeaseTerms;
 
 impl Ledger {
-    /// Those whose commands run.
+    /// The preemptible leases whose commands run.
     pub(crate) fn preemptible(&self) -> impl Iterator<Item = (&LeaseRecord, Submitter)> {
         let running = self.leases.values().filter(|lease| lease.state == LeaseState::Running);
-        running.filter_map(|it| {
-            Some((&it.record, it.record.submitter.filter(|it| it.terms.is_preemptible())?))
+        running.filter_map(|lease| {
+            Some((&lease.record, lease.record.submitter.filter(|by| by.is_preemptible())?))
         })
     }
 
     /// The caller publishes the change.
-    pub(crate) fn set_terms(&mut self, task: TaskId, terms: Terms) {
+    pub(crate) fn set_terms(&mut self, task: TaskId, terms: LeaseTerms) {
         if let Some(submitter) =
             self.leases.get_mut(&task).and_then(|it| it.record.submitter.as_mut())
         {
-            submitter.terms = terms;
+            submitter.terms = terms.into();
         }
     }
 }

@@ -10,7 +10,6 @@ use crate::model::control::{EXCLUDED_MAX, Message, REFUSED_MAX};
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
-use crate::model::pipeline::AWAITS_RESULTS;
 use crate::model::request::WaitReason;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime, earliest};
@@ -137,8 +136,7 @@ impl Jobs {
             self.attach(task.job, now, out);
             return;
         }
-        let awaits_results =
-            matches!(&refusal, Refusal::CannotStart { why, .. } if why.starts_with(AWAITS_RESULTS));
+        let awaits_results = refusal.awaits_results();
         let rejection = match &refusal {
             _ if entry.record.cancelled => {
                 out.push(Effect::Control(Message::Withdraw { attempt: task.attempt_id() }));

@@ -271,7 +271,7 @@ impl Entry {
     /// What the controller has to know about the job.
     pub(super) fn request(&self, me: NodeId, now: Instant) -> ResourceRequest {
         let spec = &self.record.spec;
-        let terms = self.record.terms(now.since(self.first_request.unwrap_or(now)));
+        let terms = self.record.terms(now.since(self.first_request.unwrap_or(now))).into();
         let submitter = spec.submitter().unwrap_or_else(|| Submitter::new(me, spec.in_mesh));
         let limit = spec.task.as_ref().and_then(|task| task.time_limit);
         ResourceRequest {

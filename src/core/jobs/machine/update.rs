@@ -93,7 +93,7 @@ fn apply(change: JobChange, spec: &mut JobSpec) {
         let time_limit = limit.map(|secs| TimeLimit { secs, warning });
         *task = TaskSpec { time_limit, ..TaskSpec::clone(task) }.into();
     }
-    let details = &mut spec.command_line.get_or_insert_default().details;
+    let details = spec.details_mut();
     details.time_limit_secs = limit.unwrap_or(details.time_limit_secs);
     details.nice = nice.unwrap_or(details.nice);
     details.max_rss_bytes = max_rss_bytes.or(details.max_rss_bytes);

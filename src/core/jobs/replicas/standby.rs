@@ -14,6 +14,7 @@ use super::record::record;
 use super::{Effect, HOLDERS, Replicas, TAKE_OVER_MAX};
 use crate::core::jobs::JobRecord;
 use crate::core::jobs::register::Register;
+use crate::model::compat::sentences::Drain;
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::replica::{Ballot, Message, Replica};
@@ -34,9 +35,6 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_secs(30);
 /// After a stall of this node, writes that arrive within this time may be old ones.
 const BACKLOG: Duration = Duration::from_secs(2);
 
-/// The reason with which a daemon drains itself for its hand-over.
-pub(crate) const STOPS: &str = "it stops";
-
 /// How close a server is to being off. Jobs go to the one of a pair that is further from that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Closing {
@@ -51,7 +49,7 @@ impl Closing {
         match report.state {
             NodeState::Serving => Self::Open,
             NodeState::Leaving => Self::Stops,
-            _ if report.drained.as_deref() == Some(STOPS) => Self::Stops,
+            _ if report.drain() == Some(Drain::Stopping) => Self::Stops,
             _ => Self::Drained,
         }
     }
@@ -283,7 +281,7 @@ impl Replicas {
         *epoch = epoch.saturating_add(EPOCH_LEAP);
         if !is_exact && !spec.leaves_lost_nodes() && !state.is_ended() {
             *held = true;
-            spec.command_line.get_or_insert_default().details.may_have_run = true;
+            spec.details_mut().may_have_run = true;
         }
     }
 }

@@ -109,8 +109,7 @@ impl Snapshot {
             let report = node.report();
             let may = is_member && node.may_run_tasks && !refused(report.node);
             let account_on = Some(self.me).filter(|_| job.realm != Realm::Mesh);
-            let is_preemptible =
-                job.command_line.as_ref().is_some_and(|it| it.details.grace_secs.is_some());
+            let is_preemptible = job.details().grace_secs.is_some();
             may && report.admits(account_on, &job.owner, is_preemptible) && could_fill(need, report)
         });
         let tasks = job.gang.as_ref().map_or(1, |gang| gang.tasks.len().max(1));

@@ -6,7 +6,7 @@ use super::{ArraySnapshot, ElementSnapshot, GangSnapshot, JobReason, NodeRef, No
 use crate::core::jobs::{Blocked, EarlierAttempt, JobRecord, JobSpec, JobState, Place, Rejection};
 use crate::core::node::Node;
 use crate::core::policy::Realm;
-use crate::model::command_line::CommandLine;
+use crate::model::command_line::{CommandLine, Details};
 use crate::model::grant::Refusal;
 use crate::model::id::{Attempt, GpuUuid, JobId, NodeId};
 use crate::model::notify::Notifications;
@@ -81,6 +81,11 @@ pub struct JobSnapshot {
 }
 
 impl JobSnapshot {
+    /// The options and the state that have no field here.
+    pub(crate) fn details(&self) -> &Details {
+        Details::of(self.command_line.as_ref())
+    }
+
     /// The job as it was at the end of an earlier attempt.
     pub fn at_end_of(&self, attempt: u64) -> Option<Self> {
         let earlier = self.earlier.iter().find(|earlier| earlier.attempt.0 == attempt)?;

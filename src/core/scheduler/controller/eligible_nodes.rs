@@ -13,6 +13,7 @@ use super::wait_reasons::Wait;
 use crate::core::scheduler::placement::{
     ALL, Placed, TakenGpus, count_able_nodes, count_gpus, count_nodes, place, place_on_each,
 };
+use crate::model::compat::features::Feature;
 use crate::model::control::ResourceRequest;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
@@ -60,7 +61,7 @@ impl<'a> EligibleNodes<'a> {
         }
         let is_left = |report: &&Report| {
             let is_refused = nodes.contains(&report.node) || is_excluded(request, report);
-            let runs_it = request.others.is_empty() || report.runs_gangs;
+            let runs_it = request.others.is_empty() || report.supports(Feature::Gangs);
             runs_it && !is_refused && !lost.contains(&report.node)
         };
         Self { fleet: fleet.iter().copied().filter(is_left).collect(), gpus }

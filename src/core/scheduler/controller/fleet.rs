@@ -7,6 +7,7 @@ use super::eligible_nodes::is_excluded;
 use super::{GRANT_MARGIN, GRANT_TTL, Granted};
 use crate::core::scheduler::placement::{Placed, could_fill, feasible_on, fits_always_on};
 use crate::core::scheduler::queue::{GPU_SECS, GpuTime, User, Waiting};
+use crate::model::compat::features::Feature;
 use crate::model::control::Message;
 use crate::model::grant::Grant;
 use crate::model::id::{GpuUuid, NodeId, Term};
@@ -15,7 +16,7 @@ use crate::model::report::{Gpu, GpuTime as GpuSeconds, Report};
 use crate::model::request::{Best, Need};
 use crate::model::signed::Key;
 use crate::model::task::AttemptId;
-use crate::model::terms::Terms;
+use crate::model::terms::{RequestTerms, fair_share_cost};
 use crate::model::time::Instant;
 use crate::model::user_rule::UserRules;
 
@@ -88,7 +89,9 @@ impl<'a> Fleet<'a> {
         let had = self.alive.iter().flat_map(|report| &report.gpu_time);
         let had = had.map(|it| (self.user(it.home, None, &it.owner), it.secs));
         let mut time = GpuTime::new();
-        let held = self.gpus_in_use(granted).map(|(user, secs, terms)| (user, terms.cost(secs)));
+        let held = self
+            .gpus_in_use(granted)
+            .map(|(user, secs, is_preemptible)| (user, fair_share_cost(secs, is_preemptible)));
         for (user, secs) in had.chain(held) {
             let sum = time.entry(user).or_default();
             *sum = sum.saturating_add(secs);
@@ -97,22 +100,27 @@ impl<'a> Fleet<'a> {
     }
 
     /// The users who have GPUs now, and how many: those of each lease, and of each open grant. Each
-    /// counts as [`GPU_SECS`], and the share of a lease as its part of that.
+    /// counts as [`GPU_SECS`], and the share of a lease as its part of that. The last value says
+    /// whether the job is preemptible.
     pub(super) fn gpus_in_use<'b>(
         &'b self,
         granted: impl Iterator<Item = &'b Granted>,
-    ) -> impl Iterator<Item = (User<&'b str>, u64, Terms)> {
+    ) -> impl Iterator<Item = (User<&'b str>, u64, bool)> {
         let gpus = self.alive.iter().flat_map(|report| &report.gpus);
         let leases = gpus.flat_map(|gpu| gpu.leases().map(move |lease| (gpu, lease)));
         let leases = leases.map(|(gpu, lease)| {
             (
                 self.user(lease.home, lease.submitter, &lease.owner),
                 gpu.part_of(lease, GPU_SECS),
-                lease.terms(),
+                lease.terms().is_preemptible(),
             )
         });
         leases.chain(granted.map(|Granted { grant, user, terms, .. }| {
-            ((user.0, user.1.as_str()), grant.value().gpus.len() as u64 * GPU_SECS, *terms)
+            (
+                (user.0, user.1.as_str()),
+                grant.value().gpus.len() as u64 * GPU_SECS,
+                terms.is_preemptible(),
+            )
         }))
     }
 
@@ -153,8 +161,8 @@ impl<'a> Fleet<'a> {
         let home = self.alive(waiting.home).map(|report| report.incarnation);
         let until = now + GRANT_TTL + GRANT_MARGIN;
         let (user, machine) = (waiting.user.clone(), waiting.request.need.machine);
-        let knows_terms = self.alive(node).is_some_and(Report::knows_terms);
-        let terms = if knows_terms { waiting.request.terms() } else { Terms::default() };
+        let preempts = self.alive(node).is_some_and(|report| report.supports(Feature::Preemption));
+        let terms = if preempts { waiting.request.terms() } else { RequestTerms::default() };
         Granted { grant, user, machine, terms, until, home }
     }
 

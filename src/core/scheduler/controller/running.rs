@@ -7,7 +7,7 @@ use super::Send;
 use crate::model::id::NodeId;
 use crate::model::report::{LeaseState, LeaseView};
 use crate::model::task::AttemptId;
-use crate::model::terms::{Notice, Terms};
+use crate::model::terms::{Notice, RequestTerms};
 use crate::model::time::{Duration, Instant, WallTime};
 
 /// When to repeat that a task has to give way, if its report does not show that.
@@ -26,7 +26,7 @@ pub(super) type Task = (NodeId, AttemptId);
 pub(super) struct Started {
     pub(super) at: Instant,
     pub(super) priority: i8,
-    pub(super) terms: Terms,
+    pub(super) terms: RequestTerms,
     /// Whether it has got GPUs that are reserved for another job.
     pub(super) is_guest: bool,
     pub(super) was_overdue: bool,

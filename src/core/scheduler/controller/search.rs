@@ -16,6 +16,7 @@ use super::wait_reasons::{Known, Wait, WaitReasonCache};
 use super::{Current, Fleet, Granted, Send, TOLD_MAX, notes};
 use crate::core::scheduler::placement::Placed;
 use crate::core::scheduler::queue::{GPU_SECS, Waiting};
+use crate::model::compat::features::Feature;
 use crate::model::control::Message;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::{LeaseView, Report};
@@ -82,7 +83,7 @@ impl<'a> Search<'a> {
             old_nodes: fleet
                 .alive
                 .iter()
-                .filter(|it| !it.knows_terms())
+                .filter(|report| !report.supports(Feature::Preemption))
                 .map(|it| it.node)
                 .collect(),
         };
@@ -159,7 +160,7 @@ impl<'a> Search<'a> {
             return self.tell(waiting, wait.reason(ahead, None), Vec::new(), note);
         }
         let is_open = |node: &&Report| {
-            is_preemptible && node.knows_terms()
+            is_preemptible && node.supports(Feature::Preemption)
                 || tightest.is_none_or(|it| it.allows(waiting, node))
         };
         let mut nodes = self.fleet.open_to(waiting, &self.fleet.alive);

@@ -42,8 +42,8 @@ impl<'a> UserLimits<'a> {
         let rules = fleet.rules.filter(|rules| rules.values().any(|rule| rule.gpus.is_some()));
         let mut this = Self { limits: fleet.gpus_per_user, rules, used: BTreeMap::new() };
         if this.limits.is_some() || rules.is_some() {
-            for (user, gpus, terms) in fleet.gpus_in_use(granted) {
-                this.add(user, gpus, terms.is_preemptible());
+            for (user, gpus, is_preemptible) in fleet.gpus_in_use(granted) {
+                this.add(user, gpus, is_preemptible);
             }
         }
         this

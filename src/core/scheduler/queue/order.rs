@@ -11,6 +11,7 @@ use super::{GPU_SECS, GpuTime, Line, Queue, Requests, User, Waiting};
 use crate::model::control::ResourceRequest;
 use crate::model::id::OrderKey;
 use crate::model::task::AttemptId;
+use crate::model::terms::fair_share_cost;
 
 /// After so many short jobs in a row have passed others, they wait for their turn until another
 /// job has started.
@@ -163,7 +164,8 @@ impl<'a> Iterator for InOrder<'a> {
                 self.first.insert(place, (waiting, line));
                 continue;
             }
-            let secs = waiting.request.terms().cost(u64::from(waiting.request.gpus()) * GPU_SECS);
+            let secs = u64::from(waiting.request.gpus()) * GPU_SECS;
+            let secs = fair_share_cost(secs, waiting.request.terms().is_preemptible());
             self.queue.charge(&mut self.used, waiting.user(), secs);
             self.enter(line);
             return Some(waiting);

@@ -4,8 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::services::Roles;
 use crate::core::executor::ledger::LeaseRecord;
+use crate::model::compat::task::ResultFiles;
+use crate::model::results::Wanted;
 use crate::model::stream::Offer;
-use crate::runtime::{Keeping, Owed, RESULTS, ResultsState};
+use crate::runtime::{Keeping, Owed, ResultsState};
 
 /// Most bytes of the patterns of results that are kept. With more, `pull` gets all files.
 const WANTED_MAX: usize = 16 * 1024;
@@ -25,18 +27,21 @@ impl About {
     pub(super) fn new(lease: LeaseRecord, offer: &Offer, user: &str) -> Self {
         // The results of a job over several nodes come from the first.
         let is_first = offer.team.as_ref().is_none_or(|team| team.rank == 0);
-        let named = offer.command.env.iter().rfind(|it| is_first && it.0 == RESULTS.as_bytes());
+        let results = offer.command.options().results.filter(|_| is_first);
         let owed = Owed {
-            results: named.map_or(ResultsState::Unnamed, |_| ResultsState::Undelivered),
+            results: results.as_ref().map_or(ResultsState::Unnamed, |_| ResultsState::Undelivered),
             output: !offer.follow && !offer.command.watched,
             ..Owed::default()
         };
-        let named = named.map(|(_, value)| value).filter(|value| value.len() <= WANTED_MAX);
+        let wanted = match results {
+            Some(ResultFiles::Named(wanted)) => Some(wanted).filter(is_short),
+            _ => None,
+        };
         let keeping = Keeping {
             user: user.to_owned(),
             job: offer.part_of(),
             name: lease.name.clone(),
-            wanted: named.and_then(|value| serde_json::from_slice(value).ok()),
+            wanted,
             is_batch: offer.batch.is_some(),
             has_element_folders: offer.batch.is_some() && offer.command.files.is_none(),
             owed,
@@ -44,4 +49,8 @@ impl About {
         };
         Self { lease, keeping, roles: None }
     }
+}
+
+fn is_short(wanted: &Wanted) -> bool {
+    serde_json::to_vec(wanted).is_ok_and(|json| json.len() <= WANTED_MAX)
 }

@@ -16,13 +16,12 @@ use crate::daemon::executor::starting::Starting;
 use crate::daemon::executor::{Caller, Executor};
 use crate::daemon::files::takes_any_task;
 use crate::daemon::inbox::Request;
-use crate::model::pipeline::PLAN;
+use crate::model::compat::task::TaskOptions;
 use crate::model::replica::TaskHome;
 use crate::model::stream::Offer;
 use crate::model::task::{TaskSpec, TimeLimit};
 use crate::model::time::Duration;
 use crate::runtime::StartError;
-use crate::runtime::environment::USES_STEPS;
 use crate::wire::stream::Ends;
 
 const INSTALLED_WITHIN: Duration = Duration::from_mins(30);
@@ -97,9 +96,10 @@ impl Executor {
 }
 
 /// An offer that prepares the same packages, and runs nothing.
-fn only_installing(offer: Offer) -> Offer {
-    let TaskSpec { mut env, chdir, files, data, packages, installer, .. } = offer.command;
-    env.retain(|(name, _)| name != PLAN.as_bytes() && name != USES_STEPS.as_bytes());
+fn only_installing(mut offer: Offer) -> Offer {
+    let options = TaskOptions { plan: None, steps: None, ..offer.command.options() };
+    offer.command.set_options(&options);
+    let TaskSpec { env, chdir, files, data, packages, installer, .. } = offer.command;
     let command = TaskSpec {
         args: vec![b"true".to_vec().into()],
         time_limit: Some(TimeLimit { secs: INSTALLED_WITHIN.as_secs(), warning: None }),

@@ -5,7 +5,6 @@ use crate::content::CopyOwner;
 use crate::daemon::executor::Executor;
 use crate::daemon::executor::starting::Starting;
 use crate::daemon::files::{Inputs, Sharing, Wanted, places};
-use crate::model::files::claims::VENV;
 use crate::model::files::is_path;
 use crate::model::grant::Refusal;
 use crate::runtime::{Live, Project, SharedData, spare_folder};
@@ -42,7 +41,8 @@ impl Launcher {
         self.files.copies_collected().await;
         let is_isolated = self.backend.supervisors.isolates();
         let places = places(command, &data, is_isolated);
-        let root = &command.project_path().cloned().unwrap_or_default();
+        let options = command.options();
+        let root = &options.project_dir.unwrap_or_default();
         let sharing = Sharing { paths: &shared, user, root, tasks: &self.files, is_isolated };
         let files = (task, files, command.carried.as_ref());
         let home = (wanted.home, wanted.home_name);
@@ -51,9 +51,8 @@ impl Launcher {
         project.seen_at.clone_from(root);
         project.copies.shared =
             shared.iter().map(|it| it.path.clone().into_bytes().into()).collect();
-        let environment = command.env.iter().rfind(|it| it.0 == VENV.as_bytes()).map(|it| &it.1);
         project.copies.environment =
-            environment.filter(|it| is_path(it) && !project.copies.has(it)).cloned();
+            options.venv.filter(|place| is_path(place) && !project.copies.has(place));
         Ok(Given { project: Some(project), data, live: sharing.live(), notices })
     }
 }

@@ -10,8 +10,9 @@ use super::{Launcher, bytes};
 use crate::core::executor::ledger::LeaseRecord;
 use crate::core::policy::{Realm, TaskOfPerson};
 use crate::daemon::executor::local_tasks::LocalTask;
+use crate::model::compat::task::Steps;
 use crate::model::task::{TaskId, TaskSpec};
-use crate::runtime::environment::{IN_PLACE, PROGRAM, TASK_KEY, USES_STEPS, Variable};
+use crate::runtime::environment::{PROGRAM, TASK_KEY, Variable};
 
 /// The secret from which the keys are made.
 pub(crate) struct TaskKeys {
@@ -44,9 +45,8 @@ impl Launcher {
         lease: &LeaseRecord,
         task: &TaskSpec,
     ) -> Vec<Variable> {
-        let asked = task.env.iter().rfind(|(name, _)| name == USES_STEPS.as_bytes());
-        let Some((_, asked)) = asked else { return Vec::new() };
-        let is_person = asked == IN_PLACE.as_bytes() && self.runs_as_owner(lease).await;
+        let Some(steps) = task.options().steps else { return Vec::new() };
+        let is_person = steps == Steps::InPlace && self.runs_as_owner(lease).await;
         let key = self.keys.key(lease.task, is_person).to_string();
         let program = bytes(self.files.program_folder().join("gpuvine"));
         vec![(ByteBuf::from(PROGRAM), program), (ByteBuf::from(TASK_KEY), ByteBuf::from(key))]

@@ -12,11 +12,10 @@ use super::{Launcher, LocalOffer};
 use crate::daemon::executor::ForServices;
 use crate::daemon::executor::gate::Serves;
 use crate::daemon::executor::local_tasks::LocalTask;
+use crate::model::compat::task::TaskOptions;
 use crate::model::grant::Refusal;
 use crate::model::service::ServiceSpec;
-use crate::model::service_call::{
-    CALLED_MAX, CALLS, Pass, SERVES, address_variable, from_variable,
-};
+use crate::model::service_call::{CALLED_MAX, Pass, address_variable};
 use crate::model::signed::Signed;
 use crate::model::task::{TaskId, TaskSpec};
 use crate::runtime::Backend as _;
@@ -54,12 +53,10 @@ impl Launcher {
         accepted: &mut LocalOffer,
     ) -> Result<Option<Roles>, Refusal> {
         let command = &mut accepted.offer.command;
-        let mut roles =
-            Roles { passes: from_variable(command, CALLS).unwrap_or_default(), ..Roles::default() };
-        let spec =
-            from_variable::<ServiceSpec>(command, SERVES).filter(|spec| spec.check().is_ok());
-        command.env.retain(|(name, _)| name != SERVES.as_bytes() && name != CALLS.as_bytes());
-        if let Some(spec) = spec {
+        let TaskOptions { serves, calls, .. } = command.options();
+        let passes = calls.and_then(|calls| calls.decode()).unwrap_or_default();
+        let mut roles = Roles { passes, ..Roles::default() };
+        if let Some(spec) = serves.filter(|spec| spec.check().is_ok()) {
             roles.serves = Some(self.admit_replica(task, spec, &accepted.user, command).await?);
         }
         for (_, name) in roles.passes.iter().map(|pass| &pass.value().service).take(CALLED_MAX) {

@@ -11,8 +11,8 @@ use super::{Change, Files, Notice, Record};
 use crate::clock;
 use crate::fs::space::Space;
 use crate::model::backoff::Backoff;
+use crate::model::compat::sentences::Sentence;
 use crate::model::replica::TaskHome;
-use crate::model::results::FILES_REMOVED;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::storage::folders::{
@@ -296,7 +296,7 @@ impl Cleaner {
         if !self.retention().kept.get(&task).is_some_and(has_it) {
             return;
         }
-        let why = format!("{FILES_REMOVED}{}: {why}", clock::wall());
+        let why = Sentence::FilesRemoved.with(format_args!("{}: {why}", clock::wall()));
         tracing::info!(%task, why, with_output, "removed the files of an ended task");
         if *with_output {
             self.discard(task);

@@ -1,6 +1,7 @@
 //! Preemptible tasks, owners who take their machines back, and controllers that ask too much.
 
 use gpuvine::core::mesh::message::Message;
+use gpuvine::core::node::LaterEffect;
 use gpuvine::core::node::{Input, Node};
 use gpuvine::model::grant::Grant;
 use gpuvine::model::id::JobId;
@@ -8,7 +9,7 @@ use gpuvine::model::mandate::Submitter;
 use gpuvine::model::outbox::Outbox;
 use gpuvine::model::report::Loan;
 use gpuvine::model::task::Outcome;
-use gpuvine::model::terms::{Notice, Terms};
+use gpuvine::model::terms::{LeaseTerms, Notice};
 use gpuvine::model::time::Duration;
 use rand::RngExt as _;
 
@@ -33,7 +34,8 @@ impl World {
         if grace_secs.is_none() && !temper.is_service {
             return None;
         }
-        let terms = Terms::of_lease(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1));
+        let terms =
+            LeaseTerms::new(grace_secs, LEAST_RUN, grant.attempt.0.saturating_sub(1)).into();
         let jobs = self.machines[home].node.as_ref().map(Node::jobs);
         let spec = jobs.and_then(|it| it.find(grant.job)).map(|it| &it.spec);
         let node = spec.and_then(|it| it.origin).unwrap_or(grant.home);
@@ -43,8 +45,8 @@ impl World {
 
     /// Ends the tasks that a core wants to give way. They save, and exit with 0 as trainers do.
     pub(super) fn interrupt(&mut self, machine: usize) {
-        let tasks = self.machines[machine].node.as_mut().map(Node::take_interruptions);
-        for (task, why) in tasks.unwrap_or_default() {
+        let effects = self.machines[machine].node.as_mut().map(Node::take_later_effects);
+        for LaterEffect::GiveWay { task, why } in effects.unwrap_or_default() {
             self.checks.see(&Fact::GivesWay { task });
             let Some(process) = self.machines[machine].process(task) else { continue };
             if process.outcome.is_some() || std::mem::replace(&mut process.told_to_stop, true) {

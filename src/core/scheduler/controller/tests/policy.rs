@@ -5,6 +5,7 @@ use crate::model::mandate::Submitter;
 use crate::model::report::testing::lease;
 use crate::model::report::{LeaseView, Loan};
 use crate::model::terms::Notice;
+use crate::model::terms::Terms;
 use crate::model::user_rule::{Booking, UserRule};
 
 /// Starts what is granted.

@@ -8,6 +8,7 @@ use super::*;
 use crate::model::mandate::Submitter;
 use crate::model::report::testing::lease;
 use crate::model::report::{Gpu, LeaseView};
+use crate::model::terms::Terms;
 
 /// The longest time a task runs, in steps.
 const LONGEST: usize = 10;

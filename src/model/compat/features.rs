@@ -1,0 +1,97 @@
+//! Which version of gpuvine supports what.
+
+use crate::model::report::Report;
+
+/// Something that not all versions in a mesh can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    /// It runs the elements of arrays.
+    Arrays,
+    /// It asks a task's home before it starts any task whose offer says so.
+    AskingAlways,
+    /// It asks the home before it starts a task that has a contact limit.
+    AskingBeforeStart,
+    /// It gets the data of jobs, and keeps the files of the jobs that it holds.
+    Data,
+    /// It copies the files of jobs.
+    Files,
+    /// It runs a task of a job over several nodes.
+    Gangs,
+    /// It holds the records of other nodes' jobs.
+    Holding,
+    /// It installs images and Python packages.
+    Installing,
+    /// It runs a job as the user that the job's mandate names.
+    Mandates,
+    /// It sends the notifications of other nodes' jobs.
+    Notifying,
+    /// It takes data in packs or from its own folders, and says where to get data.
+    PackedData,
+    /// As controller, it takes the renewal of many requests in one page.
+    Pages,
+    /// It can be one of two holders, and follows a job that has two.
+    Pairs,
+    /// It lets preemptible tasks give way.
+    Preemption,
+    /// It knows all rules of the queue, not only the limit and the priority of a user.
+    QueueRules,
+    /// It runs replicas of services, and tasks that call services.
+    Services,
+    /// It lets tasks share a GPU.
+    SharedGpus,
+    /// Its program is `srun` in its tasks.
+    Steps,
+    /// It gives a terminal to a command.
+    Terminals,
+}
+
+impl Report {
+    /// Whether the node has a feature. The builds of 0.1 differ, and have a field of the report for
+    /// each feature. For all later features, the version decides.
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::Arrays => self.runs_arrays,
+            Feature::AskingAlways => self.asks_always,
+            Feature::AskingBeforeStart => self.asks_before_start,
+            Feature::Data => self.data.is_some(),
+            Feature::Files => self.takes_files,
+            Feature::Gangs => self.runs_gangs,
+            Feature::Holding => self.holds_jobs,
+            Feature::Installing => self.installs,
+            Feature::Mandates => self.always_on.is_some(),
+            Feature::Notifying => self.notifies,
+            Feature::PackedData => self.unpacks_data,
+            Feature::SharedGpus => self.shares_gpus,
+            Feature::Steps => self.runs_steps,
+            Feature::Terminals => self.gives_terminals,
+            Feature::Pages
+            | Feature::Pairs
+            | Feature::Preemption
+            | Feature::QueueRules
+            | Feature::Services => Release::of(&self.software) >= Release::V0_2,
+        }
+    }
+
+    /// Whether the node can be one of a pair of holders.
+    pub(crate) fn can_stand_by(&self) -> bool {
+        self.stays_on() && self.supports(Feature::Pairs)
+    }
+}
+
+/// The major and the minor number of a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Release(u32, u32);
+
+impl Release {
+    pub(crate) const V0_2: Self = Self(0, 2);
+
+    /// Reads a version such as `0.2.1`. Any other text, such as the simulator's, counts as the
+    /// latest version.
+    pub(crate) fn of(version: &str) -> Self {
+        let mut numbers = version.split('.').map(str::parse);
+        match (numbers.next(), numbers.next()) {
+            (Some(Ok(major)), Some(Ok(minor))) => Self(major, minor),
+            _ => Self(u32::MAX, u32::MAX),
+        }
+    }
+}
