@@ -4,6 +4,7 @@ mod adopt;
 mod args;
 mod attach;
 mod audit;
+mod autostart;
 mod cancel;
 mod clean;
 mod completions;
@@ -40,7 +41,6 @@ mod revoke;
 mod run;
 mod secret;
 mod serve;
-mod service;
 mod services;
 mod show;
 mod slurm;
@@ -188,7 +188,7 @@ enum Command {
     #[command(after_help = serve::EXAMPLES)]
     Serve(serve::Args),
     /// Install or remove the service that runs the daemon
-    Service(service::Args),
+    Service(autostart::Args),
     /// List the services of the mesh, stop one, or manage keys for them
     Services(services::Args),
     /// Open a shell on GPUs in the mesh, or in a running job
@@ -361,7 +361,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Secret(args) => secret::run(args, printer),
         Command::Serve(args) => wait(serve::run(args, globals, &globals.client()?, printer)),
         Command::Services(args) => wait(services::run(args, &globals.client()?, printer)),
-        Command::Service(args) => service::run(args, globals, printer),
+        Command::Service(args) => autostart::run(args, globals, printer),
         Command::Shell(args) => match args.job(matches)? {
             Some(job) => wait(exec::shell(&job, &globals.client()?)),
             None => submit(args.new_job()?, |job| job.tty = true),

@@ -279,7 +279,7 @@ fn the_core_is_pure() {
 #[test]
 fn only_the_command_line_starts_and_founds_daemons() {
     enforce("cli uses the API, except in commands that run without a daemon", |source| {
-        let may = ["up", "init", "invite", "expel", "service", "start"];
+        let may = ["up", "init", "invite", "expel", "autostart", "start"];
         let may = may.map(|file| format!("src/cli/{file}.rs"));
         if !source.path.starts_with("src/cli") || may.contains(&source.path) {
             return Vec::new();

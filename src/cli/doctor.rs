@@ -7,9 +7,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::args::Globals;
+use super::autostart::environment;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::service::environment;
 use super::ticket::Join;
 use crate::client::progress::Notice;
 use crate::doctor::{Finding, Machine, State, jobs};

@@ -14,12 +14,12 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::args::{self, Globals};
+use super::autostart::background::{Manager, Started, group};
+use super::autostart::program;
+use super::autostart::{detached, environment};
 use super::exit::{Exit, Failure};
 use super::invite::user;
 use super::output::Printer;
-use super::service::background::{Manager, Started, group};
-use super::service::program;
-use super::service::{detached, environment};
 use super::ticket::Join;
 use super::{leave, up};
 use crate::api::client::Client;

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::cli::autostart::call;
 use crate::cli::exit::Failure;
-use crate::cli::service::call;
 
 /// The user and the group that read, if root cannot.
 #[derive(Clone, Copy)]

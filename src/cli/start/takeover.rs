@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 use nix::unistd::{Group, Uid, User};
 
 use super::reader::Reader;
+use crate::cli::autostart::call;
 use crate::cli::exit::Failure;
 use crate::cli::leave;
 use crate::cli::output::Printer;
-use crate::cli::service::call;
 use crate::client::progress::Notice;
 use crate::config::Options;
 use crate::config::Paths;
