@@ -1,41 +1,20 @@
 //! The API: HTTP over a Unix socket, and in part over streams of other nodes.
 
-mod accepted;
-mod access;
 mod admin;
-mod adopt;
 mod attach;
 mod board;
-mod changes;
 mod clients;
-mod command_line;
-mod disk;
-mod draft;
-mod drain;
-mod elements;
-mod files;
-mod folder;
-mod gpus;
 mod hangup;
 mod history;
-mod in_place;
 mod jobs;
-mod lending;
-mod logs;
-mod maintenance;
 mod member_routes;
-mod members;
 mod mesh;
+mod node;
 mod of_job;
 mod openapi;
-mod plan;
 mod remote;
-mod revision;
-mod rules;
 mod services;
-mod tasks;
-mod viewer;
-mod why;
+mod submit;
 
 use std::sync::Arc;
 
@@ -51,12 +30,16 @@ use serde::Deserialize;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+use self::admin::{members, rules};
 use self::clients::{LocalClient, LocalClients};
 use self::hangup::Hangup;
-pub(super) use self::maintenance::Maintenance;
+use self::jobs::{access, changes, elements, folder, logs, why};
+pub(super) use self::node::maintenance::Maintenance;
+use self::node::{disk, drain, gpus, lending, maintenance, tasks};
 pub(super) use self::remote::RemoteClient;
 use self::remote::RemoteClients;
-use self::revision::Revisions;
+use self::submit::revision::Revisions;
+use self::submit::{adopt, files, in_place, revision};
 use super::home::deliveries::Deliveries;
 use super::host::unix_users;
 use super::inbox::{self, Inbox};

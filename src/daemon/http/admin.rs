@@ -1,5 +1,8 @@
 //! Requests of admins, the record of what they did, and the exchange of acts with other nodes.
 
+pub(super) mod members;
+pub(super) mod rules;
+
 use std::collections::BTreeSet;
 
 use axum::body::Bytes;

@@ -1,5 +1,13 @@
 //! Requests about jobs.
 
+pub(super) mod access;
+pub(super) mod changes;
+pub(super) mod elements;
+pub(super) mod folder;
+pub(super) mod logs;
+pub(super) mod viewer;
+pub(super) mod why;
+
 use std::collections::BTreeMap;
 
 use axum::Json;
@@ -10,10 +18,10 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::accepted::{STORED_WITHIN, accepted};
+use self::viewer::viewer;
 use super::attach::{Pieces, Upgrade, Watch};
-use super::draft::{carried, check_results, draft};
-use super::viewer::viewer;
+use super::submit::accepted::{STORED_WITHIN, accepted};
+use super::submit::draft::{carried, check_results, draft};
 use super::{Api, Parameters, Peer, User, services, stopping};
 use crate::api::{ApiError, Code, JobReason, JobView, SubmitAfter, messages};
 use crate::auth::Deed;
@@ -326,13 +334,13 @@ pub(super) async fn submit(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     api.check(&peer.user, Action::Submit)?;
-    let mut submit = super::draft::parse(&body)?;
+    let mut submit = super::submit::draft::parse(&body)?;
     submit.directory = Some(directory).filter(|directory| !directory.is_empty());
     let owner = services::account(&api, &peer).await;
     api.apply_caps(&mut submit, &owner)?;
     let after = awaited_jobs(&api, &peer, &submit.after).await?;
     let mut options = services::prepare(&api, &mut submit, &owner).await?;
-    options.plan = super::plan::sign(&api, &submit, &owner).await?;
+    options.plan = super::submit::plan::sign(&api, &submit, &owner).await?;
     if submit.detached {
         let (results, details) = (submit.results.clone(), submit.details.clone());
         results.as_ref().map_or(Ok(()), check_results)?;

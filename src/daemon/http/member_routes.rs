@@ -3,9 +3,9 @@
 use axum::Router;
 use axum::routing::{get, post};
 
-use super::{
-    Api, admin, board, disk, drain, history, jobs, maintenance, members, tasks, with_layers,
-};
+use super::admin::{self, members};
+use super::node::{disk, drain, maintenance, tasks};
+use super::{Api, board, history, jobs, with_layers};
 use crate::daemon::watch::members_api;
 
 /// What other nodes can ask for: existing jobs, to drain or upgrade this node or end its tasks, the

@@ -13,8 +13,9 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 
 use super::attach::Upgrade;
+use super::jobs::access;
 use super::remote::{self, FOR_JOB};
-use super::{Api, Peer, User, access};
+use super::{Api, Peer, User};
 use crate::api::{ApiError, Code, TASK_KEY_HEADER};
 use crate::core::node::Input;
 use crate::core::policy::LocalUser;

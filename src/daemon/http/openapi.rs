@@ -137,7 +137,7 @@ mod tests {
     #[tokio::test]
     async fn each_route_is_described_and_each_reference_has_its_schema() {
         let document = serde_json::to_value(super::document().await.0).unwrap();
-        let source = [include_str!("../http.rs"), include_str!("maintenance.rs")].concat();
+        let source = [include_str!("../http.rs"), include_str!("node/maintenance.rs")].concat();
         let paths = source.split(".route(").skip(1).filter_map(|rest| rest.split('"').nth(1));
         let is_local = |path: &&str| {
             !path.ends_with("{*rest}")

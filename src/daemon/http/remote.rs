@@ -61,7 +61,7 @@ pub(super) struct Forwarded(Arc<Mutex<HashMap<Option<u32>, usize>>>);
 
 impl Forwarded {
     /// A user can have as many as there are left, so that nobody takes the places of all others.
-    fn take(&self, uid: Option<u32>) -> Result<Place, ApiError> {
+    fn take(&self, uid: Option<u32>) -> Result<ForwardPermit, ApiError> {
         let mut users = self.0.lock();
         let left = FORWARDED_MAX.saturating_sub(users.values().sum());
         let own = users.entry(uid).or_default();
@@ -71,14 +71,14 @@ impl Forwarded {
             return Err(Code::TooManyRequests.error(message).hint(hint));
         }
         *own += 1;
-        Ok(Place(self.clone(), uid))
+        Ok(ForwardPermit(self.clone(), uid))
     }
 }
 
 /// An open request of a user. Dropped when its connection is closed.
-pub(super) struct Place(Forwarded, Option<u32>);
+pub(super) struct ForwardPermit(Forwarded, Option<u32>);
 
-impl Drop for Place {
+impl Drop for ForwardPermit {
     fn drop(&mut self) {
         let mut users = self.0.0.lock();
         if let Some(own) = users.get_mut(&self.1) {
@@ -209,7 +209,7 @@ pub(super) async fn send(
     node: NodeId,
     request: Request,
     as_admin: bool,
-) -> Result<(http::Response<Incoming>, Arc<Place>), ApiError> {
+) -> Result<(http::Response<Incoming>, Arc<ForwardPermit>), ApiError> {
     send_as(api, peer, node, request, as_admin.then(|| (AS_ADMIN, "1".to_owned()))).await
 }
 
@@ -220,7 +220,7 @@ pub(super) async fn send_as(
     node: NodeId,
     mut request: Request,
     claim: Option<(&'static str, String)>,
-) -> Result<(http::Response<Incoming>, Arc<Place>), ApiError> {
+) -> Result<(http::Response<Incoming>, Arc<ForwardPermit>), ApiError> {
     // Any user of this machine could have set them.
     for name in [AS_ADMIN, FOR_JOB, TASK_KEY_HEADER] {
         request.headers_mut().remove(name);
@@ -263,8 +263,9 @@ mod tests {
     #[test]
     fn one_user_leaves_places_for_others() {
         let forwarded = Forwarded::default();
-        let take_all =
-            |uid| std::iter::from_fn(|| forwarded.take(Some(uid)).ok()).collect::<Vec<Place>>();
+        let take_all = |uid| {
+            std::iter::from_fn(|| forwarded.take(Some(uid)).ok()).collect::<Vec<ForwardPermit>>()
+        };
         let taken = [1, 2, 3].map(take_all);
         assert_eq!(taken.each_ref().map(Vec::len), [64, 32, 16]);
         assert_eq!(forwarded.take(Some(1)).err().unwrap().code, "too_many_requests");

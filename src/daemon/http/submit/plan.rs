@@ -1,14 +1,14 @@
 //! Vouches for the user of a new job that gets the results of others, or shares paths with them.
 
-use super::{Api, stopping};
 use crate::api::{ApiError, Code, Submit};
+use crate::daemon::http::{Api, stopping};
 use crate::daemon::inbox::Request;
 use crate::model::compat::task::Encoded;
 use crate::model::pipeline::{Plan, SHARED_MAX, STAGES_MAX};
 use crate::model::signed::Signed;
 
 /// The signed plan of a submission by this account, if it needs one.
-pub(super) async fn sign(
+pub(in crate::daemon::http) async fn sign(
     api: &Api,
     submit: &Submit,
     account: &str,

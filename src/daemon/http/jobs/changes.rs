@@ -7,12 +7,12 @@ use axum::response::{IntoResponse, Response};
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::draft::{check_name, check_priority};
-use super::jobs::{change_job, find, find_whole};
-use super::{Api, Peer, of_job};
+use super::{change_job, find, find_whole};
 use crate::api::{ApiError, Code, JobView, messages};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
+use crate::daemon::http::submit::draft::{check_name, check_priority};
+use crate::daemon::http::{Api, Peer, of_job};
 use crate::daemon::inbox::{self, Found};
 use crate::daemon::views;
 use crate::model::access::NoAccess;
@@ -25,7 +25,7 @@ use crate::model::time::Duration;
 /// How long a job may take to start, and its node to answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(4);
 
-pub(super) async fn update(
+pub(in crate::daemon::http) async fn update(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,
@@ -39,7 +39,8 @@ pub(super) async fn update(
     let id = job.task.job;
     if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(id, reply)).await? {
         let request = Request::post(format!("/v1/jobs/{id}/update")).header("host", "gpuvine");
-        let request = request.body(Body::from(body)).map_err(|_| super::no_such_path())?;
+        let request =
+            request.body(Body::from(body)).map_err(|_| crate::daemon::http::no_such_path())?;
         return of_job::forward(&api, &peer, (home, id), request).await;
     }
     let job = change_job(&api, &peer, &job, Input::Update(id, Box::new(change.clone()))).await?;
@@ -95,7 +96,7 @@ fn is_changed(job: &JobSnapshot, change: &JobChange) -> bool {
         && change.name.as_ref().is_none_or(|name| *name == job.name)
 }
 
-pub(super) async fn requeue(
+pub(in crate::daemon::http) async fn requeue(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,

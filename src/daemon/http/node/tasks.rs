@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 
-use super::{Api, Parameters, Peer};
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::auth::Deed;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;
+use crate::daemon::http::{Api, Parameters, Peer};
 use crate::daemon::{inbox, views};
 use crate::model::task::AttemptId;
 use crate::model::task::Outcome;
 use crate::model::time::Duration;
 
-pub(super) async fn end(
+pub(in crate::daemon::http) async fn end(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(text): Path<String>,

@@ -4,18 +4,18 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Path, State};
 
-use super::draft::{draft, parse};
-use super::jobs::find;
-use super::{Api, Peer};
+use super::find;
 use crate::api::{ApiError, Explained, ExplainedNode, Why, messages};
 use crate::core::node::snapshot::JobStatus;
 use crate::core::policy::Action;
 use crate::core::scheduler::placement::{self, Choice, closeness};
+use crate::daemon::http::submit::draft::{draft, parse};
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::Request;
 use crate::daemon::views;
 use crate::model::report::NodeState;
 
-pub(super) async fn why(
+pub(in crate::daemon::http) async fn why(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,
@@ -43,7 +43,7 @@ pub(super) async fn why(
     Ok(Json(Why { why, job: views::job(&job), candidates }))
 }
 
-pub(super) async fn explain(
+pub(in crate::daemon::http) async fn explain(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,

@@ -8,15 +8,15 @@ use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 use humantime::format_duration;
 
-use super::admin::{check_user, invalid, parse};
-use super::draft::check_priority;
-use super::{Api, Peer};
+use super::{check_user, invalid, parse};
 use crate::api::admin::{LimitChange, Limits, NewReservation, ReservationChange, Reservations};
 use crate::api::history::ReservationView;
 use crate::api::{ApiError, Code, Submit, messages};
 use crate::clock;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::scheduler::placement::matching;
+use crate::daemon::http::submit::draft::check_priority;
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::Request;
 use crate::daemon::mesh::user_limits;
 use crate::daemon::views;
@@ -42,12 +42,15 @@ fn refuse(why: String) -> ApiError {
 }
 
 impl Api {
-    pub(super) fn rules(&self) -> UserRules {
+    pub(in crate::daemon::http) fn rules(&self) -> UserRules {
         self.administration.policy.with(|membership| membership.decisions()).rules.clone()
     }
 
     /// Those that overlap a period, the earliest first.
-    pub(super) fn reservations(&self, period: Range<WallTime>) -> Vec<ReservationView> {
+    pub(in crate::daemon::http) fn reservations(
+        &self,
+        period: Range<WallTime>,
+    ) -> Vec<ReservationView> {
         let rules = self.rules();
         let found =
             bookings(&rules).filter(|(_, it)| it.from < period.end && it.until > period.start);
@@ -57,7 +60,11 @@ impl Api {
     }
 
     /// Gives a job without a time limit the longest that its user may have, as Slurm does.
-    pub(super) fn apply_caps(&self, submit: &mut Submit, user: &str) -> Result<(), ApiError> {
+    pub(in crate::daemon::http) fn apply_caps(
+        &self,
+        submit: &mut Submit,
+        user: &str,
+    ) -> Result<(), ApiError> {
         let longest =
             max_time_secs(&self.rules(), user).map(|secs| TimeLimit { secs, warning: None });
         submit.time_limit = submit.time_limit.or(longest);
@@ -66,7 +73,7 @@ impl Api {
     }
 
     /// The controller enforces the caps; this tells the user at once. A time of 0 is no limit.
-    pub(super) fn check_caps(
+    pub(in crate::daemon::http) fn check_caps(
         &self,
         user: &str,
         priority: Option<i8>,
@@ -98,7 +105,9 @@ fn older_nodes(mesh: &Snapshot) -> Vec<String> {
     older.map(|report| report.name.clone()).collect()
 }
 
-pub(super) async fn limits(State(api): State<Api>) -> Result<Json<Limits>, ApiError> {
+pub(in crate::daemon::http) async fn limits(
+    State(api): State<Api>,
+) -> Result<Json<Limits>, ApiError> {
     let (founders, mesh) =
         (api.ask(Request::FoundersLimits).await?, api.ask(Request::Snapshot).await?);
     let rules = api.rules();
@@ -114,7 +123,7 @@ pub(super) async fn limits(State(api): State<Api>) -> Result<Json<Limits>, ApiEr
     }))
 }
 
-pub(super) async fn change_limit(
+pub(in crate::daemon::http) async fn change_limit(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,
@@ -165,7 +174,9 @@ fn changed(mut old: UserRule, change: LimitChange) -> Result<UserRule, ApiError>
     }))
 }
 
-pub(super) async fn reservations(State(api): State<Api>) -> Result<Json<Reservations>, ApiError> {
+pub(in crate::daemon::http) async fn reservations(
+    State(api): State<Api>,
+) -> Result<Json<Reservations>, ApiError> {
     let (mesh, rules, now) = (api.ask(Request::Snapshot).await?, api.rules(), clock::wall());
     let reservations = api.reservations(now..WallTime(u64::MAX));
     let older =
@@ -203,7 +214,7 @@ fn may_stay(lease: &LeaseView, at: WallTime) -> bool {
     !lease.terms().is_preemptible() && lease.ends_by().is_none_or(|end| end > at)
 }
 
-pub(super) async fn change_reservation(
+pub(in crate::daemon::http) async fn change_reservation(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,

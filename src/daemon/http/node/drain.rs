@@ -7,15 +7,15 @@ use axum::http::Request;
 use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::response::{IntoResponse as _, Response};
 
-use super::{Api, Peer, remote, stopping};
 use crate::api::{ApiError, Code, Drain, NodeView};
 use crate::auth::Deed;
 use crate::core::policy::Action;
+use crate::daemon::http::{Api, Peer, remote, stopping};
 use crate::daemon::{inbox, views};
 use crate::model::report::fits;
 
 /// Drains a node or ends that. Answers when the change is on its disk.
-pub(super) async fn drain(
+pub(in crate::daemon::http) async fn drain(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,

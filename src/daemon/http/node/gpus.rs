@@ -7,9 +7,9 @@ use axum::Json;
 use axum::extract::{Query, State};
 use parking_lot::Mutex;
 
-use super::{Api, Parameters};
 use crate::api::{ApiError, GpuView};
 use crate::clock;
+use crate::daemon::http::{Api, Parameters};
 use crate::daemon::inbox::Request;
 use crate::daemon::views::{self, GpuLoad};
 use crate::model::id::GpuUuid;
@@ -24,7 +24,7 @@ const RECENT: Duration = Duration::from_secs(5);
 
 /// The last answer of each node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LastLoad(Arc<Mutex<Answers>>);
+pub(in crate::daemon::http) struct LastLoad(Arc<Mutex<Answers>>);
 
 #[derive(Debug, Default)]
 struct Answers {
@@ -33,7 +33,7 @@ struct Answers {
     load: GpuLoad,
 }
 
-pub(super) async fn gpus(
+pub(in crate::daemon::http) async fn gpus(
     State(api): State<Api>,
     Query(Parameters { live, .. }): Query<Parameters>,
 ) -> Result<Json<Vec<GpuView>>, ApiError> {

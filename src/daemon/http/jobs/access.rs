@@ -8,11 +8,11 @@ use axum::response::Response;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::attach::Upgrade;
-use super::jobs::find_with_output;
-use super::{Api, Peer, stopping};
+use super::find_with_output;
 use crate::api::{ApiError, Code, messages};
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
+use crate::daemon::http::attach::Upgrade;
+use crate::daemon::http::{Api, Peer, stopping};
 use crate::daemon::inbox::Found;
 use crate::daemon::views;
 use crate::model::access::{AccessTo, LoginName, NoAccess};
@@ -30,7 +30,7 @@ const STARTS_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct To {
+pub(in crate::daemon::http) struct To {
     /// A port on localhost in the job, instead of a new process.
     port: Option<u16>,
     /// Only wait until the port is open.
@@ -40,7 +40,7 @@ pub(super) struct To {
 }
 
 /// Upgrades the connection to a stream to a running job.
-pub(super) async fn access(
+pub(in crate::daemon::http) async fn access(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,
@@ -100,7 +100,7 @@ pub(super) async fn access(
 }
 
 /// Opens a stream to a node with a request for access, and returns the answer with it.
-pub(super) async fn ask(
+pub(in crate::daemon::http) async fn ask(
     api: &Api,
     node: NodeId,
     request: &ToExecutor,

@@ -10,11 +10,11 @@ use std::future::Future;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::Api;
 use crate::api::attach::{self, Position};
 use crate::core::jobs::stream::Piece;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::home::attachment::PIECES_MAX;
+use crate::daemon::http::Api;
 use crate::daemon::views;
 use crate::model::id::NodeId;
 use crate::model::stream::{Frame, Latest, Offsets, Output, ProtocolError, ToExecutor, ToHome};
@@ -30,21 +30,21 @@ const TRY_AGAIN: Duration = Duration::from_millis(500);
 const GIVE_UP: Duration = Duration::from_mins(1);
 
 /// The offset from which stdout and stderr are wanted; `None` if not wanted.
-pub(super) type Wanted = [Option<u64>; 2];
+pub(in crate::daemon::http) type Wanted = [Option<u64>; 2];
 
 /// Reads the output of one job. `O` opens a stream to a node.
-pub(super) struct Viewer<O> {
-    pub(super) open: O,
-    pub(super) wanted: Wanted,
+pub(in crate::daemon::http) struct Viewer<O> {
+    pub(in crate::daemon::http) open: O,
+    pub(in crate::daemon::http) wanted: Wanted,
     /// The attempt that these offsets are about; `None`: the latest.
-    pub(super) attempt: Option<u64>,
+    pub(in crate::daemon::http) attempt: Option<u64>,
     /// The part of the output that is wanted. `None` if `wanted` says where to start, and from the
     /// first output on: a stream that is resumed continues at its offsets.
-    pub(super) latest: Option<Latest>,
+    pub(in crate::daemon::http) latest: Option<Latest>,
     /// Whether to continue until the job has ended.
-    pub(super) follow: bool,
+    pub(in crate::daemon::http) follow: bool,
     /// Receives the output; closed when the user disconnects.
-    pub(super) pieces: mpsc::Sender<attach::Frame>,
+    pub(in crate::daemon::http) pieces: mpsc::Sender<attach::Frame>,
 }
 
 /// Why a viewer stops before it has read everything.
@@ -61,7 +61,7 @@ where
     F: Future<Output = Result<TaskStream, NetError>>,
 {
     /// Reads until [`attach::Frame::Ended`] has been sent or the user disconnects.
-    pub(super) async fn run(mut self, changes: watch::Receiver<JobSnapshot>) {
+    pub(in crate::daemon::http) async fn run(mut self, changes: watch::Receiver<JobSnapshot>) {
         let (pieces, job) = (self.pieces.clone(), changes.clone());
         let end = tokio::select! {
             // Output that was read but not delivered is dropped: the user is gone.
@@ -249,7 +249,7 @@ fn is_lost(job: &JobSnapshot, node: NodeId) -> bool {
 
 /// Starts a viewer for a job. Its last frame is [`attach::Frame::Ended`], with the job as it is
 /// then. If there is no such frame, the daemon is stopping.
-pub(super) fn viewer(
+pub(in crate::daemon::http) fn viewer(
     api: &Api,
     changes: watch::Receiver<JobSnapshot>,
     (attempt, wanted): (Option<u64>, Wanted),

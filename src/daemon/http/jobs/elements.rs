@@ -4,16 +4,16 @@ use axum::extract::{ConnectInfo, Path, State};
 use axum::response::Response;
 use tokio::sync::watch;
 
-use super::attach::Upgrade;
-use super::jobs::find_whole;
-use super::{Api, Peer};
+use super::find_whole;
 use crate::api::attach::{self, Frame};
 use crate::api::{ApiError, Code};
 use crate::core::node::snapshot::{JobSnapshot, OutputSearch};
+use crate::daemon::http::attach::Upgrade;
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::views;
 
-pub(super) async fn elements(
+pub(in crate::daemon::http) async fn elements(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,

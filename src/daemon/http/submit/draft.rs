@@ -41,13 +41,13 @@ const IMAGE_MAX: usize = 1024;
 const SIGNALS: RangeInclusive<i32> = 1..=31;
 
 /// Reads the body of a request.
-pub(super) fn parse(body: &[u8]) -> Result<Submit, ApiError> {
+pub(in crate::daemon::http) fn parse(body: &[u8]) -> Result<Submit, ApiError> {
     serde_json::from_slice(body)
         .map_err(|error| Code::BadRequest.error(format!("invalid job submission: {error}")))
 }
 
 /// Checks a submission and converts it for the core.
-pub(super) fn draft(
+pub(in crate::daemon::http) fn draft(
     submit: Submit,
     after: Vec<After>,
     owner: String,
@@ -187,7 +187,7 @@ fn check_size<'a>(words: impl Iterator<Item = &'a ByteBuf>) -> Result<(), ApiErr
 }
 
 /// Checks the results that a user wants: this node remembers them for as long as the job runs.
-pub(super) fn check_results(results: &Results) -> Result<(), ApiError> {
+pub(in crate::daemon::http) fn check_results(results: &Results) -> Result<(), ApiError> {
     let Results { root, wanted, named, unsent, .. } = results;
     let count = wanted.patterns.len().max(named.len());
     if count > PATTERNS_MAX {
@@ -208,7 +208,10 @@ pub(super) fn check_results(results: &Results) -> Result<(), ApiError> {
 }
 
 /// The results that a later attempt of a job gets, if there may be one.
-pub(super) fn carried(draft: &Draft, results: Option<&Results>) -> Option<Carried> {
+pub(in crate::daemon::http) fn carried(
+    draft: &Draft,
+    results: Option<&Results>,
+) -> Option<Carried> {
     let may_leave = match &draft.gang {
         Some(gang) => gang.leaves_lost_nodes,
         None => draft.command.contact_limit.is_some() && draft.array.is_none(),
@@ -282,7 +285,7 @@ fn image(image: Image) -> Result<Image, ApiError> {
     Ok(image)
 }
 
-pub(super) fn check_priority(priority: i8) -> Result<(), ApiError> {
+pub(in crate::daemon::http) fn check_priority(priority: i8) -> Result<(), ApiError> {
     if !(-PRIORITY_MAX..=PRIORITY_MAX).contains(&priority) {
         let message = format!("a priority must be between -{PRIORITY_MAX} and {PRIORITY_MAX}");
         return Err(Code::BadPriority.error(message));
@@ -290,7 +293,7 @@ pub(super) fn check_priority(priority: i8) -> Result<(), ApiError> {
     Ok(())
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), ApiError> {
+pub(in crate::daemon::http) fn check_name(name: &str) -> Result<(), ApiError> {
     if name.len() > 256 {
         return Err(Code::NameTooLong.error("a job name may have at most 256 bytes"));
     }

@@ -8,23 +8,23 @@ use serde::Deserialize;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::attach::Upgrade;
-use super::jobs::find_with_output;
+use super::find_with_output;
 use super::viewer::viewer;
-use super::{Api, Peer};
 use crate::api::{ApiError, Code, attach, messages};
 use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
+use crate::daemon::http::attach::Upgrade;
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::{Found, Request};
 use crate::daemon::views;
 use crate::model::stream::Latest;
 
 /// Maximum number of clients that read logs at once. Each uses a stream to a node, and jobs need
 /// streams too. A `run` that reconnects to its job does not count.
-pub(super) const READERS_MAX: usize = 256;
+pub(in crate::daemon::http) const READERS_MAX: usize = 256;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Which {
+pub(in crate::daemon::http) struct Which {
     stream: String,
     follow: bool,
     /// Where to start. `from_attempt` is the attempt that the offsets are about; `None`: the one
@@ -45,7 +45,7 @@ pub(super) struct Which {
 
 impl Api {
     /// A place for a client that reads the output of a job.
-    pub(super) fn reader(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+    pub(in crate::daemon::http) fn reader(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.readers).try_acquire_owned().map_err(|_| {
             let message =
                 format!("{READERS_MAX} clients are already reading output through this node");
@@ -76,7 +76,7 @@ async fn joined(api: &Api, first: JobSnapshot, last: u32) -> Result<JobSnapshot,
     Ok(JobSnapshot { element: Some(element), ..first })
 }
 
-pub(super) async fn logs(
+pub(in crate::daemon::http) async fn logs(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,

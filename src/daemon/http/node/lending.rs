@@ -4,13 +4,13 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 
-use super::admin::{check_user, invalid, parse};
-use super::{Api, Peer, stopping};
 use crate::api::lending::{Hours, LendingChange, LendingView};
 use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::policy::Action;
 use crate::daemon::executor::lending::{FOR_EVER, Lending};
+use crate::daemon::http::admin::{check_user, invalid, parse};
+use crate::daemon::http::{Api, Peer, stopping};
 use crate::daemon::inbox::Request;
 use crate::model::mandate::Submitter;
 use crate::model::report::{LABELS_MAX, Report};
@@ -23,7 +23,9 @@ async fn own_report(api: &Api) -> Result<Report, ApiError> {
     Ok(snapshot.nodes.get(&snapshot.me).ok_or_else(stopping)?.report().clone())
 }
 
-pub(super) async fn show(State(api): State<Api>) -> Result<Json<LendingView>, ApiError> {
+pub(in crate::daemon::http) async fn show(
+    State(api): State<Api>,
+) -> Result<Json<LendingView>, ApiError> {
     let (lender, report) = (&api.streams.executor.launcher.lender, own_report(&api).await?);
     let mut view = LendingView { node: report.name.clone(), ..LendingView::default() };
     if let Some(lending) = lender.get() {
@@ -43,7 +45,7 @@ pub(super) async fn show(State(api): State<Api>) -> Result<Json<LendingView>, Ap
     Ok(Json(view))
 }
 
-pub(super) async fn change(
+pub(in crate::daemon::http) async fn change(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,

@@ -9,12 +9,12 @@ use axum::extract::{ConnectInfo, State};
 use parking_lot::Mutex;
 
 use super::draft::draft;
-use super::{Api, Peer};
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::policy::Action;
 use crate::core::scheduler::placement::{could_fill, fits_always_on};
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::Request;
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::stream::{ToExecutor, ToHome};
@@ -32,7 +32,7 @@ const DIRECTORIES_MAX: usize = 64;
 
 /// What nodes have recently answered about a directory.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Proofs(Arc<Mutex<BTreeMap<Directory, (Instant, Answers)>>>);
+pub(in crate::daemon::http) struct Proofs(Arc<Mutex<BTreeMap<Directory, (Instant, Answers)>>>);
 
 /// A restarted node may have other mounts, or no consent to run jobs as their owners.
 type Answers = BTreeMap<(NodeId, Incarnation), Answer>;
@@ -85,7 +85,7 @@ fn seeing(answers: &Answers) -> impl Iterator<Item = NodeId> {
     answers.iter().filter(|(_, answer)| **answer == Answer::Sees).map(|((node, _), _)| *node)
 }
 
-pub(super) async fn nodes(
+pub(in crate::daemon::http) async fn nodes(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,

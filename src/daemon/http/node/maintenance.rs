@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{Api, Peer, no_such_path, remote};
 use crate::api::maintenance::{Checked, ProgramView, Reach, Setup};
 use crate::api::{ApiError, Code, JobStatus};
 use crate::auth::Deed;
@@ -21,6 +20,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::core::policy::Action;
+use crate::daemon::http::{Api, Peer, no_such_path, remote};
 use crate::daemon::inbox;
 use crate::daemon::mesh::reach::answers_at;
 use crate::daemon::upgrade::{Health, Upgrades, in_upgrade};
@@ -54,14 +54,14 @@ impl Maintenance {
         Self { upgrades, setup, dials: Places::default() }
     }
 
-    pub(super) fn refuse_in_trial(&self) -> Result<(), ApiError> {
+    pub(in crate::daemon::http) fn refuse_in_trial(&self) -> Result<(), ApiError> {
         if self.upgrades.is_trial() { Err(in_upgrade()) } else { Ok(()) }
     }
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Parameters {
+pub(in crate::daemon::http) struct Parameters {
     offset: u64,
     hash: String,
 }
@@ -73,7 +73,7 @@ impl Parameters {
     }
 }
 
-pub(super) fn upgrade_router() -> Router<Api> {
+pub(in crate::daemon::http) fn upgrade_router() -> Router<Api> {
     Router::new()
         .route("/v1/upgrade", get(program).put(receive).delete(discard))
         .route("/v1/upgrade/check", post(check))
@@ -159,7 +159,7 @@ fn not_stored(_: ApiError) -> ApiError {
 }
 
 /// Lets another node check a program, which runs it there, and records that.
-pub(super) async fn check_elsewhere(
+pub(in crate::daemon::http) async fn check_elsewhere(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(node): Path<String>,
@@ -176,7 +176,7 @@ pub(super) async fn check_elsewhere(
     remote::forward(State(api), ConnectInfo(peer), request).await
 }
 
-pub(super) async fn setup(State(api): State<Api>) -> Json<Setup> {
+pub(in crate::daemon::http) async fn setup(State(api): State<Api>) -> Json<Setup> {
     Json(api.maintenance.setup)
 }
 
@@ -188,7 +188,7 @@ struct Dialled {
 }
 
 /// What every member may ask for.
-pub(super) fn member_router(api: Api) -> Router {
+pub(in crate::daemon::http) fn member_router(api: Api) -> Router {
     Router::new().route("/v1/dial-back", post(dial_back)).with_state(api)
 }
 
@@ -214,7 +214,7 @@ async fn dial_back(
 }
 
 /// Tries TCP connections in both directions with some members, first with those that stay on.
-pub(super) async fn reachability(
+pub(in crate::daemon::http) async fn reachability(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Result<Json<Vec<Reach>>, ApiError> {

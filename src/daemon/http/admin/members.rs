@@ -8,13 +8,13 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::admin::{invalid, parse};
-use super::{Api, Peer, remote};
+use super::{invalid, parse};
 use crate::api::admin::{Continued, Lost};
 use crate::api::{ApiError, Code, ErrorBody, NodeStatus};
 use crate::auth::Deed;
 use crate::core::node::snapshot::{NodeSnapshot, Snapshot};
 use crate::core::policy::Action;
+use crate::daemon::http::{Api, Peer, remote};
 use crate::daemon::inbox::{AboutServers, Request};
 use crate::daemon::watch::members_api;
 use crate::model::cbor;
@@ -37,7 +37,10 @@ impl Api {
 
     /// The mesh with all members that this node or the controller has ever seen: an admin's laptop
     /// may never have been open together with another one.
-    pub(super) async fn all_members(&self, with_expelled: bool) -> Result<Snapshot, ApiError> {
+    pub(in crate::daemon::http) async fn all_members(
+        &self,
+        with_expelled: bool,
+    ) -> Result<Snapshot, ApiError> {
         let mut snapshot = self.ask(Request::Snapshot).await?;
         let mut reports = self.absent(&snapshot).await?;
         if let Some(node) =
@@ -90,7 +93,7 @@ impl Api {
     }
 }
 
-pub(super) async fn absent(
+pub(in crate::daemon::http) async fn absent(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
 ) -> Result<Vec<u8>, ApiError> {
@@ -99,7 +102,7 @@ pub(super) async fn absent(
 }
 
 /// Tells the servers that a node is lost. A request of another node is only for this one.
-pub(super) async fn lost(
+pub(in crate::daemon::http) async fn lost(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,

@@ -15,15 +15,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::admin::{invalid, parse};
-use super::attach::Upgrade;
-use super::{Api, Peer, User, folder, no_such_path};
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, NodeDisk, OutputFollower};
 use crate::api::mesh::SilentNode;
 use crate::api::{ApiError, Code, DeliveryState, NodeRef};
 use crate::auth::Deed;
 use crate::core::policy::Action;
 use crate::core::policy::files::{FileUser, user_of_files};
+use crate::daemon::http::admin::{invalid, parse};
+use crate::daemon::http::attach::Upgrade;
+use crate::daemon::http::jobs::folder;
+use crate::daemon::http::{Api, Peer, User, no_such_path};
 use crate::daemon::inbox::Request;
 use crate::daemon::parameters::Checked;
 use crate::daemon::watch::members_api::{self, MemberError};
@@ -119,7 +120,7 @@ fn failed(error: &io::Error) -> String {
     format!("cannot use its disk: {error}")
 }
 
-pub(super) async fn for_member(
+pub(in crate::daemon::http) async fn for_member(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,
@@ -141,7 +142,7 @@ pub(super) async fn for_member(
     Ok(Json(api.carry_out(user, order).await.map_err(|error| failed(&error))))
 }
 
-pub(super) async fn list(
+pub(in crate::daemon::http) async fn list(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Checked(query): Checked<DiskQuery>,
@@ -174,7 +175,7 @@ pub(super) async fn list(
     Ok(Json(disks))
 }
 
-pub(super) async fn clean(
+pub(in crate::daemon::http) async fn clean(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,
@@ -193,7 +194,7 @@ pub(super) async fn clean(
     Ok(Json(done))
 }
 
-pub(super) async fn delivered(
+pub(in crate::daemon::http) async fn delivered(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,
@@ -209,12 +210,12 @@ pub(super) async fn delivered(
 }
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Element {
+pub(in crate::daemon::http) struct Element {
     element: Option<u32>,
 }
 
 /// Connects a client to the folder of an ended task of its user.
-pub(super) async fn open_folder(
+pub(in crate::daemon::http) async fn open_folder(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path((node, name)): Path<(String, String)>,
@@ -233,7 +234,7 @@ pub(super) async fn open_folder(
 
 /// With PUT, names the follower of a job's output; with DELETE, says that it is done. Answers
 /// whether the job has one.
-pub(super) async fn follower(
+pub(in crate::daemon::http) async fn follower(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use axum::Json;
 use axum::extract::{ConnectInfo, Path as InPath, State};
 
-use super::jobs::find_whole;
-use super::{Api, Peer};
 use crate::api::{ApiError, Code, Revision};
+use crate::daemon::http::jobs::find_whole;
+use crate::daemon::http::{Api, Peer};
 use crate::fs::lane::Lane;
 use crate::model::id::JobId;
 
@@ -20,14 +20,14 @@ const KEPT_MAX: usize = 1_000;
 
 /// Where revisions are stored.
 #[derive(Clone, Debug)]
-pub(super) struct Revisions {
+pub(in crate::daemon::http) struct Revisions {
     folder: PathBuf,
     disk: Lane,
 }
 
 impl Revisions {
     /// `dir` is the state folder.
-    pub(super) fn new(dir: &Path) -> Self {
+    pub(in crate::daemon::http) fn new(dir: &Path) -> Self {
         Self { folder: dir.join("revisions"), disk: Lane::new(1) }
     }
 
@@ -65,7 +65,7 @@ fn remove_oldest(folder: &Path) -> io::Result<()> {
     }
 }
 
-pub(super) async fn put(
+pub(in crate::daemon::http) async fn put(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     InPath(job): InPath<String>,
@@ -75,7 +75,7 @@ pub(super) async fn put(
     api.revisions.keep(job, revision).await.map(Json).map_err(|error| failed(&error))
 }
 
-pub(super) async fn get(
+pub(in crate::daemon::http) async fn get(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     InPath(job): InPath<String>,

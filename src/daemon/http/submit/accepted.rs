@@ -4,11 +4,11 @@ use axum::Json;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{Api, stopping};
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
 use crate::daemon::home::sharing::Sharing;
+use crate::daemon::http::{Api, stopping};
 use crate::daemon::inbox::{Request, Submitted};
 use crate::daemon::views;
 use crate::model::time::Duration;
@@ -23,7 +23,7 @@ const LATE_ANSWER_WITHIN: Duration = Duration::from_secs(3);
 const CANCELLED_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long the disk may take to store a detached job.
-pub(super) const STORED_WITHIN: Duration = Duration::from_secs(30);
+pub(in crate::daemon::http) const STORED_WITHIN: Duration = Duration::from_secs(30);
 
 const FILES_ONLY_HERE: &str =
     "keep this machine running until the job has started: no other node could get its files";
@@ -33,7 +33,10 @@ const NOT_HANDED_OVER: &str = "keep this machine running until `gpuvine jobs` sh
 
 /// Answers the submission of a detached job when a majority of its holders has it on disk. Until
 /// then, the job is cancelled if its user disconnects.
-pub(super) async fn accepted(api: &Api, submitted: Submitted) -> Result<Json<JobView>, ApiError> {
+pub(in crate::daemon::http) async fn accepted(
+    api: &Api,
+    submitted: Submitted,
+) -> Result<Json<JobView>, ApiError> {
     let mut changes = submitted.changes;
     let job = changes.borrow().task.job;
     let is_stored = |job: &JobSnapshot| job.is_stored || job.records_stored > 0;

@@ -5,11 +5,11 @@ use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 
 use super::draft::check_name;
-use super::{Api, Parameters, Peer, stopping};
 use crate::api::{ApiError, Code, JobReason, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Action;
 use crate::daemon::host::unix_users;
+use crate::daemon::http::{Api, Parameters, Peer, stopping};
 use crate::daemon::inbox::{Adoption, Request};
 use crate::daemon::views;
 use crate::model::command_line::CommandLine;
@@ -23,7 +23,7 @@ fn refused(why: impl Into<String>) -> ApiError {
     Code::CannotAdopt.error(why)
 }
 
-pub(super) async fn adopt(
+pub(in crate::daemon::http) async fn adopt(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(pid): Path<u32>,

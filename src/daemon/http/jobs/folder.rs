@@ -3,12 +3,12 @@
 use axum::extract::{ConnectInfo, Path, State};
 use axum::response::Response;
 
-use super::attach::Upgrade;
-use super::jobs::find;
-use super::{Api, Peer};
+use super::find;
 use crate::api::{ApiError, Code, messages};
 use crate::content;
 use crate::core::node::snapshot::JobSnapshot;
+use crate::daemon::http::attach::Upgrade;
+use crate::daemon::http::{Api, Peer};
 use crate::daemon::views;
 use crate::model::folder::FolderOf;
 use crate::model::id::NodeId;
@@ -18,7 +18,7 @@ use crate::wire::stream::{TaskStream, join, send_first};
 
 /// Connects a client to the node of a job. They talk with the messages of
 /// [`folder`](crate::model::folder).
-pub(super) async fn open(
+pub(in crate::daemon::http) async fn open(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,
@@ -29,7 +29,7 @@ pub(super) async fn open(
 }
 
 /// Opens a stream to the folder of a task.
-pub(super) async fn stream_to(
+pub(in crate::daemon::http) async fn stream_to(
     api: &Api,
     node: NodeId,
     folder: FolderOf,
@@ -40,7 +40,11 @@ pub(super) async fn stream_to(
 }
 
 /// Passes on what a client and a node say to each other.
-pub(super) fn pass_on(api: &Api, upgrade: Upgrade, node: TaskStream) -> Result<Response, ApiError> {
+pub(in crate::daemon::http) fn pass_on(
+    api: &Api,
+    upgrade: Upgrade,
+    node: TaskStream,
+) -> Result<Response, ApiError> {
     let place = api.reader()?;
     Ok(upgrade.accept(async move |client| {
         if let Some(client) = client {
@@ -54,7 +58,7 @@ pub(super) fn pass_on(api: &Api, upgrade: Upgrade, node: TaskStream) -> Result<R
 async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
     let id = views::id(job);
     if let Some(array) = &job.array {
-        let index = super::services::latest_replica(job)
+        let index = crate::daemon::http::services::latest_replica(job)
             .or_else(|| array.spec.indexes.get(0))
             .unwrap_or_default();
         let message = format!("job {id} is an array: name the element whose files you mean");

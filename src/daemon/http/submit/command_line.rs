@@ -15,7 +15,7 @@ use crate::model::text::printable;
 /// A variable that `gpuvine run` sets.
 const PROCESSES: &str = "SLURM_NTASKS_PER_NODE";
 
-pub(super) fn command_line(submit: &Submit) -> CommandLine {
+pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     let option = |name: &str, value: Option<String>| value.map(|value| format!("--{name}={value}"));
     let flag = |name: &str, is_set: bool| is_set.then(|| format!("--{name}"));
     let contact = submit.contact_limit.map(|limit| format!("node-loss:{}", time(limit.0)));

@@ -4,11 +4,11 @@ use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::Response;
 use serde::Deserialize;
 
-use super::attach::Upgrade;
-use super::{Api, Peer};
 use crate::api::{ApiError, Code};
 use crate::content::{self, Fetch, Store};
 use crate::core::policy::Action;
+use crate::daemon::http::attach::Upgrade;
+use crate::daemon::http::{Api, Peer};
 use crate::model::files::FileHash;
 use crate::model::task::TaskSpec;
 use crate::wire::stream::split;
@@ -17,13 +17,13 @@ use crate::wire::stream::split;
 const COPIED_MAX: u64 = 1_000_000_000;
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Offered {
+pub(in crate::daemon::http) struct Offered {
     /// Set if the client can send the files later, too: their bytes.
     lend: Option<u64>,
 }
 
 /// Asks the client for the files of a manifest that are not here, unless it borrows them.
-pub(super) async fn receive(
+pub(in crate::daemon::http) async fn receive(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(manifest): Path<String>,
@@ -61,7 +61,7 @@ fn may_lend(peer: &Peer) -> bool {
     peer.uid() == Some(rustix::process::geteuid().as_raw())
 }
 
-pub(super) fn parse_hash(text: &str) -> Result<FileHash, ApiError> {
+pub(in crate::daemon::http) fn parse_hash(text: &str) -> Result<FileHash, ApiError> {
     text.parse().map_err(|error| Code::BadHash.error(format!("`{text}`: {error}")))
 }
 
@@ -72,7 +72,7 @@ impl Api {
 
     /// Refuses a job if its user has not sent its files. Those of a detached job must survive a
     /// loss of power, as its record does.
-    pub(super) async fn check_files(
+    pub(in crate::daemon::http) async fn check_files(
         &self,
         command: &TaskSpec,
         peer: &Peer,
