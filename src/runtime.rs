@@ -42,17 +42,17 @@ pub(crate) use self::storage::copies::{
     Copies, DEPTH_MAX, GIT, Given, NO_FILE, Project, Replaced, modified,
 };
 pub(crate) use self::storage::data::{DataFolder, Download};
-pub(crate) use self::storage::folder::{Ending, task_of};
-pub(crate) use self::storage::folders::{bytes as bytes_in, remove as remove_folder};
 pub(crate) use self::storage::keeping::{Keeping, Left, Owed, ResultsState};
-pub(crate) use self::storage::live::LiveFolder;
 pub(crate) use self::storage::output::Chunk;
 pub(crate) use self::storage::shared_data::SharedData;
+pub(crate) use self::storage::shared_paths::SharedPathFolder;
 pub(crate) use self::storage::spare_copies::{Copied, FOLDER, Spare, SpareSet, spare_folder};
 pub(crate) use self::storage::task_files::TaskFiles;
-pub(crate) use self::storage::task_folder::TaskFolder;
+pub(crate) use self::storage::task_folders::{bytes as bytes_in, remove as remove_folder};
 pub(crate) use self::storage::task_outputs::TaskOutputs;
+pub(crate) use self::storage::task_state::{Ending, task_of};
 pub(crate) use self::storage::unsaved::{Reading, Unsaved};
+pub(crate) use self::storage::work_folder::WorkFolder;
 pub(crate) use self::storage::written::tell_written;
 pub use self::supervisor::supervisor_main;
 
@@ -74,10 +74,10 @@ pub const TERMINAL: &str = "__terminal";
 /// Unlike recovery, it never signals the processes that they name.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn decode_task_folder(path: &std::path::Path) -> bool {
-    use self::storage::{folder, output};
+    use self::storage::{output, task_state};
 
     output::written(path);
-    folder::load_about(path).is_ok() && folder::trail(path).is_some()
+    task_state::load_about(path).is_ok() && task_state::trail(path).is_some()
 }
 
 /// First argument that makes this program the keeper of a task's steps, and the one that makes it

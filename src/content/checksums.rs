@@ -17,7 +17,7 @@ use super::{Selection, Source, hash};
 use crate::fs::below::open_file_below;
 use crate::model::cbor;
 use crate::model::files::{FileHash, Manifest, join};
-use crate::runtime::TaskFolder;
+use crate::runtime::WorkFolder;
 
 /// The file with the hashes, in the folder of the task. It is a sequence of lists, each with its
 /// own hash, so that damage to it is not taken for damage to a result.
@@ -39,12 +39,12 @@ pub(crate) struct Checksums {
 }
 
 impl Checksums {
-    pub(crate) fn of(folder: &TaskFolder) -> Self {
+    pub(crate) fn of(folder: &WorkFolder) -> Self {
         Self { path: folder.path.join(CHECKSUMS), element: folder.element }
     }
 
     /// Takes the hashes of all that an ended task has written.
-    pub(crate) fn seal(folder: TaskFolder) -> io::Result<()> {
+    pub(crate) fn seal(folder: WorkFolder) -> io::Result<()> {
         let checksums = Self::of(&folder);
         let source = Source {
             owner: folder.owner.map(|(user, _)| user),
@@ -67,7 +67,7 @@ impl Checksums {
     }
 
     /// The same without those of links, which are the hashes of the files behind them.
-    pub(super) fn of_files(&self, folder: &TaskFolder) -> BTreeMap<ByteBuf, FileHash> {
+    pub(super) fn of_files(&self, folder: &WorkFolder) -> BTreeMap<ByteBuf, FileHash> {
         let mut known = self.known();
         known.retain(|path, _| folder.top.linked_file(path).is_none());
         known
@@ -141,7 +141,7 @@ impl<'a> Written<'a> {
     /// Opens a file that had this content.
     pub(super) fn open(&self, content: FileHash) -> Option<File> {
         let (task, (element, path)) = self.0.get(&content)?;
-        let folder = TaskFolder::open(task.to_path_buf(), *element).ok()??;
+        let folder = WorkFolder::open(task.to_path_buf(), *element).ok()??;
         let owner = folder.owner.map(|(user, _)| user);
         open_file_below(&folder.top.folder, path, owner).ok().map(|(file, _)| file)
     }

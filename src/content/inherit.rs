@@ -18,7 +18,7 @@ use crate::fs::below::open_file_below;
 use crate::fs::space::Space;
 use crate::model::files::{ENTRIES_MAX, Entry, FileHash, Manifest, ManifestError};
 use crate::model::transfer::ToSource;
-use crate::runtime::TaskFolder;
+use crate::runtime::WorkFolder;
 use crate::wire::stream::Ends;
 
 /// Results of this node with so many bytes are copied from their task, not through the store.
@@ -39,7 +39,7 @@ impl Inherited {
     /// Opens a content that is not in the store. Blocks.
     pub(super) fn open(&self, content: FileHash) -> Option<File> {
         let (task, path) = self.direct.get(&content)?;
-        let folder = TaskFolder::open(task.clone(), None).ok()??;
+        let folder = WorkFolder::open(task.clone(), None).ok()??;
         let owner = folder.owner.map(|(user, _)| user);
         Some(open_file_below(&folder.top.folder, path, owner).ok()?.0)
     }
@@ -128,7 +128,7 @@ impl Merge {
         if let Some(task) = here.filter(|_| results.bytes() >= DIRECT_MIN) {
             let folder = task.clone();
             let read = move || {
-                Ok(TaskFolder::open(folder, None)?.map(|it| Checksums::of(&it).of_files(&it)))
+                Ok(WorkFolder::open(folder, None)?.map(|it| Checksums::of(&it).of_files(&it)))
             };
             for (path, content) in store.disk.run(read).await?.unwrap_or_default() {
                 let found = results.find(&path).and_then(|it| it.kind.content());

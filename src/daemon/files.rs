@@ -46,7 +46,7 @@ use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
 use crate::net::{self, NetError};
-use crate::runtime::{Project, TaskFiles, TaskFolder};
+use crate::runtime::{Project, TaskFiles, WorkFolder};
 use crate::wire::FILES;
 use crate::wire::stream::{Ends, StreamError, split};
 
@@ -203,7 +203,7 @@ impl Files {
     /// Takes the checksums of what an ended task has written.
     pub(crate) async fn seal(&self, task: TaskId, tasks: &TaskFiles) {
         let path = tasks.folder(task);
-        let seal = move || TaskFolder::open(path, None)?.map_or(Ok(()), Checksums::seal);
+        let seal = move || WorkFolder::open(path, None)?.map_or(Ok(()), Checksums::seal);
         if let Err(error) = self.sealing.run(seal).await {
             tracing::debug!(%task, %error, "cannot take the checksums of a task's files");
         }

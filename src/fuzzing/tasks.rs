@@ -21,7 +21,7 @@ use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 use crate::runtime::{
-    Chunk, Copies, Ending, Given, Record, TaskFiles, TaskFolder, decode_task_folder,
+    Chunk, Copies, Ending, Given, Record, TaskFiles, WorkFolder, decode_task_folder,
 };
 use crate::wire::codec;
 
@@ -107,7 +107,7 @@ async fn task_folder(root: &Path, files: &Files, from: u64, latest: Latest) -> O
     let ending: Ending = cbor::decode(&read("outcome")?).ok()?;
     read_output(&tasks, task, from, ending.totals).await?;
     tasks.latest(tasks.outputs(task), ending.totals, latest).await.ok()?;
-    let opened = TaskFolder::open(path.clone(), None).ok()??;
+    let opened = WorkFolder::open(path.clone(), None).ok()??;
     opened.removed(|_| true).ok()?;
     Checksums::of(&opened).damaged(b"", &manifest()).is_empty().then_some(())
 }

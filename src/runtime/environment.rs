@@ -25,7 +25,7 @@ use self::gpus::GpuFacts;
 use self::team::{NO_MPIRUN, TeamContext};
 use super::os::processes::MARK;
 use super::os::programs::shown_program;
-use super::storage::folders::{SHORT_PATH, SHORT_PATHS};
+use super::storage::task_folders::{SHORT_PATH, SHORT_PATHS};
 
 /// Name and value of a variable.
 pub(crate) type Variable = (ByteBuf, ByteBuf);

@@ -26,7 +26,7 @@ pub(crate) use self::packages::{CUDA_FOR_CONDA, INSTALLER, UV_MIN, find_installe
 use super::environment::Variable;
 use super::os::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
-use super::storage::folders::WORK;
+use super::storage::task_folders::WORK;
 use crate::model::grant::Refusal;
 use crate::model::task::Unprepared;
 use crate::model::text::printable;

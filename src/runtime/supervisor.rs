@@ -51,7 +51,7 @@ use self::timer::Timer;
 use super::os::control_groups::{ControlGroups, Group};
 use super::os::open_files;
 use super::protocol::{Start, ToDaemon, ToSupervisor, node_failure};
-use super::storage::folder::SOCKET;
+use super::storage::task_state::SOCKET;
 use crate::clock;
 use crate::model::change::TaskChange;
 use crate::model::grant::Refusal;

@@ -32,7 +32,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::model::transfer::ToSource;
-use crate::runtime::TaskFolder;
+use crate::runtime::WorkFolder;
 use crate::wire::stream::{Ends, StreamError, TaskStream, Writer, split as split_stream};
 
 /// How often a client hears how much is left to read. It gives up after a minute of silence.
@@ -54,7 +54,7 @@ enum First {
 
 /// The folder of a task or of a shared path.
 struct Opened {
-    folder: Option<TaskFolder>,
+    folder: Option<WorkFolder>,
     owner: String,
     ended: Option<Outcome>,
 }
@@ -170,7 +170,7 @@ impl Executor {
 }
 
 async fn list_folder(
-    folder: Option<TaskFolder>,
+    folder: Option<WorkFolder>,
     path: &[u8],
     disk: &Lane,
 ) -> io::Result<Result<Option<FromFolder>, Refused>> {
@@ -190,7 +190,7 @@ async fn list_folder(
 
 /// Sends files to a client.
 pub(super) async fn send_files(
-    folder: (Option<TaskFolder>, Option<Outcome>),
+    folder: (Option<WorkFolder>, Option<Outcome>),
     (wanted, to): (Wanted, Reader),
     ends: &mut Ends,
     lanes: &FolderLanes,
@@ -223,7 +223,7 @@ pub(super) async fn send_files(
 
 /// Takes files from a client for a task that is running.
 async fn take_files(
-    folder: &Option<TaskFolder>,
+    folder: &Option<WorkFolder>,
     (manifest, to): (FileHash, &[u8]),
     ends: &mut Ends,
     disk: &Lane,
@@ -256,7 +256,7 @@ async fn take_files(
 
 /// Who may have left a file of a task incomplete. A user who names files with `gpuvine cp` gets
 /// them in more cases than one who waits for results. Blocks.
-fn writers(ended: Option<&Outcome>, folder: &TaskFolder, wanted: &Wanted) -> Writers {
+fn writers(ended: Option<&Outcome>, folder: &WorkFolder, wanted: &Wanted) -> Writers {
     match ended {
         None => Writers::Running { takes_idle: !wanted.changed },
         Some(Outcome::Lost { .. }) if wanted.changed => {
@@ -268,7 +268,7 @@ fn writers(ended: Option<&Outcome>, folder: &TaskFolder, wanted: &Wanted) -> Wri
 
 /// Finds and reads the files that are wanted, if the task has `ended` like this. Blocks.
 fn prepare(
-    (folder, ended): (Option<TaskFolder>, Option<Outcome>),
+    (folder, ended): (Option<WorkFolder>, Option<Outcome>),
     (wanted, reader): (&Wanted, Reader),
     selection: &Selection,
     go_on: impl FnMut(u64) -> bool,
@@ -365,7 +365,7 @@ async fn serve_all(serve: &Serve, ends: &mut Ends) -> Served {
 }
 
 /// What is in a folder, ordered by name, and whether that is not all. Blocks.
-fn list(folder: &TaskFolder, path: &[u8]) -> io::Result<(Vec<Listed>, bool)> {
+fn list(folder: &WorkFolder, path: &[u8]) -> io::Result<(Vec<Listed>, bool)> {
     let mut entries = Vec::new();
     let open = match open_below(&folder.top.folder, path) {
         // A file, perhaps.
@@ -427,7 +427,7 @@ mod tests {
         let top = std::os::fd::OwnedFd::from(std::fs::File::open(root.path()).unwrap()).into();
         let path = root.path().to_owned();
         let folder =
-            TaskFolder { top, start: Vec::new(), copies: None, owner: None, path, element: None };
+            WorkFolder { top, start: Vec::new(), copies: None, owner: None, path, element: None };
         let wanted = Wanted {
             folder: Vec::new().into(),
             patterns: vec![String::new()],

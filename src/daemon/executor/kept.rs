@@ -22,7 +22,8 @@ use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 use crate::runtime::{
-    Keeping, Kept, Left, LiveFolder, Notice, ResultsState, TaskFiles, TaskFolder, bytes_in, task_of,
+    Keeping, Kept, Left, Notice, ResultsState, SharedPathFolder, TaskFiles, WorkFolder, bytes_in,
+    task_of,
 };
 
 /// Most items of one answer, and of a brief one.
@@ -121,7 +122,7 @@ impl Launcher {
     }
 
     /// The shared path that is named like this task, if it belongs to the user.
-    async fn own_live(&self, user: &FileUser, task: &str) -> io::Result<Option<LiveFolder>> {
+    async fn own_live(&self, user: &FileUser, task: &str) -> io::Result<Option<SharedPathFolder>> {
         let Some(FolderId::SharedPath(id)) = task_of(task).map(FolderId::read) else {
             return Ok(None);
         };
@@ -150,7 +151,7 @@ impl Launcher {
         let items = jobs.values().filter_map(|tasks| Some((self.item(tasks, user)?, &tasks[..])));
         let mut items: Vec<_> = items.collect();
         for (label, folder) in self.files.user_folders().filter(|_| !query.brief) {
-            let live = LiveFolder::open(folder.clone()).ok().flatten();
+            let live = SharedPathFolder::open(folder.clone()).ok().flatten();
             let is_meant =
                 |job: &String| live.as_ref().is_some_and(|it| it.shared.id.is_meant_by(job));
             if is_of(owner_of(&label.user), &label.user) && query.job.as_ref().is_none_or(is_meant)
@@ -298,12 +299,12 @@ impl Launcher {
 
 /// See [`DiskTask::project`]. Blocks.
 fn project_of(task: PathBuf) -> (String, String) {
-    let Ok(Some(folder)) = TaskFolder::open(task, None) else { return Default::default() };
+    let Ok(Some(folder)) = WorkFolder::open(task, None) else { return Default::default() };
     [&folder.top.seen_at[..], &folder.way_up()].map(|it| String::from_utf8_lossy(it).into()).into()
 }
 
 /// Blocks.
-fn describe_shared(live: &LiveFolder, item: &mut DiskItem) {
+fn describe_shared(live: &SharedPathFolder, item: &mut DiskItem) {
     item.kind = match live.is_delivered() {
         true => DiskKind::Delivered,
         false if live.is_in_use() => DiskKind::Running,
@@ -327,11 +328,11 @@ fn remove(folder: &Path) -> io::Result<u64> {
 }
 
 fn is_delivered(folder: &Path) -> bool {
-    matches!(LiveFolder::open(folder.into()), Ok(Some(live)) if live.is_delivered())
+    matches!(SharedPathFolder::open(folder.into()), Ok(Some(live)) if live.is_delivered())
 }
 
 fn id_of(folder: &Path) -> String {
-    match LiveFolder::open(folder.into()) {
+    match SharedPathFolder::open(folder.into()) {
         Ok(Some(live)) => live.shared.id.to_string(),
         _ => folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
     }

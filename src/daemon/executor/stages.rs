@@ -17,12 +17,12 @@ use crate::model::results::Wanted;
 use crate::model::signed::Signed;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::text::printable_bytes;
-use crate::runtime::{Left, LiveFolder, TaskFolder};
+use crate::runtime::{Left, SharedPathFolder, WorkFolder};
 use crate::wire::stream::Ends;
 
 /// The folder of a task or of a shared path, and which files in it are results.
 struct Results {
-    folder: Option<TaskFolder>,
+    folder: Option<WorkFolder>,
     ended: Option<Outcome>,
     patterns: Option<Vec<String>>,
 }
@@ -67,7 +67,7 @@ impl Executor {
                 let answer = match self.results(&plan, task).await? {
                     Ok(Results { folder, ended, patterns }) => {
                         let wanted = Wanted {
-                            folder: folder.as_ref().map(TaskFolder::way_up).unwrap_or_default(),
+                            folder: folder.as_ref().map(WorkFolder::way_up).unwrap_or_default(),
                             patterns: patterns.unwrap_or_else(|| vec![String::new()]),
                             changed: true,
                             bytes_max: u64::MAX,
@@ -143,7 +143,8 @@ impl Executor {
             files.deliver(kept.into_iter().map(|(task, _)| task).collect(), Left::Renewed).await;
         }
         let renew = move || {
-            let all = files.user_folders().filter_map(|(_, path)| LiveFolder::open(path).ok()?);
+            let all =
+                files.user_folders().filter_map(|(_, path)| SharedPathFolder::open(path).ok()?);
             all.filter(|live| stages.contains(&live.shared.id)).try_for_each(|live| live.renew())
         };
         self.launcher.files.surveys.run(renew).await

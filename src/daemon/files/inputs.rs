@@ -19,7 +19,7 @@ use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::{Live, LiveFolder, TaskFiles};
+use crate::runtime::{Live, SharedPathFolder, TaskFiles};
 
 /// How long the inputs of a job are remembered for its next task.
 const REMEMBERED_FOR: Duration = Duration::from_mins(1);
@@ -137,7 +137,7 @@ impl Files {
         let top = JobFiles { manifest: files.manifest, folder: Default::default() };
         let mut copies = self.store.copy(&top, first.into(), None, name, owner).await?;
         copies.seen_at = root.to_vec().into();
-        let live = LiveFolder {
+        let live = SharedPathFolder {
             path: tasks.live_path(shared.id),
             user: (*user).into(),
             shared: shared.clone(),

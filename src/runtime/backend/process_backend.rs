@@ -22,8 +22,8 @@ use crate::runtime::os::port::{connect_as, listens};
 use crate::runtime::os::programs::show_own_program;
 use crate::runtime::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_failure};
 use crate::runtime::storage::copies::Project;
-use crate::runtime::storage::folder::cancel_start;
 use crate::runtime::storage::task_files::{TaskFiles, in_time};
+use crate::runtime::storage::task_state::cancel_start;
 
 /// How long the file systems of a command and its directory may take during a start. The GPUs are
 /// in use during this time.

@@ -23,12 +23,12 @@ use crate::model::task::{Outcome, TaskId};
 use crate::model::time::Duration;
 use crate::runtime::os::processes::running;
 use crate::runtime::protocol::{ToDaemon, next};
-use crate::runtime::storage::folder::{
-    About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,
-};
-use crate::runtime::storage::folders::tasks;
 use crate::runtime::storage::output::written;
 use crate::runtime::storage::task_files::TaskFiles;
+use crate::runtime::storage::task_folders::tasks;
+use crate::runtime::storage::task_state::{
+    About, Ending, HOME, OUTCOME, SOCKET, cancel_start, is_supervised, load, load_about, task_of,
+};
 
 /// Folders that are read at the same time.
 const READ_AT_ONCE: usize = 8;
@@ -215,7 +215,7 @@ mod tests {
     use crate::model::task::TaskSpec;
     use crate::runtime::backend::Backend as _;
     use crate::runtime::protocol::{Start, frame};
-    use crate::runtime::storage::folder::{ABOUT, make_dir, save, take_task};
+    use crate::runtime::storage::task_state::{ABOUT, make_dir, save, take_task};
 
     fn files() -> (tempfile::TempDir, TaskFiles) {
         let root = tempfile::tempdir().unwrap();

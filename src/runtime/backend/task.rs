@@ -24,8 +24,8 @@ use crate::model::time::{Duration, Instant, WallTime};
 use crate::runtime::os::descriptors;
 use crate::runtime::os::processes::{MARK, Trail, marked, signal, stuck};
 use crate::runtime::protocol::{STDIN_MAX, ToDaemon, ToSupervisor, frame, take};
-use crate::runtime::storage::folder::{Ending, OUTCOME, is_supervised, load, save, trail};
 use crate::runtime::storage::output::written;
+use crate::runtime::storage::task_state::{Ending, OUTCOME, is_supervised, load, save, trail};
 use crate::runtime::storage::unsaved::Unsaved;
 
 /// Delay between checks for the remaining processes of a task whose supervisor died: first and

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::processes::claimed_task;
-use crate::runtime::storage::folder::trail;
+use crate::runtime::storage::task_state::trail;
 
 /// The task that has started a process. An empty text if the process names another one. `None` if
 /// it does not belong to a task.

@@ -26,7 +26,7 @@ use crate::runtime::environment::network::CERTIFICATES;
 use crate::runtime::os::processes::MARK;
 use crate::runtime::os::programs::find_program;
 use crate::runtime::protocol::Start;
-use crate::runtime::storage::folders::{SHORT_PATH, SHORT_PATHS, WORK};
+use crate::runtime::storage::task_folders::{SHORT_PATH, SHORT_PATHS, WORK};
 
 /// Exists if the node has GPUs of NVIDIA. Simulated ones need nothing.
 const NVIDIA: &str = "/dev/nvidiactl";

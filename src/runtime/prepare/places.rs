@@ -17,7 +17,7 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use crate::clock;
 use crate::model::time::Duration;
 use crate::runtime::storage::caches::{touch, unused_for};
-use crate::runtime::storage::folders::remove;
+use crate::runtime::storage::task_folders::remove;
 
 /// The folder with the places.
 const PLACES: &str = "tasks";

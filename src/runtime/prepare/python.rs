@@ -21,7 +21,7 @@ use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::text::printable;
 use crate::runtime::environment::own_options;
 use crate::runtime::os::programs::{find_first, find_program};
-use crate::runtime::storage::folders::remove;
+use crate::runtime::storage::task_folders::remove;
 
 const STARTUP: &str = include_str!("python/startup.py");
 

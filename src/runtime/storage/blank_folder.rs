@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::folder::prepare_files;
-use super::folders::{make, remove};
+use super::task_folders::{make, remove};
+use super::task_state::prepare_files;
 
 /// The folder for the next task. All methods block on the disk, but never on each other.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ mod tests {
 
     use super::*;
     use crate::model::stream::Output;
-    use crate::runtime::storage::folder::{ABOUT, reserve, save};
     use crate::runtime::storage::output::OutputWriter;
+    use crate::runtime::storage::task_state::{ABOUT, reserve, save};
 
     const STARTED: [&str; 6] = ["about", "outcome.new", "stderr", "stdout", "tmp", "work"];
 

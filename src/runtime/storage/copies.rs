@@ -23,9 +23,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folder::{open_read, save};
-use super::folders::{START, WORK, remove};
 use super::spare_copies::{Collecting, Spare};
+use super::task_folders::{START, WORK, remove};
+use super::task_state::{open_read, save};
 use crate::clock;
 use crate::fs::below::{Top, open_below};
 use crate::fs::stamp::{SECOND, Stamp};

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::caches::{CACHES, DATA, make_root, name_for, touch, unused_for};
-use super::folder::{make_dir, open_append};
-use super::folders::remove;
 use super::task_files::TaskFiles;
+use super::task_folders::remove;
+use super::task_state::{make_dir, open_append};
 use crate::clock;
 use crate::fs::space::Space;
 use crate::model::data::DataId;

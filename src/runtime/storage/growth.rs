@@ -9,9 +9,9 @@ use std::path::Path;
 use rustix::fs::{AtFlags, unlinkat};
 use rustix::process::Pid;
 
-use super::folder::{BEGUN, trail};
-use super::folders::walk;
 use super::task_files::TaskFiles;
+use super::task_folders::walk;
+use super::task_state::{BEGUN, trail};
 use crate::fs::below::open_below;
 use crate::fs::space::Space;
 use crate::model::files::split;

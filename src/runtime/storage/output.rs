@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use self::sums::{SegmentReader, SegmentWriter};
 use self::times::Times;
-use super::folder::{open_new, open_prepared};
+use super::task_state::{open_new, open_prepared};
 use crate::model::stream::{Offsets, Output};
 
 /// Number of segments in the cap. The first half of them is kept.

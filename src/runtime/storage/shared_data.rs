@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::copies::PROJECT;
-use super::folders::WORK;
+use super::task_folders::WORK;
 
 /// What a task only reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

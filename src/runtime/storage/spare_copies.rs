@@ -19,8 +19,8 @@ use rustix::fs::renameat;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::folder::make_dir;
-use super::folders::remove;
+use super::task_folders::remove;
+use super::task_state::make_dir;
 use crate::clock;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;

@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use super::archive::{Archive, Files, Notice, Outputs, Record};
 use super::blank_folder::BlankFolder;
 use super::copies::{Project, remove_unchanged};
-use super::folder::{ABOUT, About, HOME, make_dir, save};
-use super::folders::{WORK, remove};
 use super::output::Chunk;
+use super::task_folders::{WORK, remove};
 use super::task_outputs::TaskOutputs;
+use super::task_state::{ABOUT, About, HOME, make_dir, save};
 use crate::clock;
 use crate::fs::lane::Lane;
 

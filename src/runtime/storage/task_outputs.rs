@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::archive::{Archive, Outputs};
-use super::folders::WORK;
 use super::output::{Chunk, OutputReader};
+use super::task_folders::WORK;
 use crate::model::stream::{Latest, Offsets, Output};
 use crate::model::task::TaskId;
 

@@ -8,8 +8,8 @@ use rustix::fs::{AtFlags, statat};
 use serde_bytes::ByteBuf;
 
 use super::copies::{REPLACED, Replaced, load_if_there};
-use super::folder::save;
-use super::task_folder::TaskFolder;
+use super::task_state::save;
+use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
 use crate::model::files::{ENTRIES_MAX, Manifest, split};
 
@@ -20,7 +20,7 @@ const SERVED: &str = "served";
 static NOTING: Mutex<()> = Mutex::new(());
 
 /// All methods block.
-impl TaskFolder {
+impl WorkFolder {
     /// What the task was given at the paths that it has changed or deleted.
     pub(crate) fn replaced(&self, results: &Manifest) -> Replaced {
         let saved: Replaced = match &self.copies {

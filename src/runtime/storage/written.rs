@@ -7,9 +7,9 @@ use rustix::fs::{AtFlags, Dir, FileType, statat};
 use serde_bytes::ByteBuf;
 
 use super::copies::{Copies, DEPTH_MAX, GIT};
-use super::folders::walk;
 use super::task_files::TaskFiles;
-use super::task_folder::TaskFolder;
+use super::task_folders::walk;
+use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
 use crate::model::files::{is_in_or_at, join};
 use crate::model::task::TaskId;
@@ -23,12 +23,12 @@ const NAMED_MAX: usize = 5;
 const SEEN_MAX: usize = 1_000_000;
 
 struct Search<'a> {
-    task: &'a TaskFolder,
+    task: &'a WorkFolder,
     seen: usize,
     found: Vec<ByteBuf>,
 }
 
-impl TaskFolder {
+impl WorkFolder {
     /// The files that the task has written, or the topmost folders with them, relative to where it
     /// has started. Those of folders end with `/`. One more than are named, if there are so many.
     pub(crate) fn written(&self) -> Vec<ByteBuf> {

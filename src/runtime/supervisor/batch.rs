@@ -14,8 +14,8 @@ use crate::model::array::{BATCH_TIME, Batch, ElementEnd, LONG_BATCH_MIN};
 use crate::model::stream::{LastElement, Offsets};
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant};
-use crate::runtime::storage::folder::SPARE;
-use crate::runtime::storage::folders::WORK;
+use crate::runtime::storage::task_folders::WORK;
+use crate::runtime::storage::task_state::SPARE;
 
 /// How far a batch is.
 #[derive(Default)]

@@ -32,8 +32,8 @@ use crate::runtime::os::processes::ForeignProcess;
 use crate::runtime::os::programs::{find_first, not_started, own_program};
 use crate::runtime::prepare::{self, Beginning};
 use crate::runtime::protocol::{STDIN_MAX, Start, node_failure};
-use crate::runtime::storage::folder::make_dir;
-use crate::runtime::storage::folders::WORK;
+use crate::runtime::storage::task_folders::WORK;
+use crate::runtime::storage::task_state::make_dir;
 use crate::runtime::{IN_CONTAINER, INSIDE, TERMINAL};
 
 /// The process of the task's command.

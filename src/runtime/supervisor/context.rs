@@ -16,9 +16,9 @@ use crate::runtime::os::control_groups::{ControlGroups, Group};
 use crate::runtime::os::processes::Trail;
 use crate::runtime::protocol::Start;
 use crate::runtime::storage::copies::Project;
-use crate::runtime::storage::folder::{append_trail, reserve, take_task};
-use crate::runtime::storage::folders::WORK;
 use crate::runtime::storage::shared_data::SharedData;
+use crate::runtime::storage::task_folders::WORK;
+use crate::runtime::storage::task_state::{append_trail, reserve, take_task};
 
 /// The environment of a supervisor and its tasks.
 pub(super) struct SupervisorContext {

@@ -10,8 +10,8 @@ use crate::model::exit_status::ExitStatus;
 use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::runtime::protocol::ToDaemon;
-use crate::runtime::storage::folder::{Ending, OUTCOME, save};
-use crate::runtime::{TaskFolder, tell_written};
+use crate::runtime::storage::task_state::{Ending, OUTCOME, save};
+use crate::runtime::{WorkFolder, tell_written};
 
 impl Supervisor<'_> {
     /// All processes are gone. Reads what is left in the pipes and reports the outcome.
@@ -73,7 +73,7 @@ impl Supervisor<'_> {
         let is_wanted = self.start.command.options().tells_written;
         let job = self.start.variable("GPUVINE_JOB_ID").filter(|_| is_wanted);
         let Some(job) = job.map(|job| job.to_string_lossy()) else { return };
-        let Ok(Some(folder)) = TaskFolder::open(".".into(), None) else { return };
+        let Ok(Some(folder)) = WorkFolder::open(".".into(), None) else { return };
         if let Some(told) = tell_written(&job, &folder.written()) {
             let line = if self.start.command.terminal { "\r\n" } else { "\n" };
             self.outputs[1].append(&format!("gpuvine: {told}{line}"));

@@ -12,8 +12,8 @@ use crate::fs::below::open_below;
 use crate::model::files::join;
 use crate::runtime::environment::team::HOST_FILE;
 use crate::runtime::storage::copies::{Copies, DEPTH_MAX, PROJECT};
-use crate::runtime::storage::folder::{OUTCOME, open_read};
-use crate::runtime::storage::folders::WORK;
+use crate::runtime::storage::task_folders::WORK;
+use crate::runtime::storage::task_state::{OUTCOME, open_read};
 
 /// Most files and folders that are flushed one by one. For more, one flush of the whole file system
 /// is faster, although it also waits for the files of other tasks.
@@ -129,7 +129,7 @@ fn file_system(_: &OwnedFd) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::storage::folder::{HOME, save};
+    use crate::runtime::storage::task_state::{HOME, save};
 
     #[test]
     fn a_new_home_during_the_flush_does_not_fail_the_task() {

@@ -49,8 +49,8 @@ use crate::runtime::os::control_groups::ControlGroups;
 use crate::runtime::os::programs::shown_program;
 use crate::runtime::protocol::Start;
 use crate::runtime::storage::copies::Project;
-use crate::runtime::storage::folder::make_dir;
-use crate::runtime::storage::folders::{SCRATCH, TEMPORARY, WORK, remove};
+use crate::runtime::storage::task_folders::{SCRATCH, TEMPORARY, WORK, remove};
+use crate::runtime::storage::task_state::make_dir;
 
 /// Creates new namespaces and their first process. Returns true in that process, which has no
 /// mounts of its own yet, and false in the calling one, which has nothing left to do.

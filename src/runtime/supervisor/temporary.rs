@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::geteuid;
 
 use crate::runtime::protocol::Start;
-use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY, WORK, remove};
+use crate::runtime::storage::task_folders::{SHORT_PATHS, TEMPORARY, WORK, remove};
 
 /// The temporary folder of the task whose folder is the current one.
 #[derive(Debug, Default)]

@@ -24,7 +24,7 @@ use serde::Deserialize;
 
 use super::{Container, is_archive, mount_option, qualified, temporary_link};
 use crate::runtime::prepare::{PrepareError, run};
-use crate::runtime::storage::folders::SHORT_PATHS;
+use crate::runtime::storage::task_folders::SHORT_PATHS;
 
 /// Variables that describe an account of the node. A container has its own, unless the user sets
 /// them.

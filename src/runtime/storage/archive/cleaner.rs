@@ -15,12 +15,12 @@ use crate::model::compat::sentences::Sentence;
 use crate::model::replica::TaskHome;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
-use crate::runtime::storage::folders::{
-    SHORT_PATHS, WORK, bytes, pack, remove, remove_dead_links, tasks,
-};
 use crate::runtime::storage::keeping::{Keeping, Left};
 use crate::runtime::storage::output::are_intact;
 use crate::runtime::storage::task_files::TaskFiles;
+use crate::runtime::storage::task_folders::{
+    SHORT_PATHS, WORK, bytes, pack, remove, remove_dead_links, tasks,
+};
 
 /// Notices per commit.
 const CHANGES_MAX: usize = 256;

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::{CACHES, make, parse};
-use crate::runtime::storage::folder::{load, save};
-use crate::runtime::storage::folders::remove;
 use crate::runtime::storage::task_files::TaskFiles;
+use crate::runtime::storage::task_folders::remove;
+use crate::runtime::storage::task_state::{load, save};
 
 const LABELS: &str = "labels";
 

@@ -13,8 +13,8 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid, chownat, openat, sta
 
 use super::{CACHES, home_of, latest, name_for, numbered};
 use crate::runtime::os::account::Account;
-use crate::runtime::storage::folders::entries;
 use crate::runtime::storage::task_files::TaskFiles;
+use crate::runtime::storage::task_folders::entries;
 
 /// Deeper folders keep their owner. Each level takes a descriptor and some stack.
 const DEPTH_MAX: usize = 128;

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use super::*;
 use crate::model::files::FileHash;
-use crate::runtime::storage::folders::make;
 use crate::runtime::storage::spare_copies::{FOLDER, SpareSet, spare_folder};
+use crate::runtime::storage::task_folders::make;
 
 /// A task that has copies of these files. A path that ends with `/` is a folder.
 fn task(root: &Path, paths: &[&str]) -> PathBuf {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use blake3::Hasher;
 
 use super::{Chunk, Read};
-use crate::runtime::storage::folder::{open_new, open_read};
+use crate::runtime::storage::task_state::{open_new, open_read};
 
 /// Bytes that one checksum covers. BLAKE3 is slower on less, and damage costs a whole block.
 pub(super) const BLOCK: usize = 16 * 1024;

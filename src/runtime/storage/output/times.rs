@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use super::{OutputReader, segment, segments};
 use crate::clock;
 use crate::model::time::WallTime;
-use crate::runtime::storage::folder::{open_append, open_read};
+use crate::runtime::storage::task_state::{open_append, open_read};
 
 /// How long the shortest part takes, in milliseconds.
 const PART: u64 = 10_000;

@@ -16,7 +16,7 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 
 use super::mounts::{bind, show_entry};
 use crate::runtime::protocol::Start;
-use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY};
+use crate::runtime::storage::task_folders::{SHORT_PATHS, TEMPORARY};
 
 const SHARED_MEMORY: &str = "/dev/shm";
 

@@ -15,7 +15,7 @@ use super::mirror::{Mirror, Rights, make_way};
 use super::mounts::{bind, open_entry, path_of, type_of};
 use crate::runtime::protocol::Start;
 
-use crate::runtime::storage::folders::{SHORT_PATHS, TEMPORARY};
+use crate::runtime::storage::task_folders::{SHORT_PATHS, TEMPORARY};
 
 /// No project is in these folders. Supervisors and the programs of the node rely on what is there.
 const SYSTEM: [&str; 16] = [

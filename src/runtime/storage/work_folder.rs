@@ -9,15 +9,15 @@ use rustix::fs::fstat;
 use serde_bytes::ByteBuf;
 
 use super::copies::{Copies, PROJECT, Start, removed};
-use super::folders::WORK;
 use super::task_files::TaskFiles;
+use super::task_folders::WORK;
 use crate::fs::below::{Top, open_below};
 use crate::model::stream::Output;
 use crate::model::task::TaskId;
 
 /// The folder of a task. All methods block.
 #[derive(Debug)]
-pub(crate) struct TaskFolder {
+pub(crate) struct WorkFolder {
     /// The topmost folder: the copy of the project, or the task's private folder.
     pub(crate) top: Top,
     /// Where the task has started in it.
@@ -32,7 +32,7 @@ pub(crate) struct TaskFolder {
     pub(crate) element: Option<u32>,
 }
 
-impl TaskFolder {
+impl WorkFolder {
     /// Opens the task folder with this path, or that of an element of an array in it. `None` if
     /// nothing is left of it.
     pub(crate) fn open(path: PathBuf, element: Option<u32>) -> io::Result<Option<Self>> {
@@ -82,13 +82,13 @@ impl TaskFolder {
 }
 
 impl TaskFiles {
-    /// See [`TaskFolder::open`].
+    /// See [`WorkFolder::open`].
     pub(crate) async fn started_in(
         &self,
         task: TaskId,
         element: Option<u32>,
-    ) -> io::Result<Option<TaskFolder>> {
+    ) -> io::Result<Option<WorkFolder>> {
         let path = self.folder(task);
-        self.disk.run(move || TaskFolder::open(path, element)).await
+        self.disk.run(move || WorkFolder::open(path, element)).await
     }
 }

@@ -17,7 +17,9 @@ use rustix::path::Arg;
 use rustix::process::geteuid;
 
 use super::archive::Outputs;
-use super::folder::{ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, make_dir, open_read, task_of};
+use super::task_state::{
+    ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, make_dir, open_read, task_of,
+};
 use crate::model::stream::{Offsets, Output};
 use crate::model::task::TaskId;
 
@@ -226,7 +228,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::runtime::storage::folder::{reserve, save};
+    use crate::runtime::storage::task_state::{reserve, save};
 
     /// A folder as its supervisor leaves it.
     fn ended(root: &Path, name: &str) -> PathBuf {

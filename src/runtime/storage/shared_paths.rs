@@ -17,10 +17,10 @@ use rustix::io::Errno;
 
 use super::caches::{CACHES, DELIVERED, LIVE, Label, is_live, make_root, touch, unused_for};
 use super::copies::{DEPTH_MAX, Project, remove_below};
-use super::folder::{load, make_dir, save};
-use super::folders::{WORK, remove};
 use super::task_files::TaskFiles;
-use super::task_folder::TaskFolder;
+use super::task_folders::{WORK, remove};
+use super::task_state::{load, make_dir, save};
+use super::work_folder::WorkFolder;
 use crate::clock;
 use crate::fs::below::open_below;
 use crate::model::files::split;
@@ -45,7 +45,7 @@ const ENDINGS: [&str; 4] = ["", "-journal", "-shm", "-wal"];
 
 /// One such folder. All methods block.
 #[derive(Debug)]
-pub(crate) struct LiveFolder {
+pub(crate) struct SharedPathFolder {
     pub(crate) path: PathBuf,
     pub(crate) user: String,
     pub(crate) shared: SharedPath,
@@ -83,21 +83,21 @@ impl TaskFiles {
     pub(crate) async fn live_folder(
         &self,
         id: JobId,
-    ) -> io::Result<Option<(LiveFolder, Option<TaskFolder>)>> {
+    ) -> io::Result<Option<(SharedPathFolder, Option<WorkFolder>)>> {
         let Some(live) = self.live(id).await? else { return Ok(None) };
         self.disk
-            .run(move || TaskFolder::open(live.path.clone(), None).map(|it| Some((live, it))))
+            .run(move || WorkFolder::open(live.path.clone(), None).map(|it| Some((live, it))))
             .await
     }
 
     /// `None` if no task has used this path here, or it was removed.
-    pub(crate) async fn live(&self, id: JobId) -> io::Result<Option<LiveFolder>> {
+    pub(crate) async fn live(&self, id: JobId) -> io::Result<Option<SharedPathFolder>> {
         let path = self.live_path(id);
-        self.disk.run(move || LiveFolder::open(path)).await
+        self.disk.run(move || SharedPathFolder::open(path)).await
     }
 }
 
-impl LiveFolder {
+impl SharedPathFolder {
     pub(crate) fn open(path: PathBuf) -> io::Result<Option<Self>> {
         // Tasks can write into the other caches.
         if !is_live(&path) || !path.try_exists()? {
@@ -149,7 +149,7 @@ impl LiveFolder {
 }
 
 impl Live {
-    /// The [`LiveFolder`], if this one has the folders of all tasks.
+    /// The [`SharedPathFolder`], if this one has the folders of all tasks.
     pub(crate) fn folder(&self, tasks: &Path) -> PathBuf {
         tasks.join(CACHES).join(format!("{LIVE}{}", self.id))
     }
