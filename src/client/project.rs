@@ -2,11 +2,11 @@
 
 mod cache;
 pub(super) mod data;
+mod direct_data;
 mod git;
 mod hashes;
 pub(super) mod hub;
 pub(super) mod image;
-mod lending;
 pub(super) mod packages;
 mod packs;
 pub(crate) mod revision;

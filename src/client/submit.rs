@@ -216,7 +216,7 @@ impl Sender<'_> {
             places: &places,
             earlier: earlier.as_ref(),
             results: None,
-            lends: false,
+            sends_directly: false,
         };
         let planner = project.as_ref().map(|it| Box::pin(Planner::begin(it, draft.asked, upload)));
         let planner = OptionFuture::from(planner).await.transpose()?;

@@ -140,7 +140,7 @@ impl EventLoop {
         known: Vec<Input>,
     ) -> Result<(), Ended> {
         tokio::spawn(self.streams.executor.clone().remind());
-        tokio::spawn(super::home::renewal::run(self.streams.clone(), self.inbox.clone()));
+        tokio::spawn(super::home::needed_results::run(self.streams.clone(), self.inbox.clone()));
         self.prove();
         self.send_loan();
         self.send_rules();

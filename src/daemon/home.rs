@@ -7,8 +7,8 @@ pub(super) mod attachment;
 pub(super) mod carrying;
 pub(super) mod deliveries;
 pub(super) mod followers;
+pub(super) mod needed_results;
 pub(super) mod notifier;
-pub(super) mod renewal;
 pub(super) mod sharing;
 #[cfg(test)]
 mod tests;

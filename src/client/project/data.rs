@@ -206,7 +206,7 @@ impl Upload<'_> {
         };
         let data_paths = data.iter().filter_map(path_outside).collect();
         submit.add_options(&TaskOptions { data_paths, ..TaskOptions::default() });
-        submit.data = Self { lends: !submit.detached, ..self }.send_data(data).await?;
+        submit.data = Self { sends_directly: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
     }
 

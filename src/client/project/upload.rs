@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use data_encoding::BASE64;
 
-use super::lending::lend;
+use super::direct_data::send_directly;
 use super::{Chosen, Earlier, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
 use crate::api::client::{Client, ClientError};
 use crate::api::{ApiError, Code, SubmitFiles};
@@ -56,8 +56,8 @@ pub(in crate::client) struct Upload<'a> {
     pub(in crate::client) earlier: Option<&'a Earlier>,
     /// The earlier results that a scan has found.
     pub(in crate::client) results: Option<&'a Chosen>,
-    /// Whether the daemon may do without a copy, see `lending.rs`.
-    pub(in crate::client) lends: bool,
+    /// Whether the daemon may do without a copy, see `direct_data.rs`.
+    pub(in crate::client) sends_directly: bool,
 }
 
 /// What a job has of its project.
@@ -193,7 +193,7 @@ impl Upload<'_> {
 
     /// Offers the files to the daemon, and sends those that it asks for.
     async fn offer(&self, serve: &Arc<Serve>, hash: FileHash) -> Result<End, Error> {
-        let offer = async |client: &Client| match self.lends {
+        let offer = async |client: &Client| match self.sends_directly {
             true => client.lend(hash, serve.manifest.bytes()).await,
             false => client.files(hash).await,
         };
@@ -229,7 +229,7 @@ impl Upload<'_> {
                     return Ok(End::Again(changed(&format!("`{path}` has changed meanwhile"))));
                 }
                 Ok(Request::Borrowed) => {
-                    lend(self.client, hash, serve, ends);
+                    send_directly(self.client, hash, serve, ends);
                     return Ok(End::Lent);
                 }
                 Ok(Request::Done) => return Ok(End::Done(sent)),

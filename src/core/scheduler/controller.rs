@@ -17,6 +17,7 @@
 //! the same need and time limit, the one that is first in the queue is served first; of equal
 //! priorities, every request that can be served is served eventually.
 
+mod backfill_reservations;
 mod bookings;
 mod current;
 mod eligible_nodes;
@@ -27,7 +28,6 @@ mod notes;
 mod overdue;
 mod preemption;
 mod requests;
-mod reservations;
 mod running;
 mod search;
 #[cfg(test)]
@@ -46,7 +46,7 @@ use self::running::Running;
 use self::search::Search;
 use crate::model::renewal::Renewal;
 
-use self::gpus_left::Reservations;
+use self::gpus_left::BackfillReservations;
 use self::unused::Unused;
 
 use crate::core::scheduler::placement::{ALL, TakenGpus};
@@ -137,7 +137,7 @@ struct Current {
     queue: Queue,
     granted: BTreeMap<AttemptId, Granted>,
     unused: Unused,
-    reservations: Reservations,
+    reservations: BackfillReservations,
     favoured: Favoured,
     overdue: Overdue,
     running: Running,
@@ -278,7 +278,7 @@ impl Controller {
             queue: Queue::default(),
             granted: BTreeMap::new(),
             unused: Unused::new(now),
-            reservations: Reservations::default(),
+            reservations: BackfillReservations::default(),
             favoured: Favoured::default(),
             overdue: Overdue::default(),
             running: Running::default(),

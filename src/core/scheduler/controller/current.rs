@@ -2,7 +2,7 @@
 
 use std::ops::RangeBounds;
 
-use super::gpus_left::Reservations;
+use super::gpus_left::BackfillReservations;
 use super::search::{Decisions, answer};
 use super::walk::Walk;
 use super::{ASK_TTL, Current, Fleet, Granted, Send, TOLD_MAX};
@@ -37,7 +37,7 @@ impl Current {
     }
 
     /// Starts to search the queue, unless nothing waits or the term has not settled.
-    pub(super) fn start_search(&mut self, now: Instant) -> Option<Reservations> {
+    pub(super) fn start_search(&mut self, now: Instant) -> Option<BackfillReservations> {
         if self.queue.is_empty() {
             self.favoured = Default::default();
             return None;

@@ -22,7 +22,7 @@ pub(super) const BACKFILL_MARGIN: Duration = Duration::from_secs(60);
 
 /// The reservations of one walk through the queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Reservations {
+pub(super) struct BackfillReservations {
     /// The nodes that requests had in view in the last walk, and in this one.
     pub(super) before: BTreeMap<AttemptId, Vec<NodeId>>,
     pub(super) nodes: BTreeMap<AttemptId, Vec<NodeId>>,
@@ -33,7 +33,7 @@ pub(super) struct Reservations {
     pub(super) gpus: GpuMap<Instant>,
 }
 
-impl Reservations {
+impl BackfillReservations {
     /// Starts the next walk.
     pub(super) fn next(self) -> Self {
         Self { before: self.nodes, ..Self::default() }
@@ -82,7 +82,7 @@ pub(super) struct GpusLeft<'a> {
     pub(super) held: TakenGpus,
     /// CPUs and memory that are kept for tasks, besides those in the reports.
     pub(super) machines: Machines,
-    pub(super) reservations: Reservations,
+    pub(super) reservations: BackfillReservations,
     pub(super) bookings: Bookings<'a>,
     /// The nodes whose version never lets a task give way.
     pub(super) old_nodes: Vec<NodeId>,

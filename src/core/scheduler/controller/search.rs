@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use super::backfill_reservations::{Outlook, Remaining};
 use super::bookings::Bookings;
 use super::eligible_nodes::EligibleNodes;
-use super::gpus_left::{Applicant, GpusLeft, Reservations};
+use super::gpus_left::{Applicant, BackfillReservations, GpusLeft};
 use super::preemption::{Room, Victims};
-use super::reservations::{Outlook, Remaining};
 use super::running::{Started, Task};
 use super::user_limits::UserLimits;
 use super::wait_reasons::{Known, Wait, WaitReasonCache};
@@ -37,7 +37,7 @@ pub(super) struct Decisions {
     pub(super) standings: Vec<(AttemptId, Standing)>,
     /// The tasks that have to give way, each with the user who needs its place.
     pub(super) give_way: Vec<(Task, String)>,
-    pub(super) reservations: Reservations,
+    pub(super) reservations: BackfillReservations,
     pub(super) protected: Vec<AttemptId>,
     pub(super) cleared: Vec<AttemptId>,
     /// Whether the overdue request still waits, and has GPUs reserved.
@@ -71,7 +71,7 @@ impl<'a> Search<'a> {
         current: &'a Current,
         fleet: &'a Fleet<'a>,
         (key, lost): (&'a Key, &'a BTreeSet<NodeId>),
-        reservations: Reservations,
+        reservations: BackfillReservations,
         (now, wall): (Instant, WallTime),
     ) -> Self {
         let left = GpusLeft {

@@ -17,8 +17,8 @@ const STREAMS: usize = 4;
 /// Time before a stream is opened again. The daemon may be restarting.
 const OPEN_AGAIN: Duration = Duration::from_millis(200);
 
-/// Begins to lend data. The daemon has borrowed it over the `first` stream.
-pub(super) fn lend(client: &Client, data: FileHash, serve: &Arc<Serve>, first: Ends) {
+/// Begins to answer the daemon's requests for data. The daemon has asked over the `first` stream.
+pub(super) fn send_directly(client: &Client, data: FileHash, serve: &Arc<Serve>, first: Ends) {
     let mut first = Some(first);
     for _ in 0..STREAMS {
         tokio::spawn(keep_open(client.clone(), data, Arc::clone(serve), first.take()));
