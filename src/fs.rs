@@ -2,6 +2,6 @@
 
 pub(crate) mod below;
 pub(crate) mod lane;
-pub(crate) mod places;
+pub(crate) mod permits;
 pub(crate) mod space;
 pub(crate) mod stamp;

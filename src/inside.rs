@@ -22,7 +22,7 @@ use tokio::net::unix::pipe::{Receiver, Sender};
 
 pub(crate) use self::command::outcome;
 use self::command::{Ending, Sink};
-use self::place::Place;
+use self::place::CommandLocation;
 use crate::model::access::{Command, ToTask, ToUser};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::ProtocolError;
@@ -34,7 +34,7 @@ use crate::wire::stream::{StreamError, join, split, unframed};
 pub fn main(arguments: &[OsString]) -> ExitCode {
     block_on(async {
         let (process, rest) = arguments.split_first().ok_or(ProtocolError("no process"))?;
-        serve(Place::of(process, !rest.is_empty())).await.map(|()| 0)
+        serve(CommandLocation::of(process, !rest.is_empty())).await.map(|()| 0)
     })
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn connect_to_keeper(folder: &Path) -> io::Result<UnixStream> {
 }
 
 /// Does what the user asks for.
-async fn serve(place: Option<Place>) -> Result<(), StreamError> {
+async fn serve(place: Option<CommandLocation>) -> Result<(), StreamError> {
     let stream = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     stream.set_nonblocking(true)?;
     // Commands must not inherit the stream, or it would stay open as long as they run.
@@ -129,7 +129,8 @@ async fn run_task(arguments: &[OsString]) -> Result<u8, StreamError> {
     let args = command.iter().map(|arg| ByteBuf::from(arg.as_bytes())).collect();
     let command = Command { args, env: Vec::new(), terminal: Some(size) };
     let mut sink = Sink::Task(output, Ending::new()?, beginning);
-    let outcome = command::run(command, &Place::Here(Vec::new()), reader, &mut sink).await?;
+    let outcome =
+        command::run(command, &CommandLocation::Here(Vec::new()), reader, &mut sink).await?;
     Ok(outcome
         .map_or(1, |outcome| u8::try_from(ExitStatus::from(&outcome).exit_code()).unwrap_or(1)))
 }

@@ -36,7 +36,7 @@ use super::sender::{Sender, Senders};
 use super::serve::{Serve, opener};
 use crate::clock;
 use crate::fs::lane::Lane;
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::fs::space::Space;
 use crate::fs::stamp::{FileTime, file_time};
 use crate::model::cbor;
@@ -83,7 +83,7 @@ pub(crate) struct Store {
     /// Wakes [`Store::has_grown`].
     pub(super) grown: Arc<Notify>,
     /// Limits the transfers: each has a manifest in memory.
-    pub(super) transfers: Places,
+    pub(super) transfers: Permits,
     /// The manifests that are arriving or wait for the disk. Their contents stay.
     pub(super) arriving: Arc<Mutex<Vec<Weak<Manifest>>>>,
     /// Held for reading while it is decided which contents are missing, so that none is removed
@@ -154,7 +154,7 @@ impl Store {
             flush_now: Arc::default(),
             max,
             grown: Arc::default(),
-            transfers: Places::new(TRANSFERS_MAX),
+            transfers: Permits::new(TRANSFERS_MAX),
             arriving: Arc::default(),
             removing: Arc::default(),
             senders: Senders::default(),

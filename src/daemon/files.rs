@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::borrowed::Lenders;
-pub(crate) use self::data::{Place, Wanted, places, report_data};
+pub(crate) use self::data::{DataPlace, Wanted, places, report_data};
 pub(crate) use self::download::name_of;
 use self::early::EarlyData;
 pub(crate) use self::early::takes_any_task;
@@ -35,7 +35,7 @@ use crate::config::Config;
 use crate::content::{self, Checksums, CopyError, CopyOwner, Fetch, FetchError, Store};
 use crate::content::{packed_bytes, rate_and_rest};
 use crate::fs::lane::Lane;
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::fs::space::NoRoom;
 use crate::model::files::{FileHash, JobFiles, Manifest};
 use crate::model::grant::Refusal;
@@ -86,7 +86,7 @@ pub(crate) struct Files {
     pub(crate) inbox: Inbox,
     pub(crate) jobs: Jobs,
     /// One for each folder with data that is being prepared, and for the results of each task.
-    pub(crate) preparing: Places,
+    pub(crate) preparing: Permits,
     pub(crate) folders: FolderLanes,
     sealing: Lane,
     turns: Turns,
@@ -136,7 +136,7 @@ impl Files {
             links,
             inbox,
             jobs: Jobs::default(),
-            preparing: Places::default(),
+            preparing: Permits::default(),
             sealing: Lane::new(SEALING_THREADS),
             turns: Turns::default(),
             early: EarlyData::default(),
@@ -155,7 +155,7 @@ impl Files {
     pub(crate) async fn prepare(
         &self,
         (task, files, carried): (TaskId, &JobFiles, Option<&Carried>),
-        (places, sharing): (&[Place], &Sharing<'_>),
+        (places, sharing): (&[DataPlace], &Sharing<'_>),
         (home, home_name): (NodeId, &str),
         owner: &CopyOwner,
         starting: &Starting,

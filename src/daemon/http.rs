@@ -51,7 +51,7 @@ use super::watch::history::History;
 use super::watch::observer::Observer;
 use crate::api::{ApiError, Code, ErrorBody, messages};
 use crate::core::policy::{Action, Denied, LocalUser, Principal, RemoteUser};
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::Duration;
 
@@ -73,20 +73,20 @@ pub(super) struct Api {
     /// Limits the number of clients that read logs.
     readers: Arc<Semaphore>,
     /// Limits the number of access streams of each user.
-    accesses: Places,
+    accesses: Permits,
     /// Limits the number of requests that are passed on to other nodes.
     forwarded: remote::Forwarded,
     last_load: gpus::LastLoad,
     proofs: in_place::Proofs,
     administration: Arc<Administration>,
     /// Limits the number of pages of acts that wait for each node.
-    pages: Places,
+    pages: Permits,
     /// Held while a rule or the lending is changed, because each change starts from the last.
     changing: Arc<tokio::sync::Mutex<()>>,
     maintenance: Maintenance,
     observer: Observer,
     /// Limits the number of requests of each node about jobs and history.
-    viewers: Places,
+    viewers: Permits,
 }
 
 impl Api {
@@ -102,7 +102,7 @@ impl Api {
         let streams = services.streams.clone();
         Self {
             observer: Observer::new(streams.clone(), inbox.clone(), changes.clone(), mesh),
-            viewers: Places::default(),
+            viewers: Permits::default(),
             changing: Arc::default(),
             inbox,
             streams,
@@ -111,12 +111,12 @@ impl Api {
             revisions: Revisions::new(deliveries.state_folder()),
             deliveries,
             readers: Arc::new(Semaphore::new(logs::READERS_MAX)),
-            accesses: Places::default(),
+            accesses: Permits::default(),
             forwarded: remote::Forwarded::default(),
             last_load: gpus::LastLoad::default(),
             proofs: in_place::Proofs::default(),
             administration,
-            pages: Places::default(),
+            pages: Permits::default(),
             maintenance,
         }
     }

@@ -30,7 +30,7 @@ use crate::core::node::Input;
 use crate::core::policy::Action;
 use crate::core::policy::services::ServiceUser;
 use crate::core::service::{self, Catalog};
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::service::ServiceSpec;
@@ -50,8 +50,8 @@ pub(super) struct Services {
     pub(super) controller: Arc<Mutex<Option<NodeId>>>,
     pub(super) own: watch::Sender<Listings>,
     /// Limit the connections from this node, and those that wait at this home.
-    calls: Places,
-    waits: Places,
+    calls: Permits,
+    waits: Permits,
     /// Each connection from this node to a replica holds a reference.
     in_use: Arc<Mutex<BTreeMap<TaskId, Weak<()>>>>,
     /// When the gates of a node have last not answered.
@@ -69,8 +69,8 @@ impl Services {
                 edition: (rand::random(), 0),
                 ..Listings::default()
             }),
-            calls: Places::new(calling::OF_NODE_MAX),
-            waits: Places::default(),
+            calls: Permits::new(calling::OF_NODE_MAX),
+            waits: Permits::default(),
             in_use: Arc::default(),
             failed_at: Arc::default(),
         };

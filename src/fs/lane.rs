@@ -6,16 +6,16 @@
 
 use std::io;
 
-use super::places::Places;
+use super::permits::Permits;
 
 /// A limited number of threads for one kind of work.
 #[derive(Clone, Debug)]
-pub(crate) struct Lane(Places);
+pub(crate) struct Lane(Permits);
 
 impl Lane {
     /// A lane with at most this many threads.
     pub(crate) fn new(threads: u32) -> Self {
-        Self(Places::new(threads))
+        Self(Permits::new(threads))
     }
 
     /// The same lane for one user, whose work can block only so many of its threads.

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::place::Place;
+use super::place::CommandLocation;
 use crate::model::access::{Command, INPUT_AHEAD, TerminalSize, ToTask, ToUser};
 use crate::model::stream::{Frame, Output};
 use crate::model::task::Outcome;
@@ -123,7 +123,7 @@ impl Sink {
 /// SIGTERM, and SIGHUP if it has a terminal; then the result is `None`.
 pub(super) async fn run(
     command: Command,
-    place: &Place,
+    place: &CommandLocation,
     reader: Reader,
     sink: &mut Sink,
 ) -> Result<Option<Outcome>, StreamError> {
@@ -189,7 +189,7 @@ fn leave(group: Option<Pid>, status: Option<ExitStatus>) -> Option<Outcome> {
     None
 }
 
-fn start(command: &Command, place: &Place) -> io::Result<Started> {
+fn start(command: &Command, place: &CommandLocation) -> io::Result<Started> {
     let os = |bytes| OsStr::from_bytes(bytes);
     let (program, args) = command.args.split_first().ok_or(ErrorKind::InvalidInput)?;
     let mut process = tokio::process::Command::from(place.command(os(program)));

@@ -33,14 +33,14 @@ const MARK: &str = "GPUVINE_TASK";
 
 /// What a command in the task needs to be where the task's own command is.
 #[derive(Debug)]
-pub(super) enum Place {
+pub(super) enum CommandLocation {
     /// These variables besides those of this process.
     Here(Vec<(OsString, OsString)>),
     /// A container: one of its processes, and the variables there.
     Container(u32, Vec<(OsString, OsString)>),
 }
 
-impl Place {
+impl CommandLocation {
     /// The place of the command with this process id. `None` if it will have a container that has
     /// not started yet.
     pub(super) fn of(command: &OsStr, has_container: bool) -> Option<Self> {
@@ -93,7 +93,7 @@ impl Place {
 }
 
 /// The container of this task: container engines set a variable in it.
-fn container() -> Option<Place> {
+fn container() -> Option<CommandLocation> {
     let own = std::env::var_os(MARK);
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut processes: Vec<u32> =
@@ -103,7 +103,7 @@ fn container() -> Option<Place> {
         let variables = environ(&process.to_string());
         let value = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| &it.1);
         let is_ours = value("container").is_some() && value(MARK) == own.as_ref();
-        is_ours.then_some(Place::Container(process, variables))
+        is_ours.then_some(CommandLocation::Container(process, variables))
     })
 }
 

@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::place::Place;
+use super::place::CommandLocation;
 use super::ssh_key;
 
 /// Where systems keep it. It must be started by its whole path.
@@ -43,7 +43,12 @@ pub(super) fn program() -> Option<&'static Path> {
 }
 
 /// Serves one connection with this server. `key` is the line of `authorized_keys` for the user.
-pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) -> io::Result<()> {
+pub(super) fn serve(
+    program: &Path,
+    place: &CommandLocation,
+    key: &str,
+    stream: &OwnedFd,
+) -> io::Result<()> {
     let key = file("authorized", key.lines().next().unwrap_or_default().as_bytes())?;
     let host_key = file("host", ssh_key::private(&rand::random()).as_bytes())?;
     let mut config = format!(
@@ -56,10 +61,10 @@ pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) 
     .into_bytes();
     let mut scripts = Vec::new();
     match place {
-        Place::Here(more) => {
+        CommandLocation::Here(more) => {
             config.extend(variables(std::env::vars_os().chain(more.iter().cloned()).collect()));
         }
-        Place::Container(_, variables) => {
+        CommandLocation::Container(_, variables) => {
             let inner = file("session", &session(variables))?;
             let outer = file("enter", &enter(place, &inner))?;
             writeln!(config, "ForceCommand exec /bin/sh {}", path(&outer).display())?;
@@ -76,7 +81,7 @@ pub(super) fn serve(program: &Path, place: &Place, key: &str, stream: &OwnedFd) 
 }
 
 /// A script that enters a container, and runs another one there.
-fn enter(place: &Place, script: &File) -> Vec<u8> {
+fn enter(place: &CommandLocation, script: &File) -> Vec<u8> {
     let shell = place.command("/bin/sh".as_ref());
     // None of these words needs quotes.
     let words: Vec<_> = [shell.get_program()].into_iter().chain(shell.get_args()).collect();

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::link::{self, Accepted, Hello, Link, OUTSIDE_PATIENCE, Route};
 use super::messages::{Answer, Order, Report, Request};
 use super::part::Running;
-use super::place::{Place, task_client};
+use super::place::{KeeperContext, task_client};
 use super::router::{Effect, Router};
 use super::{PASSED_ON, memory, tell};
 use crate::api::client::ClientError;
@@ -55,7 +55,7 @@ enum Event {
 }
 
 struct Keeper {
-    place: Place,
+    place: KeeperContext,
     events: UnboundedSender<Event>,
     router: Router,
     accepted: Accepted,
@@ -79,7 +79,8 @@ pub(super) async fn run(arguments: &[OsString]) -> Result<u8, String> {
     let (setup, command) = arguments.split_first().ok_or("the setup of the job is missing")?;
     let setup = serde_json::from_str(&setup.to_string_lossy()).map_err(|it| it.to_string())?;
     let (events, mut received) = super::queue();
-    let prepared = Place::prepare(setup).and_then(|place| listen(&place, &events).map(|()| place));
+    let prepared =
+        KeeperContext::prepare(setup).and_then(|place| listen(&place, &events).map(|()| place));
     let mut keeper = Keeper {
         place: prepared.map_err(|error| format!("cannot prepare the job for srun: {error}"))?,
         events,
@@ -118,7 +119,7 @@ pub(super) async fn run(arguments: &[OsString]) -> Result<u8, String> {
 }
 
 /// Turns new streams and signals into events.
-fn listen(place: &Place, events: &UnboundedSender<Event>) -> io::Result<()> {
+fn listen(place: &KeeperContext, events: &UnboundedSender<Event>) -> io::Result<()> {
     let warning = place.setup.warning.and_then(|(number, _)| Signal::from_named_raw(number));
     let outlived = PASSED_ON.map(|it| it.0);
     let warning =
@@ -335,7 +336,7 @@ impl Keeper {
             return;
         }
         self.parts.values().for_each(|part| part.is_stopped.set(true));
-        let Place { setup, rank, .. } = &self.place;
+        let KeeperContext { setup, rank, .. } = &self.place;
         if !std::mem::replace(&mut self.is_ending, true) && setup.follows_slurm() && *rank == 0 {
             let (job, node) = (self.place.text("SLURM_JOB_ID"), self.place.text("GPUVINE_NODE"));
             let at = when::local(clock::wall()).strftime("%Y-%m-%dT%H:%M:%S").to_string();

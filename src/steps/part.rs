@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::memory;
 use super::messages::{Order, Part, Process, Report};
-use super::place::Place;
+use super::place::KeeperContext;
 use super::printer::{Printer, open};
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::Output;
@@ -66,7 +66,11 @@ pub(super) struct Running {
 
 impl Running {
     /// Starts the processes. Each is reported as exited in the end, also if it cannot start.
-    pub(super) fn start(part: &Part, place: &Place, report: impl Fn(Report) + 'static) -> Rc<Self> {
+    pub(super) fn start(
+        part: &Part,
+        place: &KeeperContext,
+        report: impl Fn(Report) + 'static,
+    ) -> Rc<Self> {
         let (input, pieces) = super::queue();
         let printer = part.joins_lines.then(|| Printer::new(&[None, None], Path::new(""), true));
         let running = Rc::new(Self {
@@ -271,7 +275,7 @@ async fn feed(
 fn spawn(
     part: &Part,
     process: &Process,
-    place: &Place,
+    place: &KeeperContext,
     emptied: &mut BTreeSet<PathBuf>,
 ) -> Result<(Child, Labellers), (String, i32)> {
     let os = OsStr::from_bytes;

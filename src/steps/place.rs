@@ -71,7 +71,7 @@ pub(super) struct Host {
 
 /// The task of a keeper.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct KeeperContext {
     pub(super) setup: Setup,
     pub(super) folder: PathBuf,
     /// The variables of the script, and of the processes of steps before their changes.
@@ -84,7 +84,7 @@ pub(super) struct Place {
     pub(super) outputs: [Option<(u64, u64)>; 2],
 }
 
-impl Place {
+impl KeeperContext {
     pub(super) fn prepare(setup: Setup) -> io::Result<Self> {
         let real = |path: Option<PathBuf>| path?.canonicalize().ok();
         let path = |name| std::env::var_os(name).map(PathBuf::from);
@@ -371,7 +371,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for KeeperContext {
     fn drop(&mut self) {
         // What is left goes with the temporary folder of the task.
         let _ = fs::remove_dir_all(&self.folder);

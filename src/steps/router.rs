@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::GRACE_SECS;
 use super::layout::{self, Room, Share};
 use super::messages::{Answer, NodeFacts, Order, Report, Step};
-use super::place::Place;
+use super::place::KeeperContext;
 use super::variables::Context;
 use crate::clock;
 use crate::model::command_line::{STEPS_MAX, StepView};
@@ -64,7 +64,7 @@ impl Router {
         all
     }
 
-    pub(super) fn on_run(&mut self, key: u64, step: Step, place: &Place) {
+    pub(super) fn on_run(&mut self, key: u64, step: Step, place: &KeeperContext) {
         if self.waiting.len() + self.active.len() >= AT_ONCE_MAX {
             let why = format!("the job already has {AT_ONCE_MAX} steps");
             self.effects.push_back(Effect::ToClient(key, Answer::Refused(why)));
@@ -75,7 +75,7 @@ impl Router {
     }
 
     /// Starts the steps that fit now, among those that wait at this position or later.
-    pub(super) fn start_from(&mut self, mut at: usize, place: &Place) {
+    pub(super) fn start_from(&mut self, mut at: usize, place: &KeeperContext) {
         while let Some((key, step, _)) = self.waiting.get(at).filter(|_| self.is_ready) {
             let (key, shape) = (*key, Context { place, step }.shape());
             match layout::place(&shape, &self.rooms(place)) {
@@ -98,7 +98,7 @@ impl Router {
         }
     }
 
-    fn rooms<'a>(&self, place: &'a Place) -> Vec<Room<'a>> {
+    fn rooms<'a>(&self, place: &'a KeeperContext) -> Vec<Room<'a>> {
         let room = |(&rank, facts): (&usize, &NodeFacts)| {
             let mut taken = vec![false; facts.gpus.len()];
             let mut busy = 0_u32;
@@ -112,7 +112,13 @@ impl Router {
         self.nodes.iter().filter_map(room).collect()
     }
 
-    fn start(&mut self, key: u64, step: &Step, (shares, takes): (Vec<Share>, bool), place: &Place) {
+    fn start(
+        &mut self,
+        key: u64,
+        step: &Step,
+        (shares, takes): (Vec<Share>, bool),
+        place: &KeeperContext,
+    ) {
         let id = self.next_id;
         self.next_id += u32::from(!step.is_plain);
         let facts = |rank| self.nodes.get(&rank).cloned().unwrap_or_default();
@@ -178,7 +184,13 @@ impl Router {
         }
     }
 
-    pub(super) fn on_report(&mut self, key: u64, rank: usize, report: Report, place: &Place) {
+    pub(super) fn on_report(
+        &mut self,
+        key: u64,
+        rank: usize,
+        report: Report,
+        place: &KeeperContext,
+    ) {
         let Some(active) = self.active.get_mut(&key) else { return };
         if let Report::Memory(bytes) = report {
             active.view.max_rss_bytes = active.view.max_rss_bytes.max(Some(bytes));
@@ -206,7 +218,7 @@ impl Router {
     }
 
     /// The task of another node has ended, and with it the processes there.
-    pub(super) fn on_node_lost(&mut self, rank: usize, why: &str, place: &Place) {
+    pub(super) fn on_node_lost(&mut self, rank: usize, why: &str, place: &KeeperContext) {
         self.nodes.remove(&rank);
         let name = place.hosts.get(rank).map_or("", |host| &host.name);
         let there = self.active.iter().flat_map(|(key, active)| {

@@ -12,7 +12,7 @@ use serde_bytes::ByteBuf;
 
 use super::layout::Share;
 use super::messages::{Change, Folder, NodeFacts, Part, Process, Started, Step};
-use super::place::{Place, counts};
+use super::place::{KeeperContext, counts};
 use super::printer::Printer;
 use crate::client::job::output::{NO_INDEX, Piece, pieces};
 use crate::client::job::processes::TASKS;
@@ -54,7 +54,7 @@ impl Change {
 
 /// A step with the job that it is in.
 pub(super) struct Context<'a> {
-    pub(super) place: &'a Place,
+    pub(super) place: &'a KeeperContext,
     pub(super) step: &'a Step,
 }
 

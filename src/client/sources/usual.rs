@@ -51,7 +51,7 @@ pub(super) fn find(project: &Project) -> Result<Option<(JobOptions, String)>, Er
         let folder = project.root.join(inside);
         let up: PathBuf = std::iter::repeat_n("..", levels).collect();
         let shown = if current.starts_with(&folder) { up.clone() } else { folder.clone() };
-        let place = Place { root: &project.root, folder, up, shown };
+        let place = ProjectFolder { root: &project.root, folder, up, shown };
         for name in [OWN, PYPROJECT] {
             if let Some(found) = place.read(name)? {
                 return Ok(Some(found));
@@ -83,7 +83,7 @@ pub(super) fn give_way(usual: &mut JobOptions, typed: &JobOptions, is_detached: 
 }
 
 /// A folder of the project, to which the paths in its file are relative.
-struct Place<'a> {
+struct ProjectFolder<'a> {
     root: &'a Path,
     folder: PathBuf,
     /// The way there from where the command starts, and from the current directory.
@@ -91,7 +91,7 @@ struct Place<'a> {
     shown: PathBuf,
 }
 
-impl Place<'_> {
+impl ProjectFolder<'_> {
     fn read(&self, name: &str) -> Result<Option<(JobOptions, String)>, Error> {
         let path = self.shown.join(name);
         let Some(size) = path.metadata().ok().filter(fs::Metadata::is_file).map(|it| it.len())

@@ -154,7 +154,7 @@ fn or_elsewhere(refusal: Refusal) -> Refusal {
 }
 
 /// Where a task finds one folder with data among its files.
-pub(crate) struct Place {
+pub(crate) struct DataPlace {
     pub(super) at: ByteBuf,
     /// Set if it is a link, and not a folder on which the data is mounted.
     link: Option<ByteBuf>,
@@ -162,20 +162,27 @@ pub(crate) struct Place {
 
 /// The places for the data that is `shared` with a task, and for the folders of the node that it
 /// names. If tasks are not isolated, nothing can be mounted.
-pub(crate) fn places(command: &TaskSpec, shared: &[SharedData], is_isolated: bool) -> Vec<Place> {
-    let of_shared = |data: &SharedData| Place {
+pub(crate) fn places(
+    command: &TaskSpec,
+    shared: &[SharedData],
+    is_isolated: bool,
+) -> Vec<DataPlace> {
+    let of_shared = |data: &SharedData| DataPlace {
         at: data.at.clone(),
         link: (!is_isolated).then(|| data.folder.clone()),
     };
     let of_node = |data: &JobData| {
         let link = Some(data.node_folder()?.as_bytes().to_vec().into());
-        Some(Place { at: data.path.clone(), link })
+        Some(DataPlace { at: data.path.clone(), link })
     };
     shared.iter().map(of_shared).chain(command.data.iter().filter_map(of_node)).collect()
 }
 
 /// Checks that the files of a job have an empty folder at each place, and makes the links.
-pub(super) fn make_places(manifest: &mut Arc<Manifest>, places: &[Place]) -> Result<(), Refusal> {
+pub(super) fn make_places(
+    manifest: &mut Arc<Manifest>,
+    places: &[DataPlace],
+) -> Result<(), Refusal> {
     for data in places {
         let manifest = Arc::make_mut(manifest);
         let find = |entry: &Entry| entry.path.cmp(&data.at);

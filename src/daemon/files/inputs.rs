@@ -93,7 +93,7 @@ impl Files {
     pub(super) async fn with_inputs(
         &self,
         (files, mut manifest): (&JobFiles, Arc<Manifest>),
-        (places, sharing): (&[super::Place], &Sharing<'_>),
+        (places, sharing): (&[super::DataPlace], &Sharing<'_>),
         owner: &CopyOwner,
     ) -> Result<Arc<Manifest>, Refusal> {
         if owner.inherited.changes != Manifest::default() {

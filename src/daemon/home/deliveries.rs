@@ -24,7 +24,7 @@ use crate::config::Paths;
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::fs::lane::Lane;
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::model::backoff::Backoff;
 use crate::model::command_line::Details;
 use crate::model::id::JobId;
@@ -80,9 +80,9 @@ struct Shared {
     store: Weak<Store>,
     as_user: AsUser,
     followers: Followers,
-    places: Places,
+    places: Permits,
     /// The same for jobs that are running, so that they do not delay the others.
-    early: Places,
+    early: Permits,
     /// Wakes the deliveries that wait for others.
     changed: Notify,
 }
@@ -99,8 +99,8 @@ impl Deliveries {
         let open = known.iter().filter(|(_, delivery)| !delivery.state.is_final());
         let open: Vec<JobId> = open.map(|(job, _)| *job).collect();
         let known = Mutex::new(known.into_iter().collect());
-        let (store, places) = (Arc::downgrade(store), Places::new(AT_ONCE));
-        let early = Places::new(AT_ONCE);
+        let (store, places) = (Arc::downgrade(store), Permits::new(AT_ONCE));
+        let early = Permits::new(AT_ONCE);
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(paths.dir.join(JOURNALS))?;
         let as_user = AsUser { paths, program };
         let followers = Followers::new(as_user.clone());

@@ -25,7 +25,7 @@ use crate::daemon::inbox::Inbox;
 use crate::daemon::mesh::admission::AdmissionPolicy;
 use crate::daemon::views;
 use crate::daemon::watch::node_counts::Tries;
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::model::backoff::Backoff;
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
@@ -55,14 +55,14 @@ pub(crate) struct Notifier {
     sending: BTreeMap<JobId, (NotifyEvent, AbortOnDropHandle<()>)>,
     launcher: Arc<Launcher>,
     members: Arc<AdmissionPolicy>,
-    places: Places,
+    places: Permits,
     pauses: Pauses,
     tries: Arc<Mutex<Tries>>,
 }
 
 impl Notifier {
     pub(crate) fn new(launcher: Arc<Launcher>, members: Arc<AdmissionPolicy>) -> Self {
-        let places = Places::new(REQUESTS_MAX);
+        let places = Permits::new(REQUESTS_MAX);
         Self {
             sending: BTreeMap::new(),
             launcher,
@@ -132,7 +132,7 @@ struct Sender {
     message: Result<Message, Failure>,
     inbox: Inbox,
     launcher: Arc<Launcher>,
-    places: Places,
+    places: Permits,
     pauses: Pauses,
     tries: Arc<Mutex<Tries>>,
 }

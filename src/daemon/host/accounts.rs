@@ -27,7 +27,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::config::Extra;
 use crate::fs::lane::Lane;
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::model::grant::Refusal;
 use crate::model::id::MeshId;
 use crate::model::id::NodeId;
@@ -66,7 +66,7 @@ pub(crate) struct Accounts {
     /// The users whose folders belong to the id of their tasks, and since when that is known.
     known: Mutex<HashMap<String, (TaskUser, Instant)>>,
     /// Lets one task of a user at a time prepare that user's folders.
-    preparing: Places,
+    preparing: Permits,
     lookups: Lane,
     /// Whether a task runs as the account with the name of the job's owner, if it exists.
     of_owners: bool,
@@ -146,7 +146,7 @@ impl Accounts {
             ids: None,
             separates_sockets: false,
             known: Mutex::default(),
-            preparing: Places::default(),
+            preparing: Permits::default(),
             lookups: Lane::new(ID_THREADS),
             of_owners: config.owner_accounts,
             node_user,

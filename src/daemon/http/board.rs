@@ -20,7 +20,7 @@ use crate::daemon::parameters::{self, Checked};
 use crate::daemon::watch::job_feed::{FeedCursor, FeedPage};
 use crate::daemon::watch::members_api::JOBS;
 use crate::daemon::watch::observer::Watched;
-use crate::fs::places::Place;
+use crate::fs::permits::Permit;
 use crate::model::results::DeliveryState;
 use crate::model::time::Duration;
 
@@ -65,7 +65,7 @@ impl Api {
     }
 
     /// Checks that another node may see the jobs of this one. The place limits its requests.
-    pub(super) fn admit_member(&self, peer: &Peer, route: &str) -> Result<Place, ApiError> {
+    pub(super) fn admit_member(&self, peer: &Peer, route: &str) -> Result<Permit, ApiError> {
         self.admit_requests(peer, route, OF_MEMBER_MAX)
     }
 
@@ -75,7 +75,7 @@ impl Api {
         peer: &Peer,
         route: &str,
         most: usize,
-    ) -> Result<Place, ApiError> {
+    ) -> Result<Permit, ApiError> {
         let node = peer.node.ok_or_else(no_such_path)?;
         let rights = self.streams.net.rights(node).unwrap_or(Rights::NONE);
         Principal::Peer(node, rights)

@@ -26,7 +26,7 @@ use crate::daemon::board::{Access, Board};
 use crate::daemon::inbox::Request;
 use crate::daemon::parameters::{Checked, bad, time};
 use crate::daemon::views;
-use crate::daemon::watch::history::Place;
+use crate::daemon::watch::history::UsagePosition;
 use crate::daemon::watch::history::{NodeQuery, NodeUsage};
 use crate::daemon::watch::members_api::{self, MemberError};
 use crate::daemon::watch::usage_copies::{KEEPERS, keepers};
@@ -370,7 +370,7 @@ pub(super) async fn take_usage(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     body: Bytes,
-) -> Result<Json<Place>, ApiError> {
+) -> Result<Json<UsagePosition>, ApiError> {
     let runs_tasks = |node: &NodeId| {
         api.streams
             .net
@@ -378,7 +378,8 @@ pub(super) async fn take_usage(
             .is_some_and(|it| Principal::Peer(*node, it).may(Action::RunTasks))
     };
     let node = peer.node.filter(runs_tasks).ok_or_else(super::no_such_path)?;
-    let (at, bytes): (Place, serde_bytes::ByteBuf) = cbor::decode(&body).map_err(invalid)?;
+    let (at, bytes): (UsagePosition, serde_bytes::ByteBuf) =
+        cbor::decode(&body).map_err(invalid)?;
     let end = api.history().add_piece(node, at, bytes.into_vec()).await;
     end.map(Json).map_err(|error| Code::NotStored.error(error.to_string()))
 }

@@ -13,7 +13,7 @@ use crate::api::{ApiError, Code, messages};
 use crate::clock;
 use crate::core::service::{Catalog, Version};
 use crate::daemon::executor::gate::CONNECTIONS_MAX;
-use crate::fs::places::Place;
+use crate::fs::permits::Permit;
 use crate::model::backoff::Backoff;
 use crate::model::id::NodeId;
 use crate::model::service_call::{Ask, Awaited, Claim, Purpose, Refused};
@@ -42,7 +42,7 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 /// An accepted connection.
 pub(in crate::daemon) struct Call {
     stream: TaskStream,
-    _counts: (Place, Arc<()>),
+    _counts: (Permit, Arc<()>),
 }
 
 impl Call {

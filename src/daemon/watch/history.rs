@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::recorder::{Card, Recorder, Slice};
-pub(crate) use self::series::Place;
+pub(crate) use self::series::UsagePosition;
 use self::series::{ALL, Folder, USAGE};
 pub(crate) use self::usage::NodeUsage;
 use crate::api::history::{NodeHistory, UsageBy};
@@ -213,7 +213,9 @@ impl History {
                 running: vec![],
                 cards: vec![],
             };
-            (folder.end()? != Place::default()).then(|| usage::read(&copy, &question)).transpose()
+            (folder.end()? != UsagePosition::default())
+                .then(|| usage::read(&copy, &question))
+                .transpose()
         })
         .await
     }
@@ -224,7 +226,10 @@ impl History {
     }
 
     /// See [`Folder::piece_after`].
-    pub(crate) async fn piece_after(&self, end: Place) -> io::Result<Option<(Place, Vec<u8>)>> {
+    pub(crate) async fn piece_after(
+        &self,
+        end: UsagePosition,
+    ) -> io::Result<Option<(UsagePosition, Vec<u8>)>> {
         let shared = Arc::clone(&self.0);
         self.0.reader.run(move || shared.folder.piece_after(end)).await
     }
@@ -233,9 +238,9 @@ impl History {
     pub(crate) async fn add_piece(
         &self,
         of: NodeId,
-        at: Place,
+        at: UsagePosition,
         bytes: Vec<u8>,
-    ) -> io::Result<Place> {
+    ) -> io::Result<UsagePosition> {
         let folder = self.0.folder.copy_of(of);
         self.0.writer.run(move || folder.add_piece(at, &bytes, clock::wall())).await
     }

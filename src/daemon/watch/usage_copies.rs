@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use axum::http;
 use serde_bytes::ByteBuf;
 
-use super::history::Place;
+use super::history::UsagePosition;
 use super::members_api::{self, USAGE_COPY};
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, Principal};
@@ -34,7 +34,7 @@ pub(crate) fn keepers(snapshot: &Snapshot) -> impl Iterator<Item = NodeId> {
 /// Runs until the daemon stops.
 pub(crate) async fn give(streams: Streams, inbox: Inbox) {
     let (history, mut links) = (&streams.executor.launcher.history, streams.links.clone());
-    let mut ends = BTreeMap::<NodeId, Place>::new();
+    let mut ends = BTreeMap::<NodeId, UsagePosition>::new();
     let may_see = |node: &NodeId| {
         streams.net.rights(*node).is_some_and(|it| Principal::Peer(*node, it).may(Action::SeeJobs))
     };
@@ -55,7 +55,7 @@ pub(crate) async fn give(streams: Streams, inbox: Inbox) {
                 let request = (http::Request::post(USAGE_COPY), cbor::encode(&(at, bytes)).into());
                 let answer =
                     members_api::ask((&streams, &inbox), node, request, TAKEN_WITHIN).await;
-                if !answer.is_ok_and(|new: Place| std::mem::replace(end, new) < new) {
+                if !answer.is_ok_and(|new: UsagePosition| std::mem::replace(end, new) < new) {
                     break;
                 }
             }

@@ -16,7 +16,7 @@ use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
-use super::places::Place;
+use super::places::InstallFolder;
 use super::{PrepareError, cdi, os, value};
 use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::grant::Refusal;
@@ -100,9 +100,9 @@ impl Container {
         self,
         cache: &Path,
         line: &[OsString],
-    ) -> Result<(Command, Place), PrepareError> {
+    ) -> Result<(Command, InstallFolder), PrepareError> {
         let name = std::env::var_os(MARK).unwrap_or_default();
-        let place = Place::take(cache, name)?;
+        let place = InstallFolder::take(cache, name)?;
         place.keep()?;
         let enter = if self.engine.ends_with(PODMAN) { podman::enter } else { apptainer::enter };
         let mut mounts: Vec<_> =

@@ -25,7 +25,7 @@ use toml::{Table, Value};
 use self::installers::Installer;
 pub(crate) use self::installers::{INSTALLER, UV_MIN, find_installer};
 use self::kept::{Inventory, Key};
-use super::places::Place;
+use super::places::InstallFolder;
 use super::python::Python;
 use super::{PrepareError, cuda, os, output, telling, value};
 use crate::model::cbor;
@@ -131,7 +131,7 @@ pub(super) fn install(
     cache: &Path,
     list: &Path,
     line: &[OsString],
-) -> Result<(Command, Place), PrepareError> {
+) -> Result<(Command, InstallFolder), PrepareError> {
     let format = Format::of(list);
     let installer = format.installer().choose(candidates)?;
     let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| sharing::suits_array(list, line));
@@ -164,8 +164,8 @@ pub(super) fn install(
 
 impl Installation<'_> {
     /// Installs into the place with this name, unless another task has done that.
-    fn in_place(&mut self, name: OsString) -> Result<(Place, Variables), PrepareError> {
-        let mut place = Place::take(self.cache, name)?;
+    fn in_place(&mut self, name: OsString) -> Result<(InstallFolder, Variables), PrepareError> {
+        let mut place = InstallFolder::take(self.cache, name)?;
         self.place.clone_from(&place.folder);
         let variables = self.complete(place.is_ready)?;
         place.share()?;
@@ -173,8 +173,8 @@ impl Installation<'_> {
     }
 
     /// Uses the environment of an earlier job, if one is free and unchanged.
-    fn take_over(&mut self, key: &Key) -> Result<(Place, Variables), PrepareError> {
-        let (mut place, noted) = Place::take_free(self.cache, &key.name)?;
+    fn take_over(&mut self, key: &Key) -> Result<(InstallFolder, Variables), PrepareError> {
+        let (mut place, noted) = InstallFolder::take_free(self.cache, &key.name)?;
         self.place.clone_from(&place.folder);
         // The Python of the node may have been removed.
         let python = self.environment().join("bin/python");
@@ -362,9 +362,9 @@ impl Installation<'_> {
     /// changed. Copies for tasks that start together can agree in both. Even when asked to build
     /// again, uv accepts a build that is newer than its own start. One task would then lack its
     /// compiled modules, or get the code of the other.
-    fn lock_builds(&self) -> io::Result<Place> {
+    fn lock_builds(&self) -> io::Result<InstallFolder> {
         let path = blake3::hash(self.folder().canonicalize()?.as_os_str().as_encoded_bytes());
-        Place::take(self.cache, format!("build-{}", &path.to_hex()[..24]).into())
+        InstallFolder::take(self.cache, format!("build-{}", &path.to_hex()[..24]).into())
     }
 
     fn script(&self) -> Result<(), PrepareError> {

@@ -41,7 +41,7 @@ const REMOVED_MAX: usize = 2;
 
 /// A folder that is locked.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct InstallFolder {
     pub(super) folder: PathBuf,
     /// Otherwise it is empty, and nobody else uses it.
     pub(super) is_ready: bool,
@@ -50,7 +50,7 @@ pub(super) struct Place {
     filling: Option<File>,
 }
 
-impl Place {
+impl InstallFolder {
     /// Takes the place with this name. Waits while another task prepares it.
     pub(super) fn take(cache: &Path, name: OsString) -> io::Result<Self> {
         let mut place = Self::lock(cache, name, FlockOperation::LockExclusive)?;
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn a_place_is_prepared_once_and_removed_when_no_task_uses_it() {
         let cache = tempfile::tempdir().unwrap();
-        let take = |name: &str| Place::take(cache.path(), name.into()).unwrap();
+        let take = |name: &str| InstallFolder::take(cache.path(), name.into()).unwrap();
         let mut first = take("a");
         fs::write(first.folder.join("x"), "x").unwrap();
         assert!(!first.is_ready);
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn a_kept_place_goes_to_one_task_at_a_time() {
         let cache = tempfile::tempdir().unwrap();
-        let take = || Place::take_free(cache.path(), "a").unwrap();
+        let take = || InstallFolder::take_free(cache.path(), "a").unwrap();
         let (mut first, _) = take();
         first.note(b"first").unwrap();
         let (second, noted) = take();
@@ -228,7 +228,9 @@ mod tests {
         for _ in 0..2 {
             let taken = taken.clone();
             let cache = cache.path().to_owned();
-            std::thread::spawn(move || taken.send(Place::take(&cache, "a".into()).unwrap()));
+            std::thread::spawn(move || {
+                taken.send(InstallFolder::take(&cache, "a".into()).unwrap())
+            });
         }
         let next = || places.recv_timeout(Duration::from_mins(1)).unwrap();
         let mut first = next();

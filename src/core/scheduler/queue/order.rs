@@ -66,7 +66,7 @@ impl Favoured {
 }
 
 /// The lowest is served first. The attempt makes places unique if a faulty home reuses a key.
-type Place = ((Tier, u64), u64, OrderKey, AttemptId);
+type QueuePosition = ((Tier, u64), u64, OrderKey, AttemptId);
 
 type Rest<'a> = btree_map::Values<'a, (OrderKey, AttemptId), Waiting>;
 
@@ -77,7 +77,7 @@ pub(in crate::core::scheduler) struct InOrder<'a> {
     /// The lines with lower priorities.
     lines: Peekable<btree_map::Iter<'a, Line, Requests>>,
     /// The first request of each line with the present priority, and the rest of the line.
-    first: BTreeMap<Place, (&'a Waiting, Rest<'a>)>,
+    first: BTreeMap<QueuePosition, (&'a Waiting, Rest<'a>)>,
     /// GPU time of the users and groups, including that for requests which came first.
     used: GpuTime<'a>,
 }
@@ -114,7 +114,7 @@ impl Queue {
 }
 
 impl<'a> InOrder<'a> {
-    fn place(&self, waiting: &Waiting) -> Place {
+    fn place(&self, waiting: &Waiting) -> QueuePosition {
         let attempt = waiting.request.attempt;
         let tier = match Tier::of(&waiting.request) {
             Tier::Short if self.favoured.short_in_a_row >= SHORT_IN_A_ROW => Tier::Usual,

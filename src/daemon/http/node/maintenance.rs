@@ -24,7 +24,7 @@ use crate::daemon::http::{Api, Peer, no_such_path, remote};
 use crate::daemon::inbox;
 use crate::daemon::mesh::reach::answers_at;
 use crate::daemon::upgrade::{Health, Upgrades, in_upgrade};
-use crate::fs::places::Places;
+use crate::fs::permits::Permits;
 use crate::model::files::FileHash;
 use crate::model::id::NodeId;
 use crate::model::report::GpuHealth;
@@ -44,14 +44,14 @@ pub(in crate::daemon) struct Maintenance {
     upgrades: Arc<Upgrades>,
     setup: Setup,
     /// Limits how often each member is dialled at once.
-    dials: Places,
+    dials: Permits,
 }
 
 impl Maintenance {
     pub(in crate::daemon) fn new(config: &Config, upgrades: Arc<Upgrades>) -> Self {
         let program = shown_program(&config.paths.dir.join("tasks")).join("gpuvine");
         let setup = Setup { program, nvml_library: config.nvml_library.clone() };
-        Self { upgrades, setup, dials: Places::default() }
+        Self { upgrades, setup, dials: Permits::default() }
     }
 
     pub(in crate::daemon::http) fn refuse_in_trial(&self) -> Result<(), ApiError> {

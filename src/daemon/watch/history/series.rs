@@ -25,7 +25,7 @@ const LINE_MAX: u64 = 256 * 1024;
 const CHECKSUM_DIGITS: usize = 8;
 
 /// A place in the usage: the start of a file, and an offset in it.
-pub(crate) type Place = (WallTime, u64);
+pub(crate) type UsagePosition = (WallTime, u64);
 
 /// One kind of records.
 #[derive(Debug)]
@@ -99,13 +99,16 @@ impl Folder {
     }
 
     /// Where the usage ends: the start of its last file, and the length of that.
-    pub(super) fn end(&self) -> io::Result<Place> {
-        let Some(start) = self.starts(&USAGE)?.pop() else { return Ok(Place::default()) };
+    pub(super) fn end(&self) -> io::Result<UsagePosition> {
+        let Some(start) = self.starts(&USAGE)?.pop() else { return Ok(UsagePosition::default()) };
         Ok((start, self.file(&USAGE, start).metadata()?.len()))
     }
 
     /// The next bytes of the usage for a copy that ends at a place, and where they belong.
-    pub(super) fn piece_after(&self, end: Place) -> io::Result<Option<(Place, Vec<u8>)>> {
+    pub(super) fn piece_after(
+        &self,
+        end: UsagePosition,
+    ) -> io::Result<Option<(UsagePosition, Vec<u8>)>> {
         for start in self.starts(&USAGE)?.into_iter().filter(|start| *start >= end.0) {
             let (mut file, mut bytes) = (File::open(self.file(&USAGE, start))?, Vec::new());
             let offset = file.seek(io::SeekFrom::Start(if start == end.0 { end.1 } else { 0 }))?;
@@ -119,10 +122,10 @@ impl Folder {
     /// Adds a piece to a copy, if it is the next one. Returns where the copy ends.
     pub(super) fn add_piece(
         &self,
-        (start, offset): Place,
+        (start, offset): UsagePosition,
         bytes: &[u8],
         now: WallTime,
-    ) -> io::Result<Place> {
+    ) -> io::Result<UsagePosition> {
         let end = self.end()?;
         let is_next = (start, offset) == end || start > end.0 && offset == 0;
         let is_valid =

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::Installation;
-use crate::runtime::prepare::places::Place;
+use crate::runtime::prepare::places::InstallFolder;
 use crate::runtime::prepare::{PrepareError, output};
 
 /// Most files that are read for one list. Only the options in further ones are missed.
@@ -80,7 +80,7 @@ pub(super) fn rebuild_folders(
     installation: &Installation<'_>,
     list: &Path,
     uv: &mut Command,
-) -> io::Result<Option<Place>> {
+) -> io::Result<Option<InstallFolder>> {
     let is_folder = |path: &str| {
         let plain = path.split('[').next().unwrap_or_default();
         (plain == "." || plain.contains('/')) && installation.folder().join(plain).is_dir()

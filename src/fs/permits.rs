@@ -6,10 +6,10 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A limited number of places; by default only for the parts. Cheap to clone.
+/// A limited number of permits; by default only for the parts. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Places {
-    /// Those of a part come before those that it is a part of, so that nobody takes a place from
+pub(crate) struct Permits {
+    /// Those of a part come before those that it is a part of, so that nobody takes a permit from
     /// others while waiting for an own one.
     limits: Vec<Arc<Semaphore>>,
     parts: Arc<Mutex<BTreeMap<String, Weak<Semaphore>>>>,
@@ -17,14 +17,14 @@ pub(crate) struct Places {
 
 /// Is given back when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place(#[expect(dead_code, reason = "see above")] Vec<OwnedSemaphorePermit>);
+pub(crate) struct Permit(#[expect(dead_code, reason = "see above")] Vec<OwnedSemaphorePermit>);
 
-impl Places {
+impl Permits {
     pub(crate) fn new(all: u32) -> Self {
         Self { limits: vec![Arc::new(Semaphore::new(all as usize))], parts: Arc::default() }
     }
 
-    /// The same places for one user, who can have only so many at once.
+    /// The same permits for one user, who can have only so many at once.
     pub(crate) fn part(&self, user: &str, max: usize) -> Self {
         let mut parts = self.parts.lock();
         parts.retain(|_, part| part.strong_count() > 0);
@@ -38,20 +38,20 @@ impl Places {
         Self { limits, ..self.clone() }
     }
 
-    /// Waits for a place.
-    pub(crate) async fn take(&self) -> Place {
+    /// Waits for a permit.
+    pub(crate) async fn take(&self) -> Permit {
         let mut taken = Vec::with_capacity(self.limits.len());
         for limit in &self.limits {
             // It is never closed.
             taken.extend(Arc::clone(limit).acquire_owned().await.ok());
         }
-        Place(taken)
+        Permit(taken)
     }
 
-    /// Takes a place if one is free.
-    pub(crate) fn try_take(&self) -> Option<Place> {
+    /// Takes a permit if one is free.
+    pub(crate) fn try_take(&self) -> Option<Permit> {
         let taken = self.limits.iter().map(|limit| Arc::clone(limit).try_acquire_owned().ok());
-        taken.collect::<Option<_>>().map(Place)
+        taken.collect::<Option<_>>().map(Permit)
     }
 }
 
@@ -63,11 +63,11 @@ mod tests {
 
     #[tokio::test]
     async fn no_user_can_take_all_places() {
-        let places = Places::new(3);
-        let of = |user| places.part(user, 2);
+        let permits = Permits::new(3);
+        let of = |user| permits.part(user, 2);
         let mut taken = vec![of("ada").take().await, of("ada").take().await];
         assert!(of("ada").try_take().is_none());
-        // Who waits for an own place takes none from others.
+        // Who waits for an own permit takes none from others.
         let (ada, bob) = (of("ada"), of("bob"));
         let mut waits = Box::pin(ada.take());
         assert!(waits.as_mut().now_or_never().is_none());
