@@ -7,7 +7,18 @@ use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+
 use crate::model::time::{Duration, Instant, WallTime};
+
+/// A time in the time zone of this machine, or of the variable `TZ`.
+pub(crate) fn local(time: WallTime) -> ZonedDateTime {
+    let millis = i64::try_from(time.0).unwrap_or(i64::MAX);
+    Timestamp::from_millisecond(millis)
+        .unwrap_or(Timestamp::MAX)
+        .to_zoned_datetime(TimeZone::system())
+}
 
 /// The current time, for timers.
 pub fn now() -> Instant {

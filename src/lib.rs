@@ -43,6 +43,8 @@ pub mod runtime;
 #[cfg(feature = "daemon")]
 mod signals;
 #[cfg(feature = "daemon")]
+mod slurm;
+#[cfg(feature = "daemon")]
 mod steps;
 #[cfg(feature = "daemon")]
 pub mod store;

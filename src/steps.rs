@@ -52,7 +52,7 @@ const PASSED_ON: [(Signal, i32); 6] = [
 /// Seconds between SIGTERM and SIGKILL for the processes of a step.
 const GRACE_SECS: u64 = 30;
 
-/// Runs the keeper of a task. The arguments are its [`Setup`](crate::client::job::steps::Setup) as
+/// Runs the keeper of a task. The arguments are its [`Setup`](crate::slurm::setup::Setup) as
 /// JSON, and the command of the job.
 pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
     run(keeper::run(arguments))

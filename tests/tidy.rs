@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 21] = [
+const IMPORTS: [(&str, &[&str]); 22] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -93,14 +93,15 @@ const IMPORTS: [(&str, &[&str]); 21] = [
     ("wire", &["core::mesh", "model"]),
     ("api", &["core", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
-    ("client", &["api", "clock", "config", "content", "fs", "model", "runtime", "wire"]),
+    ("client", &["api", "clock", "config", "content", "fs", "model", "runtime", "slurm", "wire"]),
     ("fs", &["model"]),
     ("content", &["clock", "fs", "model", "runtime", "wire"]),
     ("gpu", &["clock", "model"]),
     ("inside", &["model", "wire"]),
     ("net", &["core::mesh", "core::policy", "model", "wire"]),
     ("runtime", &["clock", "fs", "model"]),
-    ("steps", &["api", "client", "clock", "inside", "model", "runtime", "signals", "wire"]),
+    ("slurm", &["model"]),
+    ("steps", &["api", "clock", "inside", "model", "runtime", "signals", "slurm", "wire"]),
     ("store", &["auth", "clock", "core::jobs", "model"]),
 ];
 
@@ -355,7 +356,7 @@ fn nothing_is_left_to_be_done() {
 /// The files that may contain unsafe code, and why.
 const UNSAFE: [&str; 10] = [
     // Limits of a child are set between `fork` and `exec`.
-    "src/client/job/limits.rs",
+    "src/slurm/limits.rs",
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
     // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.

@@ -133,7 +133,7 @@ async fn by_day(
     since: WallTime,
     end: WallTime,
 ) -> Result<Usage, Failure> {
-    let offset = |at: u64| when::local(WallTime(at)).offset().seconds();
+    let offset = |at: u64| clock::local(WallTime(at)).offset().seconds();
     let starts = starts_of_offsets(since.0, end.0, offset);
     let text = |at: &u64| format!("{:.3}", WallTime(*at));
     let mut all = Usage { since: text(&since.0), ..Usage::default() };

@@ -1,6 +1,5 @@
 //! One typed description of a job, whichever source or front end it comes from.
 
-pub(crate) mod limits;
 mod merge;
 pub(crate) mod notify;
 pub(crate) mod output;
@@ -18,7 +17,7 @@ use bytesize::ByteSize;
 pub(crate) use self::merge::{Merge, merge_fields};
 use self::notify::NotifyOptions;
 use self::output::OutputOptions;
-use self::processes::{Processes, Shares};
+use self::processes::Shares;
 use self::time_limit::{duration, restart_on, warning};
 use super::{Error, when};
 use crate::api::{ExpectedEnd, SubmitAfter};
@@ -32,6 +31,8 @@ use crate::model::memory_size;
 use crate::model::request::PRIORITY_MAX;
 use crate::model::task::Warning;
 use crate::model::time::WallTime;
+use crate::slurm::processes::Processes;
+use crate::slurm::setup::Setup;
 
 pub(crate) const PRIORITIES: RangeInclusive<i64> = -(PRIORITY_MAX as i64)..=PRIORITY_MAX as i64;
 
@@ -50,7 +51,7 @@ pub(crate) struct Job {
     /// Whether the command starts the processes on all nodes itself, with `srun` or `mpirun`.
     pub(crate) starts_steps: bool,
     /// What the keeper of its steps is told.
-    pub(crate) setup: steps::Setup,
+    pub(crate) setup: Setup,
     /// Lines for `sh` that run first on the first node.
     pub(crate) prelude: Vec<String>,
     /// Whether it is only checked: `--test-only`.

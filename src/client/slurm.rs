@@ -2,7 +2,6 @@
 
 pub(crate) mod differences;
 pub(crate) mod getopt;
-pub(crate) mod hostlist;
 pub(crate) mod job;
 
 use std::collections::BTreeSet;
@@ -10,7 +9,6 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Read as _;
-use std::num::NonZeroU32;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -25,6 +23,8 @@ use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
 use crate::model::request::PRIORITY_MAX;
 use crate::model::saved_text::plain;
+use crate::slurm::hostlist;
+use crate::slurm::processes::count;
 
 /// The options of all three programs, and of Pyxis, their plugin for containers. See
 /// [`getopt::scan`].
@@ -310,10 +310,6 @@ pub(crate) fn time_limit(value: &str) -> Result<u64, String> {
         true => Ok(0),
         false => duration(value),
     }
-}
-
-pub(crate) fn count(value: &str) -> Result<NonZeroU32, String> {
-    value.parse().map_err(|_| "it is not a number from 1".into())
 }
 
 fn node_count(value: &str) -> Result<u32, String> {

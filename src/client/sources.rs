@@ -13,13 +13,13 @@ use std::path::Path;
 use self::interpreter::{run_file, warning};
 pub(crate) use self::script::{FUNCTIONS, STDIN, Script};
 use super::Error;
-use super::job::limits::Limits;
 use super::job::output::shell_word;
 use super::job::{Job, JobOptions, Merge as _, notify, steps};
 use super::progress::Progress;
 use super::project::{NO_PROJECT, Project};
 use super::slurm::{self, SlurmOptions};
 use crate::model::text::printable;
+use crate::slurm::limits::Limits;
 
 /// Options in a script that only `sbatch` follows.
 const OF_SBATCH: [&str; 5] = ["parsable", "partition", "requeue", "wait", "wrap"];

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use futures::future::OptionFuture;
 
 use super::job::Job;
-use super::job::limits::own_umask;
 use super::pipeline::{self, Asked, Planner};
 use super::progress::{Notice, Progress, when_ready};
 use super::project::data::{self, Data};
@@ -24,6 +23,7 @@ use crate::content::hash;
 use crate::model::compat::task::{ResultFiles, TaskOptions};
 use crate::model::text::printable;
 use crate::runtime::environment::JOB_NAME;
+use crate::slurm::limits::own_umask;
 
 /// The default of `--upload-max` for the project.
 const UPLOAD_MAX: u64 = 200_000_000;

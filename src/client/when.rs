@@ -4,7 +4,7 @@ use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
-use crate::clock;
+use crate::clock::{self, local};
 use crate::model::time::{Duration, WallTime, parse_duration};
 
 /// Parses a time in the past: `2h` is two hours ago, and `18:00` the last time it was 18:00.
@@ -30,15 +30,7 @@ pub(crate) fn future(text: &str) -> Result<WallTime, String> {
     time.map(|WallTime(millis)| WallTime(millis.next_multiple_of(1_000)))
 }
 
-/// A time in the time zone of this machine, or of the variable `TZ`.
-pub(crate) fn local(time: WallTime) -> ZonedDateTime {
-    let millis = i64::try_from(time.0).unwrap_or(i64::MAX);
-    Timestamp::from_millisecond(millis)
-        .unwrap_or(Timestamp::MAX)
-        .to_zoned_datetime(TimeZone::system())
-}
-
-/// The same as text: `2026-12-18 14:02:11`.
+/// A time in the time zone of this machine, as text: `2026-12-18 14:02:11`.
 pub(crate) fn local_text(time: WallTime) -> String {
     let time = local(time);
     format!("{} {:02}:{:02}:{:02}", time.date(), time.hour(), time.minute(), time.second())

@@ -20,11 +20,11 @@ use super::messages::{Answer, Order, Report, Request, Started, Step};
 use super::place::identity;
 use super::printer::Printer;
 use super::{GRACE_SECS, PASSED_ON, tell};
-use crate::client::job::limits::Limits;
-use crate::client::job::limits::own_umask;
-use crate::client::job::output::{Piece, pieces};
 use crate::model::exit_status::ExitStatus;
 use crate::model::time::Duration;
+use crate::slurm::limits::Limits;
+use crate::slurm::limits::own_umask;
+use crate::slurm::patterns::{Piece, pieces};
 
 /// A second Ctrl-C within this time kills the processes.
 const TWICE_WITHIN: Duration = Duration::from_secs(1);

@@ -26,14 +26,13 @@ use super::place::{KeeperContext, task_client};
 use super::router::{Effect, Router};
 use super::{PASSED_ON, memory, tell};
 use crate::api::client::ClientError;
-use crate::client::job::steps::{Allocation, Receivers};
-use crate::client::when;
 use crate::clock;
 use crate::inside::KEEPER_SOCKET;
 use crate::model::change::JobChange;
 use crate::model::exit_status::ExitStatus;
 use crate::model::time::Duration;
 use crate::runtime::{JOB_ENDS, TIME_IS_OVER, not_started};
+use crate::slurm::setup::{Allocation, Receivers};
 use crate::wire::short_path::ShortPath;
 use crate::wire::stream::{Ends, split};
 
@@ -339,7 +338,7 @@ impl Keeper {
         let KeeperContext { setup, rank, .. } = &self.place;
         if !std::mem::replace(&mut self.is_ending, true) && setup.follows_slurm() && *rank == 0 {
             let (job, node) = (self.place.text("SLURM_JOB_ID"), self.place.text("GPUVINE_NODE"));
-            let at = when::local(clock::wall()).strftime("%Y-%m-%dT%H:%M:%S").to_string();
+            let at = clock::local(clock::wall()).strftime("%Y-%m-%dT%H:%M:%S").to_string();
             let why = if signal == TIME_IS_OVER { " DUE TO TIME LIMIT" } else { "" };
             tell(&format!("slurmstepd: error: *** JOB {job} ON {node} CANCELLED AT {at}{why} ***"));
         }

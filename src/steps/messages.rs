@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::binding::Binding;
-use crate::client::job::limits::Limits;
-use crate::client::job::steps::Receivers;
 use crate::model::command_line::StepView;
 use crate::model::exit_status::ExitStatus;
 use crate::model::stream::Output;
+use crate::slurm::limits::Limits;
+use crate::slurm::setup::Receivers;
 
 /// To a keeper.
 #[derive(Clone, Debug, Serialize, Deserialize)]

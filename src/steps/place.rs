@@ -16,13 +16,13 @@ use serde_bytes::ByteBuf;
 use super::commands::{self, quoted, script};
 use super::messages::{Folder, NodeFacts};
 use crate::api::client::Client;
-use crate::client::job::processes::TASKS;
-use crate::client::job::steps::Setup;
-use crate::client::slurm::hostlist;
 use crate::inside::{STEPS_FOLDER, steps_folder};
 use crate::model::compat::variables::{FOR_KEEPER, PROJECT_DIR};
 use crate::runtime::environment::{PROGRAM, TASK_KEY, TASK_SOCKET};
 use crate::runtime::{REMOTE, find_program};
+use crate::slurm::hostlist;
+use crate::slurm::processes::TASKS;
+use crate::slurm::setup::Setup;
 use crate::wire::short_path::ShortPath;
 
 /// The variable with the names of a job's nodes, by rank and without ranges.

@@ -14,8 +14,8 @@ use super::layout::Share;
 use super::messages::{Change, Folder, NodeFacts, Part, Process, Started, Step};
 use super::place::{KeeperContext, counts};
 use super::printer::Printer;
-use crate::client::job::output::{NO_INDEX, Piece, pieces};
-use crate::client::job::processes::TASKS;
+use crate::slurm::patterns::{NO_INDEX, Piece, pieces};
+use crate::slurm::processes::TASKS;
 
 /// The ports from which a step takes one. The system gives none of them to outgoing connections.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;

@@ -16,9 +16,9 @@ use crate::api::disk::OutputFollower;
 use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
 use crate::cli::logs::write;
-use crate::client::job::limits::own_umask;
 use crate::client::job::output::{OutputOptions, expand};
 use crate::model::stream::Output;
+use crate::slurm::limits::own_umask;
 
 /// Starts `gpuvine attach` in the background. It writes the output of a detached job and ends with
 /// it. It runs as the user, so it may write what the user may write.

@@ -7,12 +7,11 @@ use super::nodes::ALL;
 use crate::api::{JobReason, JobStatus, JobView};
 use crate::cli::exit::Failure;
 use crate::client::job::output::expand;
-use crate::client::slurm::hostlist;
-use crate::client::when;
 use crate::clock;
 use crate::model::results::DeliveryState;
 use crate::model::task::Outcome;
 use crate::model::time::WallTime;
+use crate::slurm::hostlist;
 
 /// One line of a list.
 #[derive(Clone, Debug)]
@@ -157,7 +156,7 @@ pub(super) struct Style {
 
 impl Style {
     fn time(self, time: Option<WallTime>) -> String {
-        let text = time.map(|time| when::local(time).strftime("%Y-%m-%dT%H:%M:%S").to_string());
+        let text = time.map(|time| clock::local(time).strftime("%Y-%m-%dT%H:%M:%S").to_string());
         text.unwrap_or_else(|| self.no_time.into())
     }
 

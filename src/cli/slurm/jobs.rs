@@ -10,8 +10,8 @@ use crate::api::client::{Client, ClientError};
 use crate::api::{Code, JobReason, JobStatus, JobView};
 use crate::cli::exit::Failure;
 use crate::cli::stderr;
-use crate::client::slurm::hostlist;
 use crate::model::array::{Array, ELEMENTS_MAX};
+use crate::slurm::hostlist;
 
 /// Digits of the number of a job. An element's own number has its index behind them.
 const DIGITS: usize = 10;

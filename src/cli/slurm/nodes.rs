@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use crate::api::client::Client;
 use crate::api::{GpuStatus, GpuView, NodeStatus, NodeView};
 use crate::cli::exit::Failure;
-use crate::client::slurm::hostlist;
 pub(super) use crate::client::slurm::job::ALL;
 use crate::model::text::name_order;
+use crate::slurm::hostlist;
 
 /// The label that names the partition of a node.
 pub(super) const PARTITION: &str = "partition";

@@ -9,11 +9,11 @@ use super::{Options, print, split_list};
 use crate::api::client::Client;
 use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
-use crate::client::slurm::hostlist;
 use crate::client::when;
 use crate::model::command_line::StepView;
 use crate::model::exit_status::ExitStatus;
 use crate::model::time::WallTime;
+use crate::slurm::hostlist;
 
 pub(super) const OPTIONS: &str = "accounts:A= allclusters:L allocations:X allusers:a brief:b clusters:M= \
     delimiter= duplicates:D endtime:E= fields= format:o= jobs:j= name= noconvert nodelist:N= \

@@ -10,8 +10,8 @@ use crate::api::JobStatus;
 use crate::api::client::Client;
 use crate::cli::cancel::cancel;
 use crate::cli::exit::{Exit, Failure};
-use crate::client::job::steps::Receivers;
 use crate::client::job::time_limit::warning;
+use crate::slurm::setup::Receivers;
 use crate::steps::messages::Request;
 
 pub(super) const OPTIONS: &str = "account:A= batch:b clusters:M= full:f jobname= me name:n= nodelist:w= \

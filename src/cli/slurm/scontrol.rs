@@ -9,9 +9,9 @@ use super::squeue::{LISTED_FOR, NO_SUCH_ID};
 use super::{Options, VERSION, allows, print, sacct, update, verbatim};
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
-use crate::client::slurm::hostlist;
 use crate::client::slurm::job::CLUSTER;
 use crate::model::array::ELEMENTS_MAX;
+use crate::slurm::hostlist;
 use crate::steps::{host_of, tell};
 
 pub(super) const OPTIONS: &str = "all:a clusters:M= details:d oneliner:o quiet:Q verbose:v";

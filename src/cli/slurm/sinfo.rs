@@ -7,7 +7,7 @@ use super::nodes::{self, ALL, Node};
 use super::{Options, allows, print};
 use crate::api::client::Client;
 use crate::cli::exit::{Exit, Failure};
-use crate::client::slurm::hostlist;
+use crate::slurm::hostlist;
 
 pub(super) const OPTIONS: &str = "all:a clusters:M= exact:e format:o= Format:O= hide list-reasons:R local \
     long:l noconvert Node:N nodes:n= noheader:h partition:p= states:t= summarize:s verbose:v";

@@ -12,7 +12,6 @@ use super::{Options, print, sacct, split_list, step, verbatim};
 use crate::api::client::Client;
 use crate::api::{JobStatus, JobView};
 use crate::cli::exit::{Exit, Failure};
-use crate::client::when;
 use crate::clock;
 use crate::model::time::WallTime;
 
@@ -148,7 +147,7 @@ fn header(options: &Options, format: &Format) -> Vec<String> {
 
 /// The first line of a long list.
 pub(super) fn now() -> String {
-    when::local(clock::wall()).strftime("%a %b %d %H:%M:%S %Y").to_string()
+    clock::local(clock::wall()).strftime("%a %b %d %H:%M:%S %Y").to_string()
 }
 
 /// The lines for the steps that a job is running.

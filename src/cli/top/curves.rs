@@ -8,7 +8,7 @@ use super::canvas::{
     BAD, BOLD, FAINT, LEVELS, LOAD, MEMORY, Pen, WARNING, take_left, take_top, width,
 };
 use crate::api::history::{Curves, History};
-use crate::client::when;
+use crate::clock;
 use crate::model::time::WallTime;
 
 /// Narrowest chart.
@@ -136,7 +136,7 @@ fn chart(buffer: &mut Buffer, mut area: Rect, gpus: &[&Curves], metric: Metric) 
 
 /// A local time, as exact as a chart over `period` seconds needs it.
 fn time_label(secs: u64, period: u64) -> String {
-    let time = when::local(WallTime(secs.saturating_mul(1_000)));
+    let time = clock::local(WallTime(secs.saturating_mul(1_000)));
     let minute = format!("{:02}:{:02}", time.hour(), time.minute());
     match period {
         0..600 => format!("{minute}:{:02}", time.second()),

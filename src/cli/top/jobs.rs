@@ -13,7 +13,6 @@ use crate::api::mesh::{JobPage, MeshJob};
 use crate::api::{JobStatus, JobView};
 use crate::cli::jobs;
 use crate::cli::usage::span;
-use crate::client::when;
 use crate::clock;
 
 /// In a narrower queue, the reason of a job has a line of its own.
@@ -210,8 +209,8 @@ pub(super) fn reason(job: &JobView) -> Option<String> {
 /// Converts a word that begins with a time in UTC. The date of today is left out.
 fn local_time(word: &str) -> Option<String> {
     let (time, rest) = word.split_at(word.find('Z')? + 1);
-    let time = when::local(time.parse().ok()?);
-    let is_today = time.date() == when::local(clock::wall()).date();
+    let time = clock::local(time.parse().ok()?);
+    let is_today = time.date() == clock::local(clock::wall()).date();
     let date = if is_today { String::new() } else { format!("{} ", time.date()) };
     Some(format!("{date}{:02}:{:02}{rest}", time.hour(), time.minute()))
 }

@@ -7,9 +7,7 @@ use std::path::Path;
 use super::merge_fields;
 use crate::api::JobView;
 use crate::client::Error;
-
-/// What `%a` is in a job that is no array.
-pub(crate) const NO_INDEX: &str = "4294967294";
+use crate::slurm::patterns::{NO_INDEX, Piece, pieces};
 
 // Which files the user wants. No documentation: clap would show it as that of the command.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -32,17 +30,6 @@ merge_fields!(OutputOptions: output error open_mode);
 pub(crate) enum OpenMode {
     Append,
     Truncate,
-}
-
-/// A part of the name of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Piece {
-    Text(char),
-    /// A pattern. `%4t` is filled with zeros to four characters.
-    Value {
-        letter: char,
-        width: usize,
-    },
 }
 
 impl OutputOptions {
@@ -104,24 +91,6 @@ pub(crate) fn pattern(text: &str) -> Result<String, String> {
 fn names_element(text: &str) -> bool {
     let is_own = |piece: &Piece| matches!(piece, Piece::Value { letter: 'a' | 'j' | 'J', .. });
     pieces(text).is_ok_and(|pieces| pieces.iter().any(is_own))
-}
-
-/// Splits the name of a file at the patterns of Slurm.
-pub(crate) fn pieces(text: &str) -> Result<Vec<Piece>, String> {
-    let (mut pieces, mut rest) = (Vec::new(), text.chars().peekable());
-    while let Some(next) = rest.next() {
-        if next != '%' || rest.next_if_eq(&'%').is_some() {
-            pieces.push(Piece::Text(next));
-            continue;
-        }
-        let width = rest.next_if(char::is_ascii_digit).and_then(|digit| digit.to_digit(10));
-        let letter = rest.next().filter(|letter| value(*letter, None).is_some());
-        let letter = letter.ok_or_else(|| {
-            format!("`{text}`: use %j, %A, %a, %x, %u, %N, %n, %t, or %% for a percent sign")
-        })?;
-        pieces.push(Piece::Value { letter, width: width.unwrap_or(0) as usize });
-    }
-    Ok(pieces)
 }
 
 /// Replaces the patterns in the name of a file.

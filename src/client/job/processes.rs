@@ -1,24 +1,13 @@
 //! `--ntasks-per-node`: several processes of one command on each node, and Slurm's options for what
 //! each of them gets.
 
-use std::fmt;
 use std::num::NonZeroU32;
-use std::str::FromStr;
 
 use super::{JobOptions, merge_fields};
 use crate::client::Error;
 use crate::model::gpu_spec::GpuSpec;
 use crate::model::memory_size;
-
-/// Tells `srun` the number of processes of a job whose nodes do not all have as many.
-pub(crate) const TASKS: &str = "GPUVINE_NTASKS";
-
-/// How many processes a command has on each node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) enum Processes {
-    ForEachGpu,
-    Number(NonZeroU32),
-}
+use crate::slurm::processes::{Processes, TASKS};
 
 // What each process, GPU or CPU of a job gets, as in Slurm. Not in the help: `--gpus`, `--cpus`
 // and `--mem` say the same for the whole job. No documentation: clap would show it as that of the
@@ -166,34 +155,4 @@ pub(crate) fn add_up(args: &mut JobOptions, starts_steps: bool) -> Result<(), Er
     let sum = of_gpus.or(of_cpus).map(|(each, count)| each.saturating_mul(count.into()));
     args.mem = args.mem.or_else(|| sum.filter(|bytes| *bytes > 0));
     Ok(())
-}
-
-impl FromStr for Processes {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "gpu" => Ok(Self::ForEachGpu),
-            _ => text.parse().map(Self::Number).map_err(|_| "neither a number nor `gpu`"),
-        }
-    }
-}
-
-impl fmt::Display for Processes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ForEachGpu => f.write_str("gpu"),
-            Self::Number(number) => number.fmt(f),
-        }
-    }
-}
-
-impl Processes {
-    /// Their number, with so many GPUs on the node.
-    pub(crate) fn number(self, gpus: u32) -> u32 {
-        match self {
-            Self::ForEachGpu => gpus.max(1),
-            Self::Number(number) => number.get(),
-        }
-    }
 }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use super::{SlurmOptions, differences, nice};
 use crate::client::Error;
-use crate::client::job::limits::Limits;
-use crate::client::job::limits::own_umask;
 use crate::client::job::output::OpenMode;
-use crate::client::job::steps::{Receivers, Setup};
 use crate::client::job::{Job, JobOptions, Merge as _, processes};
 use crate::client::project::Project;
 use crate::model::command_line::Details;
+use crate::slurm::limits::Limits;
+use crate::slurm::limits::own_umask;
+use crate::slurm::setup::{Receivers, Setup};
 
 /// The default partition, which has all nodes.
 pub(crate) const ALL: &str = "all";

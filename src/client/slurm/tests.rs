@@ -1,10 +1,10 @@
-//! Tests of Slurm's options and lists.
+//! Tests of Slurm's options.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::api::ExpectedEnd;
-use crate::client::job::processes::Processes;
+use crate::slurm::processes::Processes;
 
 fn words(line: &str) -> Vec<OsString> {
     shlex::split(line).unwrap().into_iter().map(OsString::from).collect()
@@ -82,24 +82,7 @@ fn what_would_change_the_result_is_refused_by_name() {
     }
 }
 
-#[test]
-fn lists_of_nodes_have_ranges() {
-    let names = hostlist::expand("gpu[08-10,3],login,r[1-2]n[1-2]").unwrap();
-    assert_eq!(names.join(" "), "gpu08 gpu09 gpu10 gpu3 login r1n1 r1n2 r2n1 r2n2");
-    assert_eq!(hostlist::compress(&names), "gpu[08-10,3],login,r1n[1-2],r2n[1-2]");
-    for wrong in ["n[", "n[2-1]", "n[a]", "n[0-4000000000]", "n[0-999][0-999]"] {
-        assert!(hostlist::expand(wrong).is_err(), "{wrong}");
-    }
-}
-
 proptest! {
-    #[test]
-    fn a_list_has_the_names_that_it_was_made_of(
-        names in prop::collection::vec("[ab][0-2]{0,2}", 0..12),
-    ) {
-        prop_assert_eq!(hostlist::expand(&hostlist::compress(&names)), Ok(names));
-    }
-
     #[test]
     fn no_line_panics(line in prop::collection::vec("-{0,2}[a-zA-Z=é\\[\\],0-9-]{0,8}", 0..5)) {
         let words: Vec<OsString> = line.into_iter().map(OsString::from).collect();

@@ -1,7 +1,7 @@
 //! What a step takes from the variables of its job.
 
 use super::Context;
-use crate::client::job::processes::TASKS;
+use crate::slurm::processes::TASKS;
 use crate::steps::binding::Binding;
 use crate::steps::messages::Shape;
 

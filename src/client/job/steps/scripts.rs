@@ -5,9 +5,9 @@ use std::ffi::OsString;
 
 use data_encoding::HEXLOWER;
 
-use super::Setup;
 use crate::client::job::JobOptions;
-use crate::client::job::processes::Processes;
+use crate::slurm::processes::Processes;
+use crate::slurm::setup::Setup;
 
 /// Starts a command that finds `srun` and `scontrol`. On several nodes, it runs on the first one,
 /// and the others wait for what it starts there.

@@ -4,13 +4,13 @@
 use data_encoding::BASE64;
 
 use crate::api::Submit;
-use crate::client::job::steps::COPIES;
 use crate::core::jobs::ExpectedEnd;
 use crate::model::command_line::{CommandLine, Details};
 use crate::model::memory_size;
 use crate::model::service::Service;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
+use crate::slurm::processes::COPIES;
 
 /// A variable that `gpuvine run` sets.
 const PROCESSES: &str = "SLURM_NTASKS_PER_NODE";

@@ -82,3 +82,29 @@ pub(crate) fn ranges(numbers: &[impl AsRef<str>]) -> String {
     });
     runs.collect::<Vec<_>>().join(",")
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn lists_of_nodes_have_ranges() {
+        let names = expand("gpu[08-10,3],login,r[1-2]n[1-2]").unwrap();
+        assert_eq!(names.join(" "), "gpu08 gpu09 gpu10 gpu3 login r1n1 r1n2 r2n1 r2n2");
+        assert_eq!(compress(&names), "gpu[08-10,3],login,r1n[1-2],r2n[1-2]");
+        for wrong in ["n[", "n[2-1]", "n[a]", "n[0-4000000000]", "n[0-999][0-999]"] {
+            assert!(expand(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_list_has_the_names_that_it_was_made_of(
+            names in prop::collection::vec("[ab][0-2]{0,2}", 0..12),
+        ) {
+            prop_assert_eq!(expand(&compress(&names)), Ok(names));
+        }
+    }
+}
