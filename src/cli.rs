@@ -74,7 +74,7 @@ use self::exit::{Exit, Failure};
 use self::output::Printer;
 use crate::api::DELIVER;
 use crate::client::job::JobOptions;
-use crate::client::{explain_numbers, progress, sources};
+use crate::client::{explain_numbers, sources};
 
 /// Share the GPUs of many machines, without a head node
 #[derive(Debug, clap::Parser)]
@@ -259,7 +259,7 @@ fn parse_run(arguments: &[OsString]) -> Option<ArgMatches> {
 /// Parses the command line and runs the subcommand. `arguments` start with the program's name.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut arguments: Vec<OsString> = arguments.into_iter().collect();
-    progress::WARN.get_or_init(|| stderr::message);
+    crate::warnings::print_with(stderr::message);
     if let Some(exit) = slurm::main(&arguments) {
         return exit;
     }

@@ -13,11 +13,9 @@
 mod error;
 pub(crate) mod in_place;
 pub(crate) mod job;
-pub(crate) mod local_peer;
 pub(crate) mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod project;
-pub(crate) mod proxy;
 pub(crate) mod results;
 pub(crate) mod slurm;
 pub(crate) mod sources;

@@ -39,6 +39,8 @@ pub mod model;
 #[cfg(feature = "daemon")]
 pub mod net;
 #[cfg(feature = "daemon")]
+mod proxy;
+#[cfg(feature = "daemon")]
 pub mod runtime;
 #[cfg(feature = "daemon")]
 mod signals;
@@ -48,6 +50,8 @@ mod slurm;
 mod steps;
 #[cfg(feature = "daemon")]
 pub mod store;
+#[cfg(feature = "daemon")]
+mod warnings;
 pub mod wire;
 
 /// Compiles the example of the manual.

@@ -80,7 +80,7 @@ fn lines_with(source: &Source, words: &[&str]) -> Vec<usize> {
 
 /// Allowed imports: each part, and the parts that it may import besides itself. Parts that are not
 /// listed (`cli`, `daemon`) may import everything; `cli` has a rule of its own.
-const IMPORTS: [(&str, &[&str]); 22] = [
+const IMPORTS: [(&str, &[&str]); 23] = [
     ("model", &[]),
     ("core::mesh", &["model"]),
     ("core::scheduler", &["model"]),
@@ -94,6 +94,7 @@ const IMPORTS: [(&str, &[&str]); 22] = [
     ("api", &["core", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
     ("client", &["api", "clock", "config", "content", "fs", "model", "runtime", "slurm", "wire"]),
+    ("proxy", &["api", "clock", "model", "wire"]),
     ("fs", &["model"]),
     ("content", &["clock", "fs", "model", "runtime", "wire"]),
     ("gpu", &["clock", "model"]),
@@ -104,6 +105,9 @@ const IMPORTS: [(&str, &[&str]); 22] = [
     ("steps", &["api", "clock", "inside", "model", "runtime", "signals", "slurm", "wire"]),
     ("store", &["auth", "clock", "core::jobs", "model"]),
 ];
+
+/// What all parts may import, except the core and the model.
+const FOR_ALL: [&str; 1] = ["warnings"];
 
 /// Whether a path is a module or an item in it.
 fn is_within(path: &str, module: &str) -> bool {
@@ -173,8 +177,10 @@ fn forbidden_imports(source: &Source) -> Vec<String> {
     let Some((part, may)) = IMPORTS.iter().find(|(part, _)| is_within(&module, part)) else {
         return Vec::new();
     };
+    let is_pure = ["core", "model"].iter().any(|pure| is_within(&module, pure));
+    let may = may.iter().chain(FOR_ALL.iter().filter(|_| !is_pure));
     let allowed = |path: &String| {
-        path.is_empty() || is_within(path, part) || may.iter().any(|may| is_within(path, may))
+        path.is_empty() || is_within(path, part) || may.clone().any(|may| is_within(path, may))
     };
     source.imports().into_iter().filter(|path| !allowed(path)).collect()
 }
@@ -275,6 +281,14 @@ fn the_core_is_pure() {
     );
     let bad = Source::new("src/core/x.rs", "use std::collections::HashMap;\n");
     assert_eq!(impure(&bad), [1]);
+}
+
+#[test]
+fn the_daemon_does_not_import_the_client() {
+    enforce("give what both need a place below them", |source| {
+        let is_daemon = source.path.starts_with("src/daemon");
+        if is_daemon { lines_with(source, &["crate::client"]) } else { Vec::new() }
+    });
 }
 
 #[test]

@@ -18,8 +18,8 @@ use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::services::{ServiceView, choose};
 use crate::client::progress::TRY_AGAIN;
-use crate::client::proxy::models::Models;
-use crate::client::proxy::{self, Audience, Named};
+use crate::proxy::models::Models;
+use crate::proxy::{self, Audience, Named};
 
 /// The ports from which a service gets one. Neither tasks nor outgoing connections get these.
 const PORTS: std::ops::Range<u16> = 12_000..18_000;

@@ -23,11 +23,11 @@ use super::output::Printer;
 use super::stderr;
 use crate::api::client::{Attached, Client, ClientError};
 use crate::api::{Code, messages};
-use crate::client::local_peer;
 use crate::client::progress::{Notice, TRY_AGAIN};
-use crate::client::proxy::accept;
 use crate::clock;
 use crate::model::time::Duration;
+use crate::proxy::accept;
+use crate::proxy::local_peer;
 use crate::wire::stream::join;
 
 /// How many of the next ports are tried if the wished one is in use.

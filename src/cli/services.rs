@@ -14,11 +14,11 @@ use crate::api::client::{Client, OutputReader, Wanted};
 use crate::api::services::ServiceView;
 use crate::api::{Code, JobView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
-use crate::client::proxy::keys::Keys;
 use crate::model::results::DeliveryState;
 use crate::model::stream::Latest;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
+use crate::proxy::keys::Keys;
 
 /// The lines of each output that are shown of a failed replica, and how long they are awaited.
 const LAST_LINES: u64 = 10;

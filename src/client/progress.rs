@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::io;
-use std::sync::OnceLock;
 
 use bytesize::ByteSize;
 
@@ -16,9 +15,6 @@ const SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// Time between two attempts while something is starting.
 pub(crate) const TRY_AGAIN: Duration = Duration::from_millis(100);
-
-/// Gets the warnings of code that runs on threads of its own, such as the scan of a project.
-pub(crate) static WARN: OnceLock<fn(&str)> = OnceLock::new();
 
 /// The user of a front end.
 pub(crate) trait Progress: Sync {

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use crate::api::client::Client;
-use crate::client::progress::WARN;
 use crate::clock;
 use crate::content::{self, Request, Serve};
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
+use crate::warnings::warn;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// How many nodes can get the data at the same time.
@@ -62,6 +62,6 @@ async fn answer(
         }
     };
     let told = format!("the data is not as it was when the job was submitted ({why})");
-    WARN.get().inspect(|warn| warn(&format!("{told}: press Ctrl-C, and run it again")));
+    warn(&format!("{told}: press Ctrl-C, and run it again"));
     Ok(false)
 }

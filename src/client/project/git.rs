@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 pub(in crate::client) use self::cache::summary;
 pub(in crate::client) use self::folders::GitFolders;
-use crate::client::progress::WARN;
+use crate::warnings::warn;
 
 /// Settings of a repository that would start programs, or contact other machines.
 const SETTINGS: [&str; 3] =
@@ -86,7 +86,7 @@ pub(in crate::client) fn warn_once(text: String) {
     static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut told = TOLD.lock();
     if !told.contains(&text) {
-        WARN.get().inspect(|warn| warn(&text));
+        warn(&text);
         told.insert(text);
     }
 }

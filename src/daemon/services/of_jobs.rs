@@ -10,11 +10,11 @@ use tokio::net::TcpListener;
 
 use super::Services;
 use crate::api::ApiError;
-use crate::client::proxy::{self, Audience, Upstream};
 use crate::daemon::executor::launch::services::Roles;
 use crate::model::service_call::{Claim, Purpose};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::proxy::{self, Audience, Upstream};
 use crate::wire::stream::{TaskStream, pipe};
 
 /// An outgoing connection may have got the port while the daemon was restarted.

@@ -5,6 +5,7 @@
 
 mod guard;
 pub(crate) mod keys;
+pub(crate) mod local_peer;
 pub(crate) mod models;
 
 use std::convert::Infallible;
@@ -28,14 +29,16 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::guard::Audience;
-use super::local_peer;
-use super::progress::{TRY_AGAIN, WARN};
 use crate::api::client::{Client, ClientError};
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::model::service_call::Purpose;
 use crate::model::time::Duration;
+use crate::warnings;
 use crate::wire::stream::{TaskStream, join};
+
+/// Time between two attempts after a failure of this machine, such as a lack of open files.
+const TRY_AGAIN: Duration = Duration::from_millis(100);
 
 /// Most connections to one port. Further ones are closed.
 const CONNECTIONS_MAX: usize = 4_096;
@@ -158,7 +161,7 @@ async fn pass_on(stream: TcpStream, audience: Audience, upstream: Arc<impl Upstr
 
 /// Only HTTP has a place for the reason of a refusal.
 fn warn(error: &ApiError) {
-    WARN.get().into_iter().for_each(|warn| warn(&error.message));
+    warnings::warn(&error.message);
 }
 
 async fn serve_http(mut stream: TcpStream, audience: &Audience, upstream: &impl Upstream) {
