@@ -7,6 +7,7 @@ mod guard;
 pub(crate) mod keys;
 pub(crate) mod local_peer;
 pub(crate) mod models;
+pub(crate) mod site;
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -6,10 +6,6 @@ use utoipa::{IntoParams, ToSchema};
 use super::history::ReservationView;
 use super::{GpuStatus, JobStatus, NodeStatus};
 
-/// Error code for a cursor whose events are gone. The client lists the jobs again, and continues
-/// with the cursor of that list.
-pub const CURSOR_EXPIRED: &str = "cursor_expired";
-
 /// The parameters of `GET /v1/events`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

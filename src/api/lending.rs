@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::model::text::{printable, shorten};
+use crate::model::time::minute_of_day;
 
 const DAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
-const DAY_MINUTES: u32 = 24 * 60;
 
 /// When a workstation is lent. All conditions have to hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -86,21 +86,10 @@ impl Hours {
         } else {
             times.split_once('-')?
         };
-        let (from, until) = (minute(from)?, minute(until)?);
+        let from = minute_of_day(from)?;
+        let until = minute_of_day(until)?;
         (from != until).then_some(Self { days, from, until })
     }
-}
-
-fn minute(text: &str) -> Option<u32> {
-    let clock = text.strip_suffix("am").or_else(|| text.strip_suffix("pm")).unwrap_or(text);
-    let (hour, minute) = clock.split_once(':').unwrap_or((clock, "0"));
-    let (mut hour, minute) =
-        (u32::from(hour.parse::<u8>().ok()?), u32::from(minute.parse::<u8>().ok()?));
-    if clock != text {
-        hour = Some(hour).filter(|it| (1..=12).contains(it))? % 12
-            + if text.ends_with("pm") { 12 } else { 0 };
-    }
-    Some(hour * 60 + minute).filter(|it| minute < 60 && *it <= DAY_MINUTES)
 }
 
 impl FromStr for Hours {

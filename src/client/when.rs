@@ -5,7 +5,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 use crate::clock::{self, local};
-use crate::model::time::{Duration, WallTime, parse_duration};
+use crate::model::time::{Duration, WallTime, minute_of_day, parse_duration};
 
 /// Parses a time in the past: `2h` is two hours ago, and `18:00` the last time it was 18:00.
 pub(crate) fn past(text: &str) -> Result<WallTime, String> {
@@ -86,14 +86,11 @@ fn time_of_day(text: &str) -> Option<Time> {
     if let Some((_, hour)) = words.iter().find(|(word, _)| *word == text) {
         return Time::new(*hour, 0, 0, 0).ok();
     }
-    let Some(clock) = text.strip_suffix("am").or_else(|| text.strip_suffix("pm")) else {
+    if !text.ends_with("am") && !text.ends_with("pm") {
         return with_two_digits(&text).parse().ok();
-    };
-    let (hour, minute) =
-        clock.trim_end().split_once(':').unwrap_or_else(|| (clock.trim_end(), "0"));
-    let hour: i8 = hour.parse().ok().filter(|hour| (1..=12).contains(hour))?;
-    Time::new(hour % 12 + if text.ends_with("pm") { 12 } else { 0 }, minute.parse().ok()?, 0, 0)
-        .ok()
+    }
+    let minutes = minute_of_day(&text)?;
+    Time::new(i8::try_from(minutes / 60).ok()?, i8::try_from(minutes % 60).ok()?, 0, 0).ok()
 }
 
 #[cfg(test)]

@@ -10,6 +10,22 @@ use serde::{Deserialize, Serialize};
 
 pub use std::time::Duration;
 
+/// Parses a time of day such as `9`, `18:30` or `6:30 pm`, as minutes after midnight. `24` is the
+/// end of the day.
+#[cfg(feature = "daemon")]
+pub(crate) fn minute_of_day(text: &str) -> Option<u32> {
+    let twelve_hours = text.strip_suffix("am").or_else(|| text.strip_suffix("pm"));
+    let clock = twelve_hours.unwrap_or(text).trim_end();
+    let (hour, minute) = clock.split_once(':').unwrap_or((clock, "0"));
+    let minute = minute.parse::<u32>().ok().filter(|minute| *minute < 60)?;
+    let hour = match (u32::from(hour.parse::<u8>().ok()?), twelve_hours) {
+        (hour, None) => hour,
+        (hour @ 1..=12, Some(_)) => hour % 12 + if text.ends_with("pm") { 12 } else { 0 },
+        _ => return None,
+    };
+    Some(hour * 60 + minute).filter(|minutes| *minutes <= 24 * 60)
+}
+
 /// Parses a duration with units, such as `30m`, `1h 30m` or `7d`. `M` is refused, because people
 /// write it for minutes and for months.
 #[cfg(feature = "daemon")]

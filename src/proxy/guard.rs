@@ -2,11 +2,11 @@
 
 use axum::extract::Request;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
-use hyper::http::uri::Authority;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 use super::keys::Keys;
+use super::site::{is_localhost, is_same_origin};
 use crate::api::{ApiError, Code};
 use crate::model::time::Duration;
 use crate::wire::stream::{Duplex, join};
@@ -74,10 +74,7 @@ fn header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
 /// Only the pages of the service itself may, and a link that the user clicks.
 fn refuse_pages(request: &Request) -> Result<(), ApiError> {
     let host = header(request, "host").unwrap_or("localhost");
-    let is_local = |host: Authority| {
-        ["localhost", "127.0.0.1", "[::1]"].contains(&&*host.host().to_lowercase())
-    };
-    if !host.parse().is_ok_and(is_local) {
+    if !is_localhost(host) {
         return Err(Code::WrongHost
             .error("this address answers only as localhost; for other names, use --listen"));
     }
@@ -86,8 +83,8 @@ fn refuse_pages(request: &Request) -> Result<(), ApiError> {
         && header(request, "sec-fetch-dest") == Some("document");
     let is_foreign = header(request, "sec-fetch-site")
         .is_some_and(|site| !["none", "same-origin"].contains(&site));
-    let has_other_origin = header(request, "origin")
-        .is_some_and(|origin| origin.strip_prefix("http://") != Some(host));
+    let has_other_origin =
+        header(request, "origin").is_some_and(|origin| !is_same_origin(origin, host));
     match has_other_origin || is_foreign && !is_click {
         true => Err(Code::WrongOrigin.error("other web pages may not call this service")),
         false => Ok(()),

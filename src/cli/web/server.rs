@@ -26,6 +26,7 @@ use super::assets::{self, Extension};
 use super::proxy::ProxyUrl;
 use crate::api::Code;
 use crate::cli::forward::listen_on;
+use crate::proxy::site::{host_name, is_localhost, is_same_origin};
 
 /// How often a free port of IPv4 may turn out to be in use for IPv6.
 const TRIES: usize = 10;
@@ -143,8 +144,7 @@ async fn answer(State(guard): State<Arc<Guard>>, request: Request, next: Next) -
     response
 }
 
-/// Refuses other sites, also those whose name resolves to this machine (DNS rebinding). The port in
-/// `Host` may be any, because `ssh -L` changes it.
+/// Refuses other sites, also those whose name resolves to this machine.
 fn check_site(headers: &HeaderMap, proxy: Option<&ProxyUrl>) -> Result<(), Refusal> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let refuse = |code: Code, told: String| {
@@ -154,12 +154,8 @@ fn check_site(headers: &HeaderMap, proxy: Option<&ProxyUrl>) -> Result<(), Refus
         Err(Refusal(StatusCode::FORBIDDEN, error))
     };
     let host = headers.get(HOST).map(text).unwrap_or_default();
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => name,
-        _ => &host,
-    };
-    let is_proxy = proxy.is_some_and(|proxy| proxy.host == name);
-    if !is_proxy && !["localhost", "127.0.0.1", "[::1]"].contains(&name) {
+    let is_proxy = proxy.is_some_and(|proxy| proxy.host == host_name(&host));
+    if !is_proxy && !is_localhost(&host) {
         return refuse(
             Code::WrongHost,
             format!("the page is served for localhost, not for `{host}`"),
@@ -167,7 +163,7 @@ fn check_site(headers: &HeaderMap, proxy: Option<&ProxyUrl>) -> Result<(), Refus
     }
     match headers.get(ORIGIN).map(text) {
         Some(origin) if proxy.is_some_and(|proxy| proxy.origin == origin) => Ok(()),
-        Some(origin) if origin.strip_prefix("http://") != Some(host.as_str()) => {
+        Some(origin) if !is_same_origin(&origin, &host) => {
             refuse(Code::WrongOrigin, format!("requests from `{origin}` are not accepted"))
         }
         _ => Ok(()),
