@@ -47,6 +47,8 @@ mod signals;
 #[cfg(feature = "daemon")]
 mod slurm;
 #[cfg(feature = "daemon")]
+mod spawn;
+#[cfg(feature = "daemon")]
 mod steps;
 #[cfg(feature = "daemon")]
 pub mod store;

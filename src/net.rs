@@ -51,6 +51,7 @@ pub(crate) use self::requests::Requests;
 use crate::core::mesh::message::{Gossip, Message};
 use crate::core::policy::Rights;
 use crate::model::id::{MeshId, NodeId};
+use crate::spawn;
 use crate::wire::stream::FrameRoom;
 
 /// A stream to a peer, for use with tokio.
@@ -232,7 +233,7 @@ pub fn start(config: Config) -> anyhow::Result<(Handle, mpsc::Receiver<Event>)> 
     let (events_out, events) = mpsc::channel(EVENTS_MAX);
     // Weak, because the network stops when its last handle is dropped.
     let commands = handle.commands.downgrade();
-    tokio::spawn(async move {
+    spawn::task(async move {
         while let Some(mut event) = unchecked.recv().await {
             if let Event::Unchecked(inner, receipt) = event {
                 if let Some((commands, judge)) = commands.upgrade().zip(judge(receipt, true)) {
@@ -259,7 +260,7 @@ pub(crate) fn start_unchecked(config: Config) -> anyhow::Result<(Handle, mpsc::R
     };
     let task =
         swarm_task::SwarmTask::new(config, shared.clone(), commands.downgrade(), events_out)?;
-    tokio::spawn(task.run(commands_in));
+    spawn::task(task.run(commands_in));
     Ok((Handle { commands, dropped: Arc::default(), shared }, events))
 }
 
@@ -309,7 +310,7 @@ impl Handle {
     /// Dials an address without knowing the peer. Resolves host names first.
     pub fn dial_address(&self, address: Multiaddr) {
         let handle = self.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             match dialer::resolve(address.clone()).await {
                 Ok(found) => {
                     found.into_iter().for_each(|one| handle.command(Command::DialAddress(one)));

@@ -35,6 +35,7 @@ use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::model::service_call::Purpose;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::warnings;
 use crate::wire::stream::{TaskStream, join};
 
@@ -210,7 +211,7 @@ async fn exchange(mut request: Request, server: TaskStream) -> hyper::Result<Res
     let mut http = hyper::client::conn::http1::Builder::new();
     let (mut sender, connection) =
         http.preserve_header_case(true).handshake(TokioIo::new(server)).await?;
-    tokio::spawn(connection.with_upgrades());
+    spawn::task(connection.with_upgrades());
     request.headers_mut().remove(EXPECT);
     let mut response = sender.send_request(request).await?;
     *response.version_mut() = Version::HTTP_11;

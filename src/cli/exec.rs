@@ -19,6 +19,7 @@ use crate::model::access::{Command, INPUT_AHEAD, ToTask, ToUser};
 use crate::model::stream::{Frame, Output, ProtocolError};
 use crate::model::time::Duration;
 use crate::signals::Signals;
+use crate::spawn;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// Starts the shell of the task's account, or else the best one that there is. Accounts that only
@@ -179,7 +180,7 @@ async fn talk(
 
 /// Prints on another thread, so that signals are handled if nobody reads.
 pub(super) async fn print(output: Output, bytes: Bytes) -> io::Result<()> {
-    match tokio::task::spawn_blocking(move || logs::print(output, &bytes)).await?? {
+    match spawn::blocking(move || logs::print(output, &bytes)).await?? {
         true => Err(io::ErrorKind::BrokenPipe.into()),
         false => Ok(()),
     }

@@ -13,6 +13,7 @@ use super::exit::Failure;
 use super::run::input::{keys, stdin};
 use crate::model::access::{TerminalSize, ToTask};
 use crate::model::stream::Frame;
+use crate::spawn;
 use crate::wire::stream::framed;
 
 /// What the program has changed in the terminal. `None` if it is not in raw mode.
@@ -172,7 +173,7 @@ impl UserInput {
     /// The input of a task whose own command has a terminal: these frames, as bytes.
     pub(super) fn framed(mut self) -> mpsc::Receiver<Bytes> {
         let (send, receive) = mpsc::channel(1);
-        tokio::spawn(async move {
+        spawn::task(async move {
             let mut next = Frame::Control(ToTask::Resize(size()));
             // Fails when the job has ended.
             while send.send(framed(&next)).await.is_ok() {

@@ -24,6 +24,7 @@ use crate::model::compat::task::{ResultFiles, TaskOptions};
 use crate::model::text::printable;
 use crate::runtime::environment::JOB_NAME;
 use crate::slurm::limits::own_umask;
+use crate::spawn;
 
 /// The default of `--upload-max` for the project.
 const UPLOAD_MAX: u64 = 200_000_000;
@@ -189,7 +190,7 @@ impl Sender<'_> {
         let Draft { submit, data, results, .. } = draft;
         let mut submit = Submit { results, ..submit };
         let may_pack = !data.is_empty() && data::without_packs(self.client).await?.is_none();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = spawn::blocking(move || {
             data.iter().map(|data| data.describe(may_pack)).collect::<Result<_, _>>()
         });
         let mut notice = Notice::new(self.progress, false);

@@ -43,6 +43,7 @@ use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Threads for all files that travel. Tasks and their output have others.
 const THREADS: u32 = 8;
@@ -234,7 +235,7 @@ impl Store {
         }
         self.folders.recent.add(manifest, Arc::clone(&decoded));
         let (store, arriving) = (self.clone(), Arc::clone(&decoded));
-        tokio::spawn(async move {
+        spawn::task(async move {
             let folders = store.folders.clone();
             if folders.unsaved_of(&decoded).values().sum::<u64>() > FLUSHED_AT_ONCE {
                 let _ = tokio::time::timeout(FLUSH_AFTER, flush_now).await;

@@ -52,6 +52,7 @@ use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant, earliest};
 use crate::net::Event;
+use crate::spawn;
 use crate::store::{Store, StoreWrite};
 
 /// How long changes of members are collected before they are written to disk.
@@ -139,8 +140,8 @@ impl EventLoop {
         mut requests: mpsc::Receiver<Request>,
         known: Vec<Input>,
     ) -> Result<(), Ended> {
-        tokio::spawn(self.streams.executor.clone().remind());
-        tokio::spawn(super::home::needed_results::run(self.streams.clone(), self.inbox.clone()));
+        spawn::task(self.streams.executor.clone().remind());
+        spawn::task(super::home::needed_results::run(self.streams.clone(), self.inbox.clone()));
         self.prove();
         self.send_loan();
         self.send_rules();
@@ -194,7 +195,7 @@ impl EventLoop {
         for effect in self.node.take_later_effects() {
             match effect {
                 LaterEffect::GiveWay { task, why } => {
-                    tokio::spawn(Arc::clone(&self.streams.executor.launcher).give_way(task, why));
+                    spawn::task(Arc::clone(&self.streams.executor.launcher).give_way(task, why));
                 }
             }
         }
@@ -213,7 +214,7 @@ impl EventLoop {
         match effect {
             Effect::Acknowledged(home, tasks) => {
                 let executor = self.streams.executor.clone();
-                tokio::spawn(async move { executor.acknowledge(home, tasks).await });
+                spawn::task(async move { executor.acknowledge(home, tasks).await });
             }
             Effect::Dial(node, addresses) => net.dial(node, parse(&addresses)),
             Effect::DialAddress(address) => {
@@ -237,7 +238,7 @@ impl EventLoop {
             Effect::Ledger(ledger::Effect::Exceeds { task, used, share }) => {
                 let launcher = Arc::clone(&self.streams.executor.launcher);
                 let why = messages::excess(used, share);
-                tokio::spawn(async move { launcher.on_excess(task, why).await });
+                spawn::task(async move { launcher.on_excess(task, why).await });
             }
             Effect::Ledger(effect) => self.answer(effect),
             Effect::MeshChanged => {
@@ -388,7 +389,7 @@ impl EventLoop {
             Request::Status(reply) => _ = self.status(now).map(|status| reply.send(status).is_ok()),
             Request::Stored(reply) => {
                 let stored = self.store.synced();
-                tokio::spawn(async move { stored.await.map(|()| reply.send(())) });
+                spawn::task(async move { stored.await.map(|()| reply.send(())) });
             }
             // If the user has disconnected, dropping the answer cancels the job.
             Request::Submit { draft, reply } => drop(reply.send(self.submit(*draft))),

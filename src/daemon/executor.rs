@@ -51,6 +51,7 @@ use crate::model::stream::{
 use crate::model::task::{Outcome, TaskId};
 use crate::model::terms::{LEAST_RUN, LeaseTerms};
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{Ends, StreamError, TaskStream, split};
 
 /// How long a stream may take to name its purpose.
@@ -239,7 +240,7 @@ impl Executor {
                 match takes_time {
                     // It must go on if this stream is lost.
                     true => {
-                        let started = early.accompany(&starting, tokio::spawn(launch), &mut ends);
+                        let started = early.accompany(&starting, spawn::task(launch), &mut ends);
                         let started = started.await;
                         if started.is_err() && has_others {
                             // Its home starts none of them.

@@ -38,6 +38,7 @@ use crate::model::service_call::{Ask, Claim, Listings};
 use crate::model::stream::Frame;
 use crate::model::task::TaskId;
 use crate::model::time::Instant;
+use crate::spawn;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// Cheap to clone.
@@ -74,11 +75,11 @@ impl Services {
             in_use: Arc::default(),
             failed_at: Arc::default(),
         };
-        tokio::spawn(services.clone().spread());
+        spawn::task(services.clone().spread());
         let shared = services.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             while let Some(work) = from_executor.recv().await {
-                tokio::spawn(shared.clone().perform(work));
+                spawn::task(shared.clone().perform(work));
             }
         });
         services

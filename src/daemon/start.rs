@@ -64,6 +64,7 @@ use crate::model::text;
 use crate::model::time::Duration;
 use crate::runtime::os::open_files;
 use crate::signals::Signals;
+use crate::spawn;
 use crate::store::{Loaded, Peer};
 
 pub use super::ended::{Ended, is_duplicate};
@@ -169,13 +170,13 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let open = std::mem::take(&mut member.loaded.deliveries);
     let deliveries = Deliveries::new(open, inbox.clone(), &member.store, config.paths.clone())?;
     let known = left_by_previous(&config, &launcher, founder, &mut member.loaded).await;
-    let driver = tokio::spawn(driver.run(events, requests, known));
-    tokio::spawn(looker.run(inbox.clone()));
-    tokio::spawn(usage_copies::give(streams.clone(), inbox.clone()));
+    let driver = spawn::task(driver.run(events, requests, known));
+    spawn::task(looker.run(inbox.clone()));
+    spawn::task(usage_copies::give(streams.clone(), inbox.clone()));
     administration.start(&streams, member.loaded.peers);
     let maintenance = http::Maintenance::new(&config, upgrades);
     let api = Api::new(inbox.clone(), services, changes, deliveries, administration, maintenance);
-    let server = tokio::spawn(http::serve(listener, remote_clients, api));
+    let server = spawn::task(http::serve(listener, remote_clients, api));
     let socket = config.paths.socket.display().to_string();
     let signals = Signals::new()?;
     ready(Ready { node: me.to_string(), name, mesh: member.mesh.to_string(), socket, admitted });
@@ -305,8 +306,8 @@ fn hostname() -> String {
 
 /// Follows what tasks and the owner's programs do on the GPUs.
 fn watch_gpus(launcher: Arc<Launcher>, config: &Config) {
-    tokio::spawn(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
-    tokio::spawn(async move { launcher.lender.follow(&launcher.gpus, &launcher.inbox).await });
+    spawn::task(gpu_watch::run(Arc::clone(&launcher), config.end_idle_after));
+    spawn::task(async move { launcher.lender.follow(&launcher.gpus, &launcher.inbox).await });
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use crate::model::id::NodeId;
 use crate::model::stream::{ToExecutor, ToHome};
 use crate::model::time::Duration;
 use crate::net::{self, NetError};
+use crate::spawn;
 use crate::wire::stream::{StreamError, TaskStream, pipe, split};
 use crate::wire::{API, FILES, TASK};
 
@@ -36,7 +37,7 @@ impl Streams {
         if node == self.me {
             let (near, far) = pipe();
             let caller = Caller { node, rights: self.own.rights(), user: self.own.user() };
-            tokio::spawn(self.executor.clone().serve(caller, far));
+            spawn::task(self.executor.clone().serve(caller, far));
             return Ok(near);
         }
         Ok(Box::new(open(&self.net, &self.links, node, TASK).await?))
@@ -47,7 +48,7 @@ impl Streams {
         if node == self.me {
             let (near, far) = pipe();
             let caller = Caller { node, rights: self.own.rights(), user: self.own.user() };
-            tokio::spawn(self.executor.clone().serve_files(caller, far));
+            spawn::task(self.executor.clone().serve_files(caller, far));
             return Ok(near);
         }
         Ok(Box::new(open(&self.net, &self.links, node, FILES).await?))

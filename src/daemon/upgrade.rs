@@ -36,6 +36,7 @@ use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
 use crate::runtime::os::open_files;
 use crate::runtime::running_program;
+use crate::spawn;
 
 /// The file in the state folder that says why the last upgrade has failed.
 const FAILURE: &str = "upgrade-failed";
@@ -213,7 +214,7 @@ impl Upgrades {
         self.is_trial.store(true, Ordering::Relaxed);
         tracing::info!(%hash, "trying a new program");
         let this = Arc::clone(self);
-        tokio::spawn(async move {
+        spawn::task(async move {
             tokio::time::sleep(ANSWER_LEAVES_WITHIN).await;
             let mut keeper = std::process::Command::new(program);
             keeper.arg0("gpuvine").arg(KEEPER).arg(plan).args(arguments());

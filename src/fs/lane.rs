@@ -7,6 +7,7 @@
 use std::io;
 
 use super::permits::Permits;
+use crate::spawn;
 
 /// A limited number of threads for one kind of work.
 #[derive(Clone, Debug)]
@@ -33,7 +34,7 @@ impl Lane {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let place = self.0.take().await;
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn::blocking(move || {
             let _place = place;
             work()
         });

@@ -24,6 +24,7 @@ use crate::model::stream::{Frame, Output};
 use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{PIECE, Reader, StreamError, Writer};
 
 /// After a command has ended, other processes may still hold its outputs open. What the command
@@ -139,7 +140,7 @@ pub(super) async fn run(
     let (tell, mut taken) = watch::channel(0);
     // The user waits for the first number: earlier versions send none.
     taken.mark_changed();
-    let mut user = tokio::spawn(feed(reader, input, tell));
+    let mut user = spawn::task(feed(reader, input, tell));
     let mut buffers = [vec![0; PIECE], vec![0; PIECE]];
     let mut status: Option<ExitStatus> = None;
     while status.is_none() || outputs.iter().any(Option::is_some) {

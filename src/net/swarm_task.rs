@@ -34,6 +34,7 @@ use crate::model::id::{MeshId, NodeId};
 use crate::model::limits::{
     API_STREAMS_MAX, FILES_STREAMS_MAX, LINKS_IN_MAX, PRESENCE_STREAMS_MAX, TASK_STREAMS_MAX,
 };
+use crate::spawn;
 use crate::wire::{API, FILES, LINK, OBSERVED, PRESENCE, WITH_ZSTD};
 
 /// Time limit for sending queued messages and closing connections when stopping.
@@ -451,7 +452,7 @@ impl SwarmTask {
             LINK => {
                 let budget = Arc::clone(&peer.budget);
                 let skipped = self.skipped.clone();
-                tokio::spawn(link::read(from, stream, budget, skipped, self.events.clone()));
+                spawn::task(link::read(from, stream, budget, skipped, self.events.clone()));
                 if peer.addresses().next_back().is_some_and(|latest| !is_relayed(latest)) {
                     self.close_relayed(from);
                 }
@@ -459,7 +460,7 @@ impl SwarmTask {
             OBSERVED => self.read_observed(from, stream),
             PRESENCE => {
                 let admission = Arc::clone(&self.admission);
-                tokio::spawn(presence::answer(stream, admission, self.events.clone()));
+                spawn::task(presence::answer(stream, admission, self.events.clone()));
             }
             protocol => {
                 let (admitted, stream) = (admission.admitted.clone(), stream.compat());

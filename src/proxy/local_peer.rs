@@ -8,6 +8,8 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 
+use crate::spawn;
+
 /// The tables of TCP sockets, see proc_net(5). Other systems than Linux have none.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 
@@ -52,7 +54,7 @@ async fn is_in_tables(user: u32, stream: &TcpStream) -> bool {
     };
     let found = match ask_kernel(client, server) {
         Some(owner) => Ok(Some(owner)),
-        None => tokio::task::spawn_blocking(look).await,
+        None => spawn::blocking(look).await,
     };
     match found {
         Ok(Some(Owner::User(uid))) => uid == 0 || uid == user,

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use tokio::process::Child;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::model::backoff::Backoff;
 use crate::model::exit_status::ExitStatus;
 use crate::model::time::Duration;
 use crate::runtime::descendants;
+use crate::spawn;
 
 /// The waits between two samples. Slurm takes one every 30 seconds.
 const SAMPLES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
@@ -32,7 +32,7 @@ pub(super) async fn wait(child: &mut Child, is_measured: bool) -> (ExitStatus, u
         }
         // A sample reads all of `/proc`, and output must not wait for that.
         let pid = child.id();
-        most = most.max(spawn_blocking(move || pid.map_or(0, sample)).await.unwrap_or(0));
+        most = most.max(spawn::blocking(move || pid.map_or(0, sample)).await.unwrap_or(0));
         samples += 1;
     }
 }

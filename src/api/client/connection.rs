@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 use super::{Attached, Client, ClientError, lost};
 use crate::api::{Code, ErrorBody, TASK_KEY_HEADER, attach};
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Largest response in bytes; enough for a list of thousands of GPUs.
 const ANSWER_MAX: usize = 64 * 1024 * 1024;
@@ -80,7 +81,7 @@ impl Client {
     ) -> Result<Response<Incoming>, ClientError> {
         let stream = TokioIo::new(self.connect().await?);
         let (mut connection, driver) = handshake(stream).await.map_err(lost)?;
-        tokio::spawn(async move {
+        spawn::task(async move {
             // The request fails with the same error.
             let _ = driver.with_upgrades().await;
         });

@@ -4,11 +4,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 use super::output_files::OutputFile;
 use crate::cli::logs;
 use crate::model::stream::Output;
+use crate::spawn;
 
 /// Where a piece of output goes.
 #[derive(Debug)]
@@ -61,7 +62,7 @@ impl Printing {
             printed??;
         }
         let next = self.next.take();
-        self.current = next.map(|(target, bytes)| spawn_blocking(move || print(&target, &bytes)));
+        self.current = next.map(|(target, bytes)| spawn::blocking(move || print(&target, &bytes)));
         Ok(self.current.is_none())
     }
 }

@@ -39,6 +39,7 @@ use crate::model::stream::Output;
 use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, earliest};
 use crate::signals::Signals;
+use crate::spawn;
 
 /// Input is buffered until the task has read it, so that it can be sent again after a restart.
 const INPUT: Limits = Limits { frame: 64 * 1024, window: 2 * 1024 * 1024 };
@@ -308,7 +309,7 @@ impl<'a> Session<'a> {
         let is_asked = signal == 2 && std::io::stdin().is_terminal() && !self.printer.json;
         if is_asked {
             self.message(&format!("cancel job {job}? [y/N]"));
-            let answer = tokio::task::spawn_blocking(|| {
+            let answer = spawn::blocking(|| {
                 let mut answer = String::new();
                 std::io::stdin().read_line(&mut answer).map(|_| answer)
             });
@@ -346,7 +347,7 @@ impl<'a> Session<'a> {
             self.message("cancelling; press Ctrl-C again to kill it now");
         }
         let (client, now) = (self.client.clone(), request == Request::Kill);
-        tokio::spawn(async move {
+        spawn::task(async move {
             // The stream reports the result.
             let _ = client.cancel(&job, now).await;
         });

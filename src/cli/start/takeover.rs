@@ -17,6 +17,7 @@ use crate::cli::output::Printer;
 use crate::client::progress::Notice;
 use crate::config::Options;
 use crate::config::Paths;
+use crate::spawn;
 
 /// Lets the user who has started the machine's daemon with sudo use it.
 pub(super) fn admit(user: Option<&str>, group: Option<Group>, printer: &Printer) {
@@ -99,7 +100,7 @@ async fn copy(from: &Path, reader: Reader, to: &Path, printer: &Printer) -> Resu
     new.parent().map(fs::create_dir_all).transpose()?;
     fs::DirBuilder::new().mode(0o700).create(&new)?;
     let (source, target) = (from.to_owned(), new.clone());
-    let copy = tokio::task::spawn_blocking(move || reader.copy(&source, target));
+    let copy = spawn::blocking(move || reader.copy(&source, target));
     let what = || format!("copying {}", from.display());
     if let Err(failure) =
         Notice::new(printer, false).during(what, copy).await.map_err(std::io::Error::from)?

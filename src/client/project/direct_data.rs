@@ -8,6 +8,7 @@ use crate::clock;
 use crate::content::{self, Request, Serve};
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::warnings::warn;
 use crate::wire::stream::{Ends, StreamError, split};
 
@@ -21,7 +22,7 @@ const OPEN_AGAIN: Duration = Duration::from_millis(200);
 pub(super) fn send_directly(client: &Client, data: FileHash, serve: &Arc<Serve>, first: Ends) {
     let mut first = Some(first);
     for _ in 0..STREAMS {
-        tokio::spawn(keep_open(client.clone(), data, Arc::clone(serve), first.take()));
+        spawn::task(keep_open(client.clone(), data, Arc::clone(serve), first.take()));
     }
 }
 

@@ -17,6 +17,7 @@ use crate::clock;
 use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Begins the names of images that are sent even if a registry seems to have them. Some versions of
 /// Docker say that of all.
@@ -45,7 +46,7 @@ pub(in crate::client) async fn find(
     let Some(name) = image else { return Ok(None) };
     let named = format!("image {}", printable(&name));
     let may_send = !args.named_by_project.contains(&name);
-    let export = tokio::task::spawn_blocking(move || export(&name, may_send));
+    let export = spawn::blocking(move || export(&name, may_send));
     let what = || format!("exporting the {named}");
     let exported = notice.during(what, export).await;
     let exported = exported.map_err(io::Error::other)??;

@@ -25,6 +25,7 @@ use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::text::printable;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{StreamError, split};
 
 /// How often a transfer starts again because a file has changed or the connection was lost.
@@ -159,7 +160,7 @@ impl Upload<'_> {
         read: impl FnOnce() -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let what = || format!("reading the files in {}", printable(&root.to_string_lossy()));
-        let read = tokio::task::spawn_blocking(read);
+        let read = spawn::blocking(read);
         let read = Notice::new(self.progress, self.quiet).during(what, read).await;
         read.map_err(std::io::Error::other)?
     }

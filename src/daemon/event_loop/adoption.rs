@@ -14,6 +14,7 @@ use crate::model::machine_need::MachineNeed;
 use crate::model::replica::Holders;
 use crate::model::request::Need;
 use crate::model::task::AttemptId;
+use crate::spawn;
 
 impl EventLoop {
     /// The numbers of new leases of these GPUs, or which job has one of them.
@@ -96,7 +97,7 @@ impl EventLoop {
         launcher.table.begin(lease.task);
         self.input(Input::Ledger(ledger::Input::Adopt(lease.clone())));
         self.input(Input::Job(jobs::Input::Adopt(Box::new(record))));
-        tokio::spawn(launcher.adopt(lease, process, self.store.journaled()));
+        spawn::task(launcher.adopt(lease, process, self.store.journaled()));
         self.watch(id).ok_or_else(|| refused("the job was not accepted".into()))
     }
 }

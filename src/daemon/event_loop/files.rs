@@ -20,6 +20,7 @@ use crate::model::pipeline::Whereabouts;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
 use crate::model::task::{SharedSpec, TaskId};
+use crate::spawn;
 use crate::wire::stream::split;
 
 impl EventLoop {
@@ -155,7 +156,7 @@ impl EventLoop {
             ttl_ms: 0,
         });
         let asked = ToStage::Install(Box::new(self.offer_of(record, command, grant)));
-        tokio::spawn(async move {
+        spawn::task(async move {
             let Ok(stream) = streams.open_files(node).await else { return };
             let mut ends = split(content::stream(stream));
             if ends.1.message(&asked).await.is_err() {
@@ -216,7 +217,7 @@ impl EventLoop {
         let may_move = record.spec.leaves_lost_nodes() || record.spec.is_preemptible();
         let is_carried = may_move && self.find_carrying(task).is_some();
         if is_carried && self.carried.insert(job, task) != Some(task) {
-            tokio::spawn(carry(self.streams.clone(), self.inbox.clone(), task));
+            spawn::task(carry(self.streams.clone(), self.inbox.clone(), task));
         }
     }
 
@@ -225,7 +226,7 @@ impl EventLoop {
         let Some(task) = self.carried.get(&job).copied() else { return };
         let streams = self.streams.clone();
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             let _ = carry_once(&streams, &inbox, task, false).await;
             drop(done);
         });
@@ -234,7 +235,7 @@ impl EventLoop {
     /// Gets all that the home of a job needs, and tells the core when it is here.
     pub(super) fn fetch_files(&self, job: JobId) {
         let Some(held) = self.node.replicas().files(job) else { return };
-        tokio::spawn(self.streams.executor.launcher.job_files.clone().hold_as_home(job, held));
+        spawn::task(self.streams.executor.launcher.job_files.clone().hold_as_home(job, held));
     }
 
     /// Gets the files of a job whose record this node stores, or forgets a job that has ended.

@@ -30,6 +30,7 @@ use crate::model::stream::Offer;
 use crate::model::task::{TaskId, TaskSpec};
 use crate::model::time::{Duration, Instant};
 use crate::net::NetError;
+use crate::spawn;
 use crate::store::StoreWrite;
 
 /// How long the record of an offer may take to be stored. The GPUs are reserved during this time.
@@ -105,7 +106,7 @@ impl EventLoop {
             let why = format!("it runs an earlier version of gpuvine, without {lacks}");
             let refusal = Refusal::CannotStart { why, elsewhere: true };
             let inbox = self.inbox.clone();
-            tokio::spawn(async move {
+            spawn::task(async move {
                 inbox.job(jobs::Input::Refused { task, refusal }).await;
             });
             return;
@@ -209,7 +210,7 @@ impl EventLoop {
         // The tasks of several nodes start now. If this daemon ends, the next start has to know
         // that. If the disk is too slow, the nodes ask again.
         let (stored, orders) = (self.store.journaled(), self.home(task.job));
-        tokio::spawn(async move {
+        spawn::task(async move {
             if stored.await.is_ok() {
                 let _ = orders.send(Order::Confirm(task, at, rendezvous)).await;
             }
@@ -255,7 +256,7 @@ impl EventLoop {
         let (streams, inbox) = (self.streams.clone(), self.inbox.clone());
         let orders = self.home(task.job);
         let is_new = matches!(first, First::Open(_));
-        tokio::spawn(async move {
+        spawn::task(async move {
             // An expired grant is not presented: the controller may have granted its GPUs again.
             let limit = match &first {
                 First::Open(offer) => Duration::from_millis(u64::from(offer.grant.value().ttl_ms)),
@@ -315,7 +316,7 @@ impl EventLoop {
     pub(super) fn start_home(&mut self, job: JobId, attachment: Attachment) -> mpsc::Sender<Order> {
         let (orders, receiver) = mpsc::channel(ORDERS_MAX);
         let streams = Some(self.streams.clone());
-        tokio::spawn(home::run(attachment, receiver, self.inbox.clone(), streams));
+        spawn::task(home::run(attachment, receiver, self.inbox.clone(), streams));
         self.homes.insert(job, orders.clone());
         orders
     }

@@ -8,6 +8,7 @@ use crate::daemon::ended::{Ended, REMEDY};
 use crate::daemon::executor::Caller;
 use crate::model::id::NodeId;
 use crate::net::{Event, Findings, Receipt, Requests};
+use crate::spawn;
 use crate::wire::stream::within;
 use libp2p::Multiaddr;
 
@@ -31,7 +32,7 @@ impl EventLoop {
                 let rights = self.streams.net.rights(from).unwrap_or(Rights::NONE);
                 let user = self.member_filter.policy.with(|it| it.user_of(from).map(str::to_owned));
                 let caller = Caller { node: from, rights, user };
-                tokio::spawn(within(room, executor.serve_files(caller, Box::new(stream))));
+                spawn::task(within(room, executor.serve_files(caller, Box::new(stream))));
             }
             // These come only within `Unchecked`.
             Event::Gossiped(_) | Event::Received(..) => {}
@@ -63,7 +64,7 @@ impl EventLoop {
                 let caller = Caller { node: from, rights: admitted.rights, user: admitted.user };
                 let executor = self.streams.executor.clone();
                 let room = self.streams.net.frame_room(from);
-                tokio::spawn(within(room, executor.serve(caller, Box::new(stream))));
+                spawn::task(within(room, executor.serve(caller, Box::new(stream))));
             }
             Event::Unchecked(message, receipt) => self.on_message(*message, receipt),
             Event::Unlinked(peer) => {

@@ -9,6 +9,7 @@ use crate::daemon::inbox::{AboutServers, Inbox, Request};
 use crate::model::compat::sentences::Drain;
 use crate::model::outbox::Outbox;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// How long a node that is drained or stops waits for its standby, and how often it looks.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(10);
@@ -25,7 +26,7 @@ impl EventLoop {
         // This is not stored, so the next daemon takes tasks again.
         self.input(Input::Drain(Some(Drain::Stopping.text())));
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             if !inbox.until_handed_over().await {
                 tracing::warn!("some jobs wait for this node, or for `gpuvine lost`");
             }

@@ -21,6 +21,7 @@ use crate::model::id::{JobId, NodeId};
 use crate::model::report::{NodeState, Report};
 use crate::model::request::Need;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// For this long after its start, a node may not know the whole mesh yet: admission takes a second
 /// or two, and other nodes may be starting too.
@@ -139,7 +140,7 @@ impl EventLoop {
     fn keep_unless_handed_over(&self, job: JobId) -> oneshot::Sender<()> {
         let (waits, has_waited) = oneshot::channel();
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             let _ = has_waited.await;
             inbox.job(jobs::Input::Keep(job)).await;
         });

@@ -24,6 +24,7 @@ use crate::model::task::Outcome;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::runtime::{Kept, TaskFiles};
+use crate::spawn;
 
 /// The next look comes before a writer of so many bytes per millisecond could reach the margin.
 const FASTEST: u64 = 4 << 20;
@@ -246,7 +247,7 @@ impl DiskGuard {
         let grown = shared.filter(|it| it.0.is_flood(margin)).map(|it| it.1.clone());
         let grown = grown.zip(self.files.begun(local.task));
         let lane = self.lane.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             // Elements of an array have no reason of their own.
             let is_batch = local.keeping.lock().is_batch;
             if let Some(control) = local.control.as_ref().filter(|_| is_first && is_batch) {

@@ -23,6 +23,7 @@ use crate::model::signed::Signed;
 use crate::model::text::{printable, printable_bytes, shorten};
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
+use crate::spawn;
 use crate::wire::stream::{Ends, pipe, split};
 
 /// How long a node may take to say where a job has run, and how many are asked at once.
@@ -130,7 +131,7 @@ impl Executor {
     fn stream_to_itself(&self) -> Ends {
         let (near, far) = pipe();
         let caller = Caller { node: self.launcher.me, rights: Rights::ALL, user: None };
-        tokio::spawn(self.clone().serve_files(caller, far));
+        spawn::task(self.clone().serve_files(caller, far));
         split(content::stream(near))
     }
 }

@@ -32,6 +32,7 @@ use super::starting::Starting;
 use super::team::{self, Ports, Reached};
 use crate::config::Extra;
 use crate::model::compat::task::Steps;
+use crate::spawn;
 
 use crate::core::executor::input::TaskInput;
 use crate::core::executor::ledger::{Input, LeaseRecord};
@@ -148,7 +149,7 @@ impl Launcher {
                 if has_files {
                     let (files, mut progress) = (self.files.clone(), local.progress.clone());
                     let job_files = self.job_files.clone();
-                    tokio::spawn(async move {
+                    spawn::task(async move {
                         let _ = progress.wait_for(|progress| progress.ended.is_some()).await;
                         files.collect_copies(task).await;
                         job_files.seal(task, &files).await;
@@ -182,7 +183,7 @@ impl Launcher {
                 refusal
             }
             StartError::Late(left) => {
-                tokio::spawn(follow_rest(left, task, self.files.clone(), self.inbox.clone()));
+                spawn::task(follow_rest(left, task, self.files.clone(), self.inbox.clone()));
                 late
             }
         }
@@ -337,7 +338,7 @@ impl Launcher {
         self.table.insert(Arc::clone(&local));
         self.history.begin(&about.lease, None);
         let fed = Arc::clone(&local);
-        tokio::spawn(async move {
+        spawn::task(async move {
             let mut changes = fed.input.subscribe();
             loop {
                 let mut next = None;
@@ -361,7 +362,7 @@ impl Launcher {
         });
         let launcher = Arc::clone(self);
         let local_task = Arc::clone(&local);
-        tokio::spawn(async move {
+        spawn::task(async move {
             let (Self { inbox, table, .. }, task) = (&*launcher, about.lease.task);
             launcher.announce_roles(&local_task, about.roles.as_ref()).await;
             while let Some(event) = events.next().await {

@@ -18,6 +18,7 @@ use crate::daemon::inbox::{Inbox, Request};
 use crate::model::cbor;
 use crate::model::report::Loan;
 use crate::model::time::{Duration, Instant, WallTime};
+use crate::spawn;
 use crate::store::atomic_file;
 
 /// How soon a program of the owner is noticed.
@@ -75,7 +76,7 @@ impl Lender {
             if is_urgent { clock::now() + URGENT_FOR } else { Instant::ZERO };
         let (path, bytes) = (self.path.clone(), cbor::encode(&lending));
         self.lending.send_replace(lending);
-        tokio::task::spawn_blocking(move || atomic_file::replace(&path, &bytes)).await?
+        spawn::blocking(move || atomic_file::replace(&path, &bytes)).await?
     }
 
     pub(super) fn is_urgent(&self) -> bool {

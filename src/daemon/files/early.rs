@@ -18,6 +18,7 @@ use crate::model::report::NodeState;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
 use crate::model::transfer::ToSource;
+use crate::spawn;
 
 /// Most announced tasks of one home that wait for their turn. One at a time gets its data.
 const EXPECTED_MAX: usize = 4;
@@ -54,7 +55,7 @@ impl Files {
     /// is lost, the node gets the data when the task starts.
     pub(crate) fn announce(&self, node: NodeId, task: TaskId, data: Vec<FileHash>) {
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             if let Ok((_, writer)) = this.connect(node, &ToSource::Expect(task, data)).await {
                 writer.close().await;
             }
@@ -67,7 +68,7 @@ impl Files {
         let place = self.preparing.part(&format!("expected of {home}"), EXPECTED_MAX).try_take();
         let Some(place) = place.filter(|_| self.net.rights(home).is_some_and(may)) else { return };
         let this = self.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             let _places = (place, this.preparing.part("expected", 1).take().await);
             let mesh = this.inbox.ask(Request::Snapshot).await;
             let Some(mesh) = mesh.filter(|mesh| takes_any_task(mesh, this.me)) else { return };

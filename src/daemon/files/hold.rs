@@ -13,6 +13,7 @@ use crate::model::files::FileHash;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::Duration;
 use crate::model::transfer::ToSource;
+use crate::spawn;
 use crate::wire::stream::{Ends, StreamError};
 
 /// When to ask the nodes with the files of a job again.
@@ -66,7 +67,7 @@ impl Files {
     fn begin(&self, job: JobId, manifest: FileHash, first: ToSource, nodes: &[NodeId]) {
         if self.jobs.begin(job, manifest) {
             let (this, nodes) = (self.clone(), nodes.to_vec());
-            tokio::spawn(async move {
+            spawn::task(async move {
                 let is_here = this.get_for_job(job, manifest, &first, &nodes).await;
                 this.jobs.end(job, manifest, is_here);
             });

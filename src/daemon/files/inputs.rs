@@ -20,6 +20,7 @@ use crate::model::stream::Offer;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::runtime::{Live, SharedPathFolder, TaskFiles};
+use crate::spawn;
 
 /// How long the inputs of a job are remembered for its next task.
 const REMEMBERED_FOR: Duration = Duration::from_mins(1);
@@ -82,7 +83,7 @@ impl Files {
         let inputs = collect.await?;
         self.inputs.lock().insert(key, inputs.clone());
         let remembered = Arc::clone(&self.inputs);
-        tokio::spawn(async move {
+        spawn::task(async move {
             tokio::time::sleep(REMEMBERED_FOR).await;
             remembered.lock().remove(&key);
         });

@@ -5,6 +5,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::api::attach::Frame;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Pieces of output that may wait for the user.
 pub(crate) const PIECES_MAX: usize = 4;
@@ -49,7 +50,7 @@ pub(crate) struct UserInput {
 impl UserInput {
     fn awaited() -> Self {
         let (user, pieces) = mpsc::channel(1);
-        tokio::spawn(async move {
+        spawn::task(async move {
             // Closed when the user reconnects or the job ends.
             let _ = tokio::time::timeout(RECONNECT_WITHIN, user.closed()).await;
         });

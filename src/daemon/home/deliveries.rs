@@ -31,6 +31,7 @@ use crate::model::id::JobId;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::{Delivery, DeliveryState, Results, pause_after};
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::store::atomic_file;
 use crate::store::{Store, StoreWrite};
 
@@ -115,7 +116,7 @@ impl Deliveries {
             changed: Notify::new(),
         }));
         for job in open {
-            tokio::spawn(this.clone().follow(job));
+            spawn::task(this.clone().follow(job));
         }
         Ok(this)
     }
@@ -155,7 +156,7 @@ impl Deliveries {
             is_new
         };
         if is_new {
-            tokio::spawn(self.clone().follow(job));
+            spawn::task(self.clone().follow(job));
         }
         let too_slow = |_| Code::NotStored.error("the disk of this node is too slow");
         stored.await.map_err(too_slow)

@@ -19,6 +19,7 @@ use crate::model::id::JobId;
 use crate::model::results::{Delivery, DeliveryState, Results};
 use crate::model::time::Duration;
 use crate::runtime::to_pid;
+use crate::spawn;
 use crate::store::atomic_file;
 
 /// The folder with a file `JOB.UID` for each follower.
@@ -55,7 +56,7 @@ impl Followers {
         let known = Arc::new(Mutex::new(stored.filter_map(read).collect()));
         let this = Self { known, as_user, disk: Lane::new(1) };
         for key in this.known.lock().keys() {
-            tokio::spawn(this.clone().watch(*key, Duration::from_secs(1)));
+            spawn::task(this.clone().watch(*key, Duration::from_secs(1)));
         }
         this
     }
@@ -80,7 +81,7 @@ impl Followers {
         }
         if let Some(follower) = follower {
             if self.known.lock().insert((uid, job), follower).is_none() {
-                tokio::spawn(self.clone().watch((uid, job), LOOK.wait(0)));
+                spawn::task(self.clone().watch((uid, job), LOOK.wait(0)));
             }
         } else if self.known.lock().remove(&(uid, job)).is_none() {
             return Ok(());

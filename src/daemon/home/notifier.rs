@@ -31,6 +31,7 @@ use crate::model::grant::Refusal;
 use crate::model::id::JobId;
 use crate::model::notify::{Notification, NotificationStatus, NotifyEvent};
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// The waits between two tries. The longest also limits what a server can ask for.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(10));
@@ -94,7 +95,7 @@ impl Notifier {
             tries: Arc::clone(&self.tries),
             pauses: self.pauses.clone(),
         };
-        self.sending.insert(job, (event, AbortOnDropHandle::new(tokio::spawn(sender.run(due)))));
+        self.sending.insert(job, (event, AbortOnDropHandle::new(spawn::task(sender.run(due)))));
     }
 
     /// Stops sending for a job whose record was removed.

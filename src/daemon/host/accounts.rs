@@ -34,6 +34,7 @@ use crate::model::id::NodeId;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::environment::Variable;
 use crate::runtime::{Account, InUse, OwnId, TaskFiles};
+use crate::spawn;
 
 /// The account that tasks of a root daemon share if they cannot have ids of their own.
 const NOBODY: &str = "nobody";
@@ -229,7 +230,7 @@ impl Accounts {
         }
         let (name, logins) = (owner.to_owned(), self.logins.clone());
         // May block on a network directory such as LDAP.
-        let found = tokio::task::spawn_blocking(move || {
+        let found = spawn::blocking(move || {
             let user = User::from_name(&name)?;
             let person = user.filter(|user| user.uid.as_raw() >= FIRST_PERSON);
             Ok(person.map(|user| logins.check_open(&user).map(|()| TaskUser::new(user))))

@@ -10,6 +10,7 @@ use crate::core::node::Input;
 use crate::daemon::inbox::Inbox;
 use crate::fs::space::Space;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Time between two checks. In that time a task can write a few gigabytes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -35,7 +36,7 @@ pub(crate) async fn watch(folder: PathBuf, inbox: Inbox) {
     loop {
         every.tick().await;
         let folder = folder.clone();
-        let Ok(Ok(space)) = tokio::task::spawn_blocking(move || look(&folder)).await else {
+        let Ok(Ok(space)) = spawn::blocking(move || look(&folder)).await else {
             continue;
         };
         if space.is_full(full) == full {

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use crate::model::report::clip;
 use crate::runtime::environment::Variable;
+use crate::spawn;
 
 /// Limits parallel lookups: each one blocks a thread while a directory server does not answer.
 static LOOKUPS: Semaphore = Semaphore::const_new(4);
@@ -28,7 +29,7 @@ pub(crate) async fn name_of(uid: u32) -> String {
         return name.clone();
     }
     let _permit = LOOKUPS.acquire().await;
-    let found = tokio::task::spawn_blocking(move || user(uid)).await;
+    let found = spawn::blocking(move || user(uid)).await;
     let Ok(Some(user)) = found else { return uid.to_string() };
     let name = || clip(&user.name);
     own.map_or_else(name, |own| own.get_or_init(name).clone())

@@ -21,6 +21,7 @@ use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::{Action, LocalUser};
 use crate::daemon::inbox::Request;
 use crate::daemon::mesh::administration::Admin;
+use crate::spawn;
 
 use crate::model::cbor;
 use crate::model::id::NodeId;
@@ -68,7 +69,7 @@ impl Api {
         let api = self.clone();
         let peer = peer.clone();
         // The disk or a directory server may hang, and what was done is done.
-        let record = tokio::spawn(async move {
+        let record = spawn::task(async move {
             let account = peer.account().await;
             let plain = LocalUser { account: account.clone(), is_admin: false, ..user };
             if unless(&api, &User::Local(plain)) {

@@ -22,6 +22,7 @@ use crate::api::{ApiError, Code};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::daemon::inbox::CancelOnDrop;
 use crate::daemon::views;
+use crate::spawn;
 
 pub(super) type Stream = TokioIo<hyper::upgrade::Upgraded>;
 
@@ -48,7 +49,7 @@ impl Upgrade {
         self,
         serve: impl FnOnce(Option<Stream>) -> F + Send + 'static,
     ) -> Response {
-        tokio::spawn(async move {
+        spawn::task(async move {
             let upgraded = self.0.await;
             if let Err(error) = &upgraded {
                 tracing::debug!(%error, "a client disconnected before the upgrade");

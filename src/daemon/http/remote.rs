@@ -37,6 +37,7 @@ use crate::model::id::NodeId;
 use crate::model::limits::API_STREAMS_MAX;
 use crate::model::report::clip;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{TaskStream, join};
 
 /// Requests that this node passes on at once. Fewer than another node accepts from it.
@@ -171,7 +172,7 @@ pub(super) async fn forward(
     }
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (response.status(), client) {
         let home = hyper::upgrade::on(&mut response);
-        tokio::spawn(async move {
+        spawn::task(async move {
             // Fails if one side disconnected before the upgrade. Then the other is closed too.
             if let Ok((client, home)) = tokio::try_join!(client, home) {
                 let (client, home) = (TokioIo::new(client), TokioIo::new(home));
@@ -238,7 +239,7 @@ pub(super) async fn send_as(
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
         let kept = Arc::clone(&place);
-        tokio::spawn(async move {
+        spawn::task(async move {
             // The request fails with the same error.
             let _ = connection.with_upgrades().await;
             drop(kept);

@@ -27,6 +27,7 @@ use crate::fs::lane::Lane;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::signed::Key;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::store::secret::Secret;
 use crate::store::{ActFiles, Peer, StoreError, StoredPage};
 
@@ -121,8 +122,8 @@ impl Administration {
 
     /// Starts the work in the background. `peers` are the members from before this node's start.
     pub(crate) fn start(self: &Arc<Self>, streams: &Streams, peers: Vec<(NodeId, Peer)>) {
-        tokio::spawn(Arc::clone(self).run(peers));
-        tokio::spawn(Arc::clone(self).exchange(streams.clone()));
+        spawn::task(Arc::clone(self).run(peers));
+        spawn::task(Arc::clone(self).exchange(streams.clone()));
     }
 
     /// Follows the expulsions of earlier versions, and writes what the disk has refused before.

@@ -19,6 +19,7 @@ use crate::model::id::NodeId;
 use crate::model::service_call::{Ask, Awaited, Claim, Purpose, Refused};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{Duplex, StreamError, TaskStream, join, unframed};
 
 /// Most connections to services from one node, and for one user of it. Each is one of the 1,024
@@ -188,7 +189,7 @@ impl Services {
     fn renew(&self, home: NodeId) {
         let Some(place) = self.waits.part(&home.to_string(), 1).try_take() else { return };
         let services = self.clone();
-        tokio::spawn(async move {
+        spawn::task(async move {
             tokio::join!(services.refresh(), sleep(TRY_AGAIN.longest()));
             drop(place);
         });

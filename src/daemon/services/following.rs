@@ -13,6 +13,7 @@ use crate::model::service::{GateStatus, MODEL_NAME_MAX, MODELS_MAX};
 use crate::model::service_call::Ask;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{Ends, StreamError};
 
 const REOPEN: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
@@ -44,7 +45,7 @@ impl Services {
                 sleep(REOPEN.wait(tries)).await;
             }
         };
-        Follower { closes, _task: AbortOnDropHandle::new(tokio::spawn(work)) }
+        Follower { closes, _task: AbortOnDropHandle::new(spawn::task(work)) }
     }
 
     async fn listen_to_gate(

@@ -16,6 +16,7 @@ use crate::model::service::{Listing, VERSIONS_MAX};
 use crate::model::service_call::{Ask, Listings};
 use crate::model::text::is_name;
 use crate::model::time::Duration;
+use crate::spawn;
 use crate::wire::stream::{Ends, StreamError};
 
 /// How often a home repeats its listings, and how long it waits for an answer.
@@ -63,7 +64,7 @@ impl Services {
             tellers.retain(|node, _| nodes.contains(node));
             for node in nodes {
                 let teller =
-                    || AbortOnDropHandle::new(tokio::spawn(self.clone().keep_telling(node)));
+                    || AbortOnDropHandle::new(spawn::task(self.clone().keep_telling(node)));
                 tellers.entry(node).or_insert_with(teller);
             }
             tokio::select! {

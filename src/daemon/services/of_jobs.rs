@@ -15,6 +15,7 @@ use crate::model::service_call::{Claim, Purpose};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::proxy::{self, Audience, Upstream};
+use crate::spawn;
 use crate::wire::stream::{TaskStream, pipe};
 
 /// An outgoing connection may have got the port while the daemon was restarted.
@@ -31,7 +32,7 @@ impl Upstream for OfJob {
         let (owner, name) = &self.service;
         let call = self.services.call((owner, name), &self.claim, purpose).await?;
         let (near, far) = pipe();
-        tokio::spawn(call.join(far));
+        spawn::task(call.join(far));
         Ok(near)
     }
 }

@@ -26,6 +26,7 @@ use crate::model::service::Server;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::runtime::Backend as _;
+use crate::spawn;
 
 /// The pause between two probes is a fiftieth of the start so far, within these bounds.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
@@ -177,7 +178,7 @@ impl Probe<'_> {
     ) -> Result<(StatusCode, Bytes), NoHttp> {
         let stream = TokioIo::new(self.connect().await.ok_or(NoHttp::Closed)?);
         let (mut sender, connection) = handshake(stream).await.or(Err(NoHttp::Other))?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let _connection = AbortOnDropHandle::new(spawn::task(connection));
 
         let request = request.header(CONNECTION, "close").body(Empty::<Bytes>::new());
         let answer = timeout(within, sender.send_request(request.or(Err(NoHttp::Other))?)).await;

@@ -18,6 +18,7 @@ use crate::daemon::inbox::Inbox;
 use crate::daemon::watch::history::History;
 use crate::fs::lane::Lane;
 use crate::runtime::{Limits, ProcessBackend, TaskFiles};
+use crate::spawn;
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -78,11 +79,11 @@ pub(super) async fn launcher(
         user_bytes: config.keep_user_bytes,
         free_bytes: config.keep_free_bytes,
     };
-    tokio::spawn(archive(limits.clone(), &launcher));
-    tokio::spawn(launcher.job_files.clone().keep_room(launcher.files.clone(), limits, wanted));
-    tokio::spawn(launcher.disk_guard.clone().run());
-    tokio::spawn(report_data(launcher.files.clone(), inbox.clone()));
-    tokio::spawn(disk::watch(config.paths.dir.clone(), inbox.clone()));
+    spawn::task(archive(limits.clone(), &launcher));
+    spawn::task(launcher.job_files.clone().keep_room(launcher.files.clone(), limits, wanted));
+    spawn::task(launcher.disk_guard.clone().run());
+    spawn::task(report_data(launcher.files.clone(), inbox.clone()));
+    spawn::task(disk::watch(config.paths.dir.clone(), inbox.clone()));
     Ok((Arc::new(launcher), isolation))
 }
 

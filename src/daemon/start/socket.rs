@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use crate::config::{Config, Paths};
 use crate::model::time::Duration;
 use crate::runtime::environment::TASK_SOCKET;
+use crate::spawn;
 use crate::wire::short_path::ShortPath;
 
 /// Time between two checks whether the socket still exists.
@@ -68,7 +69,7 @@ pub(in crate::daemon) async fn listen_for_tasks(folder: PathBuf) -> Option<UnixL
         }
         std::io::Result::Ok(listener)
     };
-    let listener = tokio::task::spawn_blocking(listen).await.ok()?;
+    let listener = spawn::blocking(listen).await.ok()?;
     listener.inspect_err(|error| tracing::warn!(%error, "cannot listen for tasks")).ok()
 }
 
@@ -79,10 +80,10 @@ impl ApiSocket {
         let listener = bind(&paths.socket)
             .with_context(|| format!("cannot listen on {}", paths.socket.display()))?;
         let (renew, renewed) = mpsc::channel(1);
-        tokio::spawn(async move {
+        spawn::task(async move {
             while tokio::time::timeout(LOOK_EVERY, renew.closed()).await.is_err() {
                 let paths = paths.clone();
-                let new = tokio::task::spawn_blocking(move || bind_if_deleted(&paths)).await;
+                let new = spawn::blocking(move || bind_if_deleted(&paths)).await;
                 if let Ok(Some(new)) = new {
                     tracing::info!("the socket was deleted, and is there again");
                     // Fails if the daemon is stopping.

@@ -34,6 +34,7 @@ use crate::model::id::JobId;
 use crate::model::id::NodeId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
+use crate::spawn;
 
 /// Time between two samples while a task has GPUs, and otherwise. The second is less than the
 /// interval of the readings that happen anyway, so it replaces them.
@@ -102,8 +103,8 @@ impl History {
             writer: Lane::new(1),
             reader: Lane::new(2),
         }));
-        tokio::spawn(this.clone().keep_sampling());
-        tokio::spawn(this.clone().keep_writing());
+        spawn::task(this.clone().keep_sampling());
+        spawn::task(this.clone().keep_writing());
         this
     }
 

@@ -16,6 +16,7 @@ use crate::daemon::board::{HomeJobs, ListedJob};
 use crate::daemon::inbox::{Changes, Inbox, Request};
 use crate::model::id::JobId;
 use crate::model::time::{Duration, Instant};
+use crate::spawn;
 
 /// How long a reader waits for a change. It then asks again, and so notices a node that hangs.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -103,7 +104,7 @@ impl JobFeed {
         loop {
             // In a task of its own: if a reader leaves, the changes that were taken from the event
             // loop must still reach the list.
-            let (page, seen) = tokio::spawn(self.clone().page(cursor)).await.ok()??;
+            let (page, seen) = spawn::task(self.clone().page(cursor)).await.ok()??;
             let left = until.since(clock::now());
             if page.cursor != cursor || left.is_zero() {
                 return Some(page);
@@ -150,7 +151,7 @@ impl JobFeed {
     async fn list(&self) -> MappedMutexGuard<'_, List> {
         MutexGuard::map(self.list.lock().await, |kept| {
             let list = kept.get_or_insert_with(|| {
-                tokio::spawn(self.clone().drop_when_unread());
+                spawn::task(self.clone().drop_when_unread());
                 let latest = FeedCursor { epoch: clock::wall().0, number: 0 };
                 List { latest, ..List::default() }
             });
@@ -166,7 +167,7 @@ impl JobFeed {
         let Changes { ids, jobs } = changes;
         let listed = move || jobs.iter().map(|(job, secs)| ListedJob::of(job, *secs)).collect();
         let is_whole = ids.is_none();
-        list.apply(ids, tokio::task::spawn_blocking(listed).await.ok()?);
+        list.apply(ids, spawn::blocking(listed).await.ok()?);
         list.seen = count;
         // Listing takes at most a fifth of the time.
         list.refresh_at = clock::now() + PAUSE.max(4 * clock::now().since(now));

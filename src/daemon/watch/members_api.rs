@@ -19,6 +19,7 @@ use crate::daemon::inbox::Inbox;
 use crate::daemon::streams::Streams;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// The routes that tell members about the jobs, the history and the usage of a node.
 pub(crate) const JOBS: &str = "/v1/member/jobs";
@@ -63,7 +64,7 @@ pub(crate) async fn send(
     let request = request.header(HOST, "gpuvine").body(Full::new(body))?;
     let stream = streams.open_api(node).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let _connection = AbortOnDropHandle::new(spawn::task(connection));
     let (head, body) = sender.send_request(request).await?.into_parts();
     let body = Limited::new(body, answer_max).collect().await;
     Ok((head.status, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
@@ -96,7 +97,7 @@ pub(crate) async fn ask<T: DeserializeOwned + Send + 'static>(
     let (status, body) =
         timeout(within, answer).await.ok().flatten().ok_or(MemberError::Unreachable)?;
     if status == StatusCode::OK {
-        let parsed = tokio::task::spawn_blocking(move || serde_json::from_slice(&body).ok());
+        let parsed = spawn::blocking(move || serde_json::from_slice(&body).ok());
         return parsed.await.ok().flatten().ok_or(MemberError::Unreadable);
     }
     let error: ErrorBody = serde_json::from_slice(&body).map_err(|_| MemberError::Unreadable)?;

@@ -29,6 +29,7 @@ use crate::config::Metrics;
 use crate::daemon::host::gpus::Gpus;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Most open connections. A new one closes the oldest, so that idle ones cannot keep a scrape out.
 const CONNECTIONS_MAX: usize = 64;
@@ -66,8 +67,8 @@ pub(crate) async fn start(
     });
     warning.iter().for_each(|warning| tracing::warn!("{warning}"));
     let (scrapes, waiting) = mpsc::channel(CONNECTIONS_MAX);
-    tokio::spawn(collect(waiting, inbox.clone(), gpus.clone()));
-    tokio::spawn(async move {
+    spawn::task(collect(waiting, inbox.clone(), gpus.clone()));
+    spawn::task(async move {
         loop {
             if let Ok(listener) = bound {
                 return accept(listener, scrapes).await;
@@ -110,7 +111,7 @@ async fn accept(listener: TcpListener, scrapes: Scrapes) {
         if connections.len() >= CONNECTIONS_MAX {
             connections.pop_front();
         }
-        connections.push_back(AbortOnDropHandle::new(tokio::spawn(serve(stream, scrapes.clone()))));
+        connections.push_back(AbortOnDropHandle::new(spawn::task(serve(stream, scrapes.clone()))));
     }
 }
 

@@ -25,6 +25,7 @@ use crate::model::id::NodeId;
 use crate::model::report::GPUS_MAX;
 use crate::model::stream::{GpuFigures, ToExecutor, ToHome};
 use crate::model::time::{Duration, Instant};
+use crate::spawn;
 
 /// Jobs are followed for so long after the last request, so that a script keeps its cursor.
 const JOBS_FOLLOWED_FOR: Duration = Duration::from_mins(5);
@@ -83,7 +84,7 @@ impl Watched {
     ) -> Option<T> {
         let mut board = Arc::clone(&self.board).lock_owned().await;
         let version = self.version.clone();
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn::blocking(move || {
             let result = work(&mut board);
             version.send_if_modified(|known| std::mem::replace(known, board.version()) != *known);
             result
@@ -162,7 +163,7 @@ impl Observer {
                 load_wanted: watch::Sender::new(None),
                 began: clock::now(),
             });
-            tokio::spawn(self.clone().follow_mesh(Arc::clone(&watched)));
+            spawn::task(self.clone().follow_mesh(Arc::clone(&watched)));
             watched
         };
         Some(Arc::clone(self.current.lock().get_or_insert_with(start)))
@@ -175,7 +176,7 @@ impl Observer {
         let feed = self.feed.clone();
         let watched = Arc::clone(watched);
         // In a task of its own: the changes must reach the board also if the caller leaves.
-        let update = tokio::spawn(async move {
+        let update = spawn::task(async move {
             let mut cursor = watched.own_cursor.lock().await;
             let news = feed.changes_after(&mut cursor).await?;
             watched.with(move |board| board.on_jobs(me, news, clock::wall())).await?;
@@ -208,7 +209,7 @@ impl Observer {
                 followers.entry(follower).or_insert_with(|| {
                     let (this, watched) = (self.clone(), Arc::clone(&watched));
                     let following = this.follow(watched, follower, Arc::clone(&dials));
-                    AbortOnDropHandle::new(tokio::spawn(following))
+                    AbortOnDropHandle::new(spawn::task(following))
                 });
             }
             sleep(PAUSE).await;
@@ -303,7 +304,7 @@ impl Observer {
             return Err(MemberError::Unreadable);
         }
         let parse = move || jobs.iter().filter_map(|json| ListedJob::parse(json.get())).collect();
-        let jobs = tokio::task::spawn_blocking(parse).await.map_err(|_| MemberError::Unreadable)?;
+        let jobs = spawn::blocking(parse).await.map_err(|_| MemberError::Unreadable)?;
         Ok(FeedPage { cursor, is_first, has_more, jobs, forgotten })
     }
 

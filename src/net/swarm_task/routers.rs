@@ -16,6 +16,7 @@ use crate::net::Event;
 use crate::net::address::{ip_of, is_link_local, is_loopback, is_relayed, peer_of, split_peer};
 use crate::net::connection_stream::ConnectionStream;
 use crate::net::frames::{read_frame, write_frame};
+use crate::spawn;
 use crate::wire::OBSERVED;
 
 impl SwarmTask {
@@ -42,7 +43,7 @@ impl SwarmTask {
             write_frame(&mut stream, split_peer(address).1.as_ref()).await.ok()?;
             stream.flush().await.ok()
         };
-        tokio::spawn(tokio::time::timeout(STREAM_TIMEOUT, tell));
+        spawn::task(tokio::time::timeout(STREAM_TIMEOUT, tell));
     }
 
     pub(super) fn read_observed(&mut self, from: NodeId, mut stream: ConnectionStream) {

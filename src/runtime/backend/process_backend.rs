@@ -24,6 +24,7 @@ use crate::runtime::protocol::{Start, ToDaemon, ToSupervisor, frame, next, node_
 use crate::runtime::storage::copies::Project;
 use crate::runtime::storage::task_files::{TaskFiles, in_time};
 use crate::runtime::storage::task_state::cancel_start;
+use crate::spawn;
 
 /// How long the file systems of a command and its directory may take during a start. The GPUs are
 /// in use during this time.
@@ -143,7 +144,7 @@ impl Backend for ProcessBackend {
     }
 
     async fn listens(&self, task: TaskId, port: u16) -> io::Result<bool> {
-        tokio::task::spawn_blocking(move || listens(port, &task.to_string())).await?
+        spawn::blocking(move || listens(port, &task.to_string())).await?
     }
 
     async fn connect(&self, task: TaskId, port: u16) -> io::Result<TcpStream> {

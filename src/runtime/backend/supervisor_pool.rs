@@ -14,6 +14,7 @@ use crate::model::time::Duration;
 use crate::runtime::SUPERVISOR;
 use crate::runtime::os::{descriptors, open_files};
 use crate::runtime::protocol::{ToDaemon, next};
+use crate::spawn;
 
 /// Most supervisors that wait for a task.
 const SPARES_MAX: usize = 8;
@@ -142,7 +143,7 @@ impl SupervisorPool {
             .stderr(Stdio::null())
             .kill_on_drop(false)
             .spawn()?;
-        tokio::spawn(async move {
+        spawn::task(async move {
             // Only to reap the process.
             let _ = server.wait().await;
         });

@@ -27,6 +27,7 @@ use crate::runtime::protocol::{STDIN_MAX, ToDaemon, ToSupervisor, frame, take};
 use crate::runtime::storage::output::written;
 use crate::runtime::storage::task_state::{Ending, OUTCOME, is_supervised, load, save, trail};
 use crate::runtime::storage::unsaved::Unsaved;
+use crate::spawn;
 
 /// Delay between checks for the remaining processes of a task whose supervisor died: first and
 /// longest. After that they count as stuck.
@@ -364,7 +365,7 @@ impl Events {
             ToDaemon::Stuck(why) => {
                 let folder = self.folder.clone();
                 let look = move || trail(&folder).and_then(Trail::stuck);
-                let told = tokio::task::spawn_blocking(look).await.ok().flatten();
+                let told = spawn::blocking(look).await.ok().flatten();
                 return Some(Event::Stuck(told.unwrap_or(why)));
             }
             ToDaemon::Gone(outcome) => {
@@ -395,7 +396,7 @@ impl Events {
 
     async fn is_supervised(&self) -> bool {
         let folder = self.folder.clone();
-        tokio::task::spawn_blocking(move || is_supervised(&folder)).await.unwrap_or(false)
+        spawn::blocking(move || is_supervised(&folder)).await.unwrap_or(false)
     }
 
     /// Handles a supervisor that is gone. If it has not recorded an outcome, it was killed. All
@@ -403,7 +404,7 @@ impl Events {
     /// GPUs.
     async fn without_supervisor(&mut self) -> Event {
         let kept = self.folder.join(OUTCOME);
-        let recorded = tokio::task::spawn_blocking(move || load::<Ending>(&kept)).await;
+        let recorded = spawn::blocking(move || load::<Ending>(&kept)).await;
         if let Ok(Ok(ending)) = recorded {
             return self.end(ending);
         }
@@ -425,12 +426,12 @@ impl Events {
         }
         let outcome = Outcome::Lost { why: "its supervisor process was killed".into() };
         let (folder, kept) = (self.folder.clone(), self.folder.join(OUTCOME));
-        let totals = tokio::task::spawn_blocking(move || written(&folder)).await;
+        let totals = spawn::blocking(move || written(&folder)).await;
         let totals = totals.unwrap_or_default();
         let ending = Ending { outcome, totals, at: Some(clock::wall()) };
         // Saves this work at the next start. Not possible if the disk is full or dead.
         let copy = ending.clone();
-        let saved = tokio::task::spawn_blocking(move || save(&kept, &copy));
+        let saved = spawn::blocking(move || save(&kept, &copy));
         let _ = tokio::time::timeout(SAVED_WITHIN, saved).await;
         self.end(ending)
     }
@@ -466,7 +467,7 @@ pub(crate) async fn kill_leftovers(task: TaskId, folder: &Path) -> Vec<Pid> {
         signal(&left, Signal::KILL);
         left
     };
-    tokio::task::spawn_blocking(kill).await.unwrap_or_else(|panicked| {
+    spawn::blocking(kill).await.unwrap_or_else(|panicked| {
         tracing::error!(%task, mark = MARK, %panicked, "cannot find the processes of a task");
         Vec::new()
     })

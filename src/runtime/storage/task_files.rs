@@ -16,6 +16,7 @@ use super::task_outputs::TaskOutputs;
 use super::task_state::{ABOUT, About, HOME, make_dir, save};
 use crate::clock;
 use crate::fs::lane::Lane;
+use crate::spawn;
 
 use crate::model::replica::TaskHome;
 use crate::model::stream::{Latest, Offsets, Output};
@@ -131,10 +132,10 @@ impl TaskFiles {
     /// Makes the folder of the next task in the background.
     pub(crate) fn prepare_folder(&self) {
         let blank = Arc::clone(&self.blank);
-        tokio::spawn(async move {
+        spawn::task(async move {
             tokio::time::sleep(BLANK_AFTER).await;
             // On a dead disk, only the first of these threads waits: the others find it at work.
-            tokio::task::spawn_blocking(move || blank.prepare());
+            spawn::blocking(move || blank.prepare());
         });
     }
 

@@ -22,6 +22,7 @@ use crate::model::stream::Offer;
 use crate::model::task::{TaskSpec, TimeLimit};
 use crate::model::time::Duration;
 use crate::runtime::StartError;
+use crate::spawn;
 use crate::wire::stream::Ends;
 
 const INSTALLED_WITHIN: Duration = Duration::from_mins(30);
@@ -75,7 +76,7 @@ impl Executor {
         };
         let starting = Arc::new(Starting::default());
         // In a tokio task of its own, it cleans up whatever becomes of this stream.
-        let mut installing = tokio::spawn(Arc::clone(&self.launcher).install(
+        let mut installing = spawn::task(Arc::clone(&self.launcher).install(
             record,
             accepted,
             Arc::clone(&starting),

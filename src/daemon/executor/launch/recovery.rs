@@ -11,6 +11,7 @@ use crate::daemon::executor::local_tasks::{LocalTask, ended};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::runtime::{Backend as _, Ending, Recovered};
+use crate::spawn;
 use crate::wire::codec;
 
 impl Launcher {
@@ -22,7 +23,7 @@ impl Launcher {
         for Recovered { task, about, home, ended } in self.backend.list(self.me).await {
             let Ok(mut about) = codec::decode::<About>(&about) else {
                 tracing::warn!(%task, "a task's record cannot be read; ending the task");
-                tokio::spawn(Arc::clone(self).end_unknown(task));
+                spawn::task(Arc::clone(self).end_unknown(task));
                 continue;
             };
             let record = &mut about.lease;
@@ -39,12 +40,12 @@ impl Launcher {
                     self.replicas.lock().extend(serves.map(|serves| (task, serves)));
                     self.table.begin(task);
                     leases.push(record.clone());
-                    tokio::spawn(Arc::clone(self).reconnect(about));
+                    spawn::task(Arc::clone(self).reconnect(about));
                 }
             }
         }
         let table = self.table.clone();
-        tokio::spawn(async move { table.archive_excess().await });
+        spawn::task(async move { table.archive_excess().await });
         leases
     }
 

@@ -23,6 +23,7 @@ use crate::daemon::host::accounts::IDS;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
 use crate::runtime::environment::PATH;
+use crate::spawn;
 
 /// How long `nft` may take. Usually milliseconds.
 const INSTALLED_WITHIN: Duration = Duration::from_secs(20);
@@ -44,7 +45,7 @@ pub(super) async fn filter(needed: PipeReader) -> io::Result<()> {
         return Err(io::Error::other("net.ipv4.tcp_syncookies is 2"));
     }
     let mut nft = install(&needed).await?;
-    tokio::spawn(async move {
+    spawn::task(async move {
         loop {
             let _ = nft.wait().await;
             tracing::warn!(

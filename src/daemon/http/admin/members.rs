@@ -22,6 +22,7 @@ use crate::model::id::NodeId;
 use crate::model::report::{NodeState, Report};
 use crate::model::signed::Signed;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// How long a list of members waits for the controller, and the bytes of its answer.
 const LISTED_WITHIN: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ impl Api {
             let answer = members_api::send(&self.streams, node, request, Bytes::new(), ANSWER_MAX);
             if let Ok(Ok((_, body))) = timeout(LISTED_WITHIN, answer).await {
                 let decode = move || cbor::decode::<Vec<Signed<Report>>>(&body).unwrap_or_default();
-                reports.extend(tokio::task::spawn_blocking(decode).await.unwrap_or_default());
+                reports.extend(spawn::blocking(decode).await.unwrap_or_default());
             }
         }
         let expelled = self.administration.policy.all_expelled();

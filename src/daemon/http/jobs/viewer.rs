@@ -20,6 +20,7 @@ use crate::model::id::NodeId;
 use crate::model::stream::{Frame, Latest, Offsets, Output, ProtocolError, ToExecutor, ToHome};
 use crate::model::time::Duration;
 use crate::net::NetError;
+use crate::spawn;
 use crate::wire::stream::{StreamError, TaskStream, split};
 
 /// Time between attempts to reach the node.
@@ -263,7 +264,7 @@ pub(in crate::daemon::http) fn viewer(
         async move { streams.open(node).await }
     };
     let viewer = Viewer { open, wanted, attempt, latest, follow, pieces };
-    tokio::spawn(viewer.run(changes));
+    spawn::task(viewer.run(changes));
     receiver
 }
 

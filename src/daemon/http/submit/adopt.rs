@@ -18,6 +18,7 @@ use crate::model::report::clip;
 use crate::model::stream::GpuFigures;
 use crate::model::text::printable;
 use crate::runtime::{ForeignProcess, task_above, user_of};
+use crate::spawn;
 
 fn refused(why: impl Into<String>) -> ApiError {
     Code::CannotAdopt.error(why)
@@ -41,7 +42,7 @@ pub(in crate::daemon::http) async fn adopt(
         let (program, command_line) = command_line(pid);
         Ok::<_, ApiError>((process, gpus, program, command_line))
     };
-    let examined = tokio::task::spawn_blocking(examine).await.map_err(|_| stopping())?;
+    let examined = spawn::blocking(examine).await.map_err(|_| stopping())?;
     let (process, gpus, program, command_line) = examined?;
     let owner = match api.streams.own.user() {
         Some(user) => user,

@@ -27,6 +27,7 @@ use crate::daemon::watch::members_api;
 use crate::model::cbor;
 use crate::model::id::NodeId;
 use crate::model::time::Duration;
+use crate::spawn;
 
 /// Pulls of several pages at the same time, which keep all pages in memory. A single page needs no
 /// place, so slow nodes cannot delay a new expulsion.
@@ -101,7 +102,7 @@ impl Administration {
                     let administration = Arc::clone(&self);
                     let pulls = Arc::clone(&pulls);
                     let link = Link { administration, streams: streams.clone(), node, pulls };
-                    AbortOnDropHandle::new(tokio::spawn(link.run(announced)))
+                    AbortOnDropHandle::new(spawn::task(link.run(announced)))
                 });
             }
             if links.changed().await.is_err() {

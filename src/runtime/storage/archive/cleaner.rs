@@ -21,6 +21,7 @@ use crate::runtime::storage::task_files::TaskFiles;
 use crate::runtime::storage::task_folders::{
     SHORT_PATHS, WORK, bytes, pack, remove, remove_dead_links, tasks,
 };
+use crate::spawn;
 
 /// Notices per commit.
 const CHANGES_MAX: usize = 256;
@@ -130,7 +131,7 @@ impl Cleaner {
                     batch.push(next);
                 }
             }
-            let stepped = tokio::task::spawn_blocking(move || {
+            let stepped = spawn::blocking(move || {
                 self.step(batch);
                 self
             });
