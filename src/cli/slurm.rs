@@ -1,7 +1,7 @@
 //! The commands of Slurm. This program is one of them if it is started under its name.
 //!
 //! Other programs parse what they print, so they follow Slurm 22.05 and not the manners of
-//! `gpuvine`. `tests/slurm` compares them with the real ones.
+//! `gpuvine`. `tests/e2e/slurm` compares them with the real ones.
 
 mod accounts;
 pub(super) mod allocation;

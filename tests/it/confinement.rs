@@ -200,7 +200,7 @@ async fn a_task_that_uses_too_much_memory_says_so() {
     mesh.stop().await.unwrap();
 }
 
-/// The kernel kills by this score when the node lacks memory. `tests/years` lets that happen.
+/// The kernel kills by this score when the node lacks memory. `tests/e2e/years` lets that happen.
 #[deadline::test]
 async fn a_task_that_has_asked_for_no_memory_is_killed_before_one_that_has() {
     let Some(mesh) = mesh_with(&["memory"]).await else { return };

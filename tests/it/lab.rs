@@ -1,4 +1,4 @@
-//! What happens in a lab over months. `tests/years` mixes these events, and lets days pass.
+//! What happens in a lab over months. `tests/e2e/years` mixes these events, and lets days pass.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

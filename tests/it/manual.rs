@@ -19,7 +19,7 @@ const ELSEWHERE: [&str; 8] = [
     "cargo run -p testnet -- demo",
     // .ci/run
     "cargo test --workspace",
-    // tests/real/test_trainer.py
+    // tests/e2e/real/test_trainer.py
     "cd examples/finetune",
     "gpuvine run --out runs train.py --steps 8",
     "gpuvine run --out runs train.py --steps 12",

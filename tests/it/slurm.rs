@@ -1,4 +1,4 @@
-//! Where `sbatch` runs a script, and as whom. `tests/slurm` compares the commands with Slurm.
+//! Where `sbatch` runs a script, and as whom. `tests/e2e/slurm` compares the commands with Slurm.
 
 use std::fs;
 

@@ -18,7 +18,7 @@ const MODES: &str = "#{alternate_on} #{cursor_flag} #{wrap_flag}";
 const PROMPT: &str = "prompt>";
 
 /// Writes as tqdm does: two bars on stderr, which it clears for each line on stdout. The same
-/// script is in `tests/web/test_logs.py`.
+/// script is in `tests/e2e/web/test_logs.py`.
 const NESTED_BARS: &str = r"seq -f 'warning %g.' 30 >&2
 for n in 1 2; do
   printf '\r          \r\n\r         \r\033[A' >&2

@@ -1,4 +1,4 @@
-//! The server of `gpuvine web`: who may ask it what. `tests/web` tests the page in a browser.
+//! The server of `gpuvine web`: who may ask it what. `tests/e2e/web` tests the page in a browser.
 
 use std::process::Stdio;
 
