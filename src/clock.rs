@@ -41,8 +41,8 @@ pub fn wall() -> WallTime {
 /// A test's clock begins in the past, so that no file looks older than it is.
 const TEST_BEGINS_AGO: Duration = Duration::from_hours(400 * 24);
 
-/// The time that `tests/e2e/years` has skipped: a second for each byte of the file `skipped-seconds`
-/// beside the program. Only debug builds look for that file.
+/// The time that `tests/e2e/years` has skipped: a second for each byte of the file
+/// `skipped-seconds` beside the program. Only debug builds look for that file.
 fn skipped() -> Option<Duration> {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
     if !cfg!(debug_assertions) {
