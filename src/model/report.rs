@@ -197,11 +197,6 @@ impl Report {
         self.always_on == Some(false)
     }
 
-    /// Whether the node has GPUs, and a version that does not say whether it stays on.
-    pub(crate) fn is_earlier_server(&self) -> bool {
-        self.always_on.is_none() && !self.gpus.is_empty()
-    }
-
     /// Whether its owner lets a user run jobs there. `account_on` is the node on which the name is
     /// that of an account; `None` if memberships name the user. Anybody can name an account on
     /// another machine.

@@ -9,6 +9,7 @@ pub(crate) mod network;
 pub(crate) mod team;
 
 use std::collections::{BTreeMap, HashSet};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::LazyLock;
 
@@ -124,12 +125,18 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables
 }
 
-/// The options of the task that this process runs in, as far as a task sees them.
-pub(crate) fn own_options() -> TaskOptions {
-    let variables = std::env::vars_os();
-    TaskOptions::read(
-        variables.map(|(name, value)| (name.into_encoded_bytes(), value.into_encoded_bytes())),
-    )
+/// The options that reach the process which installs a task's packages.
+pub(crate) struct InstallOptions {
+    pub(crate) venv: Option<ByteBuf>,
+    pub(crate) refreshes: bool,
+}
+
+/// Reads them from the variables of this process.
+pub(crate) fn install_options() -> InstallOptions {
+    let bytes = OsString::into_encoded_bytes;
+    let variables = std::env::vars_os().map(|(name, value)| (bytes(name), bytes(value)));
+    let TaskOptions { venv, refreshes, .. } = TaskOptions::read(variables);
+    InstallOptions { venv, refreshes }
 }
 
 /// Has the value of `LD_PRELOAD` while this program runs in a container.

@@ -31,7 +31,7 @@ use crate::model::grant::Refusal;
 use crate::model::task::Unprepared;
 use crate::model::text::printable;
 use crate::model::time::Duration;
-use crate::runtime::environment::own_options;
+use crate::runtime::environment::install_options;
 
 /// First argument that makes this program prepare a task.
 pub const PREPARE: &str = "__prepare";
@@ -224,7 +224,7 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
     match prepared {
         Ok((mut command, _place)) => {
             command.envs(kernel_cache().filter(|_| tool != IMAGE));
-            if own_options().venv.is_some() && std::env::var_os("UV_VENV_CLEAR").is_none() {
+            if install_options().venv.is_some() && std::env::var_os("UV_VENV_CLEAR").is_none() {
                 // A script that creates its environment must not fail at the one that stands in.
                 command.env("UV_VENV_CLEAR", "1");
             }

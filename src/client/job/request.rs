@@ -10,6 +10,7 @@ use crate::api::Submit;
 use crate::client::Error;
 use crate::model::command_line::Details;
 use crate::model::compat::task::TaskOptions;
+use crate::model::compat::variables::is_never_inherited;
 use crate::model::filter::{Capability, Comparison, Filter, Text};
 use crate::model::machine_need::MachineNeed;
 use crate::model::task::Image;
@@ -100,7 +101,9 @@ fn variables(named: &[OsString], has_terminal: bool) -> Result<Vec<(String, Stri
     }
     for variable in named {
         let (name, value) = variable_of(variable)?;
-        env.push((encode(&name), encode(&value)));
+        if !is_never_inherited(&name) {
+            env.push((encode(&name), encode(&value)));
+        }
     }
     Ok(env)
 }

@@ -129,13 +129,15 @@ impl Node {
                 && report.supports(Feature::Mandates)
                 && self.may_run_tasks(report.node);
             let allows = |spec: &JobSpec| report.allows(spec.account_on(self.me), &spec.owner);
+            let knows_terms =
+                |spec: &JobSpec| report.supports(Feature::Preemption) || !spec.is_preemptible();
             report.supports(Feature::Holding)
                 // An earlier version would forget a part of the record.
                 && (report.supports(Feature::Data) || !what.has_files)
                 && what.spec.is_none_or(|spec| self.may_notify(report, spec))
                 && report.state != NodeState::Leaving
                 && what.spec.is_none_or(allows)
-                && what.spec.is_none_or(|spec| report.supports(Feature::Preemption) || !spec.is_preemptible())
+                && what.spec.is_none_or(knows_terms)
                 && (is_mandated || self.peer_rights.may(report.node, Action::HoldJobs))
         }
     }

@@ -72,6 +72,11 @@ impl Report {
         }
     }
 
+    /// Whether the node has GPUs, and a version that knows no mandates.
+    pub(crate) fn is_earlier_server(&self) -> bool {
+        !self.supports(Feature::Mandates) && !self.gpus.is_empty()
+    }
+
     /// Whether the node can be one of a pair of holders.
     pub(crate) fn can_stand_by(&self) -> bool {
         self.stays_on() && self.supports(Feature::Pairs)

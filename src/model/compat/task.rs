@@ -25,6 +25,7 @@ use crate::model::terms::GRACE_SECS_MAX;
 ///
 /// Each option of 0.2 has a variable of its own, and is marked `serde(skip)`. A new option is a
 /// field with `#[serde(skip_serializing_if = "cbor::is_default")]`, and needs no other code here.
+/// The executor and the supervisor get it, but no process of the task does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TaskOptions {
@@ -119,8 +120,7 @@ impl TaskOptions {
                 Some(name) => _ = values.insert(name, value.as_ref().to_vec()),
             }
         }
-        let later: Self = cbor::decode(&cbor::encode(&later)).unwrap_or_default();
-        later.with_released(values)
+        from_fields::<Self>(later).with_released(values)
     }
 
     /// Sets the options that have variables of their own.
@@ -230,6 +230,21 @@ impl TaskSpec {
         self.add_options(&TaskOptions { grace_secs, ..TaskOptions::default() });
         self
     }
+}
+
+/// A struct with those of these fields that this version can read. A later version may have more
+/// values for a field.
+pub(super) fn from_fields<T: DeserializeOwned + Default>(
+    mut fields: BTreeMap<String, ciborium::Value>,
+) -> T {
+    let decode = |fields: Vec<(&String, &ciborium::Value)>| {
+        cbor::decode::<T>(&cbor::encode(&BTreeMap::from_iter(fields))).ok()
+    };
+    if fields.is_empty() {
+        return T::default();
+    }
+    fields.retain(|name, value| decode(vec![(name, value)]).is_some());
+    decode(fields.iter().collect()).unwrap_or_default()
 }
 
 fn read_grace(value: &[u8]) -> Option<u32> {

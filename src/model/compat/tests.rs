@@ -8,7 +8,7 @@ use serde_bytes::ByteBuf;
 use super::features::{Feature, Release};
 use super::folder_id::FolderId;
 use super::sentences::{Drain, Sentence};
-use super::task::{Encoded, ResultFiles, Steps, TaskOptions};
+use super::task::{Encoded, ResultFiles, Steps, TaskOptions, from_fields};
 use super::terms::Terms;
 use super::variables::is_for_node;
 use crate::model::cbor::encode;
@@ -95,6 +95,19 @@ fn options_of_a_later_version_are_ignored() {
     // The value is `{"later": true}`.
     let options = task("GPUVINE_OPTIONS=oWVsYXRlcvU=\nGPUVINE_TELL_WRITTEN=1").options();
     assert_eq!(options, TaskOptions { tells_written: true, ..TaskOptions::default() });
+}
+
+#[test]
+fn a_later_option_that_cannot_be_read_does_not_hide_the_others() {
+    #[derive(Debug, Default, PartialEq, serde::Deserialize)]
+    #[serde(default)]
+    struct Later {
+        count: u32,
+        is_on: bool,
+    }
+    let fields = [("count", "many".into()), ("is_on", true.into()), ("unknown", 1.into())];
+    let fields = fields.map(|(name, value)| (name.to_owned(), value));
+    assert_eq!(from_fields::<Later>(fields.into()), Later { count: 0, is_on: true });
 }
 
 #[test]

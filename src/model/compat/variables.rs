@@ -37,6 +37,12 @@ pub(crate) fn is_for_node(name: &[u8]) -> bool {
     FOR_NODE.iter().any(|hidden| hidden.as_bytes() == name)
 }
 
+/// Whether a client leaves a variable out of a job. A node of 0.2 shows the later options of a job
+/// to its task, and a job that this task submits must not inherit them.
+pub(crate) fn is_never_inherited(name: &[u8]) -> bool {
+    name == LATER.as_bytes()
+}
+
 /// The name as a text, if the variable carries an option.
 pub(super) fn option_name(name: &[u8]) -> Option<&'static str> {
     FOR_NODE.into_iter().chain(FOR_TASK).find(|known| known.as_bytes() == name)

@@ -31,7 +31,7 @@ use super::{PrepareError, cuda, os, output, telling, value};
 use crate::model::cbor;
 use crate::model::grant::Refusal;
 use crate::runtime::environment::gpus::CAPABILITY;
-use crate::runtime::environment::own_options;
+use crate::runtime::environment::install_options;
 use crate::runtime::os::processes::MARK;
 use crate::runtime::os::programs::find_program;
 use crate::runtime::protocol::Start;
@@ -385,7 +385,7 @@ impl Installation<'_> {
 }
 
 fn is_refresh() -> bool {
-    own_options().refreshes
+    install_options().refreshes
 }
 
 /// Reads a TOML file. The error is one line for the user.

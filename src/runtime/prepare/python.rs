@@ -19,7 +19,7 @@ use serde_bytes::ByteBuf;
 use super::node;
 use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::text::printable;
-use crate::runtime::environment::own_options;
+use crate::runtime::environment::install_options;
 use crate::runtime::os::programs::{find_first, find_program};
 use crate::runtime::storage::task_folders::remove;
 
@@ -157,7 +157,7 @@ fn cover(prefix: &Path, path: &OsStr, uv: &OsStr) -> io::Result<Option<OsString>
 /// Shows an environment where the user has theirs, for scripts that activate or call it there. It
 /// is a folder of links, because `python -m venv` refuses a link.
 pub(super) fn stand_in(prefix: &Path, tools: &Path) -> io::Result<()> {
-    let Some((project, at)) = std::env::var_os(PROJECT_DIR).zip(own_options().venv) else {
+    let Some((project, at)) = std::env::var_os(PROJECT_DIR).zip(install_options().venv) else {
         return Ok(());
     };
     let place = Path::new(&project).join(OsStr::from_bytes(&at));

@@ -124,7 +124,8 @@ impl SupervisorContext {
         let Some(files) = &start.command.files else { return Ok(None) };
         let mut project = Project::place(&start.folder().join(WORK));
         let mut notice = None;
-        if let Some(path) = start.command.options().project_dir.as_ref().filter(|path| !path.is_empty())
+        let claimed = start.command.options().project_dir;
+        if let Some(path) = claimed.as_ref().filter(|path| !path.is_empty())
             && let path = Path::new(OsStr::from_bytes(path)).components().collect::<PathBuf>()
             // A message with each job would not help a user whose project contains the node.
             && !start.folder().starts_with(&path)

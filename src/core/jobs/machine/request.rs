@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Effect, Entry, Jobs, REQUEST};
 use crate::core::jobs::{JobRecord, JobState, Rejection};
+use crate::model::compat::messages::LaterMessage;
 use crate::model::control::{Message, PRESENT_REQUESTS_MAX, ResourceRequest};
 use crate::model::grant::Grant;
 use crate::model::id::{JobId, Leadership, NodeId};
@@ -166,11 +167,14 @@ impl Jobs {
         if self.controller.is_none_or(|leadership| leadership.controller != from) {
             return;
         }
-        if let Some((attempt, Notice::Standing(standing))) = Notice::find(&message) {
-            return self.on_standing(attempt, standing, (now, at), out);
-        }
-        if let Some(Renewal::Missing(number, missing)) = Renewal::find(&message) {
-            return self.on_renewed(*number, missing, now);
+        match message.later() {
+            Some(LaterMessage::Notice(attempt, Notice::Standing(standing))) => {
+                return self.on_standing(attempt, standing, (now, at), out);
+            }
+            Some(LaterMessage::Renewal(Renewal::Missing(number, missing))) => {
+                return self.on_renewed(*number, missing, now);
+            }
+            _ => {}
         }
         match message {
             Message::Forbidden { attempt } if self.waits(attempt) => {

@@ -12,7 +12,6 @@ use super::{Launcher, LocalOffer};
 use crate::daemon::executor::ForServices;
 use crate::daemon::executor::gate::Serves;
 use crate::daemon::executor::local_tasks::LocalTask;
-use crate::model::compat::task::TaskOptions;
 use crate::model::grant::Refusal;
 use crate::model::service::ServiceSpec;
 use crate::model::service_call::{CALLED_MAX, Pass, address_variable};
@@ -53,7 +52,13 @@ impl Launcher {
         accepted: &mut LocalOffer,
     ) -> Result<Option<Roles>, Refusal> {
         let command = &mut accepted.offer.command;
-        let TaskOptions { serves, calls, .. } = command.options();
+        let mut options = command.options();
+        let serves = options.serves.take();
+        let calls = options.calls.take();
+        if serves.is_some() || calls.is_some() {
+            // The supervisor runs beside the task, and needs no pass.
+            command.set_options(&options);
+        }
         let passes = calls.and_then(|calls| calls.decode()).unwrap_or_default();
         let mut roles = Roles { passes, ..Roles::default() };
         if let Some(spec) = serves.filter(|spec| spec.check().is_ok()) {
