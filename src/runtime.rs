@@ -34,7 +34,7 @@ pub(crate) use self::prepare::{
     CUDA_FOR_CONDA, INSTALLER, UV_MIN, cdi, find_installer, is_for_conda,
 };
 pub use self::prepare::{PREPARE, prepare_main};
-pub(crate) use self::protocol::Live;
+pub(crate) use self::protocol::SharedPathMount;
 pub(crate) use self::protocol::Start;
 pub(crate) use self::storage::archive::{Files, Kept, Limits, Notice, Outputs, Record};
 pub(crate) use self::storage::caches::InUse;

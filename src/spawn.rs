@@ -7,6 +7,7 @@ use std::pin::Pin;
 use tokio::task::JoinHandle;
 
 /// Like [`tokio::spawn`].
+#[track_caller]
 pub(crate) fn task<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
@@ -15,6 +16,7 @@ pub(crate) fn task<T: Send + 'static>(
 }
 
 /// Like [`tokio::task::spawn_blocking`].
+#[track_caller]
 pub(crate) fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {

@@ -292,6 +292,17 @@ fn the_daemon_does_not_import_the_client() {
 }
 
 #[test]
+fn tasks_are_spawned_in_one_file() {
+    enforce("use src/spawn.rs, which keeps the program small", |source| {
+        let is_product = source.path.starts_with("src/") && !source.is_test();
+        let found = lines_with(source, &["tokio::spawn", "spawn_blocking"]).into_iter();
+        let is_wrong =
+            |line: &usize| is_product && source.path != "src/spawn.rs" && *line <= source.logic();
+        found.filter(is_wrong).collect()
+    });
+}
+
+#[test]
 fn only_the_command_line_starts_and_founds_daemons() {
     enforce("cli uses the API, except in commands that run without a daemon", |source| {
         let may = ["up", "init", "invite", "expel", "autostart", "start"];

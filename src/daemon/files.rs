@@ -19,7 +19,7 @@ use bytesize::ByteSize;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use self::borrowed::Lenders;
+use self::borrowed::DirectSenders;
 pub(crate) use self::data::{DataPlace, Wanted, places, report_data};
 pub(crate) use self::download::name_of;
 use self::early::EarlyData;
@@ -94,7 +94,7 @@ pub(crate) struct Files {
     inputs: inputs::Remembered,
     /// The space that a task has lacked last.
     lack: watch::Sender<Option<NoRoom>>,
-    pub(crate) lenders: Lenders,
+    pub(crate) lenders: DirectSenders,
 }
 
 /// Threads for the folders of tasks.
@@ -142,7 +142,7 @@ impl Files {
             early: EarlyData::default(),
             inputs: Arc::default(),
             lack: watch::Sender::default(),
-            lenders: Lenders::default(),
+            lenders: DirectSenders::default(),
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
                 collecting: Lane::new(FOLDER_THREADS),

@@ -33,9 +33,9 @@ impl Lane {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let place = self.0.take().await;
+        let permit = self.0.take().await;
         let done = spawn::blocking(move || {
-            let _place = place;
+            let _permit = permit;
             work()
         });
         done.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))

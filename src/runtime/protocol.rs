@@ -111,7 +111,7 @@ pub(crate) struct Start {
     pub(crate) data: Vec<SharedData>,
     /// The paths that it shares with other tasks.
     #[serde(default)]
-    pub(crate) live: Vec<Live>,
+    pub(crate) live: Vec<SharedPathMount>,
     /// Messages for the user, before the output of the command.
     #[serde(default)]
     pub(crate) notices: Vec<String>,
@@ -285,7 +285,7 @@ pub(super) async fn next(stream: &mut UnixStream, received: &mut Vec<u8>) -> io:
 
 /// A shared path of a task. Its supervisor calls the methods in the task's folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Live {
+pub(crate) struct SharedPathMount {
     pub(crate) id: JobId,
     pub(crate) path: String,
     /// Otherwise the task has a link to it.

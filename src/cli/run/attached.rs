@@ -52,7 +52,7 @@ impl Attached {
         let results = results.map(|own| Returning { own, pipeline, held: held.into() });
         let running = session.running();
         let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
-        let revision = revision.map(tokio::spawn);
+        let revision = revision.map(crate::spawn::task);
         let exit = session.run(&submit, ports, results.as_ref()).await;
         let job = running.borrow().as_ref().map(|job| job.id.clone());
         if let Some(job) = job.filter(|_| asks_node && exit.is_ok()) {

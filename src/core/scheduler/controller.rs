@@ -9,7 +9,7 @@
 //! requests, at most `SETTLE`. This way it knows the old queue first.
 //!
 //! `search.rs` walks the queue. A request that has to wait may make preemptible tasks give way
-//! (`preemption.rs`), or get GPUs reserved (`reservations.rs`, `overdue.rs`).
+//! (`preemption.rs`), or get GPUs reserved (`backfill_reservations.rs`, `overdue.rs`).
 //!
 //! In: the term, messages from homes, changed reports. Out: grants and reasons to wait.
 //!

@@ -142,7 +142,7 @@ impl Executor {
         of: &FolderOf,
     ) -> io::Result<Result<Opened, Refused>> {
         if let FolderId::SharedPath(id) = FolderId::read(of.task) {
-            let live = self.launcher.files.live_folder(id).await?;
+            let live = self.launcher.files.shared_path_files(id).await?;
             let own = live.filter(|(live, _)| speaks_for(from, user, &live.user));
             let opened = own.map(|(live, folder)| Opened { folder, owner: live.user, ended: None });
             return Ok(opened.ok_or_else(|| "its node does not have this shared path".into()));

@@ -117,12 +117,16 @@ impl Launcher {
 
     /// Whether an ended task belongs to a user.
     pub(crate) async fn has_left(&self, user: &FileUser, task: String) -> io::Result<bool> {
-        let is_shared = self.own_live(user, &task).await?.is_some();
+        let is_shared = self.own_shared_path(user, &task).await?.is_some();
         Ok(is_shared || self.named(&[task]).iter().any(|it| user.owns(&it.kept.whose.1)))
     }
 
     /// The shared path that is named like this task, if it belongs to the user.
-    async fn own_live(&self, user: &FileUser, task: &str) -> io::Result<Option<SharedPathFolder>> {
+    async fn own_shared_path(
+        &self,
+        user: &FileUser,
+        task: &str,
+    ) -> io::Result<Option<SharedPathFolder>> {
         let Some(FolderId::SharedPath(id)) = task_of(task).map(FolderId::read) else {
             return Ok(None);
         };
@@ -228,7 +232,7 @@ impl Launcher {
 
     pub(crate) async fn on_delivered(&self, user: &FileUser, delivered: &Delivered) {
         for id in &delivered.ids {
-            if let Ok(Some(live)) = self.own_live(user, id).await {
+            if let Ok(Some(live)) = self.own_shared_path(user, id).await {
                 // If this fails, the node keeps its copy.
                 let _ = self.files.disk.run(move || live.deliver()).await;
             }

@@ -104,7 +104,7 @@ impl Executor {
             |id: JobId, whose: &str| whose == user && inputs.stages.iter().any(|it| it.id == id);
         let unknown = || Ok(Err("that node has no such files of this user".into()));
         if let FolderId::SharedPath(id) = FolderId::read(task) {
-            let Some((live, folder)) = self.launcher.files.live_folder(id).await? else {
+            let Some((live, folder)) = self.launcher.files.shared_path_files(id).await? else {
                 if self.launcher.files.has_shared(id).await? {
                     return Ok(Err("it has removed them".into()));
                 }

@@ -20,29 +20,29 @@ const FREE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The data that users lend. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lenders(Arc<Mutex<BTreeMap<FileHash, Weak<Lender>>>>);
+pub(crate) struct DirectSenders(Arc<Mutex<BTreeMap<FileHash, Weak<DirectSender>>>>);
 
 /// The streams over which one data set can be got. It lasts while one of them is open.
 #[derive(Default)]
-pub(super) struct Lender {
+pub(super) struct DirectSender {
     /// How to ask for each idle stream. The newest one is used first: an older one may be that of a
     /// command that was suspended.
     idle: Mutex<Vec<oneshot::Sender<oneshot::Sender<Ends>>>>,
     added: Notify,
 }
 
-impl std::fmt::Debug for Lender {
+impl std::fmt::Debug for DirectSender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lender").finish_non_exhaustive()
+        f.debug_struct("DirectSender").finish_non_exhaustive()
     }
 }
 
-impl Lenders {
+impl DirectSenders {
     pub(crate) fn has(&self, data: FileHash) -> bool {
         self.find(data).is_some()
     }
 
-    pub(super) fn find(&self, data: FileHash) -> Option<Arc<Lender>> {
+    pub(super) fn find(&self, data: FileHash) -> Option<Arc<DirectSender>> {
         self.0.lock().get(&data)?.upgrade()
     }
 
@@ -52,7 +52,7 @@ impl Lenders {
             let mut all = self.0.lock();
             all.retain(|_, lender| lender.strong_count() > 0);
             all.get(&data).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let lender = Arc::<Lender>::default();
+                let lender = Arc::<DirectSender>::default();
                 all.insert(data, Arc::downgrade(&lender));
                 lender
             })
@@ -72,7 +72,7 @@ impl Lenders {
     }
 }
 
-impl Lender {
+impl DirectSender {
     fn add(&self) -> oneshot::Receiver<oneshot::Sender<Ends>> {
         let (ask, asked) = oneshot::channel();
         let mut idle = self.idle.lock();
@@ -140,7 +140,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_newest_stream_of_a_user_who_is_there_is_used_first() {
-        let (lenders, data) = (Lenders::default(), FileHash([1; 32]));
+        let (lenders, data) = (DirectSenders::default(), FileHash([1; 32]));
         let mut users = Vec::new();
         for _ in 0..3 {
             let ((near, far), lenders) = (pipe(), lenders.clone());

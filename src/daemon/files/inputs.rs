@@ -19,7 +19,7 @@ use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::{Live, SharedPathFolder, TaskFiles};
+use crate::runtime::{SharedPathFolder, SharedPathMount, TaskFiles};
 use crate::spawn;
 
 /// How long the inputs of a job are remembered for its next task.
@@ -59,8 +59,8 @@ pub(crate) struct Sharing<'a> {
 }
 
 impl Sharing<'_> {
-    pub(crate) fn live(&self) -> Vec<Live> {
-        let live = |it: &SharedPath| Live {
+    pub(crate) fn live(&self) -> Vec<SharedPathMount> {
+        let live = |it: &SharedPath| SharedPathMount {
             id: it.id,
             path: it.path.clone(),
             is_mounted: it.is_folder && self.is_isolated,
@@ -139,7 +139,7 @@ impl Files {
         let mut copies = self.store.copy(&top, first.into(), None, name, owner).await?;
         copies.seen_at = root.to_vec().into();
         let live = SharedPathFolder {
-            path: tasks.live_path(shared.id),
+            path: tasks.shared_path_folder(shared.id),
             user: (*user).into(),
             shared: shared.clone(),
         };

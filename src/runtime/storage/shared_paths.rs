@@ -28,7 +28,7 @@ use crate::model::id::JobId;
 use crate::model::pipeline::SharedPath;
 use crate::model::time::Duration;
 use crate::runtime::os::account::Account;
-use crate::runtime::protocol::Live;
+use crate::runtime::protocol::SharedPathMount;
 
 /// The file with the [`SharedPath`] of such a folder.
 const SHARED: &str = "shared";
@@ -52,7 +52,7 @@ pub(crate) struct SharedPathFolder {
 }
 
 impl TaskFiles {
-    pub(crate) fn live_path(&self, id: JobId) -> PathBuf {
+    pub(crate) fn shared_path_folder(&self, id: JobId) -> PathBuf {
         self.root.join(CACHES).join(format!("{LIVE}{id}"))
     }
 
@@ -80,7 +80,7 @@ impl TaskFiles {
     }
 
     /// The same as [`Self::live`], with its files.
-    pub(crate) async fn live_folder(
+    pub(crate) async fn shared_path_files(
         &self,
         id: JobId,
     ) -> io::Result<Option<(SharedPathFolder, Option<WorkFolder>)>> {
@@ -92,7 +92,7 @@ impl TaskFiles {
 
     /// `None` if no task has used this path here, or it was removed.
     pub(crate) async fn live(&self, id: JobId) -> io::Result<Option<SharedPathFolder>> {
-        let path = self.live_path(id);
+        let path = self.shared_path_folder(id);
         self.disk.run(move || SharedPathFolder::open(path)).await
     }
 }
@@ -148,7 +148,7 @@ impl SharedPathFolder {
     }
 }
 
-impl Live {
+impl SharedPathMount {
     /// The [`SharedPathFolder`], if this one has the folders of all tasks.
     pub(crate) fn folder(&self, tasks: &Path) -> PathBuf {
         tasks.join(CACHES).join(format!("{LIVE}{}", self.id))

@@ -7,13 +7,13 @@ use crate::daemon::executor::starting::Starting;
 use crate::daemon::files::{Inputs, Sharing, Wanted, places};
 use crate::model::files::is_path;
 use crate::model::grant::Refusal;
-use crate::runtime::{Live, Project, SharedData, spare_folder};
+use crate::runtime::{Project, SharedData, SharedPathMount, spare_folder};
 
 #[derive(Default)]
 pub(super) struct Given {
     pub(super) project: Option<Project>,
     pub(super) data: Vec<SharedData>,
-    pub(super) live: Vec<Live>,
+    pub(super) live: Vec<SharedPathMount>,
     pub(super) notices: Vec<String>,
 }
 
