@@ -94,7 +94,11 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 async fn run(node: &Node, folder: &Path, line: &[&str], input: &[u8]) -> (i32, String, String) {
     let line = [&["run", "-q", "-G0"][..], &OPTION, line].concat();
     let output = call(node.gpuvine(&line).current_dir(folder), input).await.unwrap();
-    (code(&output), text(&output.stdout), text(&output.stderr))
+    // This progress appears only if the image takes more than a second.
+    let errors = text(&output.stderr);
+    let errors = errors.split_inclusive('\n');
+    let errors = errors.filter(|line| !line.starts_with("gpuvine: preparing the environment"));
+    (code(&output), text(&output.stdout), errors.collect())
 }
 
 #[deadline::test]
@@ -264,6 +268,8 @@ async fn an_image_that_only_the_user_has_is_sent() {
         let mut run = mesh.nodes[1].gpuvine(&line);
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
         run.current_dir(&root).env("PATH", path).env("XDG_CACHE_HOME", mesh.root().join("cache"));
+        // podman is asked first, and keeps folders there.
+        run.env("TMPDIR", mesh.root());
         let output = call(&mut run, b"").await.unwrap();
         let told = text(&output.stderr);
         assert_eq!(text(&output.stdout), "of the imageof the project", "{told}");

@@ -139,8 +139,9 @@ async fn a_program_on_trial_refuses_to_leave() {
         return;
     }
     let mut mesh = Mesh::empty().unwrap();
-    // It ends with its standard input, as when its keeper is gone.
-    let script = "case \" $* \" in *' up '*) sleep 1000 | \"$0\" \"$@\" --trial=run;; *) exec \"$0\" \"$@\";; esac";
+    // It ends with its standard input, as when its keeper is gone. `sleep` runs in the state
+    // folder, so that it ends with the mesh.
+    let script = "case \" $* \" in *' up '*) (cd \"$2\" && sleep 1000) | \"$0\" \"$@\" --trial=run;; *) exec \"$0\" \"$@\";; esac";
     let prefix = vec!["-c".into(), script.into(), program().path.into()];
     mesh.add(&Program { path: "sh".into(), prefix }, "a", &["--gpus", "none"]).await.unwrap();
     let refused = mesh.nodes[0].output(&["leave"]).await.unwrap_err().to_string();

@@ -1,4 +1,5 @@
-//! Kills all processes that belong to a folder, so that demos and tests leave none behind.
+//! Kills all processes that belong to a folder and removes it, so that demos and tests leave nothing
+//! behind.
 //!
 //! Tasks survive their daemon, so it is not enough to kill the daemons. A process belongs to the
 //! folder if the folder is in its command line or contains its current directory, or if its parent
@@ -6,8 +7,9 @@
 //! its folder are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -34,6 +36,18 @@ pub fn end_leftovers(root: &Path) {
             let _ = fs::remove_file(entry.path());
         }
     }
+}
+
+/// Removes a folder with all that is in it, also the read-only folders of data and images.
+pub fn remove_all(root: &Path) {
+    let mut folders = vec![root.to_owned()];
+    while let Some(folder) = folders.pop() {
+        let _ = fs::set_permissions(&folder, Permissions::from_mode(0o700));
+        let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
+        let inner = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        folders.extend(inner.map(|entry| entry.path()));
+    }
+    let _ = fs::remove_dir_all(root);
 }
 
 /// Sends a signal to a process.

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use fake_nvml::{FakeNvml, Scenario};
 use gpuvine::api::client::Client;
 use rustix::process::Signal;
-use test_support::leftovers::{self, end_leftovers};
+use test_support::leftovers::{self, end_leftovers, remove_all};
 use test_support::port::{ReservedPort, listen};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
@@ -414,6 +414,9 @@ impl Drop for Mesh {
         if std::thread::panicking() {
             // A second panic would abort all tests.
             let _ = self.keep_logs();
+        }
+        if std::fs::remove_dir_all(self.root.path()).is_err() {
+            remove_all(self.root.path());
         }
     }
 }
