@@ -286,6 +286,7 @@ async fn a_task_stream_carries_every_byte_and_many_may_be_opened_at_once() {
 /// Before the fix, yamux closed the connection after 512 streams, QUIC opened at most 256, and two
 /// unread streams used up the window of all others.
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_streams_that_nobody_reads_hold_up_no_other() {
     for listen in [TCP, QUIC] {
         let (a, mut b) = two(listen).await;

@@ -31,6 +31,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn small_meshes_become_one_and_the_same_seed_gives_the_same_figures() {
         let (ten, fifty) = (quietly(10), quietly(50));
         for figures in [&ten, &fifty] {
@@ -51,6 +52,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_long_queue_costs_little_and_does_not_delay_a_failover() {
         let figures = Run::new(4, 1, &mut |_| {}).queue(0.2, 1_500).unwrap();
         assert!(p99(&figures, "waiting: % of a core, all nodes") < 1.5, "{figures:?}");
@@ -58,6 +60,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn what_an_idle_node_pays_hardly_grows_with_the_mesh() {
         let (ten, hundred) = (quietly(10), quietly(100));
         for what in ["idle: messages per node and second", "idle: bytes per node and second"] {

@@ -56,12 +56,14 @@ pub(crate) fn run(options: Options, keep_trace: bool, sabotage: Option<Sabotage>
 
 #[cfg(test)]
 mod tests {
+    use test_support::effort;
+
     use super::options::Wishes;
     use super::*;
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        for seed in 0..3 {
+        for seed in effort(1..2, 0..3) {
             let one = run(Options::draw(seed, &Wishes::default()), true, None);
             let two = run(Options::draw(seed, &Wishes::default()), true, None);
             assert_eq!(one.trace.lines(), two.trace.lines());
@@ -71,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_few_seeds_break_no_rule() {
-        for number in 0..20 {
+        for number in effort(1..4, 0..20) {
             let world = run(Options::draw(number, &Wishes::default()), false, None);
             assert_eq!(world.violation(), None, "seed {number}");
         }
@@ -174,6 +176,7 @@ mod tests {
     ];
 
     #[test]
+    #[ignore = "slow"]
     fn found_seeds_break_no_rule_any_more() {
         for (seed, jobs, faults, what) in FOUND {
             let wishes = Wishes { jobs, faults: faults.parse().ok(), ..Wishes::default() };

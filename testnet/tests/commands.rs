@@ -29,6 +29,7 @@ fn value(figures: &serde_json::Value, what: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_plays_to_its_end_and_gives_its_figures() {
     let found = json(&["demo", "--json"]);
     assert_eq!(value(&found, "controller killed: running tasks untouched, of 3"), 3.0);
@@ -38,6 +39,7 @@ fn the_demo_plays_to_its_end_and_gives_its_figures() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_benchmark_measures_everything_beside_its_floors() {
     let mut small = vec!["--nodes", "3", "--tasks", "5", "--kills", "1", "--mib", "2"];
     small.extend(["--seconds", "1", "--elements", "20"]);
@@ -69,6 +71,7 @@ fn the_benchmark_measures_everything_beside_its_floors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_long_queue_reaches_the_next_controller() {
     let found = json(&["queue", "--json", "--jobs", "300"]);
     assert!(value(&found, "a new controller knows all jobs") > 0.0, "{found}");

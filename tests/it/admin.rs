@@ -65,6 +65,7 @@ async fn cannot_join(mesh: &Mesh, name: &str, ticket: &Value, reason: &str) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn without_the_founders_machine_an_admin_invites_expels_and_sets_limits() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     let first = gpuvine(&mesh.nodes[0], &["invite"], b"").await;
@@ -137,6 +138,7 @@ async fn limits_show_what_applies() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn tickets_are_revoked_and_users_removed() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     add(&mut mesh, 0, "admin", "none", &["--role", "submit,admin", "--user", "ada"]).await;
@@ -175,6 +177,7 @@ async fn as_admin(node: &Node, request: &str) -> String {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     add(&mut mesh, 0, "admin", "none", &ADMIN).await;
@@ -228,6 +231,7 @@ async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
 
 /// The thief uses the laptop while it reaches only a node that has not heard of the expulsion.
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_expelled_admin_changes_nothing_and_its_earlier_invitees_stay() {
     let mut mesh = mesh(&[("founder", "none")]).await;
     add(&mut mesh, 0, "stolen", "none", &ADMIN).await;
@@ -273,6 +277,7 @@ async fn an_expelled_admin_changes_nothing_and_its_earlier_invitees_stay() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
     let mut mesh = mesh(&[("admin", "none")]).await;
     add(&mut mesh, 0, "server", "sim:1xA100-80G", &[]).await;

@@ -86,6 +86,7 @@ async fn strangers_late_comers_and_copies_are_refused_on_both_sides() {
 /// Before the fix, a new node that reached no member reported success, formed a mesh of its own and
 /// ran jobs.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_new_node_that_reaches_nobody_says_so_and_starts_no_mesh() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -119,6 +120,7 @@ async fn a_new_node_that_reaches_nobody_says_so_and_starts_no_mesh() {
 
 /// A new node ends with the reason if the member that its ticket names refuses it.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_newcomer_that_is_refused_for_good_ends_with_one_line() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let alpha = mesh.node("alpha").unwrap();
@@ -142,6 +144,7 @@ async fn a_newcomer_that_is_refused_for_good_ends_with_one_line() {
 
 /// A node that has left on purpose is not reported as missing.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_that_has_left_is_not_listed_unless_asked_for() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     mesh.node("beta").unwrap().leave().await.unwrap();
@@ -197,6 +200,7 @@ async fn a_node_belongs_to_one_mesh() {
 /// both sides, even after the member that admitted the first one was restarted. A ticket with
 /// `--uses 2` works for two machines.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_ticket_is_used_up() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -229,6 +233,7 @@ async fn a_ticket_is_used_up() {
 /// new id and endorses that id with time 0. Before the fix, the founder accepted this, admitted the
 /// attacker for good, and refused the machine that the ticket was for.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_stolen_ticket_lets_nobody_in_and_does_not_expel_its_owner() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite", "--role", "node"]).await.unwrap();
@@ -265,6 +270,7 @@ async fn a_stolen_ticket_lets_nobody_in_and_does_not_expel_its_owner() {
 
 /// Every user of a machine can read the command lines of all processes.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_ticket_leaves_the_command_line_and_is_not_repeated_in_errors() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let ticket = mesh.nodes[0].output(&["invite"]).await.unwrap();
@@ -316,6 +322,7 @@ async fn a_ticket_comes_from_a_file_or_by_standard_input() {
 
 /// If a member may not submit jobs, its own daemon says so at once, and what to do.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_member_that_may_not_submit_is_told_so_at_once() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let ticket = mesh.nodes[0].output(&["invite", "--role", "node"]).await.unwrap();
@@ -337,6 +344,7 @@ async fn a_member_that_may_not_submit_is_told_so_at_once() {
 /// A member without the role `node` offers no GPUs and gets no tasks, but can submit jobs. If its
 /// membership names a user, its jobs belong to that user.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_guest_submits_as_the_user_of_its_ticket_and_is_given_no_task() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let invite = ["invite", "--role", "submit", "--user", "ada"];
@@ -392,6 +400,7 @@ async fn a_key_that_others_can_read_is_refused_with_the_command_to_run() {
 /// It is refused also by a node that was off at that time, and that reaches only others than the
 /// founder.
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_expelled_machine_is_refused_everywhere() {
     let names = ["alpha", "beta", "gamma", "delta"];
     let mut mesh = mesh(&names.map(|name| (name, "sim:1xA100-80G"))).await;

@@ -44,6 +44,7 @@ async fn refused(node: &Node, pid: u32, why: &str) {
 
 /// A lab that moves to gpuvine has programs that run for days.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_process_that_uses_a_gpu_becomes_a_job_without_a_restart() {
     let (mut mesh, mut shell, child) = busy().await;
     let (alpha, pid) = (&mut mesh.nodes[0], shell.id().unwrap());

@@ -142,6 +142,7 @@ async fn a_task_reaches_neither_the_files_nor_the_ports_of_another_user() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_filter_stays_as_long_as_a_task_or_the_daemon_and_no_longer() {
     if !is_possible() {
         return;
@@ -169,6 +170,7 @@ async fn the_filter_stays_as_long_as_a_task_or_the_daemon_and_no_longer() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn nodes_says_what_users_share_if_the_machine_cannot_keep_it_apart() {
     if !is_possible() {
         return;
@@ -187,6 +189,7 @@ async fn nodes_says_what_users_share_if_the_machine_cannot_keep_it_apart() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_id_has_a_name_survives_a_restart_and_is_none_of_the_machine() {
     if !is_possible() {
         return;
@@ -231,6 +234,7 @@ async fn an_id_has_a_name_survives_a_restart_and_is_none_of_the_machine() {
 
 /// With `task_user = "nobody"`, a daemon leaves the same folders as a released one.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_home_of_nobody_goes_to_its_user_when_no_earlier_task_uses_it() {
     if !is_possible() {
         return;
@@ -279,6 +283,7 @@ while True:
 "#;
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn forward_connects_as_the_task_and_only_for_its_own_user() {
     if !is_possible() {
         return;

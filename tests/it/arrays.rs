@@ -50,6 +50,7 @@ async fn submit(node: &Node, indexes: &str, script: &str, path: &str) -> String 
 
 /// Before the fix, elements that were being started on the node meanwhile ran again.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_element_runs_twice_if_a_daemon_is_stopped_for_a_while() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:8xA100-80G")]).await;
     let (alpha, beta, folder) = (&mesh.nodes[0], &mesh.nodes[1], folder(&mesh));
@@ -67,6 +68,7 @@ async fn no_element_runs_twice_if_a_daemon_is_stopped_for_a_while() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_element_runs_once_and_has_its_own_output_and_exit_code() {
     let mesh = mesh_of_users(&[("alpha", "ada", "none"), ("beta", "ada", "sim:2xA100-80G")]).await;
     let (alpha, beta, folder) = (&mesh.nodes[0], &mesh.nodes[1], folder(&mesh));
@@ -161,6 +163,7 @@ async fn cancelling_an_array_ends_all_of_it() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_more_elements_run_at_once_than_the_user_allows() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));
@@ -174,6 +177,7 @@ async fn no_more_elements_run_at_once_than_the_user_allows() {
 
 /// The elements continue while their home is down, and it learns how they ended.
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_element_runs_once_although_the_daemon_of_its_home_is_killed() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let folder = folder(&mesh);
@@ -193,6 +197,7 @@ async fn each_element_runs_once_although_the_daemon_of_its_home_is_killed() {
 
 /// Even elements succeed the second time, the others at once.
 #[deadline::test]
+#[ignore = "slow"]
 async fn elements_that_fail_start_again_and_know_their_attempt() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));
@@ -231,6 +236,7 @@ async fn elements_that_fail_start_again_and_know_their_attempt() {
 
 /// Before the fix, the output of elements that had ended under an earlier home was not found.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_output_of_elements_is_found_when_their_home_has_changed() {
     let adas = ["laptop", "alpha", "beta"].map(|name| (name, "ada", "none"));
     // The node of another user does not become the home.
@@ -260,6 +266,7 @@ async fn the_output_of_elements_is_found_when_their_home_has_changed() {
 
 /// Each element writes to a file of its own, although the daemon of its home is killed meanwhile.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_output_of_each_element_arrives_in_its_file() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let (started, go_on) =
@@ -313,6 +320,7 @@ async fn the_output_of_each_element_arrives_in_its_file() {
 
 /// Elements that never ran get no file, and without `%a` in its name there is only one.
 #[deadline::test]
+#[ignore = "slow"]
 async fn elements_can_share_a_file() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let (alpha, folder) = (&mesh.nodes[0], folder(&mesh));

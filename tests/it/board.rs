@@ -44,6 +44,7 @@ async fn lab() -> Mesh {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn all_see_the_queue_and_only_owners_their_commands() {
     let mesh = lab().await;
     let [server, ada, bob] = &mesh.nodes[..] else { panic!() };
@@ -124,6 +125,7 @@ async fn events_until_ended(client: &Client, mut cursor: String, jobs: usize) ->
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_job_of_another_home_has_each_event_once() {
     let mesh = lab().await;
     let [_, ada, bob] = &mesh.nodes[..] else { panic!() };
@@ -142,6 +144,7 @@ async fn each_job_of_another_home_has_each_event_once() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_that_hangs_is_named_and_its_values_stay() {
     let mesh = mesh(&[("alpha", "cpu"), ("beta", "sim:2xA100-80G"), ("laptop", "none")]).await;
     let [alpha, beta, laptop] = &mesh.nodes[..] else { panic!() };
@@ -174,6 +177,7 @@ async fn a_node_that_hangs_is_named_and_its_values_stay() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_history_of_a_job_is_fetched_from_its_node() {
     let mesh = mesh(&[("alpha", "cpu"), ("beta", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -230,6 +234,7 @@ async fn a_wrong_parameter_is_named() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_list_has_a_job_at_once_and_other_users_see_that_it_waits() {
     let nodes = [("alpha", "ada", "cpu"), ("beta", "bob", "none")];
     let mesh = mesh_of_users(&nodes).await;

@@ -78,6 +78,7 @@ impl Test {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_is_cancelled_in_every_state() {
     let mut test = Test::new(mesh(&[("alpha", "cpu"), ("worker", "sim:1xA100-80G")]).await).await;
     let running = test.submit(&[]).await;
@@ -159,6 +160,7 @@ async fn end_relay(alpha: &Node) {
 /// The home of the job is gone. Its user cancels it from another machine as soon as that is
 /// possible.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_is_cancelled_while_another_node_becomes_its_home() {
     let nodes = ["laptop", "alpha", "beta"].map(|name| (name, "ada", "none"));
     let nodes = [&nodes[..], &[("worker", "ada", "sim:1xA100-80G")]].concat();

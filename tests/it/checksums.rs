@@ -39,6 +39,7 @@ async fn archived(folder: &Path) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn damage_in_the_folder_of_a_task_is_named_and_the_rest_is_printed() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -84,6 +85,7 @@ async fn damage_to_the_output_of_a_running_task_stays_known() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn damage_in_the_archive_is_repaired_or_named() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();

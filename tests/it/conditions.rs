@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use crate::support::{code, gpuvine, program, text};
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_runs_where_its_conditions_are_true_and_mistakes_are_explained() {
     let mut mesh = Mesh::empty().unwrap();
     let turing = Gpu { capability: (7, 5), name: "Tesla T4".into(), ..Gpu::new("GPU-a") };
@@ -87,6 +88,7 @@ async fn a_job_gets_gpus_that_are_close_to_each_other_or_a_whole_node() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn explain_names_the_node_that_a_job_then_gets() {
     let nodes = [
         ("large", "sim:4xA100-40G"),

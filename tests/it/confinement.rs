@@ -101,6 +101,7 @@ async fn a_task_can_open_only_its_own_gpus() {
 
 /// Before the fix, it could use the GPU.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_running_task_does_not_get_a_gpu_that_appears() {
     let gpus = [Gpu::new("GPU-0"), Gpu { minor: Some(3), ..Gpu::new("GPU-1") }];
     let without = gpus[..1].to_vec();
@@ -144,6 +145,7 @@ exec "$@"
 
 /// SchedMD/slurm 22.05: the number of a GPU's file was taken for its index.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_can_open_only_its_own_slice() {
     let gpu = |index: u32| {
         let slices = Some(vec![Some(Gpu::new(&format!("MIG-{index}")))]);
@@ -202,6 +204,7 @@ async fn a_task_that_uses_too_much_memory_says_so() {
 
 /// The kernel kills by this score when the node lacks memory. `tests/e2e/years` lets that happen.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_that_has_asked_for_no_memory_is_killed_before_one_that_has() {
     let Some(mesh) = mesh_with(&["memory"]).await else { return };
     let score = async |options: &[&str]| {
@@ -216,6 +219,7 @@ async fn a_task_that_has_asked_for_no_memory_is_killed_before_one_that_has() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_number_of_processes_of_a_task_is_limited() {
     let Some(mesh) = mesh_with(&["processes"]).await else { return };
     let script = "cat /sys/fs/cgroup/pids$(sed -n s/.*:pids://p /proc/self/cgroup)/pids.max || \

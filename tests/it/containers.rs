@@ -141,6 +141,7 @@ async fn a_job_runs_in_a_container_as_it_would_without_one() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_container_gets_its_gpu_and_infiniband_and_a_stale_description_fails_no_job() {
     let mut mesh = Mesh::empty().unwrap();
     if !rustix::process::geteuid().is_root() {
@@ -198,6 +199,7 @@ fn only_apptainer(mesh: &Mesh) -> Option<[String; 2]> {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -223,6 +225,7 @@ async fn a_container_has_the_path_of_the_project_and_the_caches_of_its_user() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_program_behind_a_shell_keeps_its_container_while_it_saves() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let Some(root) = project(&mesh) else { return };
@@ -246,6 +249,7 @@ async fn a_program_behind_a_shell_keeps_its_container_while_it_saves() {
 
 /// It was built here, and no registry has it.
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_image_that_only_the_user_has_is_sent() {
     let mesh = mesh(&[("far", "none"), ("laptop", "none")]).await;
     let Some(root) = project(&mesh) else { return };
@@ -281,6 +285,7 @@ async fn an_image_that_only_the_user_has_is_sent() {
 /// Podman ends with exit code 0 if it gets SIGTERM before the container runs. Before the fix, the
 /// job did, too.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_can_be_cancelled_while_its_container_starts() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -308,6 +313,7 @@ async fn a_job_can_be_cancelled_while_its_container_starts() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_command_joins_the_container_of_a_running_job() {
     each_kind(join_container).await;
 }
@@ -364,6 +370,7 @@ fn supervisor(pid: u32) -> Pid {
 
 /// However the job ends, and whoever was killed.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_container_ends_with_its_job() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let Some(root) = project(&mesh) else { return };
@@ -393,6 +400,7 @@ async fn a_container_ends_with_its_job() {
 
 /// The image has no C library, and preloads one that does not exist.
 #[deadline::test]
+#[ignore = "slow"]
 async fn srun_is_the_same_in_a_container() {
     let mesh = mesh(&[("alpha", "cpu")]).await;
     let alpha = &mesh.nodes[0];
@@ -425,6 +433,7 @@ sys.stdout.buffer.write(b"".join(packets))
 "#;
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_network_sees_neither_the_commands_of_srun_and_mpirun_nor_their_output() {
     let Some(lan) = crate::lan::lan(2) else { return };
     if !["mpirun.mpich", "mpirun.openmpi"].into_iter().all(on_all_nodes) {

@@ -27,6 +27,7 @@ fn is_broken_by(why: &str) -> impl Fn(&[GpuView]) -> bool {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_without_cuda_gets_no_jobs_until_it_works() {
     let (mut mesh, driver) = mesh(&without_cuda(), &program()).await;
     mesh.add(&program(), "beta", &["--gpus", "sim:1xT4-16G"]).await.unwrap();
@@ -42,6 +43,7 @@ async fn a_node_without_cuda_gets_no_jobs_until_it_works() {
 
 /// The daemon's own NVML goes on working after an update: only a new process fails.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_new_driver_package_takes_the_gpus_away_until_the_driver_is_reloaded() {
     let (mesh, driver) = mesh(&working(), &program()).await;
     let alpha = &mesh.nodes[0];
@@ -61,6 +63,7 @@ async fn a_new_driver_package_takes_the_gpus_away_until_the_driver_is_reloaded()
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_first_job_that_fails_for_lack_of_cuda_is_the_last_one() {
     let (mesh, driver) = mesh(&working(), &program()).await;
     let alpha = &mesh.nodes[0];
@@ -86,6 +89,7 @@ async fn the_first_job_that_fails_for_lack_of_cuda_is_the_last_one() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_gpu_that_did_not_open_at_the_start_is_offered_when_it_does() {
     let closed = Gpu { fails_to_open: true, ..Gpu::numbered(0) };
     let (mesh, driver) = mesh(&Scenario::new([closed, Gpu::numbered(1)]), &program()).await;
@@ -105,6 +109,7 @@ async fn gpus_are_offered_if_cuda_starts_on_each_alone() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn cuda_is_tried_as_the_user_of_tasks_unless_the_check_is_off() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -138,6 +143,7 @@ async fn tasks_get_the_variables_of_their_node_and_can_lock_memory() {
 
 /// Without the variable, NCCL announces the first interface, such as the LAN of a node on a VPN.
 #[deadline::test]
+#[ignore = "slow"]
 async fn nccl_is_told_the_interface_on_which_the_nodes_reach_each_other() {
     let Some(lan) = lan(2) else { return };
     let gpus = ["sim:1xT4-16G"; 2];

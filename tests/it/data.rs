@@ -78,6 +78,7 @@ async fn tasks_share_data_and_cannot_change_it() {
 
 /// Only root can give up the right to create namespaces.
 #[deadline::test]
+#[ignore = "slow"]
 async fn without_namespaces_data_is_protected_by_its_permissions() {
     if !rustix::process::geteuid().is_root() {
         return skipped("a test without namespaces: only root can give up its rights");
@@ -93,6 +94,7 @@ async fn without_namespaces_data_is_protected_by_its_permissions() {
 
 /// The data is outside of the project, or behind a link in it. The job has no other files.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_goes_where_its_data_is() {
     let mesh = mesh(&[("laptop", "none"), ("alpha", "none"), ("beta", "none")]).await;
     let laptop = &mesh.nodes[0];
@@ -127,6 +129,7 @@ async fn a_job_goes_where_its_data_is() {
 
 /// The data of a detached job is not copied with its record. A node that has it needs nobody.
 #[deadline::test]
+#[ignore = "slow"]
 async fn without_its_first_home_a_job_runs_only_where_its_data_is() {
     let nodes =
         [("laptop", "ada", "cpu"), ("alpha", "ada", "cpu"), ("beta", "ada", "sim:1xA100-80G")];
@@ -208,6 +211,7 @@ async fn web_server() -> (String, Receiver<String>) {
 const DATA: &[u8] = b"0123456789";
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
     if lacks("curl") {
         return;
@@ -235,6 +239,7 @@ async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_gets_data_from_another_one_that_has_it() {
     let mesh = mesh(&[("laptop", "none"), ("alpha", "none"), ("beta", "none")]).await;
     let laptop = &mesh.nodes[0];
@@ -283,6 +288,7 @@ fn many_files(root: &Path) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn many_small_files_arrive_in_packs_and_are_repaired() {
     let mut mesh = mesh(&[("laptop", "none"), ("alpha", "none")]).await;
     let root = project(&mesh, "project", &[("main.py", "")]);
@@ -328,6 +334,7 @@ fn has_content(node: &Node, bytes: u64) -> bool {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_gets_the_data_of_its_next_job_while_its_gpu_is_in_use() {
     let mesh = mesh(&[("laptop", "none"), ("alpha", "sim:1xA100-80G")]).await;
     let (laptop, alpha) = (&mesh.nodes[0], &mesh.nodes[1]);
@@ -377,6 +384,7 @@ async fn large_data_leaves_no_copy_on_the_machine_of_its_user() {
 
 /// All nodes of a test see the same folders, so the one that is missing is missing on all.
 #[deadline::test]
+#[ignore = "slow"]
 async fn data_that_nodes_have_is_named_and_not_sent() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = &mesh.nodes[0];

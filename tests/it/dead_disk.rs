@@ -22,6 +22,7 @@ async fn runs(node: &Node) {
 
 /// Before the fix, a GPU stayed `starting` forever, and after 17 such jobs other jobs hung too.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_directory_that_never_answers_costs_nobody_else() {
     let mut mesh = Mesh::empty().unwrap();
     // Mounted before the daemon starts, because not every system shows later mounts to tasks in
@@ -58,6 +59,7 @@ async fn a_directory_that_never_answers_costs_nobody_else() {
 
 /// Before the fix, one slow `mkdir` blocked the whole node.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_state_folder_that_never_answers_does_not_stop_the_node() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

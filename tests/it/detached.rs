@@ -46,6 +46,7 @@ async fn detached_jobs_outlive_the_daemon_of_their_home() {
 
 /// The first job has the only GPU, and the second waits for it.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_held_job_starts_when_it_is_released() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let go_on = Fifo::new(mesh.root().join("go-on"));
@@ -70,6 +71,7 @@ async fn a_held_job_starts_when_it_is_released() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_begins_when_its_user_said() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();

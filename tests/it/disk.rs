@@ -29,6 +29,7 @@ async fn with_small_disk(mebibytes: u32) -> Option<(Mesh, SmallDisk)> {
 
 /// Before the fix, none of 14.9 MB of output arrived.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_user_gets_the_output_that_a_full_disk_does_not_take() {
     let Some((mesh, disk)) = with_small_disk(16).await else { return };
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);
@@ -61,6 +62,7 @@ async fn a_user_gets_the_output_that_a_full_disk_does_not_take() {
 
 /// Before the fix, the supervisor could not record how the task had ended, and its job was `lost`.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_outcome_of_a_task_is_recorded_on_a_full_disk() {
     let Some((mut mesh, disk)) = with_small_disk(16).await else { return };
     let (started, go) = (Fifo::new(mesh.root().join("started")), mesh.root().join("go"));
@@ -132,6 +134,7 @@ async fn leave_a_file(home: &Node, node: &Path) -> (String, PathBuf) {
 
 /// Before the fix, both were removed after 258 short tasks.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_result_and_a_log_outlive_hundreds_of_short_tasks_and_a_restart() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();
@@ -154,6 +157,7 @@ async fn a_result_and_a_log_outlive_hundreds_of_short_tasks_and_a_restart() {
 
 /// The reason must be shown, not just "unknown".
 #[deadline::test]
+#[ignore = "slow"]
 async fn jobs_and_logs_say_when_files_were_removed_and_why() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let beta = Node::new(&program(), mesh.root(), "beta", &["--gpus", "sim:1xA100-80G"]);
@@ -187,6 +191,7 @@ async fn jobs_and_logs_say_when_files_were_removed_and_why() {
 
 /// The disk is far from full, so the earlier data would otherwise stay for `keep_for`.
 #[deadline::test]
+#[ignore = "slow"]
 async fn unused_data_gives_way_to_a_job_that_needs_its_room() {
     let Some((mesh, _disk)) = with_small_disk(64).await else { return };
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);

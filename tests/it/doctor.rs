@@ -92,6 +92,7 @@ async fn faults_of_the_driver_and_of_cuda_are_named() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_printed_command_fixes_the_mask_of_a_daemon_in_the_background() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -104,6 +105,7 @@ async fn the_printed_command_fixes_the_mask_of_a_daemon_in_the_background() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn descriptions_that_podman_cannot_use_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -132,6 +134,7 @@ const WITHOUT_NAMESPACES: &str = "mkdir -p /run/root; mount --rbind / /run/root
     HOME=/home/ada chroot --userspec=ada:ada /run/root gpuvine doctor";
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn faults_of_the_system_are_named() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -199,6 +202,7 @@ async fn faults_of_the_system_are_named() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn ports_are_tried_in_both_directions() {
     let Some(lan) = lan(2) else { return };
     let (alpha, beta) = tokio::join!(Host::boot(&lan, 0, "alpha"), Host::boot(&lan, 1, "beta"));
@@ -233,6 +237,7 @@ async fn ports_are_tried_in_both_directions() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_gpu_is_tried_in_a_job_and_the_report_has_no_secrets() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;

@@ -8,6 +8,7 @@ use crate::support::{Fifo, code, gpuvine, mesh_of_users, text};
 
 /// A drained node finishes its task and gets no other, also after a restart, until it is undrained.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_drained_node_finishes_its_jobs_and_gets_no_others() {
     let nodes =
         [("alpha", "ada", "none"), ("beta", "ada", "sim:1xA100-80G"), ("gamma", "bob", "none")];

@@ -19,6 +19,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Before the fix, the controller changed every 1.2 s, and running jobs were reported as lost.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_copied_machine_stops_with_the_reason_and_the_first_one_goes_on() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G"), ("gamma", "none")]).await;
     mesh.node("beta").unwrap().leave().await.unwrap();

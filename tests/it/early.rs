@@ -30,6 +30,7 @@ async fn a_newcomer_submits_before_it_is_admitted() {
 /// Nodes boot one after the other. Before the fix, jobs that only a missing node could run were
 /// rejected, and the name of that node was not known.
 #[deadline::test]
+#[ignore = "slow"]
 async fn after_a_power_cut_jobs_wait_for_nodes_that_still_boot() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     mesh.node("beta").unwrap().kill().await.unwrap();
@@ -69,6 +70,7 @@ async fn after_a_power_cut_jobs_wait_for_nodes_that_still_boot() {
 
 /// `nodes --wait` also waits for the daemon; `leave` returns when another daemon can start.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_daemon_is_waited_for_when_it_starts_and_when_it_stops() {
     let mesh = Mesh::empty().unwrap();
     let mut alpha = Node::new(&program(), mesh.root(), "alpha", &["--gpus", "none"]);

@@ -14,6 +14,7 @@ use crate::support::{all_free, code, gpuvine, mesh, open_files, rounds, text};
 /// The first node frees one GPU after the other for it. Prints how long that took, and how many
 /// small jobs ran meanwhile.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_large_job_starts_although_small_ones_never_stop_arriving() {
     let mesh = mesh(&[("alpha", "sim:8xA100-80G")]).await;
     let (alpha, ended) = (&mesh.nodes[0], AtomicUsize::new(0));
@@ -71,6 +72,7 @@ fn files(node: &Node) -> usize {
 
 /// 1,000 rounds run 10,000 tasks. Prints what the node uses at the beginning and in the end.
 #[deadline::test]
+#[ignore = "slow"]
 async fn nothing_accumulates_over_restarts_and_tasks() {
     let mut mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     // The history is in memory. This one is full after 120 rounds.

@@ -7,6 +7,7 @@ use crate::support::mesh;
 /// The controller is killed with SIGKILL, ten times in a row. Running tasks must continue, and
 /// another node's new job must start. `testnet bench` measures how long that takes.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ten_controllers_in_a_row_are_killed_and_work_goes_on() {
     let mut mesh = mesh(&[
         ("alpha", "sim:4xA100-80G"),

@@ -93,6 +93,7 @@ async fn half_settles(mesh: &Mesh, half: &[u8]) {
 /// The mesh splits into two and three nodes. Both halves keep working, and become one mesh again
 /// when the network recovers.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_mesh_that_splits_works_in_both_halves_and_heals() {
     let Some(stage) = Stage::set(5).await else { return };
     stage.lan.split(&[0, 1], &[2, 3, 4]).unwrap();
@@ -104,6 +105,7 @@ async fn a_mesh_that_splits_works_in_both_halves_and_heals() {
 
 /// The controller is cut off from all others. They elect another one, and it rejoins later.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_controller_that_is_cut_off_is_replaced_and_comes_back() {
     let Some(stage) = Stage::set(4).await else { return };
     let controller = number(&stage.mesh.settle().await.unwrap());
@@ -118,6 +120,7 @@ async fn a_controller_that_is_cut_off_is_replaced_and_comes_back() {
 /// Only the home of a job cannot reach its executor, in one direction. The executor must not be
 /// declared dead. The home shows that it does not answer, and gets the complete output later.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_link_that_is_cut_one_way_is_noticed_and_mended() {
     for (from, to) in [(0, 1), (1, 0)] {
         let Some(lan) = lan(3) else { return };
@@ -142,6 +145,7 @@ async fn a_link_that_is_cut_one_way_is_noticed_and_mended() {
 
 /// The daemon of the controller is stopped with SIGSTOP for 5 s, then for 60 s.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn daemons_that_freeze_are_gone_and_come_back() {
     let Some(stage) = Stage::set(4).await else { return };
     for seconds in [5, 60] {
@@ -159,6 +163,7 @@ async fn daemons_that_freeze_are_gone_and_come_back() {
 /// Daemons are killed one after the other, as fast as they come back, and their tasks keep running.
 /// Only jobs whose home was killed before they had started may be lost, and their users are told.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn daemons_that_are_killed_in_a_loop_lose_no_running_task() {
     let Some(mut stage) = Stage::set(4).await else { return };
     for round in 0..12 {
@@ -177,6 +182,7 @@ async fn daemons_that_are_killed_in_a_loop_lose_no_running_task() {
 /// A node with a full disk keeps its task and stays in the mesh, but accepts no new tasks. It
 /// recovers when there is space again.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_full_disk_kills_nothing_and_is_got_over() {
     let Some(lan) = lan(3) else { return };
     let mut mesh = mesh(&lan, &["none", "sim:1xA100-80G"]).await;

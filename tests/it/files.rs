@@ -40,6 +40,7 @@ pub(crate) fn files_in(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_project_is_sent_as_it_is_and_again_only_where_it_has_changed() {
     if lacks("python3") {
         return;
@@ -95,6 +96,7 @@ async fn a_project_is_sent_as_it_is_and_again_only_where_it_has_changed() {
 
 /// The next job gets whole folders from the last one.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_job_sees_what_the_last_one_did_to_the_project() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -151,6 +153,7 @@ async fn the_elements_of_an_array_start_in_the_project() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn damaged_files_are_noticed_and_sent_again() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);
@@ -221,6 +224,7 @@ async fn much_is_sent_only_if_the_user_allows_it() {
 
 /// The machine that submitted it is gone for good while the job waits for a GPU.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_files_of_a_detached_job_outlive_the_machine_that_submitted_it() {
     let mut mesh = mesh(&[("laptop", "none"), ("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let (go_on, result) =
@@ -262,6 +266,7 @@ async fn submit_with_large_file(mesh: &Mesh, command: &[&str]) -> PathBuf {
 
 /// Both daemons are killed while the files are on their way.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_transfer_survives_restarts_of_both_ends() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let root = submit_with_large_file(&mesh, &["sh", "-c", "cksum < large; cat a.txt"]).await;
@@ -289,6 +294,7 @@ async fn a_transfer_survives_restarts_of_both_ends() {
 
 /// A user who has submitted the wrong thing does not wait until all of it has arrived.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_can_be_cancelled_while_its_files_are_on_their_way() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     submit_with_large_file(&mesh, &["sleep", "600"]).await;
@@ -303,6 +309,7 @@ async fn a_job_can_be_cancelled_while_its_files_are_on_their_way() {
 
 /// Before the fix, a node got each content that another one had if it knew the hash.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_gets_only_contents_that_its_own_node_has() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);

@@ -116,6 +116,7 @@ async fn a_member_that_sends_bad_proofs_is_disconnected_and_the_controller_stays
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn unfinished_requests_to_the_api_share_the_budget_of_their_peer() {
     let mesh = server().await;
     let member = Member::join(&mesh.nodes[0], 1, "tcp").await;

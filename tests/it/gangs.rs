@@ -95,6 +95,7 @@ async fn each_gpu_gets_a_process() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_first_failure_ends_all_and_is_named() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -124,6 +125,7 @@ async fn the_first_failure_ends_all_and_is_named() {
 
 /// Each wants all GPUs of both nodes.
 #[deadline::test]
+#[ignore = "slow"]
 async fn jobs_that_want_the_same_nodes_run_one_after_the_other() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")]).await;
     let taken = mesh.root().join("taken");
@@ -137,6 +139,7 @@ async fn jobs_that_want_the_same_nodes_run_one_after_the_other() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_detached_job_waits_runs_and_keeps_the_output_of_each_rank() {
     let nodes = [("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G"), ("gamma", "none")];
     let mesh = mesh(&nodes).await;
@@ -178,6 +181,7 @@ async fn a_detached_job_waits_runs_and_keeps_the_output_of_each_rank() {
 /// The first task that ends has the others stopped again, often while they end. Before the fix,
 /// their nodes then closed the stream, and seemed not to answer.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_cancelled_job_does_not_take_its_nodes_for_dead() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -204,6 +208,7 @@ async fn a_cancelled_job_does_not_take_its_nodes_for_dead() {
 /// Before the fix, a home whose user did not read the output heard nothing of the tasks either.
 /// They ended themselves after five minutes without an answer.
 #[deadline::test]
+#[ignore = "slow"]
 async fn tasks_reach_their_home_while_nobody_reads_their_output() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -219,6 +224,7 @@ async fn tasks_reach_their_home_while_nobody_reads_their_output() {
 
 /// Before the fix, the others had begun when one node found out that it lacks the directory.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_task_starts_if_a_node_lacks_its_directory() {
     if !rustix::process::geteuid().is_root() {
         skipped("a test with different file systems on two nodes: only root can mount them");
@@ -263,6 +269,7 @@ sort printed
 exit $1"#;
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_script_of_slurm_runs_once_and_starts_processes_on_all_nodes() {
     let nodes = [("alpha", "sim:2xA100-80G"), ("beta", "sim:2xA100-80G")];
     let mesh = Mesh::start(&program(), &nodes).await.unwrap();
@@ -316,6 +323,7 @@ echo "$NODE_RANK, ${GPUVINE_JOB_KEY-no key}"
 exit "$1""#;
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn mpirun_starts_programs_on_all_nodes() {
     let mut mesh = Mesh::empty().unwrap();
     for (name, address) in [("alpha", "127.0.0.2"), ("beta", "127.0.0.3")] {

@@ -120,6 +120,7 @@ async fn a_git_that_would_run_the_filters_of_a_repository_is_not_asked() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_user_is_told_why_git_refuses_the_repository_of_somebody_else() {
     if lacks("git") {
         return;

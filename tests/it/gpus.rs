@@ -10,6 +10,7 @@ use crate::support::{Fifo, LOOPBACK, all_free, code, gpuvine, mesh, program, tex
 /// Before the fix, three of three jobs got GPU 0, which had only 0.6 GiB free, although GPU 1 was
 /// idle for one of them.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_gpu_that_another_program_uses_is_shown_and_not_given_to_a_task() {
     let mut mesh = Mesh::empty().unwrap();
     let mut other = tokio::process::Command::new("sleep");

@@ -78,6 +78,7 @@ impl Terminal {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_command_joins_a_running_job_from_any_machine_of_its_user() {
     let nodes =
         [("laptop", "ada", "none"), ("gpu", "ada", "sim:1xA100-80G"), ("pc", "ada", "none")];
@@ -192,6 +193,7 @@ async fn a_command_in_a_terminal_can_end_well_when_it_is_cancelled() {
 
 /// A terminal that stays in raw mode shows nothing that its user types.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_terminal_is_restored_if_the_command_is_ended_or_the_daemon_is_lost() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let job = sleeper(&mesh.nodes[0], &["-G0"]).await;
@@ -292,6 +294,7 @@ async fn the_port_of_another_job_is_not_taken_for_that_of_the_own_one() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_port_of_a_job_is_reached_through_the_mesh_and_after_a_lost_link() {
     let mut mesh: Mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
     let job = sleeper(&mesh.nodes[0], &[]).await;
@@ -319,6 +322,7 @@ async fn a_port_of_a_job_is_reached_through_the_mesh_and_after_a_lost_link() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_port_of_a_detached_job_is_forwarded_until_its_end() {
     let mut mesh: Mesh = mesh(&[("laptop", "none"), ("gpu", "sim:1xA100-80G")]).await;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

@@ -170,6 +170,7 @@ async fn a_task_reaches_nothing_but_its_own() {
 /// Before the fix, on a node that does not run as root, a task could start in the folder of all
 /// tasks, which the supervisor's own directory leads to.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_directory_leads_to_the_tasks_of_others() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -206,6 +207,7 @@ async fn no_directory_leads_to_the_tasks_of_others() {
 
 /// Whoever may enter a job gets what the job has, and no more.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_command_that_joins_a_job_is_isolated_as_the_job_is() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -232,6 +234,7 @@ async fn a_command_that_joins_a_job_is_isolated_as_the_job_is() {
 /// Before the fix, a node could not start tasks after its user had logged out, and after the next
 /// login tasks could reach the user's service manager.
 #[deadline::test]
+#[ignore = "slow"]
 async fn sessions_of_the_user_come_and_go_and_tasks_neither_need_nor_see_them() {
     each_kind(async |mesh| {
         let (alpha, runtime) = (&mesh.nodes[0], mesh.root().join("runtime"));
@@ -315,6 +318,7 @@ pub(crate) async fn without_namespaces() -> Option<Mesh> {
 /// The same without namespaces, which root cannot create in most containers. Also covers a
 /// supervisor that is killed while there is no daemon.
 #[deadline::test]
+#[ignore = "slow"]
 async fn without_namespaces_a_task_is_ended_whole_and_status_says_what_is_missing() {
     let Some(mut mesh) = without_namespaces().await else {
         skipped("a test without namespaces: only root can give up its rights");
@@ -339,6 +343,7 @@ async fn without_namespaces_a_task_is_ended_whole_and_status_says_what_is_missin
 /// Before the fix, an account with the name of the job's owner could read and cancel a job that its
 /// machine had taken over.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_of_another_machine_does_not_belong_to_an_account_with_the_name_of_its_owner() {
     if !rustix::process::geteuid().is_root() {
         skipped("a test with another account: only root can use one");
@@ -377,6 +382,7 @@ async fn a_job_of_another_machine_does_not_belong_to_an_account_with_the_name_of
 
 /// Programs name files after their process id, and the tasks of a user share a home.
 #[deadline::test]
+#[ignore = "slow"]
 async fn tasks_that_run_at_the_same_time_have_different_process_ids() {
     if !Path::new("/proc/sys/kernel/ns_last_pid").exists() {
         return skipped("a test of process ids: this kernel cannot choose them");

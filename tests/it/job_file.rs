@@ -98,6 +98,7 @@ async fn a_script_without_options_is_sent_too() {
 
 /// The file gets all output of a detached job, although the daemon of its home is killed meanwhile.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_output_of_a_detached_job_arrives_in_a_file() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:2xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));

@@ -43,6 +43,7 @@ async fn runs(mesh: &Mesh) {
 
 /// Everything works over QUIC only, and over IPv6 only.
 #[deadline::test]
+#[ignore = "slow"]
 async fn quic_alone_and_ipv6_alone_are_enough() {
     let Some(lan) = lan(2) else { return };
     for listen in [

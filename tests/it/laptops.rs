@@ -146,21 +146,25 @@ async fn nights(few: (usize, usize), all: (usize, usize), uplink: Uplink) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn one_server_runs_the_jobs_of_closed_laptops() {
     nights((1, 5), (1, 5), Uplink::Public).await;
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_lab_runs_the_jobs_of_closed_laptops() {
     nights((3, 2), (6, 20), Uplink::Public).await;
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn servers_on_which_people_log_in_run_their_jobs() {
     nights((3, 0), (10, 0), Uplink::Public).await;
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn desktops_behind_routers_run_the_jobs_of_a_closed_laptop() {
     nights((3, 1), (5, 1), Uplink::HomeRouter).await;
 }
@@ -196,6 +200,7 @@ async fn a_job_that_may_leave_a_lost_node_has_a_server_as_its_home_and_controlle
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_without_a_server_says_so_and_moves_when_one_is_back() {
     let mut mesh = mesh_of_users(&[("laptop", "ada", "none"), ("server", "ada", GPU)]).await;
     mesh.node("server").unwrap().kill().await.unwrap();
@@ -249,6 +254,7 @@ async fn a_job_after_a_foreground_job_starts_if_the_laptop_is_closed_right_after
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_laptop_that_has_not_seen_its_server_since_its_start_says_that_a_job_needs_it() {
     let (mut mesh, _) = laptop_with_project().await;
     mesh.nodes[1].kill().await.unwrap();
@@ -264,6 +270,7 @@ async fn a_laptop_that_has_not_seen_its_server_since_its_start_says_that_a_job_n
 
 /// The server has the record of the second job, but never gets its data.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_that_was_not_handed_over_is_told_so_and_blocks_no_other_with_its_files() {
     let (mut mesh, project) = laptop_with_project().await;
     let submit = |node: &Node, name: &str| {
@@ -294,6 +301,7 @@ async fn a_job_that_was_not_handed_over_is_told_so_and_blocks_no_other_with_its_
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_jobs_of_an_expelled_laptop_are_found_from_another_one_of_its_user() {
     let nodes = [("server", "bob", GPU), ("stolen", "ada", "none"), ("other", "ada", "none")];
     let mesh = mesh_of_users(&nodes).await;

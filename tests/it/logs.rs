@@ -50,6 +50,7 @@ async fn ctrl_c_works_when_nobody_reads_the_output() {
 
 /// If output cannot be read now, the user gets an error, not an empty answer.
 #[deadline::test]
+#[ignore = "slow"]
 async fn output_of_a_node_that_is_away_is_an_error() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();

@@ -73,6 +73,7 @@ async fn the_readme_leads_to_a_job_on_another_machine() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_first_page_leads_to_the_results_of_a_detached_job() {
     let Some(printed) = follow(&read("docs/start.md")).await else { return };
     assert!(printed.contains("\ntrained on server\n"), "{printed}");

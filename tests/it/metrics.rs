@@ -170,6 +170,7 @@ async fn lab_at_work() -> Mesh {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn prometheus_scrapes_five_nodes_and_answers_each_query_of_the_dashboard() {
     if !has_prometheus() {
         return;
@@ -239,6 +240,7 @@ async fn promtool_accepts_the_rules_and_each_alert_fires_in_its_test() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_scrape_is_answered_while_the_driver_hangs() {
     let mut mesh = Mesh::empty().unwrap();
     let driver = add_with_driver(&mut mesh, "alpha", Gpu::numbered(0)).await;
@@ -266,6 +268,7 @@ async fn a_scrape_is_answered_while_the_driver_hangs() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn idle_and_wrong_clients_keep_no_scrape_out() {
     let mut mesh = Mesh::empty().unwrap();
     mesh.add(&program(), "alpha", &[&laptop_options()[..], &METRICS].concat()).await.unwrap();

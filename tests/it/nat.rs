@@ -73,6 +73,7 @@ impl Echo {
 
 /// The job is submitted before the two have found each other.
 #[deadline::test]
+#[ignore = "slow"]
 async fn machines_behind_home_routers_connect_directly() {
     for listen in [quic(), tcp()] {
         let Some((_lan, mut mesh)) = behind(Uplink::HomeRouter, &listen).await else { return };
@@ -85,6 +86,7 @@ async fn machines_behind_home_routers_connect_directly() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_behind_strict_routers_goes_on_after_its_laptop_was_unplugged() {
     let Some((lan, mesh)) = behind(Uplink::StrictRouter, &tcp()).await else { return };
     let mut echo = Echo::start(laptop(&mesh)).await;
@@ -117,11 +119,13 @@ async fn routers_get_new_addresses(router: Uplink, relay: Option<&str>) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn output_through_a_relay_goes_on_when_a_router_gets_a_new_address() {
     routers_get_new_addresses(Uplink::StrictRouter, Some("host1")).await;
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_new_hole_is_punched_when_a_router_gets_a_new_address() {
     routers_get_new_addresses(Uplink::HomeRouter, None).await;
 }

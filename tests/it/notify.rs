@@ -227,6 +227,7 @@ async fn the_name_of_a_job_stays_text_in_each_format() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_array_and_a_job_on_two_nodes_notify_once() {
     if lacks("curl") {
         return;
@@ -246,6 +247,7 @@ async fn an_array_and_a_job_on_two_nodes_notify_once() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn failed_tries_are_repeated_and_shown_on_the_laptop() {
     if lacks("curl") {
         return;
@@ -287,6 +289,7 @@ async fn failed_tries_are_repeated_and_shown_on_the_laptop() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_home_sends_while_the_laptop_is_closed_and_after_it_was_killed() {
     if lacks("curl") {
         return;
@@ -333,6 +336,7 @@ async fn a_laptop_that_was_restarted_learns_what_has_become_of_a_notification() 
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn another_holder_sends_what_a_lost_home_has_not() {
     if lacks("curl") {
         return;
@@ -459,6 +463,7 @@ async fn the_url_is_in_no_arguments_log_or_answer() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_url_leaves_all_disks_when_the_last_message_is_sent() {
     if lacks("curl") {
         return;
@@ -486,6 +491,7 @@ async fn the_url_leaves_all_disks_when_the_last_message_is_sent() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_that_runs_no_tasks_calls_no_url_of_another_node() {
     if lacks("curl") {
         return;
@@ -520,6 +526,7 @@ async fn a_node_that_runs_no_tasks_calls_no_url_of_another_node() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn other_users_of_the_home_do_not_see_the_notifications() {
     if lacks("curl") {
         return;
@@ -544,6 +551,7 @@ async fn other_users_of_the_home_do_not_see_the_notifications() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_root_daemon_does_not_reach_the_port_of_a_task() {
     if lacks("curl") {
         return;

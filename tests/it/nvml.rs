@@ -100,6 +100,7 @@ async fn only_the_gpus_in_the_daemons_mask_are_given_to_tasks() {
 /// gpustack#6044: a GPU that a program outside uses was given out. akash-network/support#244: the
 /// count of free GPUs was wrong after one had failed. NVIDIA/k8s-device-plugin#231.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_gpu_is_free_again_when_it_works_and_no_program_uses_it() {
     let mut other = tokio::process::Command::new("sleep");
     let mut other = other.arg("1000").kill_on_drop(true).spawn().unwrap();
@@ -180,6 +181,7 @@ async fn jobs_get_a_gpu_without_its_own_memory() {
 
 /// nvtop#95, aws-parallelcluster#5295: the driver was updated, or was not there yet.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_node_finds_its_gpus_when_the_driver_works() {
     let (mut mesh, driver) = mesh(&Scenario::default(), &program()).await;
     let alpha = &mut mesh.nodes[0];
@@ -219,6 +221,7 @@ async fn a_node_finds_its_gpus_when_the_driver_works() {
 /// A program cannot know why its GPU fails, so its user saw only an exit code, and `--restart-on
 /// node-loss` did not help.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_whose_gpu_was_lost_says_so_and_starts_again_on_another() {
     let [a, b] = ["GPU-a", "GPU-b"].map(Gpu::new);
     let (mesh, driver) = mesh(&Scenario::new([a.clone()]), &program()).await;
@@ -258,6 +261,7 @@ async fn a_job_whose_gpu_was_lost_says_so_and_starts_again_on_another() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_whose_gpus_are_idle_is_warned_and_then_ended() {
     let strict = Program {
         path: "/usr/bin/env".into(),

@@ -133,6 +133,7 @@ async fn a_job_has_the_packages_of_its_project() {
 
 /// The script, a module and data beside it, its packages, and its result.
 #[deadline::test]
+#[ignore = "slow"]
 async fn one_command_runs_a_script_on_another_machine_with_all_that_it_needs() {
     let mesh = mesh(&[("alpha", "none"), ("laptop", "none")]).await;
     let laptop = &mesh.nodes[1];
@@ -157,6 +158,7 @@ async fn one_command_runs_a_script_on_another_machine_with_all_that_it_needs() {
 
 /// Before the fix, it ended one job after the other within seconds.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_leaves_a_node_that_does_not_reach_the_package_index() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = &mesh.nodes[0];

@@ -69,6 +69,7 @@ fn has(printed: &str, part: &str) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_commands_of_the_manual_work() {
     let files = [
         ("prepare.py", "import os; os.mkdir('work'); open('work/data', 'w').write('7')"),

@@ -11,6 +11,7 @@ use crate::support::{code, gpuvine, mesh, text};
 /// in three ways: with a lock that each task takes, with the order in which tasks log their start
 /// and end, and with the lease numbers of the nodes.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn twenty_submitters_race_for_three_gpus_and_none_is_ever_held_twice() {
     let mesh = mesh(&[
         ("alpha", "sim:1xA100-80G"),

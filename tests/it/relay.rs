@@ -53,6 +53,7 @@ async fn nodes_behind_different_nats_run_jobs_for_each_other() {
 
 /// Only the path between two nodes fails. A running job goes on, and a new one starts.
 #[deadline::test]
+#[ignore = "slow"]
 async fn jobs_go_on_and_start_through_another_node_when_the_direct_path_fails() {
     let Some(lan) = lan(3) else { return };
     let mesh = founded(&lan, 3).await;
@@ -79,6 +80,7 @@ async fn jobs_go_on_and_start_through_another_node_when_the_direct_path_fails() 
 
 /// The relay is killed while output flows through it.
 #[deadline::test]
+#[ignore = "slow"]
 async fn another_node_takes_over_when_a_relay_dies() {
     let Some(lan) = lan(4) else { return };
     lan.split(&[LAPTOP], &[WORKER]).unwrap();
@@ -109,6 +111,7 @@ async fn another_node_takes_over_when_a_relay_dies() {
 
 /// A daemon of another mesh knows how the worker can be reached.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_stranger_gets_nothing_from_a_relay() {
     let Some(lan) = lan(4) else { return };
     lan.split(&[LAPTOP], &[WORKER]).unwrap();

@@ -31,6 +31,7 @@ async fn jobs(node: &Node) -> Vec<JobView> {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_user_has_the_same_jobs_on_all_of_their_nodes_and_no_others() {
     let nodes = [("alpha", "ada", "none"), ("beta", "ada", "none"), ("gamma", "bob", "none")];
     let mut mesh = mesh_of_users(&nodes).await;

@@ -12,6 +12,7 @@ use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, submit, text};
 /// The daemon of the executor is killed with SIGKILL. After a restart it has the same id and finds
 /// the task and its lease again, and the output continues where it stopped.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_daemon_under_a_task_is_killed_and_finds_it_again() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let before = mesh.node("beta").unwrap().client().status().await.unwrap();
@@ -57,6 +58,7 @@ async fn the_users_own_daemon_is_killed_and_the_output_goes_on() {
 /// its disk was slow. The daemon must start anyway and keep the task. Before the fix, the task was
 /// killed.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_supervisor_that_does_not_answer_keeps_its_task() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let mut counter = Counter::start(mesh.node("alpha").unwrap(), None).await.unwrap();
@@ -80,6 +82,7 @@ async fn a_supervisor_that_does_not_answer_keeps_its_task() {
 /// The user's own daemon is killed just as the task starts. Before the fix, the user was told that
 /// the job was lost and had to be submitted again, although it was still running.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_daemon_that_is_killed_as_a_task_starts_finds_it() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));
@@ -104,6 +107,7 @@ async fn a_daemon_that_is_killed_as_a_task_starts_finds_it() {
 /// Before the fix, a job was missing from `jobs` if the daemon was killed right after `gpuvine run`
 /// had returned.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_is_known_after_its_run_has_returned() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = mesh.node("alpha").unwrap();
@@ -127,6 +131,7 @@ async fn a_job_is_known_after_its_run_has_returned() {
 
 /// Before the fix, a daemon did not start if more tasks were running than its queue has places.
 #[deadline::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_daemon_over_more_than_a_thousand_tasks_serves() {
     const TASKS: usize = 1_100;
     let files = getrlimit(Resource::Nofile);
@@ -164,6 +169,7 @@ async fn a_daemon_over_more_than_a_thousand_tasks_serves() {
 /// An old copy of a node's folder is restored while a task runs. Before the fix, nobody knew the
 /// task any more: it went on for ever, on a GPU that seemed free, and its job started again.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_that_a_restored_folder_lacks_is_ended() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let folder = mesh.root().join("beta");
@@ -188,6 +194,7 @@ async fn a_task_that_a_restored_folder_lacks_is_ended() {
 
 /// Before the fix, `up` asked for a new ticket, which only this machine could make.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_first_node_returns_without_its_database() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = mesh.node("alpha").unwrap();

@@ -120,6 +120,7 @@ async fn files_that_were_changed_here_stay() {
 
 /// Its user closes the laptop. The results are there when it is on again.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_results_of_a_detached_job_arrive_by_themselves() {
     let nodes = [("laptop", "ada", "none"), ("alpha", "ada", "none"), ("beta", "ada", "none")];
     let mut mesh = mesh_of_users(&nodes).await;
@@ -140,11 +141,10 @@ async fn the_results_of_a_detached_job_arrive_by_themselves() {
     assert!(!root.join("runs").exists());
     let laptop = mesh.node("laptop").unwrap();
     laptop.start(None).await.unwrap();
-    let has_arrived = |root: &Path| read(root.join("runs/model.pt")) == "model\n";
-    let arrived = laptop.until("the results are here", |_| has_arrived(&root).then_some(()));
-    arrived.await.unwrap();
+    // `wait` fetches nothing itself.
     let told = text(&gpuvine(laptop, &root, &["wait", "llama"]).await.stdout);
     assert!(told.contains("received 1 file, 6 B: runs in "), "{told}");
+    assert_eq!(read(root.join("runs/model.pt")), "model\n");
     mesh.stop().await.unwrap();
 }
 
@@ -166,6 +166,7 @@ async fn a_detached_job_without_all_of_its_results_has_not_succeeded() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn files_are_copied_between_a_job_and_any_machine_of_its_user() {
     let nodes = [("alpha", "ada", "none"), ("beta", "ada", "none"), ("gamma", "bob", "none")];
     let mesh = mesh_of_users(&nodes).await;
@@ -249,6 +250,7 @@ async fn files_are_copied_between_a_job_and_any_machine_of_its_user() {
 
 /// Each has a folder of its own, on whichever node.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_files_of_each_element_of_an_array_can_be_copied() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -278,6 +280,7 @@ async fn the_files_of_each_element_of_an_array_can_be_copied() {
 
 /// A training run continues on another node from its last checkpoint.
 #[deadline::test]
+#[ignore = "slow"]
 async fn checkpoints_follow_a_job_whose_node_is_lost() {
     let nodes = [("alpha", "cpu"), ("beta", "sim:1xA100-80G"), ("gamma", "sim:1xA100-80G")];
     let mut mesh = mesh(&nodes).await;
@@ -316,6 +319,7 @@ fn manifests(node: &Node) -> usize {
 
 /// The home of the job is lost with all that it has.
 #[deadline::test]
+#[ignore = "slow"]
 async fn checkpoints_outlive_the_machine_that_submitted_the_job() {
     let gpu = "sim:1xA100-80G";
     let mut mesh = mesh(&[("laptop", "cpu"), ("a", "cpu"), ("b", gpu), ("c", gpu)]).await;
@@ -340,6 +344,7 @@ async fn checkpoints_outlive_the_machine_that_submitted_the_job() {
 
 /// Before the fix, the job was rejected for ever.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_starts_with_older_results_if_the_latest_are_damaged() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -375,6 +380,7 @@ async fn a_job_starts_with_older_results_if_the_latest_are_damaged() {
 
 /// Rank 0 has the checkpoints, and its node is lost.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_training_on_several_nodes_starts_again_on_others_with_its_checkpoints() {
     let gpu = "sim:1xA100-80G";
     let mut mesh = mesh(&[("laptop", "cpu"), ("a", gpu), ("b", gpu), ("c", gpu)]).await;
@@ -421,6 +427,7 @@ pub(crate) async fn arrived(path: PathBuf, text: &str) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
     let mut mesh = mesh(&[("alpha", "none"), ("laptop", "none")]).await;
     let root = project(&mesh, &[("runs/old", "")]);
@@ -448,6 +455,7 @@ async fn the_results_of_a_detached_job_follow_it_while_it_runs() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_results_of_all_elements_of_an_array_arrive() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let (alpha, root) = (&mesh.nodes[0], project(&mesh, &[("a.txt", "")]));
@@ -476,6 +484,7 @@ async fn the_results_of_all_elements_of_an_array_arrive() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn early_results_stand_in_the_way_of_no_others() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let (alpha, root) = (&mesh.nodes[0], project(&mesh, &[("a.txt", "")]));

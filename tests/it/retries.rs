@@ -15,6 +15,7 @@ async fn a_failed_job_is_started_again() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_failed_element_is_started_again() {
     is_started_again(&["--array", "7"], "flaky.7").await;
 }
@@ -83,11 +84,13 @@ async fn a_reader_knows_the_attempt_after_one_without_output() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_leaves_a_lost_node_when_its_task_has_ended() {
     leaves_a_lost_node(&[], "long").await;
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_element_leaves_a_lost_node_when_its_task_has_ended() {
     leaves_a_lost_node(&["--array", "7"], "long.7").await;
 }

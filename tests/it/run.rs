@@ -44,6 +44,7 @@ async fn a_node_without_gpus_runs_on_anothers_and_every_exit_code_comes_back() {
 /// 64 MiB of output, 10,000 lines of input and output, and bytes that are not valid UTF-8 in
 /// arguments, environment and output.
 #[deadline::test]
+#[ignore = "slow"]
 async fn bytes_arrive_as_they_were_sent() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "none")]).await;
     let beta = &mesh.nodes[1];
@@ -171,6 +172,7 @@ async fn a_run_whose_whole_node_is_gone_ends_with_one_line() {
 
 /// Mistakes are reported in one line, with the right exit code.
 #[deadline::test]
+#[ignore = "slow"]
 async fn mistakes_teach() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

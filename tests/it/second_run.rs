@@ -48,6 +48,7 @@ fn time(path: impl AsRef<Path>) -> Duration {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_run_leaves_the_files_that_it_leaves_locally() {
     let mesh = two_machines().await;
     let files =
@@ -85,6 +86,7 @@ async fn each_run_leaves_the_files_that_it_leaves_locally() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn earlier_results_are_found_by_every_kind_of_path() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let rules =
@@ -148,6 +150,7 @@ async fn results_that_git_does_not_ignore_do_not_keep_the_next_job_from_starting
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn modification_times_travel_in_both_directions() {
     let mesh = two_machines().await;
     let steps = ["step-800", "step-900", "step-1000"].map(|step| format!("runs/{step}/model"));
@@ -191,6 +194,7 @@ async fn a_link_out_of_the_results_is_named_and_no_failure() {
 
 /// The laptop's daemon loses its copy, so the job can only have got it from its node.
 #[deadline::test]
+#[ignore = "slow"]
 async fn results_are_not_sent_to_the_node_from_which_they_came() {
     let mut mesh = two_machines().await;
     let root = project(&mesh, &[IGNORED]);
@@ -212,6 +216,7 @@ async fn results_are_not_sent_to_the_node_from_which_they_came() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_retry_continues_where_the_attempt_before_has_stopped() {
     let mesh = two_machines().await;
     let laptop = &mesh.nodes[1];
@@ -231,6 +236,7 @@ async fn a_retry_continues_where_the_attempt_before_has_stopped() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
     let mesh = two_machines().await;
     let laptop = &mesh.nodes[1];
@@ -252,6 +258,7 @@ async fn a_job_without_out_says_what_it_has_written_and_how_to_get_it() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_list_of_the_nodes_is_no_file_that_the_job_has_written() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let line = ["run", "--no-upload", "-G0", "-N2", "--", "touch", "model"];
@@ -301,6 +308,7 @@ async fn a_plain_job_does_not_look_like_a_batch_job() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn data_may_consist_of_links_as_in_the_cache_of_hugging_face() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let root = project(&mesh, &[("a", "")]);

@@ -134,6 +134,7 @@ async fn the_prompt_does_not_show_what_is_typed() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_node_keeps_or_shows_a_secret_of_an_ended_job() {
     let prefix = vec!["GPUVINE_LOG=info,gpuvine=trace".into(), program().path.into()];
     let verbose = Program { path: "env".into(), prefix };

@@ -80,6 +80,7 @@ impl Machine {
 /// Before the fix, `gpuvine init` as root and the service used different folders, and only root
 /// could submit jobs.
 #[deadline::test]
+#[ignore = "slow"]
 async fn members_of_the_services_group_submit_as_themselves() {
     let Some(machine) = Machine::new() else {
         skipped("a test of the service: only root can test it with other users");
@@ -187,6 +188,7 @@ async fn systemd_understands_the_units() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_service_runs_no_program_that_a_user_can_replace_and_waits_for_accounts() {
     let Some(machine) = Machine::new() else {
         skipped("a test of the service: only root can install it");

@@ -108,6 +108,7 @@ async fn three_jobs_share_a_gpu_and_a_fourth_waits_until_one_has_ended() {
 
 /// gpustack#6044, HAMi#1069: a GPU that an outside process used was given out.
 #[deadline::test]
+#[ignore = "slow"]
 async fn other_programs_count_with_what_they_use_and_a_job_over_its_share_is_ended() {
     let strict = Program {
         path: "/usr/bin/env".into(),

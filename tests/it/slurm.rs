@@ -54,6 +54,7 @@ async fn a_script_runs_in_place_only_where_its_directory_is_seen_and_its_account
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_links_hide_no_slurm_and_replace_no_file() {
     let Some(lan) = lan(1) else { return };
     let host = Host::boot(&lan, 0, "alpha").await;
@@ -92,6 +93,7 @@ async fn finish(host: &Host, sbatch: &str) -> (String, String) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_busy_workstation_sends_a_copy_or_says_why_the_job_waits() {
     let Some(lan) = lan(2) else { return };
     let (desk, _server) = office(&lan, "sim:1xA100-80G").await;
@@ -107,6 +109,7 @@ async fn a_busy_workstation_sends_a_copy_or_says_why_the_job_waits() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_desktop_submits_with_a_copy_and_in_the_folder_of_a_group() {
     let Some(lan) = lan(2) else { return };
     let (desk, server) = office(&lan, "auto").await;
@@ -123,6 +126,7 @@ async fn a_desktop_submits_with_a_copy_and_in_the_folder_of_a_group() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn sacct_has_the_memory_of_the_script_and_of_each_step() {
     let Some(lan) = lan(2) else { return };
     let (desk, _server) = office(&lan, "auto").await;

@@ -62,6 +62,7 @@ async fn a_daemon_is_back_after_a_reboot_with_its_options_and_variables() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_node_of_a_user_becomes_that_of_the_machine_and_stays_in_its_mesh() {
     let Some(lan) = lan(2) else { return };
     let (alpha, beta) = tokio::join!(Host::boot(&lan, 0, "alpha"), Host::boot(&lan, 1, "beta"));
@@ -95,6 +96,7 @@ async fn the_node_of_a_user_becomes_that_of_the_machine_and_stays_in_its_mesh() 
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn what_keeps_a_daemon_from_starting_is_said() {
     let Some(lan) = lan(2) else { return };
     let (alpha, beta) = tokio::join!(Host::boot(&lan, 0, "alpha"), Host::boot(&lan, 1, "beta"));

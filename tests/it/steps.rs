@@ -24,6 +24,7 @@ async fn submit(node: &Node, options: &[&str], script: &str) {
 
 /// The numbers go to the process on beta and back, and both daemons are killed in the middle.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
     let mut mesh = mesh(&TWO).await;
     let [begun, sent] = ["begun", "sent"].map(|name| fifo(&mesh, name));
@@ -52,6 +53,7 @@ async fn a_step_loses_no_byte_when_the_daemons_of_its_nodes_are_killed() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_can_use_its_own_job_and_no_other() {
     let mesh = mesh(&TWO).await;
     let alpha = &mesh.nodes[0];
@@ -76,6 +78,7 @@ async fn a_task_can_use_its_own_job_and_no_other() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_child_that_goes_on_writing_does_not_keep_its_step() {
     let mesh = mesh(&TWO).await;
     let script = "srun sh -c 'while echo tick; do sleep 0.01; done & echo over' | grep -c over";
@@ -87,6 +90,7 @@ async fn a_child_that_goes_on_writing_does_not_keep_its_step() {
 
 /// The laptop has handed the job over, so its home is another node.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again() {
     let nodes = [("server", "bob", "sim:1xA100-80G"), ("laptop", "ada", "none")];
     let mesh = mesh_of_users(&nodes).await;
@@ -116,6 +120,7 @@ async fn the_limit_of_a_running_job_is_changed_and_a_requeued_job_starts_again()
 
 /// Each process begins its line before any ends one.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_lines_of_processes_on_one_node_do_not_mix() {
     let mesh = mesh(&TWO).await;
     let script = "printf $RANK/; touch $LOCAL_RANK; until [ -e 0 -a -e 1 ]; do sleep 0.01; done; \
@@ -132,6 +137,7 @@ async fn the_lines_of_processes_on_one_node_do_not_mix() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn scripts_of_run_keep_their_leftovers_wrappers_and_numbers_of_processes() {
     let mesh = mesh(&TWO[..1]).await;
     let late = "srun -n2 sh -c '(until [ -e go ]; do sleep .01; done; echo late; >$RANK) &'; >go; \

@@ -13,6 +13,7 @@ const JOBS: usize = 12;
 /// 25 rounds have 300 jobs and take two minutes. Prints how long GPUs were idle while jobs waited,
 /// and how many later jobs overtook one.
 #[deadline::test]
+#[ignore = "slow"]
 async fn all_jobs_run_once_while_controllers_are_killed() {
     let nodes = ["alpha", "beta", "gamma", "delta"].map(|name| (name, "ada", "sim:2xA100-80G"));
     let mut mesh = mesh_of_users(&nodes).await;

@@ -111,6 +111,7 @@ async fn restart_while_reading(node: &mut Node, outputs: &mut [Lagging], len: us
 /// The daemon of the executor is killed while the reader is slow. Before the fix, 16 of 16 outputs
 /// were incomplete, with exit code 0.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_byte_is_lost_when_the_daemon_under_a_task_is_killed() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let (path, bytes) = file(&mesh, LEN);
@@ -127,6 +128,7 @@ async fn no_byte_is_lost_when_the_daemon_under_a_task_is_killed() {
 /// The same for the user's own daemon. Before the fix, input that it had read but not sent was
 /// lost.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_byte_is_lost_when_the_users_own_daemon_is_killed() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let (path, bytes) = file(&mesh, LEN);
@@ -142,6 +144,7 @@ async fn no_byte_is_lost_when_the_users_own_daemon_is_killed() {
 
 /// The same with connections that are reset, several times per round.
 #[deadline::test]
+#[ignore = "slow"]
 async fn no_byte_is_lost_when_connections_are_reset() {
     let Some(lan) = lan(2) else { return };
     let listen = format!("/ip4/10.77.0.N/tcp/{PORT}");
@@ -207,6 +210,7 @@ impl Gated {
 /// Before the fix, the end of the job was taken for the end of the output: `logs -f` got 1 of 200
 /// MB, and exit code 0.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_reader_of_logs_that_lags_behind_gets_all_of_it() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let (path, bytes) = file(&mesh, MUCH);
@@ -225,6 +229,7 @@ async fn a_reader_of_logs_that_lags_behind_gets_all_of_it() {
 
 /// The same for a `run` whose own daemon was restarted. Before the fix, it got 1.5 of 100 MB.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_run_that_came_back_to_its_daemon_gets_all_of_its_output() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let (path, bytes) = file(&mesh, MUCH);
@@ -281,6 +286,7 @@ async fn input_in_large_frames_arrives() {
 /// Before the fix, the job of a client that disconnected within milliseconds kept its GPUs in 6 of
 /// 400 cases.
 #[deadline::test]
+#[ignore = "slow"]
 async fn jobs_of_users_who_left_at_once_are_cancelled() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let client = mesh.nodes[0].client();
@@ -310,6 +316,7 @@ async fn jobs_of_users_who_left_at_once_are_cancelled() {
 /// some 500 of them no job ended any more. The number of connected readers is limited, and they
 /// must not block other jobs.
 #[deadline::test]
+#[ignore = "slow"]
 async fn readers_of_quiet_jobs_hold_up_no_other() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
     let client = mesh.nodes[0].client();

@@ -58,6 +58,7 @@ async fn a_killed_fork_server_costs_nothing() {
 
 /// A hundred short tasks leave no process and no open file behind.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_hundred_tasks_leave_nothing_open() {
     let mesh = mesh(&[("alpha", "sim:4xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -91,6 +92,7 @@ async fn a_hundred_tasks_leave_nothing_open() {
 /// A supervisor is reused for later tasks. Nothing of the earlier task may remain: no input, no
 /// late request, no working directory.
 #[deadline::test]
+#[ignore = "slow"]
 async fn one_supervisor_sees_many_tasks_out_and_tells_none_of_another() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

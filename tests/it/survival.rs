@@ -46,6 +46,7 @@ fn newer_program(root: &Path) -> Program {
 /// the daemon of the node that runs it is replaced. Its user gets the whole output and the exit
 /// code.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_outlives_its_homes_and_runs_once() {
     let adas = ["laptop", "alpha", "beta", "gamma", "delta"].map(|name| (name, "ada", "cpu"));
     let mut mesh = mesh_of_users(&adas).await;
@@ -119,6 +120,7 @@ async fn a_job_can_be_cancelled_right_after_its_home_was_lost() {
 
 /// Before the fix, the other machines said for ten seconds that there was no such job.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_can_be_cancelled_right_after_its_home_has_left() {
     is_cancelled_without_home(async |laptop| laptop.leave().await.unwrap()).await;
 }
@@ -142,6 +144,7 @@ async fn is_cancelled_without_home(end: impl AsyncFn(&mut Node)) {
 /// Before the fix, the list was empty for some seconds: a script would believe that the job had
 /// ended.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_is_listed_right_after_its_home_was_lost() {
     let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -160,6 +163,7 @@ async fn a_job_is_listed_right_after_its_home_was_lost() {
 /// Before the fix, they said that the job or its output was lost when another node had become its
 /// home.
 #[deadline::test]
+#[ignore = "slow"]
 async fn those_who_follow_a_job_find_its_next_home() {
     let nodes = [("laptop", "cpu"), ("alpha", "cpu"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -202,6 +206,7 @@ async fn those_who_follow_a_job_find_its_next_home() {
 /// Before the fix, it did not know how any element had ended once one was cancelled, nor where
 /// their earlier attempts had run.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_next_home_of_an_array_knows_its_elements() {
     let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -231,6 +236,7 @@ async fn the_next_home_of_an_array_knows_its_elements() {
 
 /// Before the fix, the first home then showed the output and files of the failed attempt.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_home_that_is_back_knows_the_latest_attempt_of_an_element() {
     let nodes = [("laptop", "none"), ("alpha", "none"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;
@@ -259,6 +265,7 @@ async fn a_home_that_is_back_knows_the_latest_attempt_of_an_element() {
 
 /// Its user closes the laptop when the job has ended, and looks at the result from elsewhere.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_that_has_ended_is_found_without_its_home() {
     let nodes = [("laptop", "cpu"), ("alpha", "cpu"), ("worker", "sim:1xA100-80G")];
     let mut mesh = mesh_of_users(&nodes.map(|(name, gpus)| (name, "ada", gpus))).await;

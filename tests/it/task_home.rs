@@ -83,6 +83,7 @@ async fn each_user_downloads_a_model_once_on_each_node() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_of_a_root_daemon_has_a_shell_and_a_home_that_is_not_removed_under_it() {
     if !rustix::process::geteuid().is_root() {
         return skipped("a test of a daemon that runs as root");
@@ -100,6 +101,7 @@ async fn a_task_of_a_root_daemon_has_a_shell_and_a_home_that_is_not_removed_unde
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn temporary_files_and_shared_memory_are_private_and_end_with_the_task() {
     let of_node = tempfile::NamedTempFile::new_in("/tmp").unwrap();
     each_kind(async |mesh| {
@@ -178,6 +180,7 @@ const WHERE: &str =
     "{ pwd -P; printenv PWD SLURM_SUBMIT_DIR; echo $GPUVINE_PROJECT_DIR/src; } | uniq";
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_has_the_path_that_the_project_has_on_the_machine_of_its_user() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -214,6 +217,7 @@ async fn a_task_has_the_path_that_the_project_has_on_the_machine_of_its_user() {
 
 /// The project is in a home directory that the node has, too, but without the project.
 #[deadline::test]
+#[ignore = "slow"]
 async fn files_next_to_a_project_that_the_node_lacks_are_those_of_the_node() {
     each_kind(async |mesh| {
         let root = project(mesh, "project", &[("main.py", "")]);
@@ -233,6 +237,7 @@ async fn files_next_to_a_project_that_the_node_lacks_are_those_of_the_node() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_is_told_why_it_does_not_get_the_path_of_its_project() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -278,6 +283,7 @@ async fn steps_on_other_nodes_start_in_the_same_folder_of_the_project() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn without_namespaces_a_task_is_told_the_path_of_its_copy() {
     let Some(mesh) = without_namespaces().await else {
         return skipped("a test without namespaces: only root can give up its rights");
@@ -289,6 +295,7 @@ async fn without_namespaces_a_task_is_told_the_path_of_its_copy() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn files_written_next_to_data_are_private_and_end_with_the_task() {
     each_kind(async |mesh| {
         let alpha = &mesh.nodes[0];
@@ -379,6 +386,7 @@ async fn stop_trainers(node: &Node, root: &Path, line: &[&str], trainers: usize,
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     if !on_all_nodes("python3") {
         return skipped("a test of stop signals: it needs python3");
@@ -415,6 +423,7 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_trainer_saves_at_its_time_limit_and_other_processes_are_asked_before_they_are_killed() {
     if !on_all_nodes("python3") {
         return skipped("a test of stop signals: it needs python3");
@@ -439,6 +448,7 @@ fn system(line: &str) -> bool {
 
 /// A copy of the image of a disk has what the disk has after a loss of power.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_results_of_a_job_that_has_succeeded_are_on_the_disk() {
     let mut mesh = Mesh::empty().unwrap();
     let top = mesh.root().display().to_string();
@@ -481,6 +491,7 @@ fn with_installer(mesh: &Mesh, script: &str) -> (std::path::PathBuf, String) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn preparing_does_not_count_towards_the_time_limit() {
     if !["uv", "python3"].into_iter().all(on_all_nodes) {
         return skipped("a test of the time limit: it needs uv and python3");

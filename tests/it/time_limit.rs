@@ -13,6 +13,7 @@ use crate::support::{Fifo, all_free, call, code, mesh, text};
 /// The task gets the signal, ignores SIGTERM, and is killed after the grace period. All of that
 /// happens while the daemon of its node is down.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_task_is_warned_and_ended_while_its_daemon_is_down() {
     let mut mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let started = Fifo::new(mesh.root().join("started"));
@@ -53,6 +54,7 @@ async fn a_task_is_warned_and_ended_while_its_daemon_is_down() {
 
 /// All nodes see when a GPU is free again at the latest: after the time limit and the grace period.
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_latest_end_of_a_lease_is_shown() {
     let mesh = mesh(&[("alpha", "none"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];

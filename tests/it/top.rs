@@ -150,6 +150,7 @@ fn pid_of_top(mesh: &Mesh) -> Pid {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn gpus_and_the_queue_are_shown_at_every_size_and_can_be_filtered() {
     let mut mesh = Mesh::empty().unwrap();
     let busy = Gpu { utilization: 73, ..Gpu::new("GPU-a") };
@@ -198,6 +199,7 @@ async fn gpus_and_the_queue_are_shown_at_every_size_and_can_be_filtered() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_is_opened_read_entered_and_cancelled() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -338,6 +340,7 @@ async fn the_time_in_a_reason_is_local() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_job_of_another_user_is_shown_but_not_read_entered_or_cancelled() {
     let users =
         [("alpha", "alice", "cpu"), ("beta", "bob", "sim:1xT4-16G"), ("desk", "chen", "cpu")];
@@ -360,6 +363,7 @@ async fn the_job_of_another_user_is_shown_but_not_read_entered_or_cancelled() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_killed_node_and_a_daemon_that_hangs_or_restarts_do_not_block_the_view() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xT4-16G")]).await;
     let Some(tmux) = Tmux::open(&mesh, "").await else { return };
@@ -403,6 +407,7 @@ async fn the_terminal_is_restored_after_ctrl_z_and_signals() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn without_a_terminal_one_picture_is_printed() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:2xT4-16G")]).await;
     let alpha = &mesh.nodes[0];

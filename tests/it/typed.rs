@@ -28,6 +28,7 @@ fn saved(text: &str) -> [(Vec<u8>, &'static str); 5] {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_capital_m_is_never_taken_for_months() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
@@ -82,6 +83,7 @@ async fn a_job_file_means_what_it_says_however_it_is_saved() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_script_from_another_system_runs_or_is_refused_with_the_cause() {
     if lacks("python3") {
         return;

@@ -65,6 +65,7 @@ fn restarts(mesh: &Mesh) -> Vec<usize> {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn five_nodes_are_upgraded_under_jobs_and_a_broken_file_stops_none() {
     if lacks("strip") {
         return;

@@ -75,6 +75,7 @@ async fn let_time_pass(node: &Node) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn usage_is_what_the_tasks_measured_across_a_restart_and_a_lost_home() {
     let mut mesh = mesh_of_users(&[
         ("desk", "alice", "cpu"),
@@ -132,6 +133,7 @@ async fn usage_is_what_the_tasks_measured_across_a_restart_and_a_lost_home() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_lost_task_keeps_its_time_through_restarts_and_without_the_gpus() {
     let mut mesh = mesh(&[("desk", "cpu"), ("executor", "sim:1xA100-80G"), ("other", "cpu")]).await;
     let root = mesh.root().to_owned();
@@ -159,6 +161,7 @@ async fn a_lost_task_keeps_its_time_through_restarts_and_without_the_gpus() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn idle_gpus_are_counted_and_named_at_the_end_of_a_job() {
     let gpu = |uuid, utilization| Gpu { utilization, ..Gpu::new(uuid) };
     let scenario = Scenario::new([
@@ -197,6 +200,7 @@ async fn idle_gpus_are_counted_and_named_at_the_end_of_a_job() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn csv_keeps_the_names_of_jobs_as_text() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -250,6 +254,7 @@ async fn run_job(mesh: &Mesh, name: &str, command: &str) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_event_names_all_nodes_and_a_later_attempt() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "sim:1xA100-80G")]).await;
     let alpha = &mesh.nodes[0];
@@ -272,6 +277,7 @@ async fn an_event_names_all_nodes_and_a_later_attempt() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn events_are_followed_across_a_restart_and_none_comes_twice() {
     let mut mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     run_job(&mesh, "first", "true").await;
@@ -311,6 +317,7 @@ async fn events_are_followed_across_a_restart_and_none_comes_twice() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_time_of_a_server_counts_while_it_is_off_and_after_it_is_expelled() {
     let mut mesh = mesh(&[("home", "cpu"), ("executor", "sim:1xA100-80G")]).await;
     let task = Task::start(&mesh.nodes[0], mesh.root(), "train", 1).await;

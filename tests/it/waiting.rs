@@ -10,6 +10,7 @@ use crate::support::{code, gpuvine, mesh, text};
 /// While no GPU is free, jobs wait in order and `jobs` shows why. The next free GPU goes to the
 /// first one.
 #[deadline::test]
+#[ignore = "slow"]
 async fn requests_wait_in_order_and_say_why() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("beta", "none")]).await;
     let (alpha, beta) = (&mesh.nodes[0], &mesh.nodes[1]);

@@ -336,6 +336,7 @@ mod tests {
         // The beginning of a page says what is in it.
         for at in (0..whole.len())
             .filter(|at| at % 4096 < 16 && !matches!(whole[at - at % 4096], 0 | 255))
+            .step_by(test_support::effort(5, 1))
         {
             let mut damaged = whole.clone();
             damaged[at] ^= 1 << (at % 8);

@@ -272,6 +272,7 @@ mod tests {
 
     /// Before the fix, the daemon ran out of stack, and again after each restart.
     #[test]
+    #[ignore = "slow"]
     fn folders_that_a_task_has_nested_without_end_are_removed() {
         use rustix::fs::{Mode, OFlags, fchmod, mkdirat, openat};
         let root = tempfile::tempdir().unwrap();

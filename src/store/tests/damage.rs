@@ -1,5 +1,7 @@
 //! A small database is cut off at every byte, and has every bit flipped.
 
+use test_support::effort;
+
 use super::*;
 use crate::core::jobs::Rejection;
 
@@ -75,7 +77,7 @@ fn any_damage_to_one_file_is_named_and_repaired_and_loses_nothing() {
     let sample = Sample::new();
     let jobs = [ended(), record(8)];
     for (index, name) in log::NAMES.into_iter().enumerate() {
-        for (at, damaged) in sample.cuts().chain(sample.flips()) {
+        for (at, damaged) in sample.cuts().chain(sample.flips()).step_by(effort(7, 1)) {
             let mut files = [sample.bytes.as_slice(); 2];
             files[index] = &damaged;
             let loaded = sample.open_with(files);
@@ -94,7 +96,7 @@ fn any_damage_to_one_file_is_named_and_repaired_and_loses_nothing() {
 #[test]
 fn the_same_flipped_bit_in_both_files_loses_one_commit_and_no_job_runs_again() {
     let sample = Sample::new();
-    for (at, damaged) in sample.flips() {
+    for (at, damaged) in sample.flips().step_by(effort(7, 1)) {
         let (loaded, commit) = (sample.open_with([&damaged; 2]), sample.commit(at));
         let (ids, notes) =
             (loaded.jobs.iter().map(|job| job.spec.id.bits()), loaded.notes.concat());

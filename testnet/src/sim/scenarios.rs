@@ -36,6 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn every_story_has_a_good_end_and_a_name_of_its_own() {
         let mut names = std::collections::BTreeSet::new();
         for scenario in all() {

@@ -31,6 +31,12 @@ pub async fn in_time(mut test: Pin<Box<dyn Future<Output = ()> + '_>>) {
     add_line("GPUVINE_TIMES", &format!("{secs:.1} {}", test_name()));
 }
 
+/// How much a generated or exhaustive test tries: `quick`, or `thorough` if `GPUVINE_THOROUGH` is
+/// set, as `.ci/run --all` does.
+pub fn effort<T>(quick: T, thorough: T) -> T {
+    if std::env::var_os("GPUVINE_THOROUGH").is_some() { thorough } else { quick }
+}
+
 fn test_name() -> String {
     std::thread::current().name().unwrap_or_default().to_owned()
 }

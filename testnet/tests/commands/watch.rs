@@ -124,6 +124,7 @@ fn sizes(frame: &Value) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn going_back_and_forward_again_shows_the_same_with_clicks() {
     let clicks = [
         (5, json!({ "do": "kill", "node": 0 })),

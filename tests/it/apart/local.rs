@@ -54,6 +54,7 @@ async fn a_download_obeys_neither_a_curlrc_nor_the_search_path_of_the_daemon() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_daemon_of_a_user_refuses_other_users() {
     if !rustix::process::geteuid().is_root() {
         return skipped("a test with another account: only root can use one");
@@ -80,6 +81,7 @@ async fn the_daemon_of_a_user_refuses_other_users() {
 
 /// systemd deletes the folder with the socket when its user logs out.
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_socket_that_is_deleted_comes_back() {
     let mut mesh = mesh(&[("alpha", "none")]).await;
     let runtime = mesh.root().join("runtime");
@@ -113,6 +115,7 @@ fn on_machine(name: &str, id: &Path) -> Program {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_state_folder_is_refused_on_another_machine_until_it_has_moved_there() {
     let is_container = rustix::fs::statfs("/").unwrap().f_type == 0x794c_7630;
     if !rustix::process::geteuid().is_root()

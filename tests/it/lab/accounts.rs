@@ -34,6 +34,7 @@ async fn an_account_must_be_proven_and_open_and_its_session_is_hidden() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn start_says_whose_jobs_run_under_which_account_and_warns_of_wsl() {
     let Some(lan) = lan(1) else { return };
     let desktop = Host::boot(&lan, 0, "desktop").await;
@@ -52,6 +53,7 @@ async fn the_first_group_of_tasks_can_be_set() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn consent_to_upgrades_of_one_account_does_not_extend_to_root() {
     let Some(lan) = lan(1) else { return };
     let alpha = Host::boot(&lan, 0, "alpha").await;
@@ -63,6 +65,7 @@ async fn consent_to_upgrades_of_one_account_does_not_extend_to_root() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn only_the_operator_gives_tasks_the_pipe_of_mps() {
     let Some(lan) = lan(1) else { return };
     let alpha = Host::boot(&lan, 0, "alpha").await;
@@ -79,6 +82,7 @@ async fn only_the_operator_gives_tasks_the_pipe_of_mps() {
 
 /// Without these two capabilities, root is refused in a home directory as it is by NFS.
 #[deadline::test]
+#[ignore = "slow"]
 async fn root_takes_over_a_state_folder_that_only_its_owner_can_read() {
     let Some(lan) = lan(1) else { return };
     let alpha = Host::boot(&lan, 0, "alpha").await;

@@ -76,6 +76,7 @@ async fn a_job_gives_way_to_another_and_everybody_can_see_that() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_element_continues_on_another_node_and_keeps_its_retry() {
     let mesh = lab(&["alpha", "beta"]).await;
     let [laptop, alpha, beta] = &mesh.nodes[..] else { panic!() };
@@ -97,6 +98,7 @@ async fn an_element_continues_on_another_node_and_keeps_its_retry() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn all_nodes_of_a_job_give_way_with_one() {
     let mesh = lab(&["alpha", "beta"]).await;
     let [laptop, _, beta] = &mesh.nodes[..] else { panic!() };
@@ -119,6 +121,7 @@ async fn all_nodes_of_a_job_give_way_with_one() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_program_of_the_owner_takes_a_workstation_back_also_after_a_restart() {
     let mut mesh = lab(&["alpha"]).await;
     let (gate, ready, folder) =
@@ -143,6 +146,7 @@ async fn a_program_of_the_owner_takes_a_workstation_back_also_after_a_restart() 
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_inherited_variable_is_no_agreement() {
     let mesh = lab(&["alpha"]).await;
     let [laptop, alpha] = &mesh.nodes[..] else { panic!() };

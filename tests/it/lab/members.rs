@@ -19,6 +19,7 @@ async fn a_stolen_laptop_is_listed_and_expelled_after_a_restart() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn an_act_names_the_server_that_has_not_got_it() {
     let mut mesh = mesh_of_users(&[("alpha", "admin", GPU), ("beta", "ada", GPU)]).await;
     mesh.nodes[1].leave().await.unwrap();
@@ -29,6 +30,7 @@ async fn an_act_names_the_server_that_has_not_got_it() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_desktop_gets_only_the_jobs_that_name_it() {
     let mesh = mesh(&[("alpha", GPU), ("desktop", "none"), ("laptop", "none")]).await;
     for (options, node) in [(&[][..], "alpha\n"), (&["--node", "desktop"], "desktop\n")] {

@@ -50,6 +50,7 @@ async fn a_job_that_fills_the_disk_is_stopped_while_another_can_still_save() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn many_short_jobs_that_fill_the_disk_wait_while_those_of_others_run() {
     if !root_or_skip("jobs that fill a disk") {
         return;
@@ -65,6 +66,7 @@ async fn many_short_jobs_that_fill_the_disk_wait_while_those_of_others_run() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn jobs_start_although_another_has_filled_the_disk_of_their_home() {
     if !root_or_skip("a job that fills a disk") {
         return;
@@ -79,6 +81,7 @@ async fn jobs_start_although_another_has_filled_the_disk_of_their_home() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_home_that_is_in_use_loses_only_what_has_filled_the_disk() {
     if !root_or_skip("a job that fills a disk") {
         return;

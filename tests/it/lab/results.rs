@@ -33,6 +33,7 @@ async fn with_undelivered_model() -> (Mesh, String) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn results_and_the_output_file_arrive_when_the_laptop_is_on_again() {
     let (mut mesh, job) = with_undelivered_model().await;
     mesh.nodes[1].start(None).await.unwrap();
@@ -45,6 +46,7 @@ async fn results_and_the_output_file_arrive_when_the_laptop_is_on_again() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn results_belong_to_the_person_whose_laptop_was_replaced() {
     let (mesh, job) = with_undelivered_model().await;
     let [admin, _, new, bob] = &mesh.nodes[..] else { panic!() };
@@ -62,6 +64,7 @@ async fn results_belong_to_the_person_whose_laptop_was_replaced() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn only_its_user_or_an_admin_removes_an_only_copy_and_only_on_purpose() {
     let (mesh, job) = with_undelivered_model().await;
     let [admin, _, ada, bob] = &mesh.nodes[..] else { panic!() };
@@ -80,6 +83,7 @@ async fn only_its_user_or_an_admin_removes_an_only_copy_and_only_on_purpose() {
 
 /// The last element waits until the result of the one before it is in the user's folder.
 #[deadline::test]
+#[ignore = "slow"]
 async fn elements_arrive_as_they_end_also_after_one_has_failed() {
     let mesh = mesh(&[("alpha", "sim:3xA100-80G"), ("laptop", "none")]).await;
     let (gate, folder) = (Gate::new(&mesh), project(&mesh, "project"));
@@ -98,6 +102,7 @@ async fn elements_arrive_as_they_end_also_after_one_has_failed() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn results_of_a_detached_job_have_the_umask_of_its_user() {
     let mesh = mesh(&[("alpha", GPU)]).await;
     for (umask, modes) in [("077", [0o700, 0o600]), ("002", [0o775, 0o664])] {
@@ -125,6 +130,7 @@ async fn a_model_that_a_mistyped_out_has_missed_is_not_delivered() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn nobody_waits_for_results_on_an_expelled_server() {
     let mut mesh = mesh(&[("alpha", "cpu"), ("beta", GPU), ("laptop", "none")]).await;
     let (gate, folder) = (Gate::new(&mesh), project(&mesh, "project"));
@@ -142,6 +148,7 @@ async fn nobody_waits_for_results_on_an_expelled_server() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_part_of_an_array_is_pulled_and_the_rest_is_named() {
     let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
     let (alpha, gate, folder) = (&mesh.nodes[0], Gate::new(&mesh), project(&mesh, "project"));
@@ -163,6 +170,7 @@ async fn a_part_of_an_array_is_pulled_and_the_rest_is_named() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_laptop_keeps_its_part_of_a_log_that_was_removed_while_it_was_off() {
     let (mut mesh, job) = with_undelivered_model().await;
     std::fs::write(mesh.root().join("project/log"), "the beginning\n").unwrap();
@@ -175,6 +183,7 @@ async fn a_laptop_keeps_its_part_of_a_log_that_was_removed_while_it_was_off() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn nobody_waits_for_a_log_whose_folder_was_renamed() {
     let (mut mesh, job) = with_undelivered_model().await;
     std::fs::rename(mesh.root().join("project"), mesh.root().join("renamed")).unwrap();

@@ -52,6 +52,7 @@ async fn a_server_that_leaves_hands_its_jobs_to_the_other() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_drained_server_takes_the_jobs_of_one_that_leaves() {
     let (mut mesh, gate, jobs) = with_queue().await;
     mesh.nodes[2].output(&["drain"]).await.unwrap();
@@ -62,6 +63,7 @@ async fn a_drained_server_takes_the_jobs_of_one_that_leaves() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn after_a_crash_one_command_lets_the_other_server_go_on() {
     for command in ["lost", "expel"] {
         let (mut mesh, gate, jobs) = with_queue().await;
@@ -80,6 +82,7 @@ async fn after_a_crash_one_command_lets_the_other_server_go_on() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_server_that_answers_cannot_be_called_lost_although_its_namesake_is_expelled() {
     let mut mesh = mesh(&[("alpha", GPU), ("beta", GPU)]).await;
     mesh.nodes[1].kill().await.unwrap();
@@ -93,6 +96,7 @@ async fn a_server_that_answers_cannot_be_called_lost_although_its_namesake_is_ex
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_that_becomes_due_during_a_reboot_waits() {
     let mut mesh = mesh(&[("alpha", "cpu"), ("beta", GPU)]).await;
     let (gate, folder) = (Gate::new(&mesh), project(&mesh, "project"));
@@ -108,6 +112,7 @@ async fn a_job_that_becomes_due_during_a_reboot_waits() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_server_without_its_files_gets_them_from_the_laptop_again() {
     let mut mesh = mesh(&[("alpha", GPU), ("laptop", "none")]).await;
     let (gate, folder) = (Gate::new(&mesh), project(&mesh, "project"));
@@ -130,6 +135,7 @@ async fn a_server_without_its_files_gets_them_from_the_laptop_again() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_waiting_jobs_of_a_server_that_was_cut_off_are_held() {
     let (mut mesh, gate, jobs) = with_queue().await;
     mesh.nodes[1].kill().await.unwrap();
@@ -146,6 +152,7 @@ async fn the_waiting_jobs_of_a_server_that_was_cut_off_are_held() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_server_can_be_switched_off_as_soon_as_drain_has_returned() {
     let (mut mesh, gate, jobs) = with_queue().await;
     mesh.nodes[1].output(&["drain"]).await.unwrap();
@@ -159,6 +166,7 @@ async fn a_server_can_be_switched_off_as_soon_as_drain_has_returned() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_replacement_of_an_expelled_server_is_a_standby_without_a_vote() {
     let (mut mesh, gate, jobs) = with_queue().await;
     mesh.nodes[1].kill().await.unwrap();

@@ -20,6 +20,7 @@ const PACKAGE: [(&str, &str); 3] = [
 ];
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_plain_pyproject_gives_its_dependencies_and_its_own_package() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let built = lab.project("built", &PACKAGE);
@@ -44,6 +45,7 @@ async fn a_plain_pyproject_gives_its_dependencies_and_its_own_package() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn poetry_projects_get_their_locked_versions() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let source = "[[tool.poetry.source]]\nname = 'a'\nurl = 'URL/a'\n";
@@ -86,6 +88,7 @@ async fn poetry_projects_get_their_locked_versions() {
 
 /// The expected versions are those that pip installs.
 #[deadline::test]
+#[ignore = "slow"]
 async fn requirements_install_what_pip_installs() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let hashed = format!("tiny==1.0 \\\r\n  --hash=sha256:{}\r\n", lab.hash("a-tiny-1.0"));
@@ -113,6 +116,7 @@ async fn requirements_install_what_pip_installs() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_folder_in_the_requirements_has_the_code_of_this_job() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let root = lab.project("project", &PACKAGE);
@@ -135,6 +139,7 @@ async fn a_folder_in_the_requirements_has_the_code_of_this_job() {
 const ACTIVATED: &str = "import os, tiny; print(os.environ['WORD'], tiny.version)";
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_conda_environment_is_installed_and_activated() {
     let Some(lab) = Lab::new(&["micromamba"]).await else { return };
     let list = "name: x\nchannels:\n  - URL/channel\n  - nodefaults\ndependencies:\n  - greeting\n  \
@@ -150,6 +155,7 @@ async fn a_conda_environment_is_installed_and_activated() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_pixi_project_is_installed_and_activated() {
     let Some(lab) = Lab::new(&["pixi"]).await else { return };
     let platform = std::env::consts::ARCH.replace("x86_64", "64");
@@ -166,6 +172,7 @@ async fn a_pixi_project_is_installed_and_activated() {
 
 /// In one folder, the files of all tasks have the same times. Copies have them only by chance.
 #[deadline::test]
+#[ignore = "slow"]
 async fn each_of_the_tasks_that_start_together_builds_its_project() {
     let Some(lab) = Lab::new(&[]).await else { return };
     lab.project("together", &PACKAGE);

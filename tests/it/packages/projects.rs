@@ -5,6 +5,7 @@ use super::index::Lab;
 const VERSION: &str = "import tiny; print(tiny.version)";
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn scripts_find_the_environment_where_their_user_has_it() {
     let Some(lab) = Lab::new(&["make"]).await else { return };
     let files = [
@@ -28,6 +29,7 @@ async fn scripts_find_the_environment_where_their_user_has_it() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_kept_environment_is_unchanged_and_says_its_age() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let wheel = lab.mesh.root().join("index/a/tiny/tiny-2.0-py3-none-any.whl");
@@ -45,6 +47,7 @@ async fn a_kept_environment_is_unchanged_and_says_its_age() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn poetry_and_pipenv_get_each_package_from_its_source() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let source = "[[tool.poetry.source]]\nname = 'our-lab'\nurl = 'URL/private/b'\npriority =";
@@ -73,6 +76,7 @@ async fn poetry_and_pipenv_get_each_package_from_its_source() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_lock_works_with_a_mirror_and_with_extras_in_an_array() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let project = "[project]\nname = 'x'\nversion = '1'\nrequires-python = '>=3.8'\n\
@@ -113,6 +117,7 @@ async fn the_way_to_send_a_neighbour_is_named_and_works() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_with_gpus_does_not_get_the_conda_packages_of_one_without() {
     let Some(mut lab) = Lab::new(&["micromamba"]).await else { return };
     lab.mesh.add(&crate::support::program(), "beta", &["--gpus", "sim:1xA100-80G"]).await.unwrap();
@@ -132,6 +137,7 @@ async fn a_job_with_gpus_does_not_get_the_conda_packages_of_one_without() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn packages_are_installed_while_their_job_waits_for_a_gpu() {
     let Some(mut lab) = Lab::new(&[]).await else { return };
     lab.mesh.add(&crate::support::program(), "beta", &["--gpus", "sim:1xA100-80G"]).await.unwrap();

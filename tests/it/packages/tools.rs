@@ -10,6 +10,7 @@ use super::run;
 use crate::support::program;
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn every_way_to_install_in_a_job_installs_for_that_job_alone() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let index = format!("PIP_INDEX_URL={}/a", lab.url);
@@ -29,6 +30,7 @@ async fn every_way_to_install_in_a_job_installs_for_that_job_alone() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_next_job_has_the_compiled_modules_unless_a_job_has_changed_the_packages() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let root = lab.project("kept", &[("requirements.txt", "tiny==1.0")]);
@@ -63,6 +65,7 @@ async fn a_job_without_a_list_has_the_packages_of_the_node() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_failed_import_names_the_list() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let listed = lab.project("listed", &[("requirements.txt", "tiny\n")]);
@@ -104,6 +107,7 @@ async fn the_uv_that_was_sent_wins_over_an_old_one() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_busy_or_silent_index_is_a_problem_of_the_node() {
     for (list, why) in [
         ("tiny @ URL/busy/tiny-1.0-py3-none-any.whl", "lets it download no more now"),
@@ -158,6 +162,7 @@ async fn a_daemon_runs_no_uv_that_a_task_could_have_written() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn packages_come_through_the_proxy_of_the_daemon() {
     let Some(lab) = Lab::new(&[]).await else { return };
     let prefix = vec![format!("http_proxy={}", lab.url).into(), program().path.into()];

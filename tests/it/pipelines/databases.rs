@@ -51,6 +51,7 @@ async fn a_program_that_has_the_database_open_sees_the_rows_of_jobs() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_database_that_is_open_in_wal_mode_waits() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     let mut viewer = start(&desk, "python3 sql.py");
@@ -68,6 +69,7 @@ async fn a_database_that_is_open_in_wal_mode_waits() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn only_whole_transactions_come_home() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     for mode in ["delete", "persist", "wal"] {
@@ -90,6 +92,7 @@ async fn only_whole_transactions_come_home() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn rows_that_were_added_here_meanwhile_stay() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     let submit = "gpuvine submit -q --out study.db";
@@ -109,6 +112,7 @@ async fn rows_that_were_added_here_meanwhile_stay() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_can_rename_and_replace_a_database() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     desk.run(&format!(
@@ -122,6 +126,7 @@ async fn a_job_can_rename_and_replace_a_database() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_shared_folder_moves_when_its_jobs_have_ended() {
     let desk = Desk::new(&[("live/log", "here\n")]).await;
     let add = "--out-shared live -- sh -c 'echo $GPUVINE_NODE >>live/log'";
@@ -146,6 +151,7 @@ async fn a_shared_folder_moves_when_its_jobs_have_ended() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_does_not_start_without_a_shared_path_that_was_removed() {
     let desk = Desk::new(&[("live/x", "stale")]).await;
     desk.run(
@@ -159,6 +165,7 @@ async fn a_job_does_not_start_without_a_shared_path_that_was_removed() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_that_has_deleted_the_database_leaves_the_rows_of_later_ones() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     let mut first = start(&desk, "gpuvine run --out study.db -- sh -c 'rm study.db; cat'");
@@ -170,6 +177,7 @@ async fn a_job_that_has_deleted_the_database_leaves_the_rows_of_later_ones() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_program_sees_the_tables_of_a_database_that_was_created_anew() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     let mut viewer = start(&desk, "python3 sql.py");
@@ -181,6 +189,7 @@ async fn a_program_sees_the_tables_of_a_database_that_was_created_anew() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_new_database_that_only_the_script_names_is_shared() {
     let Some(desk) = Desk::with_python(&SQL).await else { return };
     desk.run(&format!("gpuvine submit -J a --array 0-3 --out . sql.py {ADD}; gpuvine wait a"))
@@ -190,6 +199,7 @@ async fn a_new_database_that_only_the_script_names_is_shared() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_replaced_shared_file_arrives_only_at_the_end_and_never_silently_over_another() {
     let desk = Desk::new(&[("n.json", "0")]).await;
     let run = "gpuvine run --out-shared n.json";

@@ -3,6 +3,7 @@
 use super::{Desk, has};
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_project_states_its_options_once() {
     let options =
         "\u{feff}[tool.gpuvine]\r\ngpus = 2\r\nout = 'runs'\r\nretries = 1\r\nenv.A = 1\r\n";
@@ -16,6 +17,7 @@ async fn a_project_states_its_options_once() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_project_cannot_reach_beyond_itself() {
     let desk = Desk::new(&[("set/a", "")]).await;
     desk.run("mkdir ../private; ln -s ../private link; ln -s ../../private set/more").await;
@@ -44,6 +46,7 @@ async fn a_project_cannot_reach_beyond_itself() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn data_has_the_path_that_it_has_here() {
     let desk = Desk::new(&[]).await;
     // The nodes must have neither the project nor the data.
@@ -57,6 +60,7 @@ async fn data_has_the_path_that_it_has_here() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_write_to_a_mapped_file_reaches_the_next_job() {
     let write = "import mmap, os, sys
 open('big', 'wb').write(bytes(2 << 20))
@@ -73,6 +77,7 @@ for value in b'112':
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn options_are_understood_as_people_type_them() {
     let desk =
         Desk::new(&[("job.toml", "output = '~/a.log'"), ("t.sh", "#!/bin/sh\necho $1")]).await;
@@ -91,6 +96,7 @@ async fn options_are_understood_as_people_type_them() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn git_shows_a_file_of_the_last_commit() {
     if !crate::support::on_all_nodes("git") {
         return crate::support::skipped("a test of git in a job: it needs git");

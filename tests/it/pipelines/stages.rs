@@ -7,6 +7,7 @@ use super::{Desk, GPUS, has};
 use crate::support::{call, mesh_of_users, text};
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_chain_runs_across_nodes_while_the_laptop_is_off() {
     let mut desk = Desk::new(&[("work/x", "stale\n"), ("work/old", "")]).await;
     desk.run(
@@ -29,6 +30,7 @@ async fn a_chain_runs_across_nodes_while_the_laptop_is_off() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_does_not_guess_between_two_versions() {
     let desk = Desk::new(&[("x", "stale")]).await;
     let script = |out: &str| {
@@ -47,6 +49,7 @@ async fn a_job_does_not_guess_between_two_versions() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_job_waits_for_the_node_that_has_the_results() {
     let mut desk = Desk::new(&[]).await;
     desk.mesh.add(&crate::support::program(), "gamma", &["--gpus", GPUS]).await.unwrap();
@@ -81,6 +84,7 @@ async fn an_edit_after_the_end_of_a_job_replaces_its_result() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn nobody_gets_the_results_of_another_user() {
     let mesh = mesh_of_users(&[("alpha", "ada", GPUS), ("other", "bob", "none")]).await;
     let folder = crate::files::project(&mesh, "project", &[("code", "")]);
@@ -119,6 +123,7 @@ async fn nobody_gets_the_results_of_another_user() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_rotated_checkpoint_goes_whole_also_if_its_job_fails() {
     let desk = Desk::new(&[("runs/1/d/aaf", "1"), ("runs/1/meta", "1")]).await;
     let rotate = "mkdir -p runs/2/d; touch runs/2/d/bbc runs/2/meta; rm -r runs/1; exit 3";
@@ -128,6 +133,7 @@ async fn a_rotated_checkpoint_goes_whole_also_if_its_job_fails() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_suggested_command_replaces_only_what_the_job_was_given() {
     let desk = Desk::new(&[(".gitignore", "history\n"), ("history", "six runs\n")]).await;
     let told = desk.run("gpuvine run -- sh -c 'echo one run >history; echo more >>code'").await;
@@ -141,6 +147,7 @@ async fn the_suggested_command_replaces_only_what_the_job_was_given() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_batch_script_starts_with_what_its_dependency_has_written() {
     let desk = Desk::new(&[("x", "stale\n")]).await;
     let script = "gpuvine slurm install --hide-slurm --to ../bin
@@ -154,6 +161,7 @@ async fn a_batch_script_starts_with_what_its_dependency_has_written() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_link_that_its_user_has_changed_stays() {
     let desk = Desk::new(&[]).await;
     desk.run(

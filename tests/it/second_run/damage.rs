@@ -28,6 +28,7 @@ fn flip(path: &Path) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn damaged_data_is_fetched_again() {
     let mut mesh = two_machines().await;
     let root = project(&mesh, &[("a", "code"), ("set/weights", "weights")]);

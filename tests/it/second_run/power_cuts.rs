@@ -128,6 +128,7 @@ async fn die_again_and_again(mut mesh: Mesh, disk: Option<&LoopDisk>) {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn after_a_power_cut_the_user_has_a_version_that_the_job_has_completed() {
     let mut mesh = mesh(&[("laptop", "none")]).await;
     let place = tempfile::tempdir().unwrap();
@@ -142,6 +143,7 @@ async fn after_a_power_cut_the_user_has_a_version_that_the_job_has_completed() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn after_a_node_was_killed_the_user_has_a_version_that_the_job_has_completed() {
     die_again_and_again(mesh(&[("laptop", "none"), ("alpha", "none")]).await, None).await;
 }

@@ -8,6 +8,7 @@ use crate::results::{arrived, gpuvine, project, read, run};
 use crate::support::{Fifo, code, mesh, text};
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_reader_of_a_growing_file_gets_the_rest_and_half_a_checkpoint_stays_away() {
     let mesh = two_machines().await;
     let root = project(&mesh, &[IGNORED, ("runs/model", "old"), ("runs/table.csv", "a,b\n")]);
@@ -41,6 +42,7 @@ async fn a_reader_of_a_growing_file_gets_the_rest_and_half_a_checkpoint_stays_aw
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn the_next_attempt_gets_the_last_whole_checkpoint() {
     let gpu = "sim:1xA100-80G";
     let mut mesh = mesh(&[("laptop", "cpu"), ("a", gpu), ("b", gpu)]).await;

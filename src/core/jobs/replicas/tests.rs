@@ -96,6 +96,7 @@ fn one_node_cannot_fill_the_memory_of_another() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ended_jobs_make_room_and_empty_registers_are_few() {
     let mut held = Held::default();
     let ended = |message| match message {

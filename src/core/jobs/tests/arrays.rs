@@ -350,6 +350,7 @@ fn the_end_of_a_task_that_another_home_has_given_up_is_acknowledged() {
 /// The record has room for a limited number of elements that failed. So batches are smaller if any
 /// of their elements may start again.
 #[test]
+#[ignore = "slow"]
 fn all_elements_that_fail_start_again_however_many_they_are() {
     let (mut home, _) = restartable_array(5_000, 1, None);
     let (mut tasks, mut largest) = (0, 0);

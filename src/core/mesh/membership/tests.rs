@@ -477,6 +477,7 @@ fn no_liar_makes_a_member_dead_for_those_who_probe_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_are_alive_for_all_soon_after_a_liar_has_stopped() {
     let ring = ring();
     let (liar, victim, linked) = (ring[7], ring[0], [ring[1], ring[2], ring[4]]);

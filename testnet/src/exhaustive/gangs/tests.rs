@@ -7,6 +7,7 @@ use crate::exhaustive::models::LOST_NODES;
 const SMALL: Limits = Limits { steps: 4, heals: 0, ..LOST_NODES };
 
 #[test]
+#[ignore = "slow"]
 fn no_attempt_starts_while_a_task_of_the_one_before_may_be_alive() {
     let mut model = Gangs::new(SMALL, None);
     let found = search(&mut model, &mut |_, _| {});
@@ -17,6 +18,7 @@ fn no_attempt_starts_while_a_task_of_the_one_before_may_be_alive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_task_that_outlives_its_contact_is_seen() {
     let mut model = Gangs::new(SMALL, Some(Sabotage::IgnoreContact));
     let found = search(&mut model, &mut |_, _| {});

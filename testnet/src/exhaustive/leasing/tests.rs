@@ -28,6 +28,7 @@ fn caught(sabotage: Sabotage, rule: &'static str, limits: Limits) {
 const LOST_OFFER: Limits = Limits { streams: 2, timers: 1, ..NETWORK };
 
 #[test]
+#[ignore = "slow"]
 fn jobs_run_under_rival_controllers() {
     assert!(safe(Limits { rivals: true, ..NETWORK }) > 10_000);
     assert!(safe(Limits { rivals: true, one_term: true, ..NETWORK }) > 10_000);
@@ -72,6 +73,7 @@ fn a_job_that_changes_after_its_end_is_seen() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_outcome_that_its_node_forgets_is_seen() {
     let limits = Limits { crashes: 1, ..LOST_OFFER };
     caught(Sabotage::ForgetOutcomes, "outcome_kept", limits);

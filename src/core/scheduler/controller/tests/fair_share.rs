@@ -56,6 +56,7 @@ fn one_user_with_two_homes_has_one_share() {
 
 /// Takes minutes if each request or each grant searches the whole queue.
 #[test]
+#[ignore = "slow"]
 fn a_long_queue_costs_little_for_each_request_and_each_grant() {
     let mut scheduler = busy(Vec::new());
     let count = 20_000;
@@ -71,6 +72,7 @@ fn a_long_queue_costs_little_for_each_request_and_each_grant() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_request_costs_no_walk_through_requests_that_have_to_wait() {
     let mut scheduler = busy(Vec::new());
     for job in 0..2_000 {

@@ -120,6 +120,8 @@ impl Busy {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(test_support::effort(16, 256)))]
+
     /// Before the fix, one job that waited for four GPUs left nine idle while one-GPU jobs waited.
     #[test]
     fn large_requests_start_in_time_and_idle_one_node_at_most(
