@@ -443,6 +443,24 @@ fn no_test_sleeps() {
 }
 
 #[test]
+fn each_rule_has_a_test_in_the_quick_tier() {
+    let (_, section) = include_str!("../CONTRIBUTING.md").split_once("| rule | test |").unwrap();
+    let table = section.split("\n\n").next().unwrap();
+    let tests: Vec<&str> = table.split('`').skip(1).step_by(2).collect();
+    let (_, rules) = include_str!("../ARCHITECTURE.md").split_once("## Rules that").unwrap();
+    let rules = rules.split("\n## ").next().unwrap().matches(". **").count();
+    assert_eq!(tests.len(), rules, "CONTRIBUTING.md names one test for each rule");
+    let sources = sources();
+    for test in tests {
+        let start = format!("fn {test}(");
+        let found = sources.iter().find_map(|source| source.text.split_once(&start));
+        let (before, _) = found.unwrap_or_else(|| panic!("there is no test {test}"));
+        let attributes = before.rsplit("\n\n").next().unwrap();
+        assert!(!attributes.contains("#[ignore"), "{test} is not in the quick tier");
+    }
+}
+
+#[test]
 fn lines_are_short_enough_to_read() {
     // rustfmt does not break strings, so lines with strings are ignored.
     enforce("at most 100 columns", |source| {

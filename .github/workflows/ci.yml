@@ -5,7 +5,7 @@ permissions:
 jobs:
   all:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
         with:
@@ -17,5 +17,5 @@ jobs:
           init-shell: none
       # tests/e2e/real installs torch twice, which needs 15 GB.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-      # Some tests need root, and a skipped test fails in CI.
-      - run: sudo -E env "PATH=$PATH" bash .ci/run
+      # Some tests need root, and a skipped test fails in CI. A push gets the slow tests, too.
+      - run: sudo -E env "PATH=$PATH" bash .ci/run ${{ github.event_name == 'push' && '--all' || '' }}
