@@ -43,7 +43,8 @@ pub(crate) const CACHES: &str = "caches";
 /// How the names of folders with data begin.
 pub(crate) const DATA: &str = "data-";
 
-/// How the names of folders with a shared path begin (`shared_paths.rs`). They stay until they have the
+/// How the names of folders with a shared path begin (`shared_paths.rs`). They stay until they have
+/// the
 /// file [`DELIVERED`].
 pub(super) const LIVE: &str = "live-";
 pub(super) const DELIVERED: &str = "delivered";

@@ -1,5 +1,5 @@
-//! Kills all processes that belong to a folder and removes it, so that demos and tests leave nothing
-//! behind.
+//! Kills all processes that belong to a folder and removes it, so that demos and tests leave
+//! nothing behind.
 //!
 //! Tasks survive their daemon, so it is not enough to kill the daemons. A process belongs to the
 //! folder if the folder is in its command line or contains its current directory, or if its parent
