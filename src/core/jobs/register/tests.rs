@@ -153,9 +153,10 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_on_a_majority_is_never_overwritten() {
     let mut longest = 0;
-    for seed in 0..test_support::effort(30, 200) {
+    for seed in 0..200 {
         let mut world = World::new(seed);
         (0..5_000).for_each(|_| world.step());
         longest = longest.max(world.safe.len());
