@@ -129,3 +129,19 @@ async fn a_copy_removes_a_beginning_that_the_one_before_it_has_held_for_too_long
     assert_eq!(within(99, &releasing, copy).await, Some(10));
     assert_eq!(fs::read_dir(&to).unwrap().count(), 1);
 }
+
+#[tokio::test]
+async fn an_outdated_beginning_makes_room_before_the_new_version_arrives() {
+    let (place, to) = (place(), tempfile::tempdir().unwrap());
+    let all = || Selection::new(&[String::new()]).unwrap();
+    let destination = || Destination::new(File::open(&to).unwrap().into(), all());
+    let (old, serve) = files(&place.source, &[&content(10)]);
+    let copy = async |ends: &mut Ends| destination().fetch(old, ends, &serve.disk).await;
+    assert_eq!(within(8, &serve, copy).await, None);
+    let outdated = fs::read_dir(&to).unwrap().next().unwrap().unwrap().path();
+
+    let (new, serve) = files(&place.source, &[&content(9)]);
+    let copy = async |ends: &mut Ends| destination().fetch(new, ends, &serve.disk).await;
+    assert_eq!(within(1, &serve, copy).await, None);
+    assert!(!outdated.exists());
+}

@@ -716,3 +716,16 @@ fn only_the_founder_limits_users_even_if_it_is_gone_for_a_year() {
     tell(&mut node, Input::Gossiped(Gossip::Report(founder.sign(left))));
     assert_eq!(node.gpus_per_user(late), None);
 }
+
+#[test]
+fn a_node_sends_its_report_over_a_new_link_only_when_it_has_a_join_order() {
+    let peer = Node::new(config(9, Some(0)), Instant::ZERO).id();
+    for (seniority, sends) in [(Some(1), true), (None, false)] {
+        let (mut node, mut out) = (Node::new(config(0, seniority), Instant::ZERO), Outbox::new());
+        node.handle(Input::Linked(peer), Instant::ZERO, AT, &mut out);
+        let is_report = |effect| {
+            matches!(effect, Effect::Send(_, Message::Control(control::Message::Changed(_))))
+        };
+        assert_eq!(out.drain().any(is_report), sends);
+    }
+}

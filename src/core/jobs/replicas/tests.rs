@@ -398,26 +398,28 @@ fn a_home_looks_for_holders_again_after_the_last_node_has_come_up() {
 }
 
 #[test]
-fn a_job_of_two_servers_gets_a_third_holder_as_soon_as_one_is_up() {
-    let mut replicas = Replicas::new(node(ME), Incarnation(1));
-    let (mut record, job, mut out) = (record(), spec().id, Outbox::new());
-    record.holders.nodes.truncate(2);
-    for server in [1, 2] {
-        replicas.on_server(&report(server, Vec::new()), Instant::ZERO, &mut out);
+fn only_a_job_of_two_servers_gets_another_holder_as_soon_as_one_is_up() {
+    // The nodes that come up are the standby, a laptop and a third server.
+    for (holders, expected) in [(2, [0, 0, 1]), (1, [0, 0, 0])] {
+        let mut replicas = Replicas::new(node(ME), Incarnation(1));
+        let (mut record, job, mut out) = (record(), spec().id, Outbox::new());
+        record.holders.nodes.truncate(holders);
+        for server in [1, 2] {
+            replicas.on_server(&report(server, Vec::new()), Instant::ZERO, &mut out);
+        }
+        let mut choices = |input| {
+            replicas.handle(input, Instant::ZERO, &mut out);
+            out.drain().filter(|effect| matches!(effect, Effect::Choose(..))).count()
+        };
+        choices(Input::StaysOn(true));
+        choices(Input::NodeUp(node(1)));
+        choices(Input::Job(job, JobEffect::Store(Box::new(record))));
+        let ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
+        for holder in [ME, 1].map(node).into_iter().take(holders) {
+            choices(Input::Received(holder, job, Message::Accepted { ballot }));
+        }
+        assert_eq!([1, 3, 2].map(|up| choices(Input::NodeUp(node(up)))), expected, "{holders}");
     }
-    let mut choices = |input| {
-        replicas.handle(input, Instant::ZERO, &mut out);
-        out.drain().filter(|effect| matches!(effect, Effect::Choose(..))).count()
-    };
-    choices(Input::StaysOn(true));
-    choices(Input::NodeUp(node(1)));
-    choices(Input::Job(job, JobEffect::Store(Box::new(record))));
-    let ballot = Ballot { number: 1, node: node(ME), incarnation: Incarnation(1) };
-    for holder in [ME, 1].map(node) {
-        choices(Input::Received(holder, job, Message::Accepted { ballot }));
-    }
-    let [standby, laptop, third] = [1, 3, 2].map(|up| choices(Input::NodeUp(node(up))));
-    assert_eq!((standby, laptop, third), (0, 0, 1));
 }
 
 #[test]
