@@ -36,14 +36,16 @@ pub(crate) use self::prepare::{
 pub use self::prepare::{PREPARE, prepare_main};
 pub(crate) use self::protocol::SharedPathMount;
 pub(crate) use self::protocol::Start;
-pub(crate) use self::storage::archive::{Files, Kept, Limits, Notice, Outputs, Record};
-pub(crate) use self::storage::caches::InUse;
+pub(crate) use self::storage::archive::{Files, Kept, Limits, Notice, Outputs, Record, Removal};
+pub(crate) use self::storage::caches::{InUse, UserFolder};
 pub(crate) use self::storage::copies::{
     Copies, DEPTH_MAX, GIT, Given, NO_FILE, Project, Replaced, modified,
 };
 pub(crate) use self::storage::data::{DataFolder, Download};
 pub(crate) use self::storage::keeping::{Keeping, Left, Owed, ResultsState};
+pub(crate) use self::storage::needs::Needs;
 pub(crate) use self::storage::output::Chunk;
+pub(crate) use self::storage::removal::{Cause, Stored, StoredKind, Worth, may_remove};
 pub(crate) use self::storage::shared_data::SharedData;
 pub(crate) use self::storage::shared_paths::SharedPathFolder;
 pub(crate) use self::storage::spare_copies::{Copied, FOLDER, Spare, SpareSet, spare_folder};

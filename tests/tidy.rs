@@ -314,6 +314,55 @@ fn only_the_command_line_starts_and_founds_daemons() {
     });
 }
 
+/// The files that remove a folder of a node without a `Permit`. Their folders are temporary, or
+/// copies that no user has written.
+const REMOVE_FOLDERS: [&str; 13] = [
+    "src/content/link.rs",
+    "src/runtime.rs",
+    "src/runtime/prepare/places.rs",
+    "src/runtime/prepare/python.rs",
+    "src/runtime/storage/archive/cleaner.rs",
+    "src/runtime/storage/blank_folder.rs",
+    "src/runtime/storage/copies.rs",
+    "src/runtime/storage/removal.rs",
+    "src/runtime/storage/shared_paths.rs",
+    "src/runtime/storage/spare_copies.rs",
+    "src/runtime/storage/task_files.rs",
+    "src/runtime/supervisor/sandbox.rs",
+    "src/runtime/supervisor/temporary.rs",
+];
+
+fn removes_folders(source: &Source) -> Vec<usize> {
+    let is_of_node =
+        ["src/content", "src/daemon", "src/runtime"].iter().any(|it| source.path.starts_with(it));
+    if !is_of_node || source.is_test() || REMOVE_FOLDERS.contains(&source.path.as_str()) {
+        return Vec::new();
+    }
+    let names_it = |import: &str| {
+        import.split(|it: char| !it.is_alphanumeric() && it != '_').any(|it| it == "remove")
+    };
+    let mut imports =
+        source.text.split("task_folders::").skip(1).filter_map(|it| it.split(';').next());
+    let mut found = lines_with(source, &["remove_folder"]);
+    if source.path.starts_with("src/daemon/executor")
+        || source.path.starts_with("src/runtime/storage")
+    {
+        found.extend(lines_with(source, &["remove_dir_all("]));
+    }
+    found.retain(|line| *line <= source.logic());
+    found.extend(imports.any(names_it).then_some(1));
+    found
+}
+
+#[test]
+fn what_a_node_keeps_is_removed_only_with_a_permit() {
+    enforce("ask `may_remove` of src/runtime/storage/removal.rs", removes_folders);
+    for bad in ["use super::task_folders::{\n    WORK, remove,\n};\n", "fs::remove_dir_all(it)?;\n"]
+    {
+        assert_eq!(removes_folders(&Source::new("src/runtime/storage/x.rs", bad)), [1]);
+    }
+}
+
 fn spells_an_option(source: &Source) -> Vec<usize> {
     let is_product = source.path.starts_with("src/") && !source.is_test();
     if !is_product || source.path == "src/model/compat/variables.rs" {

@@ -60,6 +60,8 @@ pub(crate) struct DiskItem {
     pub(crate) ended: Option<String>,
     /// When the node removes an only copy. Results have an end only if its operator has set one.
     pub(crate) expires: Option<String>,
+    /// Whether a job that has not ended will start with these files.
+    pub(crate) is_needed: bool,
     /// Whether the machine that asks is fetching the results.
     pub(crate) is_coming: bool,
     /// The ended tasks with files, for the job's user who has asked for this job.
@@ -85,6 +87,13 @@ pub(crate) enum DiskKind {
     /// Packages, images, data and copies of projects.
     #[default]
     Cache,
+}
+
+impl DiskItem {
+    /// Whether `gpuvine clean` removes it only with its user's consent.
+    pub(crate) fn needs_consent(&self) -> bool {
+        self.kind.is_only_copy() || self.is_needed
+    }
 }
 
 impl DiskKind {
@@ -129,7 +138,7 @@ pub(crate) struct Cleaned {
 }
 
 /// `POST /v1/disk/delivered`: the user has got results or output, so the nodes may remove them.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Delivered {
     /// Ids of jobs, or the `batch` of elements.
     pub(crate) ids: Vec<String>,
@@ -139,6 +148,9 @@ pub(crate) struct Delivered {
     /// Whether this is about the output instead of the results.
     #[serde(default)]
     pub(crate) output: bool,
+    /// Whether the user has also got the files that `--out` has not named.
+    #[serde(default)]
+    pub(crate) all: bool,
 }
 
 /// `/v1/jobs/{job}/follower`: the process that writes the output of a detached job to files. The

@@ -11,7 +11,7 @@ use crate::client::progress::{Notice, Progress as _, size};
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine clean\n  gpuvine clean 3f9k\n  gpuvine clean --node alpha --user bob --all\n\nWithout JOB and --all, it removes only caches and what was delivered."
+    after_help = "Examples:\n  gpuvine clean\n  gpuvine clean 3f9k\n  gpuvine clean --node alpha --user bob --all\n\nWithout JOB and --all, it removes only caches, and what was delivered and no job needs."
 )]
 pub(crate) struct Args {
     /// Remove all files and the output of these jobs
@@ -63,25 +63,35 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         let done = Notice::new(printer, false).during(what, client.clean(&clean)).await?;
         freed = freed.saturating_add(done.freed_bytes);
     }
-    if !wants_all && nodes.iter().flat_map(|node| &node.items).any(|it| it.kind.is_only_copy()) {
+    let left = || nodes.iter().flat_map(|node| &node.items).filter(|_| !wants_all);
+    if left().any(|item| item.is_needed) {
+        printer.message("what your unfinished jobs and services need stays: see `gpuvine disk`");
+    }
+    if left().any(|item| item.kind.is_only_copy() && !item.is_needed) {
         printer.message("what you may have nowhere else stays: see `gpuvine disk`, or add --all");
     }
     printer.value(&json!({ "freed_bytes": freed }), |_| format!("freed {}", size(freed)))?;
     Ok(if is_all { Exit::Done } else { Exit::Failed })
 }
 
-/// Whether there are only copies among the items, and the user agrees to lose them.
+/// Whether some of the items go only with consent, and the user agrees to lose them.
 fn gives_up(nodes: &[NodeDisk], printer: &Printer) -> Result<bool, Failure> {
     let items = nodes.iter().flat_map(|node| node.items.iter().map(move |item| (node, item)));
-    let only = items.filter(|(_, item)| item.kind.is_only_copy());
+    let only = items.filter(|(_, item)| item.needs_consent());
     if only.clone().next().is_none() {
         return Ok(false);
     }
     let total = disk::total(only.clone().map(|(_, item)| item));
+    let risk = match only.clone().any(|(_, item)| item.is_needed) {
+        true => {
+            format!("these {total} may be the only copy, and unfinished jobs need some of them")
+        }
+        false => format!("these {total} may be the only copy"),
+    };
     disk::table(only, printer).lines().for_each(|line| printer.message(line));
     if !printer.can_ask() {
-        let told = format!("these {total} may be the only copy: to remove them, add --yes");
+        let told = format!("{risk}: to remove them, add --yes");
         return Err(Failure::usage(told).hint("`gpuvine pull JOB` gets the files of a job"));
     }
-    Ok(printer.confirm(&format!("these {total} may be the only copy; remove them?"))?)
+    Ok(printer.confirm(&format!("{risk}; remove them?"))?)
 }

@@ -140,8 +140,11 @@ pub(super) fn table<'a>(
             DiskKind::Home => "home directory",
             DiskKind::Cache => "cache",
         };
-        let until =
-            item.expires.as_ref().map(|at| format!(", kept until {at}")).unwrap_or_default();
+        let until = match &item.expires {
+            Some(at) => format!(", kept until {at}"),
+            None if item.is_needed && item.kind != DiskKind::Running => ", a job needs them".into(),
+            None => String::new(),
+        };
         let job = if item.kind < DiskKind::Home { item.id.clone() } else { String::new() };
         let age = ago(item.ended.as_deref(), clock::wall().secs());
         vec![

@@ -11,7 +11,7 @@ use super::output::Printer;
 use crate::api::Code;
 use crate::api::JobView;
 use crate::api::client::Client;
-use crate::api::disk::{Delivered, DiskKind, DiskQuery, DiskTask, Disks};
+use crate::api::disk::{Delivered, DiskItem, DiskKind, DiskQuery, DiskTask, Disks};
 use crate::client::job::JobOptions;
 use crate::client::pipeline::arrival::shared_paths;
 use crate::client::pipeline::registry::Registry;
@@ -21,11 +21,13 @@ use crate::client::results::is_complete;
 use crate::client::task_files::{TaskFiles, not_copied, received};
 use crate::content::{Destination, Guard, Receipt, Selection};
 use crate::model::array::Array;
+use crate::model::compat::folder_id::FolderId;
 use crate::model::results::Wanted;
+use crate::runtime::task_of;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named, or else all that the job has written.\nIt replaces only files that the job was given as they are here. Otherwise the new one gets the job's id added."
+    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named. If the job has written none of that, it gets all that the job has written.\nIt replaces only files that the job was given as they are here. Otherwise the new one gets the job's id added."
 )]
 pub(crate) struct Args {
     /// Job id, the first characters of it, job number or name
@@ -35,12 +37,25 @@ pub(crate) struct Args {
     /// current one]
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
+    /// Also get the files that --out has not named
+    #[arg(short, long)]
+    all: bool,
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let to = args.to.as_deref();
-    let mut pull = Pull { job: String::new(), to, client, printer, sum: Receipt::default() };
     let known = client.find(&args.job).await.ok().map(|(_, job)| job);
+    let mut pull = Pull {
+        job: String::new(),
+        to,
+        wants_all: args.all,
+        has_ended: known.as_ref().is_none_or(|job| job.state.is_ended()),
+        has_shared: false,
+        has_more: false,
+        client,
+        printer,
+        sum: Receipt::default(),
+    };
     let shared = match &known {
         Some(job) => Box::pin(pull.shared(job)).await?,
         None => None,
@@ -51,8 +66,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         (is_all, shared) => is_all? && shared != Some(false),
     };
     let sum = json!({ "job": pull.job, "files": pull.sum.files, "bytes": pull.sum.bytes });
-    printer.value(&sum, |_| {
-        if is_all || pull.sum.files > 0 { received(&pull.sum) } else { "received no file".into() }
+    printer.value(&sum, |_| match pull.sum.files {
+        0 if !is_all => "received no file".into(),
+        0 if pull.has_more => "nothing to copy: what --out names is here".into(),
+        _ => received(&pull.sum),
     })?;
     Ok(if is_all { Exit::Done } else { Exit::Failed })
 }
@@ -98,10 +115,23 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         printer.message(&format!("not all elements are here; the first is {lacking}"));
         is_all = false;
     }
-    if first.wanted.is_some() && items().any(|item| item.kind == DiskKind::Unnamed) {
-        printer.message(&format!("it has written more than --out names: see `gpuvine ls {job}`"));
+    if first.wanted.is_some() && !pull.wants_all {
+        // The nodes look for other files when they hear that the results have arrived.
+        let is_unnamed = |item: &DiskItem| item.kind == DiskKind::Unnamed;
+        pull.has_more = items_of(job, None, client).await.iter().any(is_unnamed);
+    }
+    if pull.has_more {
+        let how = format!("to get that: gpuvine pull {job} --all");
+        printer.message(&format!("the job has written more than --out names; {how}"));
     }
     Ok(is_all)
+}
+
+/// What a node, or each node, keeps of a job or a shared path.
+async fn items_of(id: &str, node: Option<&str>, client: &Client) -> Vec<DiskItem> {
+    let (job, node) = (Some(id.to_owned()), node.map(str::to_owned));
+    let disks = client.disks(&DiskQuery { node, job, ..DiskQuery::default() }).await;
+    disks.unwrap_or_default().nodes.into_iter().flat_map(|node| node.items).collect()
 }
 
 /// Names an element of an array whose files are on none of these disks, if its home knows one.
@@ -125,9 +155,23 @@ async fn lacking_element(job: &str, disks: &Disks, client: &Client) -> Option<St
 struct Pull<'a> {
     job: String,
     to: Option<&'a Path>,
+    wants_all: bool,
+    /// False if the job is known to be unfinished.
+    has_ended: bool,
+    /// Whether the job has shared paths. Its tasks then need not have any result.
+    has_shared: bool,
+    /// Whether the job has written files that were not asked for.
+    has_more: bool,
     client: &'a Client,
     printer: &'a Printer,
     sum: Receipt,
+}
+
+/// What has come from one folder.
+struct Got {
+    /// Whether the folder has any of the files that were asked for.
+    has_some: bool,
+    is_all: bool,
 }
 
 impl Pull<'_> {
@@ -138,6 +182,7 @@ impl Pull<'_> {
             return Ok(None);
         };
         self.job.clone_from(&job.id);
+        self.has_shared = true;
         let registry = Registry::of(pipeline.root.as_ref(), self.client);
         let (mut is_all, is_here) = (true, self.to.is_none() && is_in(&pipeline.root));
         let others: Vec<_> =
@@ -166,13 +211,13 @@ impl Pull<'_> {
         let to = self.to.or(project).unwrap_or_else(|| ".".as_ref());
         let cannot = |error| Failure::usage(format!("cannot write {}: {error}", to.display()));
         std::fs::create_dir_all(to).map_err(cannot)?;
-        let everything = || Wanted {
+        let is_final = self.is_final(node, task).await;
+        let everything = Wanted {
             folder: task.way_up.clone().into_bytes().into(),
             patterns: vec![String::new()],
             changed: true,
             ..Wanted::default()
         };
-        let wanted = task.wanted.clone().unwrap_or_else(everything);
         let (mut folders, mut is_all) = (vec![files(None)], true);
         if task.has_element_folders {
             let (listed, is_cut) = files(None).list(b"").await?;
@@ -180,14 +225,37 @@ impl Pull<'_> {
                 listed.iter().filter_map(|it| str::from_utf8(&it.name).ok()?.parse().ok());
             (folders, is_all) = (indexes.map(|index| files(Some(index))).collect(), !is_cut);
         }
+        // Whether the files that `--out` has not named have come, too.
+        let mut has_unnamed = true;
         for folder in folders {
-            is_all &= self.folder(&folder, &wanted, to).await?;
+            let named = match task.wanted.as_ref().filter(|_| !self.wants_all) {
+                Some(wanted) => Some(self.folder(&folder, wanted, to).await?),
+                None => None,
+            };
+            // If `--out` has missed all files, the user has mistyped it.
+            let named = named.filter(|got| got.has_some || !got.is_all || self.has_shared);
+            has_unnamed &= named.is_none();
+            is_all &= match named {
+                Some(got) => got.is_all,
+                None => self.folder(&folder, &everything, to).await?.is_all,
+            };
         }
-        if is_all {
+        if is_all && is_final {
             let (ids, node) = (vec![task.task.clone()], Some(node.to_owned()));
-            self.client.confirm(&Delivered { ids, node, output: false }).await;
+            self.client.confirm(&Delivered { ids, node, output: false, all: has_unnamed }).await;
         }
         Ok(is_all)
+    }
+
+    /// Whether no job will change a folder. Before that, a copy of a shared path is only a backup,
+    /// and its node must not hear that the user has it.
+    async fn is_final(&self, node: &str, task: &DiskTask) -> bool {
+        let Some(FolderId::SharedPath(id)) = task_of(&task.task).map(FolderId::read) else {
+            return true;
+        };
+        let items = items_of(&id.to_string(), Some(node), self.client).await;
+        let is_idle = |item: &DiskItem| item.kind != DiskKind::Running && !item.is_needed;
+        self.has_ended && items.first().is_some_and(is_idle)
     }
 
     async fn folder(
@@ -195,14 +263,14 @@ impl Pull<'_> {
         files: &TaskFiles<'_>,
         wanted: &Wanted,
         to: &Path,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Got, Failure> {
         let selection = Selection::new(&wanted.patterns).map_err(std::io::Error::other)?;
         // The id comes from another node, and becomes part of a name.
         let job: String = self.job.chars().filter(char::is_ascii_alphanumeric).collect();
         let guard = Guard { suffix: format!("job-{job}"), ..Guard::default() };
         let destination = Destination::new(File::open(to)?.into(), selection).guard(guard);
         let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
-        let (_, mut left_out) = files.get(&wanted, &destination).await?;
+        let (has_some, mut left_out) = files.get(&wanted, &destination).await?;
         destination.sync()?;
         let mut receipt = destination.take_receipt();
         left_out.append(&mut receipt.refused);
@@ -212,7 +280,7 @@ impl Pull<'_> {
         }
         self.sum.files += receipt.files;
         self.sum.bytes += receipt.bytes;
-        Ok(is_complete(&left_out, &wanted))
+        Ok(Got { has_some, is_all: is_complete(&left_out, &wanted) })
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use libp2p::Multiaddr;
 use rand::rngs::ChaCha12Rng;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub(super) use self::services::OwnServices;
 pub(super) use self::submission::job_secrets;
@@ -91,6 +91,8 @@ pub(super) struct EventLoop {
     pub(super) metrics: Option<String>,
     /// The running tasks whose results the next attempts of their jobs get.
     pub(super) carried: BTreeMap<JobId, TaskId>,
+    /// Wakes the task that tells nodes what the jobs of this home need.
+    pub(super) plans_changed: Arc<Notify>,
     /// The nodes that were asked to install the packages of a job. Dropping a sender ends that.
     pub(super) installing: BTreeMap<JobId, BTreeMap<crate::model::id::NodeId, oneshot::Sender<()>>>,
     /// Who presents the grant that the ledger is checking. It answers before the next input.
@@ -141,7 +143,8 @@ impl EventLoop {
         known: Vec<Input>,
     ) -> Result<(), Ended> {
         spawn::task(self.streams.executor.clone().remind());
-        spawn::task(super::home::needed_results::run(self.streams.clone(), self.inbox.clone()));
+        let (streams, changed) = (self.streams.clone(), Arc::clone(&self.plans_changed));
+        spawn::task(super::home::needed_results::run(streams, self.inbox.clone(), changed));
         self.prove();
         self.send_loan();
         self.send_rules();

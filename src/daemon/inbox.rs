@@ -43,8 +43,8 @@ pub(crate) enum Request {
     Service(service::Input),
     /// Where the results of a job are, if this node has the record of its end.
     Locate(JobId, oneshot::Sender<Option<Whereabouts>>),
-    /// The tasks of this home's unended jobs that have a plan.
-    Planned(oneshot::Sender<Vec<SharedSpec>>),
+    /// This home's unended jobs that have a plan, with their tasks.
+    Planned(oneshot::Sender<Vec<(JobId, SharedSpec)>>),
     /// A process that already uses GPUs of this node becomes a job.
     Adopt {
         adoption: Box<Adoption>,

@@ -160,6 +160,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         notifier: Notifier::new(Arc::clone(&launcher), policy),
         metrics,
         carried: BTreeMap::new(),
+        plans_changed: Arc::default(),
         installing: BTreeMap::new(),
         offer: None,
         members: Members::new(&member.loaded.peers),

@@ -31,7 +31,7 @@ impl Client {
         let has_one_node = job.earlier.is_empty() && job.gang.is_none() && job.array.is_none();
         let node = job.node.clone().filter(|_| has_one_node);
         if job.state.is_ended() && job.batch.is_none() && (node.is_some() || !has_one_node) {
-            self.confirm(&Delivered { ids: vec![job.id.clone()], node, output }).await;
+            self.confirm(&Delivered { ids: vec![job.id.clone()], node, output, all: false }).await;
         }
     }
 

@@ -155,9 +155,8 @@ impl Homecoming<'_> {
             }
             arriving.sync()?;
             if self.close(record, jobs).await? && received.is_all {
-                self.client
-                    .confirm(&Delivered { ids: vec![task], node: Some(node), output: false })
-                    .await;
+                let (ids, node) = (vec![task], Some(node));
+                self.client.confirm(&Delivered { ids, node, ..Delivered::default() }).await;
             }
         }
         Ok(received)

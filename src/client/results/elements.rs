@@ -105,7 +105,7 @@ pub(crate) async fn receive(
         }
     }
     for (node, ids) in arrived {
-        home.confirm(&Delivered { ids, node, output: false }).await;
+        home.confirm(&Delivered { ids, node, ..Delivered::default() }).await;
     }
     let Progress { files, bytes, notes, is_partial, .. } = progress;
     let receipt = Receipt { files, bytes, ..Receipt::default() };

@@ -93,11 +93,13 @@ impl EventLoop {
         own.or_else(|| self.node.replicas().held_record(job)?.whereabouts())
     }
 
-    pub(super) fn planned(&self) -> Vec<SharedSpec> {
-        let has_plan = |record: &&JobRecord| {
-            record.copy_of.is_none() && record.spec.details().pipeline.is_some()
+    pub(super) fn planned(&self) -> Vec<(JobId, SharedSpec)> {
+        let is_meant = |record: &&JobRecord| {
+            let is_own = record.copy_of.is_none() && self.node.replicas().is_home(record.spec.id);
+            record.spec.details().pipeline.is_some() && !record.state.is_ended() && is_own
         };
-        self.node.jobs().iter().filter(has_plan).filter_map(|it| it.spec.task.clone()).collect()
+        let meant = self.node.jobs().iter().filter(is_meant);
+        meant.filter_map(|it| Some((it.spec.id, it.spec.task.clone()?))).collect()
     }
 
     /// The node that the controller keeps for a waiting job of this home, if it may run it.

@@ -225,7 +225,11 @@ impl EventLoop {
         self.announce_data(job);
         self.announce_packages(job);
         self.notifier.on_changed(job, &self.node);
-        let Some(record) = self.node.jobs().find(job) else { return };
+        let record = self.node.jobs().find(job);
+        if record.is_none_or(|record| record.spec.details().pipeline.is_some()) {
+            self.plans_changed.notify_one();
+        }
+        let Some(record) = record else { return };
         if record.state.is_ended() && !self.node.is_stored(job) {
             // Its watchers are told when the end is stored.
             return;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,8 +21,11 @@ use crate::fs::space::Space;
 use crate::model::grant::Refusal;
 use crate::model::task::Outcome;
 use crate::model::task::TaskId;
+use crate::model::text::printable;
 use crate::model::time::Duration;
-use crate::runtime::{Kept, TaskFiles};
+use crate::runtime::{
+    Cause, Kept, SharedPathFolder, StoredKind, TaskFiles, UserFolder, bytes_in, may_remove,
+};
 use crate::spawn;
 
 /// The next look comes before a writer of so many bytes per millisecond could reach the margin.
@@ -67,14 +69,8 @@ struct Shortage {
 struct Writer {
     sum: Written,
     tasks: Vec<(Written, Arc<LocalTask>)>,
-    /// The home and the caches, which those tasks share.
-    shared: Vec<(Written, Shared)>,
-}
-
-#[derive(Clone)]
-struct Shared {
-    folder: PathBuf,
-    is_home: bool,
+    /// The home, the caches and the shared paths, which those tasks have in common.
+    shared: Vec<(Written, UserFolder)>,
 }
 
 impl DiskGuard {
@@ -122,8 +118,9 @@ impl DiskGuard {
         if space.free >= space.margin() {
             return None;
         }
-        let counts = |_, kept: &Kept| kept.bytes > 0 && kept.whose.1 == user && kept.holds_room();
-        let left = self.files.kept(counts).iter().map(|(_, kept)| kept.bytes).sum();
+        let (this, user) = (self.clone(), user.to_owned());
+        let left = self.files.disk.run(move || Ok(this.held_by(&user)));
+        let left = timeout(LOOKED_WITHIN, left).await.ok()?.ok()?;
         if !takes_too_much(left, space.free, space.margin()) {
             return None;
         }
@@ -134,6 +131,20 @@ impl DiskGuard {
             ByteSize(left).display().si()
         );
         Some(Refusal::CannotStart { why, elsewhere: true })
+    }
+
+    /// The bytes that the ended tasks of a user have left, and that stay in a shortage. Blocks.
+    fn held_by(&self, user: &str) -> u64 {
+        let needs = &self.files.needs;
+        let counts = |_, it: &Kept| it.bytes > 0 && it.whose.1 == user && it.holds_room(needs);
+        let of_tasks: u64 = self.files.kept(counts).iter().map(|(_, kept)| kept.bytes).sum();
+        let holds_room = |it: &UserFolder| {
+            let stored = it.stored();
+            !stored.is_in_use && may_remove(stored, Cause::Shortage).is_err()
+        };
+        let own = self.files.user_folders().filter(|it| it.user == user);
+        let shared = own.filter(|it| it.kind == StoredKind::SharedPath).filter(holds_room);
+        of_tasks + shared.map(|it| bytes_in(&it.path)).sum::<u64>()
     }
 
     /// Whether the disk has room for work that could also be done later.
@@ -212,21 +223,22 @@ impl DiskGuard {
             self.shortage.lock().written_before.entry(local.task).or_insert(so_far);
             writer.tasks.push((own, local));
         }
-        for (label, folder) in self.files.user_folders().filter(|it| !it.0.user.is_empty()) {
-            let Some(writer) = writers.get_mut(&label.user) else { continue };
+        for folder in self.files.user_folders().filter(|it| !it.user.is_empty()) {
+            let Some(writer) = writers.get_mut(&folder.user) else { continue };
             let starts = writer.tasks.iter().filter_map(|(_, local)| self.files.begun(local.task));
             let Some(since) = starts.min() else { continue };
-            let stopped = self.shortage.lock().stopped_at.get(&label.user).copied();
+            let stopped = self.shortage.lock().stopped_at.get(&folder.user).copied();
             let since = since.max((stopped.unwrap_or(0), 0));
             let mut own = Written::default();
-            TaskFiles::changed_in(&folder, since, |file| count(file, [&mut own, &mut writer.sum]));
-            writer.shared.push((own, Shared { folder, is_home: label.is_home }));
+            let count = |file: &Metadata| count(file, [&mut own, &mut writer.sum]);
+            TaskFiles::changed_in(&folder.path, since, count);
+            writer.shared.push((own, folder));
         }
         writers
     }
 
     /// Kills the task of a user that writes most. With a grace period it would fill the rest.
-    fn stop(&self, writer: &Writer, why: String, margin: u64) {
+    fn stop(&self, writer: &Writer, mut why: String, margin: u64) {
         let shared = writer.shared.iter().max_by_key(|(written, _)| written.last_minute);
         let shared = shared
             .filter(|it| writer.tasks.iter().all(|task| task.0.last_minute < it.0.last_minute));
@@ -239,6 +251,9 @@ impl DiskGuard {
             None => (written.last_minute, 0),
         });
         let Some((written, local)) = most.cloned() else { return };
+        if let Some(Ok(Some(live))) = shared.map(|it| SharedPathFolder::open(it.1.path.clone())) {
+            why = format!("{why}; its files stay in the shared {}", printable(&live.shared.path));
+        }
         tracing::warn!(task = %local.task, "{why}");
         let gone_by = clock::file_time().secs().cast_signed() + 2;
         self.shortage.lock().stopped_at.insert(local.keeping().user, gone_by);
@@ -254,16 +269,9 @@ impl DiskGuard {
                 let _ = control.tell(why).await;
             }
             local.stop(Duration::ZERO).await;
-            let Some((Shared { folder, is_home }, since)) = grown else { return };
+            let Some((folder, since)) = grown else { return };
             let _ = local.progress.clone().wait_for(|task| task.ended.is_some()).await;
-            let remove = move || match is_home {
-                true => TaskFiles::remove_flood(&folder, since).map(|()| true),
-                false if Space::of(&folder)?.is_short_of(0) => {
-                    TaskFiles::remove_user_folder(&folder)
-                }
-                false => Ok(false),
-            };
-            if lane.run(remove).await.unwrap_or_default() {
+            if lane.run(move || folder.remove_flood(since)).await.unwrap_or_default() {
                 tracing::warn!(local.owner, "removed what had filled a home or cache");
             }
         });

@@ -22,15 +22,15 @@ use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::WallTime;
 use crate::runtime::{
-    Keeping, Kept, Left, Notice, ResultsState, SharedPathFolder, TaskFiles, WorkFolder, bytes_in,
-    task_of,
+    Cause, Keeping, Kept, Left, Needs, Notice, Removal, ResultsState, SharedPathFolder, Stored,
+    StoredKind, TaskFiles, UserFolder, WorkFolder, Worth, bytes_in, may_remove, task_of,
 };
 
 /// Most items of one answer, and of a brief one.
 const ITEMS_MAX: usize = 10_000;
 const BRIEF_MAX: usize = 100;
 
-/// Fewer bytes beside the results of a task are taken for caches, such as `__pycache__`.
+/// The caches of tools count as files of a task from so many bytes on.
 const BY_PRODUCTS_MAX: u64 = 1 << 20;
 
 /// A task, with its entry in the table if it is not archived yet.
@@ -49,35 +49,35 @@ impl Found {
         Self { task: local.task, kept, local: Some(local) }
     }
 
-    fn kind(&self) -> DiskKind {
-        match &self.local {
-            Some(local) if local.progress.borrow().ended.is_none() => DiskKind::Running,
-            _ if self.kept.owes_results() => DiskKind::Undelivered,
-            _ if self.kept.has_unnamed_files() => DiskKind::Unnamed,
-            _ if self.kept.owed.output => DiskKind::Unread,
-            _ => DiskKind::Delivered,
-        }
+    fn is_running(&self) -> bool {
+        self.local.as_ref().is_some_and(|local| local.progress.borrow().ended.is_none())
+    }
+
+    fn kind(&self, needs: &Needs) -> DiskKind {
+        let [files, output] = self.kept.stored(needs).map(kind_of);
+        if self.is_running() { DiskKind::Running } else { files.min(output) }
     }
 
     /// What its user has, if the results have arrived. A task without results counts only if the
-    /// list `ids` names the task itself. Blocks.
-    fn fetched(&self, files: &TaskFiles, ids: &[String]) -> Option<Left> {
-        let Some(wanted) = self.keeping(files).wanted else {
+    /// list of ids names the task itself. Blocks.
+    fn fetched(&self, files: &TaskFiles, delivered: &Delivered) -> Option<Left> {
+        let Some(wanted) = self.keeping(files).wanted.filter(|_| !delivered.all) else {
             let is_all = self.kept.owed.results == ResultsState::Undelivered
-                || ids.contains(&self.task.to_string());
+                || delivered.ids.contains(&self.task.to_string());
             return is_all.then_some(Left::Files);
         };
         let selection = Selection::new(&wanted.patterns).ok()?;
-        let (mut has_results, mut others) = (false, 0_u64);
+        let (mut has_others, mut by_products) = (false, 0_u64);
         files.left_by(self.task, |path, bytes| {
             // The patterns can begin in a folder further down, such as that of an element.
             let mut ends = path.ancestors().skip(1).flat_map(|above| path.strip_prefix(above));
             match ends.any(|end| selection.takes(end.as_os_str().as_encoded_bytes())) {
-                true => has_results = true,
-                false => others = others.saturating_add(bytes),
+                true => {}
+                false if is_by_product(path) => by_products = by_products.saturating_add(bytes),
+                false => has_others |= bytes > 0,
             }
         });
-        let is_all = others == 0 || has_results && others < BY_PRODUCTS_MAX;
+        let is_all = !has_others && by_products < BY_PRODUCTS_MAX;
         Some(if is_all { Left::Files } else { Left::NamedFiles })
     }
 
@@ -111,7 +111,7 @@ impl Launcher {
         let jobs: BTreeSet<JobId> = ids.iter().flat_map(|id| id.parse()).collect();
         let tasks: BTreeSet<TaskId> = ids.iter().filter_map(|id| task_of(id)).collect();
         let mut found = self.left(|task, kept| jobs.contains(&kept.job) || tasks.contains(&task));
-        found.retain(|it| it.kind() != DiskKind::Running);
+        found.retain(|it| !it.is_running());
         found
     }
 
@@ -144,7 +144,7 @@ impl Launcher {
         for mut found in
             self.left(|_, it| is_worth(it) && is_of(&it.whose.0, &it.whose.1) && is_job(it))
         {
-            if !query.brief || found.kind() != DiskKind::Running {
+            if !query.brief || !found.is_running() {
                 found.measure(&self.files);
                 // Anybody can name any job, so tasks of two users are never one item.
                 jobs.entry((found.kept.job, Arc::clone(&found.kept.whose)))
@@ -154,21 +154,12 @@ impl Launcher {
         }
         let items = jobs.values().filter_map(|tasks| Some((self.item(tasks, user)?, &tasks[..])));
         let mut items: Vec<_> = items.collect();
-        for (label, folder) in self.files.user_folders().filter(|_| !query.brief) {
-            let live = SharedPathFolder::open(folder.clone()).ok().flatten();
-            let is_meant =
-                |job: &String| live.as_ref().is_some_and(|it| it.shared.id.is_meant_by(job));
-            if is_of(owner_of(&label.user), &label.user) && query.job.as_ref().is_none_or(is_meant)
+        for folder in self.files.user_folders().filter(|_| !query.brief) {
+            let is_meant = |job: &String| folder.shared.is_some_and(|id| id.is_meant_by(job));
+            if is_of(owner_of(&folder.user), &folder.user)
+                && query.job.as_ref().is_none_or(is_meant)
             {
-                let mut item = DiskItem {
-                    kind: if label.is_home { DiskKind::Home } else { DiskKind::Cache },
-                    id: id_of(&folder),
-                    owner: owner_of(&label.user).to_owned(),
-                    is_yours: user.owns(&label.user),
-                    bytes: bytes_in(&folder),
-                    ..DiskItem::default()
-                };
-                live.inspect(|live| describe_shared(live, &mut item));
+                let item = folder_item(&folder, user);
                 items.extend((item.bytes > 0).then_some((item, &[][..])));
             }
         }
@@ -190,7 +181,8 @@ impl Launcher {
     fn item(&self, tasks: &[Found], user: &FileUser) -> Option<DiskItem> {
         let all = || tasks.iter().map(|it| &it.kept);
         let last = all().max_by_key(|kept| kept.ended)?;
-        let kind = tasks.iter().map(Found::kind).min()?;
+        let kind = tasks.iter().map(|it| it.kind(&self.files.needs)).min()?;
+        let is_needed = self.files.needs.has(last.job);
         let owed = all().filter(|it| it.owes_results() || it.owed.output).map(|it| it.ended).min();
         let unnamed = all().filter(|it| kind == DiskKind::Unnamed && it.has_unnamed_files());
         let unnamed = unnamed.map(|it| (it.since(), self.keep_for));
@@ -204,7 +196,8 @@ impl Launcher {
             is_yours: user.owns(&last.whose.1),
             bytes: all().map(|kept| kept.bytes).sum(),
             ended: (kind != DiskKind::Running).then(|| last.ended.to_string()),
-            expires: expires.map(|at| at.to_string()),
+            expires: expires.filter(|_| !is_needed).map(|at| at.to_string()),
+            is_needed,
             ..DiskItem::default()
         })
     }
@@ -212,7 +205,7 @@ impl Launcher {
     /// Adds what only the records on the disk know. Blocks.
     fn complete(&self, mut item: DiskItem, tasks: &[Found], with_tasks: bool) -> DiskItem {
         item.name = tasks.first().map_or(item.name, |it| it.keeping(&self.files).name);
-        let ended = tasks.iter().filter(|it| it.kept.has_files && it.kind() != DiskKind::Running);
+        let ended = tasks.iter().filter(|it| it.kept.has_files && !it.is_running());
         for found in ended.filter(|_| with_tasks && item.is_yours) {
             let Keeping { wanted, is_batch, has_element_folders, .. } = found.keeping(&self.files);
             let (task, ended) = (found.task.to_string(), format!("{:.3}", found.kept.ended));
@@ -239,10 +232,12 @@ impl Launcher {
         }
         let mut found = self.named(&delivered.ids);
         found.retain(|it| user.owns(&it.kept.whose.1));
-        let (files, Delivered { ids, output, .. }) = (self.files.clone(), delivered.clone());
+        let (files, delivered) = (self.files.clone(), delivered.clone());
         let sort = move || {
-            let part =
-                |it: &Found| if output { Some(Left::Output) } else { it.fetched(&files, &ids) };
+            let part = |it: &Found| match delivered.output {
+                true => Some(Left::Output),
+                false => it.fetched(&files, &delivered),
+            };
             Ok(found.into_iter().map(|it| (part(&it), it)).collect::<Vec<_>>())
         };
         let sorted = self.files.surveys.run(sort).await.unwrap_or_default();
@@ -264,21 +259,23 @@ impl Launcher {
         user: &FileUser,
         clean: &Clean,
     ) -> io::Result<Option<Cleaned>> {
-        let (files, mut found) = (self.files.clone(), self.named(&clean.ids));
-        let (ids, only_copies) = (BTreeSet::from_iter(clean.ids.clone()), clean.only_copies);
+        let (files, found) = (self.files.clone(), self.named(&clean.ids));
+        let ids = BTreeSet::from_iter(clean.ids.clone());
+        let cause = if clean.only_copies { Cause::Consent } else { Cause::Clean };
+        let why = format!("{} has run `gpuvine clean`", owner_of(&user.name));
         let look = move || {
-            found.iter_mut().for_each(|it| it.measure(&files));
-            found.retain(|it| only_copies || it.kind() >= DiskKind::Unread);
-            let folders = files.user_folders().filter(|it| ids.contains(&id_of(&it.1)));
-            Ok((
-                found,
-                folders
-                    .filter(|it| only_copies || !it.0.is_home || is_delivered(&it.1))
-                    .collect::<Vec<_>>(),
-            ))
+            let with_removal = |mut it: Found| {
+                it.measure(&files);
+                Some((it.kept.removal(it.task, cause, &files.needs, || why.clone())?, it))
+            };
+            let tasks: (Vec<Removal>, Vec<Found>) =
+                found.into_iter().filter_map(with_removal).unzip();
+            let named = files.user_folders().filter(|it| ids.contains(&id_of(it)));
+            let folders = named.filter(|it| may_remove(it.stored(), cause).is_ok());
+            Ok((tasks, folders.collect::<Vec<_>>()))
         };
-        let (found, folders) = self.files.surveys.run(look).await?;
-        let of_folders = folders.iter().map(|(it, _)| (owner_of(&it.user), &it.user));
+        let ((removals, found), folders) = self.files.surveys.run(look).await?;
+        let of_folders = folders.iter().map(|it| (owner_of(&it.user), &it.user));
         let of_tasks = found.iter().map(|it| (it.kept.whose.0.as_str(), &it.kept.whose.1));
         let others: BTreeSet<_> =
             of_tasks.chain(of_folders).filter(|it| !user.owns(it.1)).collect();
@@ -289,12 +286,10 @@ impl Launcher {
         for local in found.iter().filter_map(|it| it.local.as_ref()) {
             self.table.archive_early(local).await;
         }
-        let tasks = found.iter().map(|it| (it.task, only_copies || !it.kept.owed.output)).collect();
-        let why = format!("{} has run `gpuvine clean`", owner_of(&user.name));
         let (done, is_done) = oneshot::channel();
-        self.files.notify(Notice::Remove(tasks, why, done)).await;
+        self.files.notify(Notice::Remove(removals, done)).await;
         let freed = is_done.await.map_err(io::Error::other)?;
-        let remove = move || folders.into_iter().map(|(_, folder)| remove(&folder)).sum();
+        let remove = move || folders.iter().map(|folder| remove(folder, cause)).sum();
         let more: u64 = self.files.surveys.run(remove).await?;
         self.files.data_removed.notify_one();
         Ok(Some(Cleaned { freed_bytes: freed + more, of_others }))
@@ -307,39 +302,57 @@ fn project_of(task: PathBuf) -> (String, String) {
     [&folder.top.seen_at[..], &folder.way_up()].map(|it| String::from_utf8_lossy(it).into()).into()
 }
 
-/// Blocks.
-fn describe_shared(live: &SharedPathFolder, item: &mut DiskItem) {
-    item.kind = match live.is_delivered() {
-        true => DiskKind::Delivered,
-        false if live.is_in_use() => DiskKind::Running,
-        false => DiskKind::Undelivered,
-    };
-    if item.is_yours {
-        item.name = format!("shared {}", live.shared.path);
-        let (project, _) = project_of(live.path.clone());
-        item.tasks.push(DiskTask {
-            task: live.shared.task().to_string(),
-            project,
-            ..DiskTask::default()
-        });
+/// How users see what [`may_remove`] sees.
+const fn kind_of(Stored { kind, worth, is_in_use, .. }: Stored) -> DiskKind {
+    match (kind, worth) {
+        (StoredKind::Cache | StoredKind::Data, _) => DiskKind::Cache,
+        (StoredKind::Home, _) => DiskKind::Home,
+        _ if is_in_use => DiskKind::Running,
+        (_, Worth::Replaceable) => DiskKind::Delivered,
+        (_, Worth::Unnamed) => DiskKind::Unnamed,
+        (StoredKind::Output, Worth::Result) => DiskKind::Unread,
+        (StoredKind::Files | StoredKind::SharedPath, Worth::Result) => DiskKind::Undelivered,
     }
+}
+
+/// Blocks.
+fn folder_item(folder: &UserFolder, user: &FileUser) -> DiskItem {
+    let stored = folder.stored();
+    let mut item = DiskItem {
+        kind: kind_of(stored),
+        id: id_of(folder),
+        owner: owner_of(&folder.user).to_owned(),
+        is_yours: user.owns(&folder.user),
+        bytes: bytes_in(&folder.path),
+        is_needed: stored.is_needed,
+        ..DiskItem::default()
+    };
+    if item.is_yours
+        && let Ok(Some(live)) = SharedPathFolder::open(folder.path.clone())
+    {
+        item.name = format!("shared {}", live.shared.path);
+        let (task, (project, _)) = (live.shared.task().to_string(), project_of(live.path));
+        item.tasks.push(DiskTask { task, project, ..DiskTask::default() });
+    }
+    item
 }
 
 /// Returns the bytes that were freed. Blocks.
-fn remove(folder: &Path) -> io::Result<u64> {
-    let bytes = bytes_in(folder);
-    Ok(if TaskFiles::remove_user_folder(folder)? { bytes } else { 0 })
+fn remove(folder: &UserFolder, cause: Cause) -> io::Result<u64> {
+    let bytes = bytes_in(&folder.path);
+    Ok(if folder.remove(cause)? { bytes } else { 0 })
 }
 
-fn is_delivered(folder: &Path) -> bool {
-    matches!(SharedPathFolder::open(folder.into()), Ok(Some(live)) if live.is_delivered())
+fn id_of(folder: &UserFolder) -> String {
+    let name = || folder.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    folder.shared.map_or_else(name, |id| id.to_string())
 }
 
-fn id_of(folder: &Path) -> String {
-    match SharedPathFolder::open(folder.into()) {
-        Ok(Some(live)) => live.shared.id.to_string(),
-        _ => folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-    }
+/// Whether a file is in a cache that a tool has written, such as `__pycache__` or `.ruff_cache`.
+fn is_by_product(path: &Path) -> bool {
+    let is_cache =
+        |name: &str| name.starts_with('.') || name == "__pycache__" || name.ends_with(".egg-info");
+    path.iter().filter_map(|name| name.to_str()).any(is_cache)
 }
 
 /// The name of a user or of an account, without the node of that account.

@@ -5,20 +5,24 @@ use std::io;
 
 use super::folder::{Reader, send_files};
 use super::{Caller, Executor, Served};
+use crate::clock;
 use crate::core::policy::Action;
 use crate::core::policy::files::user_of_files;
 use crate::daemon::files::ToStage;
 use crate::daemon::inbox::Request;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::folder::FromFolder;
-use crate::model::id::JobId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::Plan;
 use crate::model::results::Wanted;
 use crate::model::signed::Signed;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::text::printable_bytes;
-use crate::runtime::{Left, SharedPathFolder, WorkFolder};
+use crate::runtime::{Kept, Left, SharedPathFolder, UserFolder, WorkFolder};
 use crate::wire::stream::Ends;
+
+/// Homes send their lists at each change, and each renewal is written to the archive.
+const RENEWED_AFTER_SECS: u64 = 30 * 60;
 
 /// The folder of a task or of a shared path, and which files in it are results.
 struct Results {
@@ -54,7 +58,7 @@ impl Executor {
                 Box::pin(self.install_ahead(caller, *offer, ends)).await;
                 Ok(())
             }
-            ToStage::Renew(stages) => Ok(self.renew(stages).await?),
+            ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.
             ToStage::Results(..) if !caller.may(Action::RunTasks) => {
                 ends.1
@@ -135,18 +139,25 @@ impl Executor {
         Ok(Ok(Results { folder, ended, patterns: keeping.wanted.map(|it| it.patterns) }))
     }
 
-    /// Any member may ask for this: a full disk gives up delivered files all the same.
-    async fn renew(&self, stages: BTreeSet<JobId>) -> io::Result<()> {
-        let files = self.launcher.files.clone();
-        let kept = files.kept(|_, it| it.has_files && stages.contains(&it.job));
-        if !kept.is_empty() {
-            files.deliver(kept.into_iter().map(|(task, _)| task).collect(), Left::Renewed).await;
-        }
-        let renew = move || {
-            let all =
-                files.user_folders().filter_map(|(_, path)| SharedPathFolder::open(path).ok()?);
-            all.filter(|live| stages.contains(&live.shared.id)).try_for_each(|live| live.renew())
+    /// Notes what the jobs of a home need. Any member may send such a list: a full disk gives up
+    /// delivered files all the same.
+    async fn note_needs(&self, home: NodeId, needed: BTreeSet<JobId>) -> io::Result<()> {
+        let (files, now) = (self.launcher.files.clone(), clock::wall());
+        // Their days begin again, too, so that they outlast a home that is off for some of them.
+        let is_due = |it: &Kept| it.since().secs() + RENEWED_AFTER_SECS <= now.secs();
+        let aged = files.kept(|_, it| it.has_files && is_due(it) && needed.contains(&it.job));
+        let note = move || {
+            let stored = files.needs.set(home, &needed);
+            let is_needed = |it: &UserFolder| it.shared.is_some_and(|id| needed.contains(&id));
+            let shared = files.user_folders().filter(is_needed);
+            let mut shared = shared.filter_map(|it| SharedPathFolder::open(it.path).ok()?);
+            shared.try_for_each(|live| live.renew()).and(stored)
         };
-        self.launcher.files.surveys.run(renew).await
+        let noted = self.launcher.files.disk.part(&home.to_string(), 1).run(note).await;
+        if !aged.is_empty() {
+            let tasks = aged.into_iter().map(|(task, _)| task).collect();
+            self.launcher.files.deliver(tasks, Left::Renewed).await;
+        }
+        noted
     }
 }

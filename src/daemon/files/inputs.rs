@@ -42,7 +42,7 @@ pub(crate) enum ToStage {
     Locate(JobId),
     /// Answered like a request for the task's results.
     Results(Signed<Plan>, TaskId),
-    /// A job still needs these stages, so their time on the node begins again. Nothing answers.
+    /// All stages and shared paths that the unended jobs of the sender need. Nothing answers.
     Renew(BTreeSet<JobId>),
     /// The node is reserved for this task, and may install its packages until the stream is closed.
     Install(Box<Offer>),
@@ -112,25 +112,37 @@ impl Files {
             let place = if live.is_mounted { Kind::Folder } else { Kind::Link(link.into()) };
             let [inside, outside] = divide(&manifest, shared, place);
             let begun = self.begin_shared((files, inside), shared, sharing, owner).await;
-            begun.map_err(|error| refuse(format!("cannot keep {path}: {error}"), true))?;
+            if !begun.map_err(|error| refuse(format!("cannot keep {path}: {error}"), true))? {
+                let how =
+                    "to start again from your copy, end the jobs that share it and submit anew";
+                return Err(refuse(
+                    format!("{node_name} has removed the shared {path}; {how}"),
+                    false,
+                ));
+            }
             manifest = outside.into();
         }
         Ok(manifest)
     }
 
-    /// Creates the folder of a shared path with these files, unless an earlier task has.
+    /// Creates the folder of a shared path with these files, unless an earlier task has. Returns
+    /// false if the folder was removed: these files would silently take the place of newer ones.
     async fn begin_shared(
         &self,
         (files, first): (&JobFiles, Manifest),
         shared: &SharedPath,
         Sharing { user, tasks, root, .. }: &Sharing<'_>,
         owner: &CopyOwner,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let name = shared.task().to_string();
         let _place = self.preparing.part(&name, 1).take().await;
         if let Some(live) = tasks.live(shared.id).await? {
             anyhow::ensure!(live.user == *user && live.shared == *shared, "its id is taken");
-            return Ok(tasks.disk.run(move || live.renew()).await?);
+            tasks.disk.run(move || live.renew()).await?;
+            return Ok(true);
+        }
+        if tasks.has_shared(shared.id).await? {
+            return Ok(false);
         }
         // No spare copies are in an empty path, but the list of the copies gets their hashes.
         let owner = CopyOwner { spare: Some(PathBuf::new()), ..owner.clone() };
@@ -144,7 +156,8 @@ impl Files {
             shared: shared.clone(),
         };
         tasks.disk.run(move || live.create(copies, account.as_ref())).await?;
-        Ok(tasks.note_shared(shared.id).await?)
+        tasks.note_shared(shared.id).await?;
+        Ok(true)
     }
 }
 

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::retention::Retention;
-pub(crate) use self::retention::{Kept, Limits};
+pub(crate) use self::retention::{Kept, Limits, Removal};
 use super::keeping::{Keeping, Left, Owed};
 use crate::clock;
 use crate::model::replica::TaskHome;
@@ -42,9 +42,8 @@ pub(crate) enum Notice {
     Acknowledged(TaskId),
     /// The user of these tasks has got their files or their output.
     Delivered(Vec<TaskId>, Left),
-    /// Removes the files of these tasks, with `true` also their output, and answers with the
-    /// bytes that this has freed.
-    Remove(Vec<(TaskId, bool)>, String, oneshot::Sender<u64>),
+    /// Carries out these removals, and answers with the bytes that this has freed.
+    Remove(Vec<Removal>, oneshot::Sender<u64>),
     /// Frees so many bytes in all, as far as that costs no only copy.
     MakeRoom(u64),
 }

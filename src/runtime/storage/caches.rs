@@ -12,7 +12,9 @@
 
 mod labels;
 mod transfer;
+mod user_folder;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -26,9 +28,11 @@ use sha2::{Digest as _, Sha256};
 
 pub(super) use self::labels::Label;
 pub(crate) use self::transfer::InUse;
+pub(crate) use self::user_folder::UserFolder;
 use super::archive::Limits;
+use super::removal::{Cause, StoredKind, may_remove};
 use super::task_files::{TaskFiles, in_time};
-use super::task_folders::{bytes, remove};
+use super::task_folders::bytes;
 use super::task_state::make_dir;
 use crate::clock;
 use crate::fs::space::Space;
@@ -43,18 +47,21 @@ pub(crate) const CACHES: &str = "caches";
 /// How the names of folders with data begin.
 pub(crate) const DATA: &str = "data-";
 
-/// How the names of folders with a shared path begin (`shared_paths.rs`). They stay until they have
-/// the
-/// file [`DELIVERED`].
+/// How the names of folders with a shared path begin (`shared_paths.rs`), and the same while one is
+/// being made.
 pub(super) const LIVE: &str = "live-";
+pub(super) const UNFINISHED: &str = "new-";
+
+/// The file in the folder of a shared path which says that its user has all of it.
 pub(super) const DELIVERED: &str = "delivered";
 
 /// A cache that was used more recently is not removed to free space: its user may be about to
 /// submit the next job.
 const GRACE: Duration = Duration::from_hours(1);
 
-/// The same for a cache that was replaced: a task that is about to start may have it.
-const REPLACED_GRACE: Duration = Duration::from_mins(1);
+/// The same for a cache that was replaced, which a task that is about to start may have, and for a
+/// shared path, which the user's machine may not have flushed.
+const SHORT_GRACE: Duration = Duration::from_mins(1);
 
 /// Homes and caches below this many bytes stay on a full disk. Removing them would free almost
 /// nothing, and users would lose their settings because another task has filled the disk.
@@ -67,7 +74,8 @@ impl TaskFiles {
         let files = self.clone();
         let Limits { keep_for, free_bytes, .. } = *limits;
         let work = move || {
-            if sweep(&files.root, clock::wall(), keep_for, (free_bytes, wanted)) {
+            files.needs.forget_old(clock::now());
+            if sweep(&files, clock::wall(), keep_for, (free_bytes, wanted)) {
                 files.data_removed.notify_one();
             }
             Ok(is_too_full(&files.root, wanted.max(free_bytes)))
@@ -198,61 +206,69 @@ pub(crate) fn unused_for(file: &File, now: WallTime) -> io::Result<Duration> {
     Ok(Duration::from_millis(now.0.saturating_sub(since)))
 }
 
-/// Removes caches that no task has used for some time, and earlier those that were not used for
+/// A folder that [`sweep`] has found.
+struct Found {
+    folder: UserFolder,
+    /// Whether the next tasks of its user get another one.
+    is_replaced: bool,
+    /// `None` if it is in use, or was a short time ago.
+    unused_for: Option<Duration>,
+}
+
+impl Found {
+    fn new(folder: UserFolder, latest: &BTreeMap<String, u64>, now: WallTime) -> Option<Self> {
+        let (name, number) = parse(folder.path.file_name()?.to_str()?);
+        let is_replaced = latest.get(name).is_some_and(|latest| number < *latest);
+        let is_brief = is_replaced || folder.kind == StoredKind::SharedPath;
+        let grace = if is_brief { SHORT_GRACE } else { GRACE };
+        let open = File::open(&folder.path).ok()?;
+        let is_used = open.try_lock().is_err();
+        if is_used {
+            // In use until now. If this fails, it may be removed earlier.
+            let _ = touch(&open);
+        }
+        let unused_for = unused_for(&open, now).ok().filter(|unused| !is_used && *unused >= grace);
+        Some(Self { folder, is_replaced, unused_for })
+    }
+}
+
+/// Removes folders that no task has used for some time, and earlier those that were not used for
 /// longest while the disk is too full. If that is not enough, replaces the largest one. Returns
 /// whether data was removed. For the free bytes that are only `wanted`, none is replaced.
 pub(crate) fn sweep(
-    root: &Path,
+    files: &TaskFiles,
     now: WallTime,
     keep_for: Duration,
     (free_min, wanted): (u64, u64),
 ) -> bool {
-    let is_full = || is_too_full(root, wanted.max(free_min));
-    let root = root.join(CACHES);
+    let root = files.root.join(CACHES);
     let latest = latest(&root);
-    let (mut unused, mut kept, mut is_replacing) = (Vec::new(), Vec::new(), false);
-    for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
-        let Some((name, number)) = entry.file_name().to_str().map(parse).map(own) else { continue };
-        if name.starts_with(LIVE) && !entry.path().join(DELIVERED).exists() {
-            continue;
-        }
-        let Ok(folder) = File::open(entry.path()) else { continue };
-        let is_replaced = latest.get(&name).is_some_and(|latest| number < *latest);
-        let grace = if is_replaced { REPLACED_GRACE } else { GRACE };
-        let is_used = folder.try_lock().is_err();
-        if is_used {
-            // In use until now. If this fails, it may be removed earlier.
-            let _ = touch(&folder);
-        }
-        match unused_for(&folder, now).ok().filter(|unused| !is_used && *unused >= grace) {
-            Some(unused_for) => unused.push((is_replaced, unused_for, entry.path(), folder)),
-            None if is_replaced => is_replacing = true,
-            None if name.starts_with(DATA) || name.starts_with(LIVE) => {}
-            None => kept.push((name, number, entry.path())),
-        }
-    }
-    unused.sort_unstable_by(|(a, b, ..), (c, d, ..)| (c, d).cmp(&(a, b)));
+    let found = files.user_folders().filter_map(|folder| Found::new(folder, &latest, now));
+    let (mut unused, kept): (Vec<_>, Vec<_>) = found.partition(|it| it.unused_for.is_some());
+    unused.sort_unstable_by_key(|it| Reverse((it.is_replaced, it.unused_for)));
     let mut has_removed_data = false;
-    for (is_replaced, unused, path, _lock) in unused {
-        let is_due = is_replaced || unused >= keep_for;
-        if !is_due && !is_full() {
+    for Found { folder, is_replaced, unused_for } in unused {
+        let cause = if is_replaced {
+            Some(Cause::Flood)
+        } else if unused_for >= Some(keep_for) {
+            Some(Cause::Age)
+        } else if is_too_full(&root, wanted.max(free_min)) {
+            gain(&folder).map(|(_, cause)| cause)
+        } else {
             return has_removed_data;
-        }
-        let is_data =
-            path.file_name().is_some_and(|name| name.as_bytes().starts_with(DATA.as_bytes()));
-        if !is_due && !is_data && removable_bytes(&path).is_none() {
-            continue;
-        }
-        has_removed_data |= is_data;
-        match remove(&path) {
-            Ok(()) => tracing::info!(path = %path.display(), "removed what a user had installed"),
-            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot remove a cache"),
+        };
+        match cause.map_or(Ok(false), |cause| folder.remove(cause)) {
+            Ok(is_removed) => has_removed_data |= is_removed && folder.kind == StoredKind::Data,
+            Err(error) => {
+                tracing::warn!(path = %folder.path.display(), %error, "cannot remove a cache");
+            }
         }
     }
     let is_very_full = |space: Space| space.is_full(true) || space.free < free_min;
     // Before the next one, there may be space again when the tasks of this one have ended.
+    let is_replacing = kept.iter().any(|it| it.is_replaced);
     if !kept.is_empty() && !is_replacing && Space::of(&root).is_ok_and(is_very_full) {
-        replace_largest(&root, kept);
+        replace_largest(&root, &kept);
     }
     has_removed_data
 }
@@ -261,28 +277,33 @@ fn is_too_full(root: &Path, free_min: u64) -> bool {
     Space::of(root).is_ok_and(|space| space.is_short_of(free_min))
 }
 
-/// The size of a home or cache, if a full disk may cost it. A home may have the only copy of a
-/// file, so it goes only if it is what fills the disk.
-fn removable_bytes(folder: &Path) -> Option<u64> {
-    // Version 0.1 wrote no labels.
-    let is_home = !is_live(folder) && Label::of(folder).is_none_or(|label| label.is_home);
-    let least = if is_home { Space::of(folder).ok()?.size / 4 } else { SMALL };
-    Some(bytes(folder)).filter(|bytes| *bytes >= least)
+/// The bytes that a full disk would gain from a folder, and the cause by which it may get them.
+/// `None` if the folder stays, or is too small to matter.
+fn gain(folder: &UserFolder) -> Option<(u64, Cause)> {
+    let permits = |cause: &Cause| may_remove(folder.stored_if_unused(), *cause).is_ok();
+    let cause = [Cause::Shortage, Cause::Flood].into_iter().find(permits)?;
+    let least = match (cause, folder.kind) {
+        (Cause::Flood, _) => Space::of(&folder.path).ok()?.size / 4,
+        // Its files are links, which keep the stored contents from being removed.
+        (_, StoredKind::Data) => return Some((0, cause)),
+        _ => SMALL,
+    };
+    Some((bytes(&folder.path), cause)).filter(|(bytes, _)| *bytes >= least)
 }
 
-fn own((name, number): (&str, u64)) -> (String, u64) {
-    (name.to_owned(), number)
-}
-
-/// Lets the next tasks of a user begin with an empty cache.
-fn replace_largest(root: &Path, caches: Vec<(String, u64, PathBuf)>) {
-    let sizes =
-        caches.into_iter().map(|(name, number, path)| (removable_bytes(&path), name, number));
-    let Some((Some(bytes), name, number)) = sizes.max() else { return };
-    let next = root.join(numbered(&name, number + 1));
+/// Lets the next tasks of a user begin with an empty cache or home.
+fn replace_largest(root: &Path, kept: &[Found]) {
+    let folders = kept.iter().map(|it| &it.folder);
+    let growing = folders.filter(|it| matches!(it.kind, StoredKind::Cache | StoredKind::Home));
+    let largest = growing.filter_map(|it| Some((gain(it)?.0, &it.path))).max();
+    let Some((bytes, path)) = largest else { return };
+    let Some((name, number)) = path.file_name().and_then(|it| it.to_str()).map(parse) else {
+        return;
+    };
+    let next = root.join(numbered(name, number + 1));
     match make_dir(&next) {
         Ok(()) => tracing::warn!(
-            path = %root.join(numbered(&name, number)).display(),
+            path = %path.display(),
             bytes,
             "the disk is almost full: what a user has installed is removed when no job uses it"
         ),
@@ -307,7 +328,7 @@ mod tests {
         let week = Duration::from_hours(7 * 24);
         let sweep = |later: Duration, free_min| {
             let now = clock::wall().0 + later.as_millis() as u64;
-            sweep(&files.root, WallTime(now), week, (free_min, 0));
+            sweep(&files, WallTime(now), week, (free_min, 0));
             (ada.exists(), bob.exists())
         };
         assert_eq!(sweep(Duration::from_hours(2), 0), (true, true));
@@ -331,8 +352,8 @@ mod tests {
         let locks = [&small, &large].map(|cache| File::open(cache).unwrap());
         locks.iter().for_each(|lock| lock.lock_shared().unwrap());
         let sweep = |free_min| {
-            let now = clock::wall().0 + REPLACED_GRACE.as_millis() as u64;
-            sweep(&files.root, WallTime(now), Duration::from_hours(7 * 24), (free_min, 0));
+            let now = clock::wall().0 + SHORT_GRACE.as_millis() as u64;
+            sweep(&files, WallTime(now), Duration::from_hours(7 * 24), (free_min, 0));
         };
         sweep(u64::MAX);
         assert_eq!(files.cache("bob", None).await.unwrap(), large);

@@ -6,14 +6,13 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::caches::{CACHES, DATA, make_root, name_for, touch, unused_for};
+use super::caches::{CACHES, DATA, UserFolder, make_root, name_for, touch, unused_for};
+use super::removal::{Cause, StoredKind};
 use super::task_files::TaskFiles;
-use super::task_folders::remove;
 use super::task_state::{make_dir, open_append};
 use crate::clock;
 use crate::fs::space::Space;
@@ -137,22 +136,18 @@ impl TaskFiles {
 
     /// Removes the data that no task has read for longest, until so many bytes fit on the disk.
     pub(crate) async fn sweep_data(&self, bytes: u64) -> io::Result<()> {
-        let root = self.root.clone();
+        let files = self.clone();
         let make = move || {
-            let is_data =
-                |it: &fs::DirEntry| it.file_name().as_bytes().starts_with(DATA.as_bytes());
-            let unused = |entry: fs::DirEntry| {
-                let folder = File::open(entry.path()).ok()?;
-                let since = unused_for(&folder, clock::wall()).ok()?;
-                let is_free = since >= GIVES_WAY_AFTER && folder.try_lock().is_ok();
-                is_free.then(|| (since, entry.path(), folder))
+            let unused = |folder: UserFolder| {
+                let since = unused_for(&File::open(&folder.path).ok()?, clock::wall()).ok()?;
+                (since >= GIVES_WAY_AFTER).then_some((since, folder))
             };
-            while !Space::of(&root)?.has_room_for(bytes) {
-                let all = fs::read_dir(root.join(CACHES)).into_iter().flatten().flatten();
-                let oldest = all.filter(is_data).filter_map(unused).max_by_key(|it| it.0);
-                let Some((_, path, _lock)) = oldest else { break };
-                remove(&path)?;
-                tracing::info!(path = %path.display(), "removed data to make room for a job");
+            // Each look is new: a task may have asked for a folder while another was removed.
+            while !Space::of(&files.root)?.has_room_for(bytes) {
+                let data = files.user_folders().filter(|it| it.kind == StoredKind::Data);
+                let free = data.filter(|it| !it.stored().is_in_use).filter_map(unused);
+                let Some((_, oldest)) = free.max_by_key(|it| it.0) else { break };
+                oldest.remove(Cause::Shortage)?;
             }
             Ok(())
         };
@@ -220,7 +215,7 @@ mod tests {
         lock.lock_shared().unwrap();
         let sweep = |later: Duration, free_min| {
             let now = WallTime(clock::wall().0 + later.as_millis() as u64);
-            sweep(&files.root, now, Duration::from_hours(7 * 24), (free_min, 0))
+            sweep(&files, now, Duration::from_hours(7 * 24), (free_min, 0))
         };
         // Nothing that is in use is replaced by an empty folder, as a cache would be.
         assert!(!sweep(Duration::ZERO, u64::MAX));

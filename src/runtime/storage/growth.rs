@@ -9,6 +9,8 @@ use std::path::Path;
 use rustix::fs::{AtFlags, unlinkat};
 use rustix::process::Pid;
 
+use super::caches::UserFolder;
+use super::removal::{Cause, Permit, StoredKind, may_remove};
 use super::task_files::TaskFiles;
 use super::task_folders::walk;
 use super::task_state::{BEGUN, trail};
@@ -64,21 +66,6 @@ impl TaskFiles {
         named_changes(&self.work(task), self.begun(task).unwrap_or_default(), each);
     }
 
-    /// Removes the files of a home that were changed since a time, the largest first, until the
-    /// disk has its margin again. Other tasks of its user may keep that home in use for weeks.
-    pub(crate) fn remove_flood(home: &Path, since: Changed) -> io::Result<()> {
-        let (top, mut files) = (fs::File::open(home)?.into(), BinaryHeap::new());
-        named_changes(home, since, |path, bytes| files.push((bytes, path.to_owned())));
-        while let Some((_, path)) = files.pop()
-            && Space::of(home).map(|it| it.free < it.margin())?
-        {
-            let (above, name) = split(path.as_os_str().as_encoded_bytes());
-            // A task may have moved the file meanwhile.
-            let _ = open_below(&top, above).map(|above| unlinkat(above, name, AtFlags::empty()));
-        }
-        Ok(())
-    }
-
     /// Bytes that the processes of a task have written anywhere.
     pub(crate) fn write_calls(&self, task: TaskId) -> u64 {
         let of = |pid| {
@@ -91,6 +78,35 @@ impl TaskFiles {
     fn processes(&self, task: TaskId) -> impl Iterator<Item = Pid> {
         trail(&self.folder(task)).into_iter().flat_map(|it| descendants(it.supervisor()))
     }
+}
+
+impl UserFolder {
+    /// Removes what has filled the disk since a time, if that may go. Returns whether it did.
+    pub(crate) fn remove_flood(&self, since: Changed) -> io::Result<bool> {
+        if self.kind != StoredKind::Home {
+            return Ok(Space::of(&self.path)?.is_short_of(0) && self.remove(Cause::Flood)?);
+        }
+        // Other tasks of its user may keep a home in use for weeks, so it loses single files.
+        let Ok(permit) = may_remove(self.stored_if_unused(), Cause::Flood) else {
+            return Ok(false);
+        };
+        remove_largest(&self.path, since, &permit).map(|()| true)
+    }
+}
+
+/// Removes the files that were changed since a time, the largest first, until the disk has its
+/// margin again.
+fn remove_largest(folder: &Path, since: Changed, _: &Permit) -> io::Result<()> {
+    let (top, mut files) = (fs::File::open(folder)?.into(), BinaryHeap::new());
+    named_changes(folder, since, |path, bytes| files.push((bytes, path.to_owned())));
+    while let Some((_, path)) = files.pop()
+        && Space::of(folder).map(|it| it.free < it.margin())?
+    {
+        let (above, name) = split(path.as_os_str().as_encoded_bytes());
+        // A task may have moved the file meanwhile.
+        let _ = open_below(&top, above).map(|above| unlinkat(above, name, AtFlags::empty()));
+    }
+    Ok(())
 }
 
 /// Shows the relative path and the size of each file in a folder that was changed since a time.

@@ -15,7 +15,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Dir, readlinkat, renameat, statat};
 use rustix::io::Errno;
 
-use super::caches::{CACHES, DELIVERED, LIVE, Label, is_live, make_root, touch, unused_for};
+use super::caches::{
+    CACHES, DELIVERED, LIVE, Label, UNFINISHED, is_live, make_root, touch, unused_for,
+};
 use super::copies::{DEPTH_MAX, Project, remove_below};
 use super::task_files::TaskFiles;
 use super::task_folders::{WORK, remove};
@@ -109,7 +111,7 @@ impl SharedPathFolder {
 
     /// Creates the folder with these files. It appears when they are all on the disk.
     pub(crate) fn create(&self, mut files: Project, account: Option<&Account>) -> io::Result<()> {
-        let new = self.path.with_file_name(format!("new-{}", self.shared.id));
+        let new = self.path.with_file_name(format!("{UNFINISHED}{}", self.shared.id));
         self.path.parent().map_or(Ok(()), |caches| make_root(caches, account))?;
         remove(&new)?;
         make_dir(&new)?;
@@ -129,15 +131,11 @@ impl SharedPathFolder {
         self.path.parent().map_or(Ok(()), |caches| File::open(caches)?.sync_all())
     }
 
-    pub(crate) fn is_in_use(&self) -> bool {
+    fn is_in_use(&self) -> bool {
         File::open(&self.path).is_ok_and(|folder| folder.try_lock().is_err())
     }
 
-    pub(crate) fn is_delivered(&self) -> bool {
-        self.path.join(DELIVERED).exists()
-    }
-
-    /// Its user has all of it, so it is removed like a cache unless a task uses it again.
+    /// Its user has all of it, so it is removed like a cache unless a job needs it.
     pub(crate) fn deliver(&self) -> io::Result<()> {
         if self.is_in_use() { Ok(()) } else { fs::write(self.path.join(DELIVERED), "") }
     }

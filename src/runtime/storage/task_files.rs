@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::archive::{Archive, Files, Notice, Outputs, Record};
 use super::blank_folder::BlankFolder;
 use super::copies::{Project, remove_unchanged};
+use super::needs::Needs;
 use super::output::Chunk;
 use super::task_folders::{WORK, remove};
 use super::task_outputs::TaskOutputs;
@@ -58,6 +59,7 @@ pub(crate) struct TaskFiles {
     /// The folder with the folders of all tasks.
     pub(crate) root: Arc<Path>,
     pub(crate) archive: Arc<Archive>,
+    pub(crate) needs: Arc<Needs>,
     blank: Arc<BlankFolder>,
     pub(crate) disk: Lane,
     lists: Lane,
@@ -78,6 +80,7 @@ impl TaskFiles {
         }
         Ok(Self {
             archive: Arc::new(Archive::new(root.join("ended.redb"))),
+            needs: Arc::new(Needs::open(root.with_file_name("needed"))),
             blank: Arc::new(BlankFolder::new(&root)),
             root: root.into(),
             disk: Lane::new(DISK_THREADS),

@@ -100,3 +100,25 @@ async fn a_home_that_is_in_use_loses_only_what_has_filled_the_disk() {
     assert_eq!(bob.output(&["logs", &training]).await.unwrap(), "kept\n");
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_flood_in_a_shared_path_costs_no_checkpoint_of_another_job() {
+    if !root_or_skip("a job that fills a disk") {
+        return;
+    }
+    let (mesh, _disk) = with_small_server(GPU).await;
+    let (bob, gate, folder) = (&mesh.nodes[1], Gate::new(&mesh), project(&mesh, "greedy"));
+    // The checkpoint is newer than the start of the other job, and larger than its files.
+    let save = "until [ -e runs/begun ]; do sleep 0.1; done
+        head -c 3000000 /dev/zero >runs/best.ckpt; touch runs/saved";
+    let script = format!("{save}; {}", gate.then("true"));
+    let training = submit(bob, &folder, "--out-shared runs", &script).await;
+    reaches(bob, &training, JobStatus::Running).await;
+    let fill = "touch runs/begun; until [ -e runs/saved ]; do sleep 0.1; done
+        while :; do i=$((i + 1)); head -c 1000000 /dev/zero >runs/dump$i; sleep 0.05; done";
+    misbehave(&mesh, "--out-shared runs", fill, "its files stay in the shared runs").await;
+    gate.open();
+    bob.output(&["wait", &training]).await.unwrap();
+    assert_eq!(folder.join("runs/best.ckpt").metadata().unwrap().len(), 3_000_000);
+    mesh.stop().await.unwrap();
+}

@@ -3,6 +3,8 @@
 //! Works in steps of at most one second, outside the async runtime's threads, so that starting and
 //! inspecting tasks is not delayed.
 
+use std::sync::Arc;
+
 use parking_lot::MutexGuard;
 
 use super::retention::Retention;
@@ -17,6 +19,7 @@ use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::storage::keeping::{Keeping, Left};
 use crate::runtime::storage::output::are_intact;
+use crate::runtime::storage::removal::Cause;
 use crate::runtime::storage::task_files::TaskFiles;
 use crate::runtime::storage::task_folders::{
     SHORT_PATHS, WORK, bytes, pack, remove, remove_dead_links, tasks,
@@ -164,10 +167,10 @@ impl Cleaner {
                         self.changes.extend(owed.map(|owed| Change::Owes(task, owed)));
                     }
                 }
-                Notice::Remove(tasks, why, done) => {
+                Notice::Remove(removals, done) => {
                     let before = self.bytes_kept();
-                    for (task, with_output) in tasks {
-                        self.carry_out(&Removal { task, with_output, why: why.clone() });
+                    for removal in &removals {
+                        self.carry_out(removal);
                     }
                     answers.push((done, before.saturating_sub(self.bytes_kept())));
                 }
@@ -259,13 +262,14 @@ impl Cleaner {
         let (until, now) = (clock::now() + STEP, clock::wall());
         self.busy = false;
         let Ok(space) = Space::of(&self.files.root) else { return };
-        let due = self.retention().due(&self.limits, now, space.size);
+        let needs = Arc::clone(&self.files.needs);
+        let due = self.retention().due(&self.limits, &needs, now, space.size);
         self.remove_while(&due, until, |_| true);
         if let Some(wanted) = self.wanted {
-            let spare = self.retention().for_room(now);
+            let spare = self.retention().for_room(&needs, now);
             self.remove_while(&spare, until, |space| space.is_short_of(wanted));
-            let (unnamed, free_bytes) =
-                (self.retention().giving_way(now, true), self.limits.free_bytes);
+            let unnamed = self.retention().giving_way(Cause::SpaceLimit, &needs, now);
+            let free_bytes = self.limits.free_bytes;
             self.remove_while(&unnamed, until, |space| space.free < free_bytes);
             self.wanted.take_if(|_| !self.busy);
         }
@@ -291,7 +295,7 @@ impl Cleaner {
         }
     }
 
-    fn carry_out(&mut self, Removal { task, with_output, why }: &Removal) {
+    fn carry_out(&mut self, Removal { task, permit, with_output, why }: &Removal) {
         let (task, folder) = (*task, self.files.folder(*task));
         let has_it = |kept: &Kept| kept.has_files || *with_output;
         if !self.retention().kept.get(&task).is_some_and(has_it) {
@@ -299,20 +303,21 @@ impl Cleaner {
         }
         let why = Sentence::FilesRemoved.with(format_args!("{}: {why}", clock::wall()));
         tracing::info!(%task, why, with_output, "removed the files of an ended task");
-        if *with_output {
-            self.discard(task);
-            self.retention().removed(task);
-            self.changes.push(Change::Removed(task, why));
-            return;
-        }
-        if let Err(error) = remove(&folder.join(WORK)) {
+        let part = if *with_output { folder.clone() } else { folder.join(WORK) };
+        if let Err(error) = permit.remove(&part) {
             tracing::warn!(%task, %error, "cannot remove a task's files");
         }
-        let left = bytes(&folder);
-        self.retention().emptied(task, left);
-        self.changes.push(Change::Emptied(task, why, left));
+        if *with_output {
+            self.retention().removed(task);
+            self.changes.push(Change::Removed(task, why));
+        } else {
+            let left = bytes(&folder);
+            self.retention().emptied(task, left);
+            self.changes.push(Change::Emptied(task, why, left));
+        }
     }
 
+    /// Removes the folder of a task whose record says that it has none.
     fn discard(&self, task: TaskId) {
         if let Err(error) = remove(&self.files.folder(task)) {
             tracing::warn!(%task, %error, "cannot remove a task's folder");

@@ -1,7 +1,5 @@
-//! Decides which ended tasks lose their files. This module does no I/O.
-//!
-//! Results and output that their user has not got stay, unless the operator has set an end.
-//! Everything else is kept for some days while there is room.
+//! Chooses the order in which ended tasks lose their files. `removal.rs` decides whether they may.
+//! This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +11,8 @@ use crate::model::id::JobId;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, WallTime};
 use crate::runtime::storage::keeping::{Left, Owed, ResultsState};
+use crate::runtime::storage::needs::Needs;
+use crate::runtime::storage::removal::{Cause, Permit, Stored, StoredKind, Worth, may_remove};
 
 /// Most ended tasks whose output or files are kept. They take about 15 MB of memory.
 const KEPT_MAX: usize = 100_000;
@@ -69,8 +69,9 @@ pub(crate) struct Kept {
 
 /// A task that loses its files.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Removal {
+pub(crate) struct Removal {
     pub(super) task: TaskId,
+    pub(super) permit: Permit,
     pub(super) with_output: bool,
     pub(super) why: String,
 }
@@ -85,16 +86,43 @@ impl Kept {
         self.has_files && self.owed.results == ResultsState::Unnamed
     }
 
-    /// Whether a disk that lacks room keeps it, because its user has no copy.
-    pub(crate) fn holds_room(&self) -> bool {
-        let is_unread = !self.has_files && self.owed.output;
-        self.owes_results() || !self.owed.has_filled_disk && (self.has_unnamed_files() || is_unread)
+    /// Its files and its output. Without files, both are its output.
+    pub(crate) fn stored(&self, needs: &Needs) -> [Stored; 2] {
+        let is_needed = needs.has(self.job);
+        let stored = |kind, worth| Stored { kind, worth, is_in_use: false, is_needed };
+        // Without the record of a task that has written none of its results, its user would be
+        // told that they are gone.
+        let is_owed = self.owed.output || self.owed.results == ResultsState::Undelivered;
+        let output =
+            stored(StoredKind::Output, if is_owed { Worth::Result } else { Worth::Replaceable });
+        let worth = match self.owed.results {
+            ResultsState::Delivered => Worth::Replaceable,
+            ResultsState::Unnamed => Worth::Unnamed,
+            ResultsState::Undelivered => Worth::Result,
+        };
+        [if self.has_files { stored(StoredKind::Files, worth) } else { output }, output]
     }
 
-    /// Whether it has something that its user does not wait for. A task that has written none of
-    /// its results stays, too: otherwise its user would be told that they are gone.
-    fn has_spare(&self) -> bool {
-        self.owed.results != ResultsState::Undelivered && (self.has_files || !self.owed.output)
+    fn may_lose(&self, cause: Cause, needs: &Needs) -> bool {
+        may_remove(self.stored(needs)[0], cause).is_ok()
+    }
+
+    /// Removes as much as a cause may. `why` tells the user the cause.
+    pub(crate) fn removal(
+        &self,
+        task: TaskId,
+        cause: Cause,
+        needs: &Needs,
+        why: impl FnOnce() -> String,
+    ) -> Option<Removal> {
+        let [files, output] = self.stored(needs).map(|stored| may_remove(stored, cause));
+        Some(Removal { task, permit: files.ok()?, with_output: output.is_ok(), why: why() })
+    }
+
+    /// Whether a disk that lacks room keeps it.
+    pub(crate) fn holds_room(&self, needs: &Needs) -> bool {
+        let cause = if self.owed.has_filled_disk { Cause::Flood } else { Cause::Shortage };
+        !self.may_lose(cause, needs)
     }
 
     /// When its days of [`Limits::keep_for`] have begun.
@@ -102,15 +130,10 @@ impl Kept {
         self.owed.delivered.unwrap_or(self.ended)
     }
 
-    /// Whether it may lose something before its time, and that frees space.
-    fn may_give_way(&self, now: WallTime) -> bool {
+    /// Whether it has ended long enough ago to go before its time, and that frees space.
+    fn is_past_grace(&self, now: WallTime) -> bool {
         let grace = if self.has_unnamed_files() { UNNAMED_GRACE } else { DELIVERED_GRACE };
-        self.bytes > 0 && self.has_spare() && age(self.since(), now) >= grace
-    }
-
-    /// Removes all that is not owed.
-    fn removal(&self, task: TaskId, why: String) -> Removal {
-        Removal { task, with_output: !self.owed.output, why }
+        self.bytes > 0 && age(self.since(), now) >= grace
     }
 }
 
@@ -171,25 +194,31 @@ impl Retention {
     }
 
     /// What has to go although the disk, of `size` bytes, has room. Call it again after that.
-    pub(super) fn due(&self, limits: &Limits, now: WallTime, size: u64) -> Vec<Removal> {
-        let mut due = self.expired(limits, now);
+    pub(super) fn due(
+        &self,
+        limits: &Limits,
+        needs: &Needs,
+        now: WallTime,
+        size: u64,
+    ) -> Vec<Removal> {
+        let mut due = self.expired(limits, needs, now);
         if due.is_empty() {
-            due = self.over_share(limits.user_bytes.unwrap_or(size / 4), now);
+            due = self.over_share(limits.user_bytes.unwrap_or(size / 4), needs, now);
         }
-        if due.is_empty() { self.too_many() } else { due }
+        if due.is_empty() { self.too_many(needs) } else { due }
     }
 
-    fn expired(&self, limits: &Limits, now: WallTime) -> Vec<Removal> {
+    fn expired(&self, limits: &Limits, needs: &Needs, now: WallTime) -> Vec<Removal> {
         let expired = |(task, kept): (&TaskId, &Kept)| {
             let is_owed = kept.owes_results() || kept.owed.output;
             let end = limits.undelivered_for.filter(|end| is_owed && age(kept.ended, now) >= *end);
             if let Some(end) = end {
-                let why = format!("undelivered files are kept for {}", format_duration(end));
-                return Some(Removal { task: *task, with_output: true, why });
+                let why = || format!("undelivered files are kept for {}", format_duration(end));
+                return kept.removal(*task, Cause::Deadline, needs, why);
             }
             let why = || format!("files are kept for {}", format_duration(limits.keep_for));
-            let is_old = kept.has_spare() && age(kept.since(), now) >= limits.keep_for;
-            is_old.then(|| kept.removal(*task, why()))
+            let is_old = age(kept.since(), now) >= limits.keep_for;
+            is_old.then(|| kept.removal(*task, Cause::Age, needs, why))?
         };
         self.kept.iter().filter(|(_, kept)| kept.ended >= CLOCK_SET).filter_map(expired).collect()
     }
@@ -210,54 +239,56 @@ impl Retention {
         found
     }
 
-    fn over_share(&self, share: u64, now: WallTime) -> Vec<Removal> {
+    fn over_share(&self, share: u64, needs: &Needs, now: WallTime) -> Vec<Removal> {
         let mut due = Vec::new();
-        let spare = self.by_owner(|kept| if kept.has_spare() { kept.bytes } else { 0 });
+        let is_spare = |kept: &Kept| kept.bytes > 0 && kept.may_lose(Cause::SpaceLimit, needs);
+        let spare = self.by_owner(|kept| if is_spare(kept) { kept.bytes } else { 0 });
         for (owner, mut bytes) in spare.into_iter().filter(|(_, bytes)| *bytes > share) {
-            for (task, kept) in self.in_order(|it| it.whose.0 == owner && it.may_give_way(now)) {
-                if bytes > share {
-                    bytes -= kept.bytes;
-                    let why = format!("the files of {owner} exceeded {} MiB", share >> 20);
-                    due.push(kept.removal(*task, why));
+            let why = || format!("the files of {owner} exceeded {} MiB", share >> 20);
+            for (task, kept) in self.in_order(|it| it.whose.0 == owner && it.is_past_grace(now)) {
+                if bytes > share
+                    && let Some(removal) = kept.removal(*task, Cause::SpaceLimit, needs, why)
+                {
+                    bytes = bytes.saturating_sub(kept.bytes);
+                    due.push(removal);
                 }
             }
         }
         due
     }
 
-    /// The user with the most tasks loses the oldest ones, but no results.
-    fn too_many(&self) -> Vec<Removal> {
+    /// The user with the most tasks loses the oldest ones.
+    fn too_many(&self, needs: &Needs) -> Vec<Removal> {
         let excess = self.kept.len().saturating_sub(KEPT_MAX);
         if excess == 0 {
             return Vec::new();
         }
         let most = self.by_owner(|_| 1).into_iter().max_by_key(|(_, count)| *count);
         let (owner, _) = most.unwrap_or_default();
-        let mut found = self.in_order(|kept| kept.whose.0 == owner && !kept.owes_results());
+        let mut found = self.in_order(|kept| kept.whose.0 == owner);
         found.sort_by_key(|(_, kept)| (kept.has_unnamed_files(), kept.owed.output));
-        let why = format!("the node keeps the files of at most {KEPT_MAX} tasks");
-        let all =
-            |(task, _): (&TaskId, _)| Removal { task: *task, with_output: true, why: why.clone() };
-        found.into_iter().take(excess).map(all).collect()
+        let why = || format!("the node keeps the files of at most {KEPT_MAX} tasks");
+        let removal =
+            |(task, kept): (&TaskId, &Kept)| kept.removal(*task, Cause::Count, needs, why);
+        found.into_iter().filter_map(removal).take(excess).collect()
     }
 
     /// What a disk gives up that lacks room, in this order: what was delivered, and what has
-    /// filled the disk and is no result.
-    pub(super) fn for_room(&self, now: WallTime) -> Vec<Removal> {
-        let mut found = self.giving_way(now, false);
-        let is_filler = |it: &Kept| it.owed.has_filled_disk && it.bytes > 0 && !it.owes_results();
-        for (task, _) in self.in_order(is_filler) {
-            let why = "the job had filled the node's disk".into();
-            found.push(Removal { task: *task, with_output: true, why });
+    /// filled the disk.
+    pub(super) fn for_room(&self, needs: &Needs, now: WallTime) -> Vec<Removal> {
+        let mut found = self.giving_way(Cause::Shortage, needs, now);
+        let why = || "the job had filled the node's disk".into();
+        for (task, kept) in self.in_order(|it| it.owed.has_filled_disk && it.bytes > 0) {
+            found.extend(kept.removal(*task, Cause::Flood, needs, why));
         }
         found
     }
 
-    /// What may go before its time: delivered files, or those that no `--out` has named.
-    pub(super) fn giving_way(&self, now: WallTime, unnamed: bool) -> Vec<Removal> {
-        let found = self.in_order(|it| it.may_give_way(now) && it.has_unnamed_files() == unnamed);
-        let why = "the node's disk was nearly full";
-        found.into_iter().map(|(task, kept)| kept.removal(*task, why.into())).collect()
+    /// What a disk with little room loses before its time.
+    pub(super) fn giving_way(&self, cause: Cause, needs: &Needs, now: WallTime) -> Vec<Removal> {
+        let why = || "the node's disk was nearly full".into();
+        let found = self.in_order(|it| it.is_past_grace(now)).into_iter();
+        found.filter_map(|(task, kept)| kept.removal(*task, cause, needs, why)).collect()
     }
 
     /// Drops a record if there are too many. Returns the task, and whether its home has recorded
@@ -315,7 +346,7 @@ mod tests {
     }
 
     fn removed(retention: &mut Retention, now: WallTime) -> Vec<(u64, String)> {
-        let due = retention.due(&limits(), now, 1_000 << 30);
+        let due = retention.due(&limits(), &Needs::default(), now, 1_000 << 30);
         for removal in &due {
             match removal.with_output {
                 true => retention.removed(removal.task),
@@ -347,13 +378,23 @@ mod tests {
     }
 
     #[test]
+    fn delivered_files_that_a_job_needs_go_only_in_a_shortage() {
+        let (mut retention, folder) = (Retention::default(), tempfile::tempdir().unwrap());
+        retention.insert(&owing(1, ResultsState::Delivered, false));
+        let needs = Needs::open(folder.path().into());
+        needs.set(NodeId([1; 32]), &[JobId::from_bits(1)].into()).unwrap();
+        assert_eq!(retention.due(&limits(), &needs, after(9_000), 1), []);
+        assert_eq!(retention.for_room(&needs, after(9_000)).len(), 1);
+    }
+
+    #[test]
     fn only_the_operator_ends_the_wait_of_results() {
         let mut retention = Retention::default();
         retention.insert(&owing(1, ResultsState::Undelivered, false));
         let limits = Limits { undelivered_for: Some(Duration::from_hours(720)), ..limits() };
-        assert_eq!(retention.due(&limits, after(719), 1), []);
+        assert_eq!(retention.due(&limits, &Needs::default(), after(719), 1), []);
         assert_eq!(
-            retention.due(&limits, after(720), 1)[0].why,
+            retention.due(&limits, &Needs::default(), after(720), 1)[0].why,
             "undelivered files are kept for 30days"
         );
     }
@@ -389,7 +430,7 @@ mod tests {
         }
         let gone = |hours| -> Vec<(u64, bool)> {
             retention
-                .for_room(after(hours))
+                .for_room(&Needs::default(), after(hours))
                 .iter()
                 .map(|it| (it.task.job.bits(), it.with_output))
                 .collect()

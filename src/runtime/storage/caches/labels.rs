@@ -1,15 +1,11 @@
 //! Says whose a home or cache is. The names of those folders are hashes, and tasks can change what
 //! is in them, so the labels have a folder of their own.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{CACHES, make, parse};
-use crate::runtime::storage::task_files::TaskFiles;
-use crate::runtime::storage::task_folders::remove;
+use super::{make, parse};
 use crate::runtime::storage::task_state::{load, save};
 
 const LABELS: &str = "labels";
@@ -17,6 +13,7 @@ const LABELS: &str = "labels";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Label {
     pub(crate) user: String,
+    /// Also set for a shared path. [`UserFolder`](super::UserFolder) tells the kinds apart.
     pub(crate) is_home: bool,
 }
 
@@ -41,22 +38,5 @@ impl Label {
         if let (None, Some(path)) = (Self::of(folder), Self::path(folder)) {
             let _ = path.parent().map_or(Ok(()), make).and_then(|()| save(&path, self));
         }
-    }
-}
-
-impl TaskFiles {
-    /// All homes, caches and data. The user of data is empty. Blocks.
-    pub(crate) fn user_folders(&self) -> impl Iterator<Item = (Label, PathBuf)> {
-        let folders = fs::read_dir(self.root.join(CACHES)).into_iter().flatten().flatten();
-        folders.map(|entry| (Label::of(&entry.path()).unwrap_or_default(), entry.path()))
-    }
-
-    /// Removes one of those folders. Returns false if a task uses it. Blocks.
-    pub(crate) fn remove_user_folder(folder: &Path) -> io::Result<bool> {
-        let lock = File::open(folder)?;
-        if lock.try_lock().is_err() {
-            return Ok(false);
-        }
-        remove(folder).map(|()| true)
     }
 }

@@ -1,0 +1,81 @@
+//! What a folder among the caches is, and how it is removed.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::{CACHES, DATA, DELIVERED, LIVE, Label, UNFINISHED};
+use crate::model::id::JobId;
+use crate::runtime::storage::needs::Needs;
+use crate::runtime::storage::removal::{Cause, Stored, StoredKind, Worth, may_remove};
+use crate::runtime::storage::task_files::TaskFiles;
+
+/// A cache, a home, data or a shared path. All methods block.
+#[derive(Clone, Debug)]
+pub(crate) struct UserFolder {
+    pub(crate) path: PathBuf,
+    /// Empty for data, and for the folders of version 0.1.
+    pub(crate) user: String,
+    pub(crate) kind: StoredKind,
+    /// The id of a shared path.
+    pub(crate) shared: Option<JobId>,
+    needs: Arc<Needs>,
+}
+
+impl TaskFiles {
+    /// Blocks.
+    pub(crate) fn user_folders(&self) -> impl Iterator<Item = UserFolder> {
+        let folders = fs::read_dir(self.root.join(CACHES)).into_iter().flatten().flatten();
+        folders.map(|entry| {
+            let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
+            let label = Label::of(&path);
+            let kind = match &label {
+                _ if name.starts_with(LIVE) => StoredKind::SharedPath,
+                _ if name.starts_with(DATA) => StoredKind::Data,
+                _ if name.starts_with(UNFINISHED) => StoredKind::Cache,
+                Some(label) if !label.is_home => StoredKind::Cache,
+                // Version 0.1 wrote no labels, so any of its folders may be a home.
+                _ => StoredKind::Home,
+            };
+            let shared = name.strip_prefix(LIVE).and_then(|id| id.parse().ok());
+            let user = label.unwrap_or_default().user;
+            UserFolder { path, user, kind, shared, needs: Arc::clone(&self.needs) }
+        })
+    }
+}
+
+impl UserFolder {
+    /// Keeps tasks from beginning to use it. `None` if one does, or it is gone.
+    fn lock(&self) -> Option<File> {
+        File::open(&self.path).ok().filter(|folder| folder.try_lock().is_ok())
+    }
+
+    pub(crate) fn stored(&self) -> Stored {
+        Stored { is_in_use: self.lock().is_none(), ..self.stored_if_unused() }
+    }
+
+    pub(in crate::runtime::storage) fn stored_if_unused(&self) -> Stored {
+        let is_needed = self.shared.is_some_and(|id| self.needs.has(id));
+        let worth = match self.kind {
+            // A copy that was made before its last job has ended is only a backup.
+            StoredKind::SharedPath if is_needed || !self.path.join(DELIVERED).exists() => {
+                Worth::Result
+            }
+            StoredKind::Home => Worth::Unnamed,
+            _ => Worth::Replaceable,
+        };
+        Stored { kind: self.kind, worth, is_in_use: false, is_needed }
+    }
+
+    /// Removes it if a cause may, and returns whether it did.
+    pub(crate) fn remove(&self, cause: Cause) -> io::Result<bool> {
+        let lock = self.lock();
+        let stored = Stored { is_in_use: lock.is_none(), ..self.stored_if_unused() };
+        let Ok(permit) = may_remove(stored, cause) else { return Ok(false) };
+        permit.remove(&self.path)?;
+        let (path, kind) = (self.path.display(), self.kind);
+        tracing::info!(%path, ?kind, ?cause, "removed a folder that no task uses");
+        Ok(true)
+    }
+}

@@ -1,0 +1,98 @@
+//! Which ended jobs and shared paths are named by jobs that have not ended.
+//!
+//! Each home sends its whole list when that changes, and repeats it every hour. The lists are
+//! stored, so that they hold from the first moment after a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+
+use super::task_state::{load, save};
+use crate::clock;
+use crate::model::id::{JobId, NodeId};
+use crate::model::time::{Duration, Instant};
+
+/// How long a list holds. A home that is gone cannot take it back, and those of 0.2 never do.
+const HOLDS_FOR: Duration = Duration::from_hours(3);
+
+/// Most ids of one home. They fit into a file that [`load`] reads.
+const IDS_MAX: usize = 50_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    /// Has a file for each home.
+    folder: PathBuf,
+    lists: Mutex<BTreeMap<NodeId, List>>,
+}
+
+#[derive(Debug)]
+struct List {
+    ids: BTreeSet<JobId>,
+    ends: Instant,
+}
+
+impl List {
+    fn new(ids: BTreeSet<JobId>) -> Self {
+        Self { ids, ends: clock::now() + HOLDS_FOR }
+    }
+}
+
+impl Needs {
+    /// Reads the stored lists. The time in which this daemon could not hear their homes does not
+    /// count against them. Blocks.
+    pub(super) fn open(folder: PathBuf) -> Self {
+        let read = |file: fs::DirEntry| {
+            let home = file.file_name().to_str()?.parse().ok()?;
+            Some((home, List::new(load(&file.path()).ok()?)))
+        };
+        let lists = fs::read_dir(&folder).into_iter().flatten().flatten().filter_map(read);
+        Self { lists: Mutex::new(lists.collect()), folder }
+    }
+
+    pub(crate) fn has(&self, id: JobId) -> bool {
+        self.lists.lock().values().any(|list| list.ids.contains(&id))
+    }
+
+    /// Replaces the list of a home. It holds also if it cannot be stored. Blocks.
+    pub(crate) fn set(&self, home: NodeId, ids: &BTreeSet<JobId>) -> io::Result<()> {
+        let ids: BTreeSet<JobId> = ids.iter().copied().take(IDS_MAX).collect();
+        self.lists.lock().insert(home, List::new(ids.clone()));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+        save(&self.folder.join(home.to_string()), &ids)
+    }
+
+    /// Drops the lists that their homes have not repeated. Blocks.
+    pub(super) fn forget_old(&self, now: Instant) {
+        let old: Vec<_> = self.lists.lock().extract_if(.., |_, list| list.ends <= now).collect();
+        for (home, _) in old {
+            // If the file stays, its list holds once more after the next start.
+            let _ = fs::remove_file(self.folder.join(home.to_string()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_holds_over_a_restart_until_its_own_home_replaces_or_forgets_it() {
+        let root = tempfile::tempdir().unwrap();
+        let open = || Needs::open(root.path().join("needed"));
+        let (homes, ids) = ([1, 2].map(|it| NodeId([it; 32])), [1, 2].map(JobId::from_bits));
+        let needs = open();
+        needs.set(homes[0], &ids.into()).unwrap();
+        needs.set(homes[1], &[ids[1]].into()).unwrap();
+        let needs = open();
+        assert_eq!(ids.map(|id| needs.has(id)), [true, true]);
+        needs.set(homes[0], &BTreeSet::new()).unwrap();
+        needs.forget_old(clock::now());
+        assert_eq!(ids.map(|id| needs.has(id)), [false, true]);
+        needs.forget_old(clock::now() + HOLDS_FOR);
+        assert!(!needs.has(ids[1]) && !open().has(ids[1]));
+    }
+}
