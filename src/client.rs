@@ -19,6 +19,7 @@ pub(crate) mod project;
 pub(crate) mod results;
 pub(crate) mod slurm;
 pub(crate) mod sources;
+mod start_files;
 pub(crate) mod submit;
 pub(crate) mod task_files;
 pub(crate) mod when;

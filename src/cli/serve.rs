@@ -151,8 +151,11 @@ pub(super) async fn run(
     args.job.out_shared.append(&mut args.job.out);
     let Args { quiet, explain, .. } = args;
     let view = View { quiet, explain, ..View::default() };
-    let of_run = run::Args { job: args.job.clone(), file: None, view };
+    // Without `--out`, `--fresh` still gives up the data of the present version.
+    let of_run =
+        run::Args { job: JobOptions { fresh: false, ..args.job.clone() }, file: None, view };
     let (mut job, mut view) = of_run.complete(true, printer)?;
+    job.options.fresh |= args.job.fresh;
     run::resolve(&mut job, &mut view, client, printer).await?;
     if !std::mem::take(&mut job.options.out).is_empty() && job.options.out_shared.is_empty() {
         printer.message(

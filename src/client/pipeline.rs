@@ -10,63 +10,65 @@ use std::collections::BTreeSet;
 use std::fs::File;
 
 use self::arrival::Homecoming;
-pub(super) use self::paths::{Wish, named};
+pub(super) use self::paths::named;
 use self::registry::{Record, Registry};
 use self::stages::Stages;
 use super::Error;
-use super::progress::Notice;
+use super::progress::{Notice, Progress};
 use super::project::Project;
 use super::project::upload::Upload;
+use super::start_files::{Others, Wish};
+use crate::api::client::Client;
 use crate::api::{ExpectedEnd, JobView, NodeView, Results, Submit, SubmitAfter};
 use crate::model::files::Manifest;
 use crate::model::id::JobId;
 use crate::model::pipeline::{Pipeline, SHARED_MAX, STAGES_MAX, SharedPath, overlap};
 use crate::model::text::printable;
 
-/// What the user has asked for.
-pub(super) struct Asked {
-    /// The jobs of `--after`, and whether another machine has submitted each.
-    pub(super) after: Vec<(JobView, bool)>,
-    pub(super) shared: Vec<Wish>,
-    pub(super) is_fresh: bool,
-}
-
 /// The state of the other jobs before the project is read. Results that arrive meanwhile may be
 /// missing among the files that are sent.
-pub(super) struct Planner<'a> {
-    upload: Upload<'a>,
-    project: &'a Project,
-    asked: Asked,
+pub(super) struct OtherJobs {
     registry: Registry,
     stages: Stages,
     /// The ids of the stages directly before the job.
     after: BTreeSet<String>,
     /// See [`Registry::hold`].
     held: Vec<File>,
+    /// The ids of those records.
+    records: BTreeSet<JobId>,
 }
 
-impl<'a> Planner<'a> {
-    pub(super) async fn begin(
-        project: &'a Project,
-        asked: Asked,
-        upload: Upload<'a>,
+/// Connects a job whose files are sent.
+pub(super) struct Planner<'a> {
+    pub(super) upload: Upload<'a>,
+    pub(super) project: &'a Project,
+    pub(super) others: OtherJobs,
+    pub(super) is_fresh: bool,
+}
+
+impl OtherJobs {
+    /// `after` has the jobs of `--after`, and whether another machine has submitted each.
+    pub(super) async fn find(
+        project: &Project,
+        after: &[(JobView, bool)],
+        has_results: bool,
+        (client, progress, quiet): (&Client, &dyn Progress, bool),
     ) -> Result<Self, Error> {
-        let Upload { client, progress, quiet, .. } = upload;
         let registry = Registry::of(&project.root, client);
-        let (mut stages, mut held) = (Stages::default(), Vec::new());
-        let uses_results = upload.earlier.is_some() || !asked.after.is_empty();
-        if uses_results && !registry.all()?.is_empty() {
+        let (mut stages, mut held, mut records) = (Stages::default(), Vec::new(), BTreeSet::new());
+        if (has_results || !after.is_empty()) && !registry.all()?.is_empty() {
             let what = || "getting the shared files of earlier jobs".to_owned();
             let homecoming = Homecoming { registry: &registry, client };
             let _lock =
                 Notice::new(progress, quiet).during(what, homecoming.of_unused(progress)).await?;
             for record in registry.all()? {
                 held.push(registry.hold(&record)?);
+                records.insert(record.shared.id);
                 stages.add_shared(&record.shared, record.after);
             }
         }
-        let mut after = BTreeSet::new();
-        for (job, is_foreign) in &asked.after {
+        let (jobs, mut after) = (after, BTreeSet::new());
+        for (job, is_foreign) in jobs {
             if stages::is_of(job, &project.root) {
                 after.extend(stages.add_job(job, *is_foreign, &project.root));
             } else if stages::has_results(job) {
@@ -78,9 +80,26 @@ impl<'a> Planner<'a> {
             }
         }
         stages.complete(client, &project.root).await?;
-        Ok(Self { upload, project, asked, registry, stages, after, held })
+        for job in stages.partial(&after) {
+            progress.message(&format!(
+                "the job starts without those results of job {job} that have not come here: see \
+                 `gpuvine why {job}`"
+            ));
+        }
+        Ok(Self { registry, stages, after, held, records })
     }
 
+    /// What they mean for the files of the job.
+    pub(super) fn files(&self) -> Others {
+        Others {
+            stages: self.stages.files(&self.after),
+            records: self.records.clone(),
+            present: None,
+        }
+    }
+}
+
+impl Planner<'_> {
     /// Adds the pipeline to a submission with these files. Returns locks, which have to stay until
     /// the daemon knows the job.
     pub(super) async fn finish(
@@ -89,20 +108,20 @@ impl<'a> Planner<'a> {
         results: Option<&Results>,
         sent: &Manifest,
     ) -> Result<Vec<File>, Error> {
-        let Upload { client, progress, quiet, command, places, .. } = self.upload;
-        let mut wishes = std::mem::take(&mut self.asked.shared);
+        let Upload { client, progress, quiet, command, start, .. } = self.upload;
+        let mut found = Vec::new();
         if let Some(results) = results {
-            wishes.extend(paths::databases(results, sent, (self.project, command)));
-            wishes.extend(paths::in_use(results, &self.joinable()?));
-            wishes = paths::outermost(wishes, self.project, places)?;
+            found.extend(paths::databases(results, sent, (self.project, command)));
+            found.extend(paths::in_use(results, &self.joinable()?));
         }
-        if wishes.is_empty() && self.after.is_empty() {
+        let wishes = start.shared_with(found)?;
+        if wishes.is_empty() && self.others.after.is_empty() {
             return Ok(Vec::new());
         }
         let nodes = client.until_answered(async |it| it.nodes().await).await?;
         let root = self.project.root.to_str();
         if let Some(why) = obstacle(&nodes, root.is_some() && submit.files.is_some()) {
-            if self.stages.ordered(&self.after, &[]).iter().any(|it| it.is_named) {
+            if self.others.stages.ordered(&self.others.after, &[]).iter().any(|it| it.is_named) {
                 progress.message(&format!(
                     "the job starts without the results of the jobs that it waits for: {why}"
                 ));
@@ -113,8 +132,8 @@ impl<'a> Planner<'a> {
             Some(results) => self.share(wishes, submit, (results, sent)).await?,
             None => Vec::new(),
         };
-        self.stages.complete(client, &self.project.root).await?;
-        let mut stages = self.stages.ordered(&self.after, &shared);
+        self.others.stages.complete(client, &self.project.root).await?;
+        let mut stages = self.others.stages.ordered(&self.others.after, &shared);
         if stages.len() > STAGES_MAX {
             progress.message(&format!(
                 "the job starts without the results of the jobs before it, which are more \
@@ -128,23 +147,25 @@ impl<'a> Planner<'a> {
         if !stages.is_empty() || !shared.is_empty() {
             submit.details.pipeline = Some(Box::new(Pipeline {
                 root: root.unwrap_or_default().to_owned(),
-                after: self.after.into_iter().filter(|_| !stages.is_empty()).collect(),
-                registry: self.registry.folder.to_string_lossy().into_owned(),
+                after: self.others.after.into_iter().filter(|_| !stages.is_empty()).collect(),
+                registry: self.others.registry.folder.to_string_lossy().into_owned(),
                 shared,
                 stages,
                 nodes: Vec::new(),
             }));
         }
-        Ok(self.held)
+        Ok(self.others.held)
     }
 
     /// The shared paths that new jobs use.
     fn joinable(&self) -> Result<Vec<Record>, Error> {
-        let mut all = self.registry.all()?;
+        let mut all = self.others.registry.all()?;
         let moved: BTreeSet<String> = all.iter().flat_map(|it| it.after.clone()).collect();
-        all.retain(|it| {
-            !self.asked.is_fresh && !it.is_fresh && !moved.contains(&it.shared.id.to_string())
-        });
+        let continues = |it: &Record| self.upload.start.continues(it.shared.id);
+        let is_open = |it: &Record| !it.is_fresh && !moved.contains(&it.shared.id.to_string());
+        all.retain(|it| !self.is_fresh && (is_open(it) || continues(it)));
+        // After `serve --fresh`, a path has two records until the old version's data has come home.
+        all.sort_by_key(|it| !continues(it));
         Ok(all)
     }
 
@@ -172,13 +193,13 @@ impl<'a> Planner<'a> {
         files: (&Results, &Manifest),
     ) -> Result<Vec<SharedPath>, Error> {
         let Upload { client, progress, quiet, .. } = self.upload;
-        let _lock = match self.registry.lock().await {
+        let _lock = match self.others.registry.lock().await {
             Ok(lock) => lock,
             Err(error) => return self.do_without(&wishes, &error.to_string()),
         };
         let open = self.joinable()?;
         let joined = |wish: &Wish| {
-            let writers = self.stages.writers(&self.after, &wish.path);
+            let writers = self.others.stages.writers(&self.others.after, &wish.path);
             open.iter().find(|it| it.shared.path == wish.path && writers.is_subset(&it.after))
         };
         let joined: Vec<Option<&Record>> = wishes.iter().map(joined).collect();
@@ -212,11 +233,14 @@ impl<'a> Planner<'a> {
         else {
             return self.do_without(&wishes, "no node that is up could run the job; see --explain");
         };
+        let stays = |it: &&Record| it.shared.node.to_string() == node.id;
+        let kept = || joined.iter().flatten().copied().filter(stays);
+        self.upload.start.check_continues(|present| kept().any(|it| it.shared == *present))?;
         submit.node = Some(node.id.clone());
         let jobs = client.jobs(false).await?;
         let mut all = Vec::new();
         for (wish, joined) in wishes.iter().zip(joined) {
-            let record = match joined.filter(|it| it.shared.node.to_string() == node.id) {
+            let record = match joined.filter(stays) {
                 Some(record) => record.clone(),
                 None => self.found(wish, (node, &open, &jobs), files)?,
             };
@@ -252,18 +276,18 @@ impl<'a> Planner<'a> {
             is_folder: wish.is_folder,
         };
         let mut record = Record::new(shared, results, sent);
-        record.is_fresh = self.asked.is_fresh;
-        record.after = self.stages.writers(&self.after, &wish.path);
+        record.is_fresh = self.is_fresh;
+        record.after = self.others.stages.writers(&self.others.after, &wish.path);
         record.waits.clone_from(&record.after);
         for before in
             open.iter().filter(|it| overlap(it.shared.path.as_bytes(), wish.path.as_bytes()))
         {
-            self.stages.add_shared(&before.shared, before.after.clone());
+            self.others.stages.add_shared(&before.shared, before.after.clone());
             record.after.extend(before.after.iter().cloned().chain([before.shared.id.to_string()]));
             record.waits.extend(before.waits.iter().cloned());
             record.waits.extend(before.users(jobs).map(|job| job.id.clone()));
         }
-        self.registry.add(&record)?;
+        self.others.registry.add(&record)?;
         Ok(record)
     }
 
@@ -274,10 +298,10 @@ impl<'a> Planner<'a> {
         submit: &mut Submit,
         (jobs, sent): (&[JobView], &Manifest),
     ) -> Result<(), Error> {
-        self.held.push(self.registry.hold(record)?);
-        self.registry.set_home(record, false)?;
-        self.after.extend(record.after.iter().cloned());
-        self.stages.add_shared(&record.shared, record.after.clone());
+        self.others.held.push(self.others.registry.hold(record)?);
+        self.others.registry.set_home(record, false)?;
+        self.others.after.extend(record.after.iter().cloned());
+        self.others.stages.add_shared(&record.shared, record.after.clone());
         let (progress, path) = (self.upload.progress, paths::shown(&record.shared));
         let before = submit.after.len();
         for job in jobs.iter().filter(|it| !it.state.is_ended() && record.waits.contains(&it.id)) {
@@ -288,7 +312,7 @@ impl<'a> Planner<'a> {
         if submit.after.len() > before && !self.upload.quiet {
             progress.message(&format!("the job waits for those that write {path} elsewhere"));
         }
-        if let Some(changed) = self.registry.changed_here(record, sent)? {
+        if let Some(changed) = self.others.registry.changed_here(record, sent)? {
             progress.message(&format!(
                 "the job will not see your change to {changed}: {path} is on {} until \
                      its jobs have ended",

@@ -21,7 +21,8 @@ use std::path::{Path, PathBuf};
 
 pub(super) use self::hashes::{hashed, unread};
 pub(super) use self::scan::{
-    Chosen, Earlier, LINK_TO, LeftOut, RESULTS_MAX, Scan, only_file, only_places, scan, scan_data,
+    Chosen, Earlier, Inherited, LINK_TO, LeftOut, RESULTS_MAX, Scan, only_file, only_places, scan,
+    scan_data,
 };
 pub(super) use self::sources::{Sources, is_summary};
 use super::job::JobOptions;

@@ -1,40 +1,29 @@
 //! `--out`: the files that a job has created or changed come back.
 
 pub(crate) mod elements;
+mod wanted;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
-
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use serde_bytes::ByteBuf;
-
-use super::job::JobOptions;
-use super::project::upload::Upload;
-use super::project::{Chosen, Earlier, Project, RESULTS_MAX, is_summary};
+pub(super) use self::wanted::{DATABASES, note_earlier, pattern, tell_unseen, wanted};
+use super::project::is_summary;
 use crate::api::client::Client;
 use crate::api::{Code, JobStatus, JobView, Results};
 use crate::client::Error;
 use crate::client::progress::Notice;
-use crate::client::progress::{Progress, size};
-use crate::client::task_files::{LeftOut, TaskFiles, files_of, not_copied, received};
+use crate::client::task_files::{LeftOut, TaskFiles, not_copied, received};
 use crate::content::sqlite::is_database;
-use crate::model::compat::sentences::Sentence;
-use crate::runtime::Replaced;
-
-use crate::content::{Destination, Guard, Kept, Receipt, SIDE_FILES, Selection, is_link};
+use crate::content::{Destination, Guard, Kept, Receipt, Selection, is_link, literal};
 use crate::fs::lane::Lane;
-use crate::fs::stamp::file_time;
-use crate::model::array::PLACES_MAX;
-use crate::model::folder::resolve;
+use crate::model::compat::sentences::Sentence;
 use crate::model::id::split_element;
 use crate::model::results::Wanted;
-use crate::model::text::{escape_glob, printable};
-
-/// How the names of SQLite databases end.
-pub(super) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+use crate::model::text::printable;
+use crate::runtime::{Replaced, tell_written};
 
 /// The results of one job on their way to its user.
 pub(crate) struct Arriving {
@@ -85,150 +74,6 @@ impl Received {
         self.receipt.bytes = self.receipt.bytes.saturating_add(receipt.bytes);
         self.notes.extend(notes);
         self.is_all &= is_all;
-    }
-}
-
-/// The results that a user wants, checked before the job is submitted. `None` if there are none.
-/// `data`: where the job can only read.
-pub(super) fn wanted(
-    args: &JobOptions,
-    project: Option<&Project>,
-    data: &[&Path],
-) -> Result<Option<Results>, Error> {
-    let named = &args.out;
-    if named.is_empty() {
-        return Ok(None);
-    }
-    if args.chdir.is_some() {
-        let told = "--out: with --chdir, the files of the job stay in that directory of the node";
-        return Err(Error::usage(told).hint("leave out one of the two"));
-    }
-    if args.array.as_ref().is_some_and(|array| array.indexes.len() as usize > PLACES_MAX) {
-        let told = format!("--out: an array remembers the nodes of only {PLACES_MAX} elements");
-        return Err(Error::usage(told).hint("submit several smaller arrays"));
-    }
-    let root = match project {
-        Some(project) => project.root.clone(),
-        None => std::env::current_dir()?,
-    };
-    let folder = project.map(|project| project.folder.as_path()).unwrap_or_else(|| Path::new(""));
-    let patterns = named.iter().map(|named| pattern(named, &root, folder, data));
-    let mut patterns = patterns.collect::<Result<Vec<String>, Error>>()?;
-    let is_database = |it: &&String| DATABASES.iter().any(|ending| it.ends_with(ending));
-    let side_files = |database: &String| format!("{database}{{{}}}", SIDE_FILES.join(","));
-    let side_files: Vec<String> = patterns.iter().filter(is_database).map(side_files).collect();
-    patterns.extend(side_files);
-    Selection::new(&patterns).map_err(|error| Error::usage(format!("--out: {error}")))?;
-    if args.detach && root.to_str().is_none() {
-        let told =
-            format!("--out: {} is not valid UTF-8, so it works only without -d", root.display());
-        return Err(Error::usage(told));
-    }
-    let cannot = |error| {
-        let told = format!("--out: cannot write into {}: {error}", root.display());
-        Error::usage(told).hint("start the job in a directory that you may change")
-    };
-    let since = File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
-    let up = vec![".."; folder.components().count()].join("/");
-    let wanted = Wanted { folder: ByteBuf::from(up), patterns, changed: true, bytes_max: u64::MAX };
-    Ok(Some(Results { root, wanted, named: named.clone(), since, ..Results::default() }))
-}
-
-/// Which earlier results a job with these `--out` paths gets.
-pub(super) fn earlier(
-    args: &JobOptions,
-    project: Option<&Project>,
-    results: Option<&Results>,
-) -> Result<Option<Earlier>, Error> {
-    let Some(results) = results else { return Ok(None) };
-    let start = project.map_or_else(|| Path::new(""), |project| &project.folder);
-    let max = args.upload_max.map(|max| max.as_u64());
-    let earlier = Earlier::new(&results.wanted.patterns, start, args.fresh, max);
-    if args.fresh && project.is_some() && earlier.as_ref().is_some_and(|it| it.includes_code) {
-        let named = printable(&results.named.join(", "));
-        let told = format!("--fresh: `--out {named}` also means your code, which the job needs");
-        return Err(Error::usage(told).hint("name the results, for example --out runs"));
-    }
-    Ok(earlier)
-}
-
-/// Tells a user which results a job will not find, although it would locally.
-pub(super) fn tell_unseen(args: &JobOptions, has_project: bool, progress: &dyn Progress) {
-    if args.out.is_empty() {
-        return;
-    }
-    let named = printable(&args.out.join(", "));
-    if !args.after.is_empty() && !has_project {
-        progress.message(
-            "the job starts without the results of the jobs that it waits for, as \
-             no project is sent",
-        );
-    }
-    if args.array.is_some()
-        && !args.preemptible
-        && args.out_shared.is_empty()
-        && (args.retries.is_some() || args.restart_on.is_some())
-    {
-        progress.message(&format!(
-            "an element that starts again gets {named} as it is now, without its own checkpoints; \
-             if it needs them, use --out-shared"
-        ));
-    }
-}
-
-/// Protects the earlier results that a job does not get, and tells its user about them before it
-/// starts. `chosen` is `None` if no project is sent.
-pub(super) fn note_earlier(
-    results: &mut Results,
-    earlier: &Earlier,
-    chosen: Option<&Chosen>,
-    Upload { progress, quiet, .. }: Upload<'_>,
-) {
-    const KEPT: &str = "files that are there stay, and new ones with their names get other names";
-    // Every file counts as changed then, also for a daemon that does not know `unsent`.
-    const NEVER_REPLACED: (i64, i64) = (0, 0);
-    let named = printable(&results.named.join(", "));
-    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent }) = chosen
-    else {
-        results.unsent = vec![ByteBuf::new()];
-        results.since = NEVER_REPLACED;
-        let is_here = |path: &String| results.root.join(path).symlink_metadata().is_ok();
-        if results.wanted.patterns.iter().any(is_here) {
-            progress
-                .message(&format!("the job starts without {named}, as no project is sent; {KEPT}"));
-        }
-        return;
-    };
-    results.unsent.clone_from(unsent);
-    if !are_sent && !unsent.is_empty() {
-        results.since = NEVER_REPLACED;
-    }
-    if *protects_sent && *are_sent {
-        progress.message(&format!(
-            "too many files in {named} are left out to list them, so in their directories {KEPT}; \
-             move those files away"
-        ));
-    }
-    let all = format!("{}, {}", files_of(files.len()), size(*bytes));
-    let (told, is_warning) = match earlier.bytes_max {
-        _ if files.is_empty() && !are_too_many => return,
-        _ if *are_sent => (format!("the job starts with what is in {named}: {all}"), false),
-        None => (format!("the job starts without what is in {named}; {KEPT}"), false),
-        Some(max) => {
-            let why = match are_too_many {
-                true => format!("it has more than {RESULTS_MAX} files; name a smaller directory"),
-                false => format!(
-                    "{} is more than the limit of {}; to send it, add --upload-max {}GB",
-                    size(*bytes),
-                    size(max),
-                    bytes.div_ceil(1_000_000_000),
-                ),
-            };
-            (format!("the job starts without what is in {named}: {why}; {KEPT}"), true)
-        }
-    };
-    if is_warning || !quiet {
-        progress.message(&told);
     }
 }
 
@@ -357,7 +202,40 @@ impl Arriving {
             let hint = format!("to get them: gpuvine pull {}", job.id);
             Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
-        Ok(self.report(got, &self.phase(job), job.batch.as_ref().map(|_| job.id.as_str())))
+        let has_some = got.0;
+        let mut received =
+            self.report(got, &self.phase(job), job.batch.as_ref().map(|_| job.id.as_str()));
+        if self.seems_mistyped(job, has_some) {
+            received.notes.extend(self.tell_other_files(job, has_some, client).await);
+        }
+        Ok(received)
+    }
+
+    /// Whether a job has written none of its results, or a path of `--out` still does not exist.
+    fn seems_mistyped(&self, job: &JobView, has_some: bool) -> bool {
+        let Results { root, wanted, .. } = &self.results;
+        let is_missing =
+            |it: &String| literal(it) == it && root.join(it).symlink_metadata().is_err();
+        let has_shared = job.details.pipeline.as_ref().is_some_and(|it| !it.shared.is_empty());
+        let means_all = wanted.patterns.iter().any(String::is_empty);
+        !means_all && (!has_some && !has_shared || wanted.patterns.iter().any(is_missing))
+    }
+
+    /// Names what a job has written beside its results.
+    async fn tell_other_files(
+        &self,
+        job: &JobView,
+        has_some: bool,
+        home: &Client,
+    ) -> Option<String> {
+        let mut paths = TaskFiles::new(home, &job.id).written().await?;
+        let is_named = |path: &[u8]| {
+            let mut named = self.results.named.iter().map(|it| it.trim_start_matches("./"));
+            named.any(|it| Path::new(it).starts_with(OsStr::from_bytes(path)))
+        };
+        paths.retain(|path| !has_some || !is_named(path));
+        let whole = split_element(&job.id).map_or(job.id.as_str(), |(whole, _)| whole);
+        tell_written(&format!("{whole} --all"), &paths)
     }
 
     fn named(&self) -> String {
@@ -436,76 +314,9 @@ fn suffix(job: &JobView) -> String {
     format!("job-{}{}", job.number, index.unwrap_or_default())
 }
 
-/// A pattern relative to the topmost folder.
-pub(super) fn pattern(
-    named: &str,
-    root: &Path,
-    folder: &Path,
-    data: &[&Path],
-) -> Result<String, Error> {
-    let outside = || {
-        let told = format!("--out {}: not in the directory that is sent", printable(named));
-        Error::usage(told).hint("results come back to where the job has them: use a path in it")
-    };
-    let path = match Path::new(named).strip_prefix(root) {
-        Ok(inside) => resolve(b"", inside.as_os_str().as_bytes()),
-        Err(_) => {
-            let folder = escape_glob(&folder.to_string_lossy());
-            resolve(folder.as_bytes(), named.as_bytes())
-        }
-    };
-    let path = path.and_then(|path| String::from_utf8(path).ok()).ok_or_else(outside)?;
-    let is_data = |at: &&Path| Path::new(&path).starts_with(escape_glob(&at.to_string_lossy()));
-    if data.iter().any(is_data) {
-        let named = printable(named);
-        let told = format!("--out {named}: --data names it too, and a job can only read its data");
-        let hint = "let the job write into another directory, and name that with --out";
-        return Err(Error::usage(told).hint(hint));
-    }
-    Ok(path)
-}
-
 /// Whether no result is among the files that were left out. A program such as wandb links to its
 /// own files elsewhere.
 pub(crate) fn is_complete(left_out: &LeftOut, wanted: &Wanted) -> bool {
     let is_named = |path: &[u8]| wanted.patterns.iter().any(|it| it.as_bytes() == path);
     left_out.iter().all(|(path, why)| is_link(why) && !is_named(path))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn patterns_start_where_the_user_is() {
-        let pattern = |named: &str| {
-            pattern(named, Path::new("/home/ada/x"), Path::new("src[1]/in"), &[]).ok()
-        };
-        for (named, expected) in [
-            ("runs", "src[[]1[]]/in/runs"),
-            ("./runs/", "src[[]1[]]/in/runs"),
-            ("../../runs/*.pt", "runs/*.pt"),
-            ("/home/ada/x/runs", "runs"),
-            ("../..", ""),
-        ] {
-            assert_eq!(pattern(named).as_deref(), Some(expected), "{named}");
-        }
-        for named in ["../../../runs", "/etc"] {
-            assert_eq!(pattern(named), None, "{named}");
-        }
-    }
-
-    /// Before the fix, the job failed when it wrote there.
-    #[test]
-    fn data_cannot_be_a_result() {
-        let data = [Path::new("set"), Path::new("data/a[1]")];
-        let pattern = |named: &str| pattern(named, Path::new("/x"), Path::new(""), &data);
-        for named in ["set", "./set/", "set/*.pt", "data/a[[]1[]]/x"] {
-            let told = pattern(named).unwrap_err().error.message;
-            assert!(told.contains("can only read"), "{told}");
-        }
-        for named in [".", "sets", "data", "data/a"] {
-            pattern(named).unwrap();
-        }
-    }
 }

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use futures::future::OptionFuture;
 
 use super::job::Job;
-use super::pipeline::{self, Asked, Planner};
+use super::pipeline::{self, OtherJobs, Planner};
 use super::progress::{Notice, Progress, when_ready};
-use super::project::data::{self, Data};
 use super::project::upload::Upload;
-use super::project::{self, Earlier, Project, hub, image, packages, revision};
+use super::project::{self, Project, data, hub, image, packages, revision};
+use super::start_files::{Named, PresentVersion, StartFiles};
 use super::{Error, results};
 use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
@@ -41,10 +41,9 @@ pub(crate) struct Sender<'a> {
 /// A job that is checked, but whose files are not sent yet.
 pub(crate) struct Draft {
     submit: Submit,
-    project: Option<Project>,
-    data: Vec<Data>,
-    results: Option<Results>,
-    earlier: Option<Earlier>,
+    start: StartFiles,
+    /// Set if the job has a project.
+    others: Option<OtherJobs>,
     command: Vec<OsString>,
     upload_max: u64,
     deps: Option<PathBuf>,
@@ -52,7 +51,7 @@ pub(crate) struct Draft {
     packages: Option<PathBuf>,
     is_plain: bool,
     is_named: bool,
-    asked: Asked,
+    is_fresh: bool,
 }
 
 /// A job whose files the daemon has.
@@ -98,11 +97,14 @@ impl Sender<'_> {
         if project.is_none() && !self.quiet {
             project::tell_unsent(options, self.progress);
         }
-        let mut data = data::find(&options.data, project.as_ref())?;
+        let data = data::find(&options.data, project.as_ref());
+        let mut data = data.map_err(|error| match options.after.is_empty() {
+            true => error,
+            false => error.hint("the job gets the results of the jobs in --after without --data"),
+        })?;
         data.extend(of_hub);
         data.extend(image::find(options, self.notice()).await?);
-        let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
-        let results = results::wanted(options, project.as_ref(), &places)?;
+        let results = results::wanted(options, project.as_ref())?;
         results::tell_unseen(options, project.is_some(), self.progress);
         if options.preemptible
             && job.details.service.is_none()
@@ -122,22 +124,30 @@ impl Sender<'_> {
             );
         }
         let has_folder = project.is_some() || options.chdir.is_some();
-        let mut draft = Draft {
-            earlier: results::earlier(options, project.as_ref(), results.as_ref())?,
-            command: options.command.clone(),
+        let packages = packages::on_node(options.deps.as_deref(), has_folder)?;
+        let (options, is_plain) = (options.clone(), interactive::is_plain(&job));
+        let service = job.details.service.as_ref().map(|it| it.spec.name.clone());
+        let mut submit = job.request()?;
+        let after = find_awaited(&mut submit, self.client).await?;
+        let user = (self.client, self.progress, self.quiet);
+        let find = |project| Box::pin(OtherJobs::find(project, &after, results.is_some(), user));
+        let others = OptionFuture::from(project.as_ref().map(find)).await.transpose()?;
+        let mut of_others = others.as_ref().map(OtherJobs::files).unwrap_or_default();
+        if let Some(name) = service.filter(|_| !options.fresh) {
+            of_others.present = present_version(name, self.client).await?;
+        }
+        Ok(Draft {
+            start: StartFiles::of(Named { project, data, results, shared }, &options, of_others)?,
             upload_max: options.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64()),
-            deps: options.deps.clone(),
-            packages: packages::on_node(options.deps.as_deref(), has_folder)?,
-            is_plain: interactive::is_plain(&job),
             is_named: options.name.is_some(),
-            asked: Asked { after: Vec::new(), shared, is_fresh: options.fresh },
-            submit: job.request()?,
-            project,
-            data,
-            results,
-        };
-        draft.asked.after = find_awaited(&mut draft.submit, self.client).await?;
-        Ok(draft)
+            is_fresh: options.fresh,
+            command: options.command,
+            deps: options.deps,
+            submit,
+            others,
+            packages,
+            is_plain,
+        })
     }
 
     /// An earlier daemon would drop what it does not know, as the submitter or as the home.
@@ -187,8 +197,9 @@ impl Sender<'_> {
 
     /// Asks where a job would run, and sends no files.
     pub(crate) async fn explain(&self, draft: Draft) -> Result<Explained, Error> {
-        let Draft { submit, data, results, .. } = draft;
-        let mut submit = Submit { results, ..submit };
+        let Draft { submit, start, .. } = draft;
+        let mut submit = Submit { results: start.results().cloned(), ..submit };
+        let data = start.data().to_vec();
         let may_pack = !data.is_empty() && data::without_packs(self.client).await?.is_none();
         let read = spawn::blocking(move || {
             data.iter().map(|data| data.describe(may_pack)).collect::<Result<_, _>>()
@@ -206,28 +217,26 @@ impl Sender<'_> {
 
     /// Sends the project, the data and the installer of a job.
     pub(crate) async fn send_files(&self, draft: Draft) -> Result<Ready, Error> {
-        let Draft { mut submit, project, data, mut results, earlier, command, .. } = draft;
-        let places: Vec<_> = data.iter().map(|data| data.at.as_path()).collect();
+        let Draft { mut submit, start, others, command, is_fresh, .. } = draft;
+        let (project, data, mut results) =
+            (start.project(), start.data(), start.results().cloned());
         let upload = Upload {
             client: self.client,
             progress: self.progress,
             quiet: self.quiet,
             max: draft.upload_max,
             command: &command,
-            places: &places,
-            earlier: earlier.as_ref(),
+            start: &start,
             results: None,
             sends_directly: false,
         };
-        let planner = project.as_ref().map(|it| Box::pin(Planner::begin(it, draft.asked, upload)));
-        let planner = OptionFuture::from(planner).await.transpose()?;
-        let sent = upload.send_all(project.as_ref(), &data, &mut submit).await?;
-        if let Some((results, earlier)) = results.as_mut().zip(earlier.as_ref()) {
-            let chosen = project.as_ref().map(|_| &sent.results);
+        let sent = upload.send_all(&mut submit).await?;
+        if let Some((results, earlier)) = results.as_mut().zip(start.earlier()) {
+            let chosen = project.map(|_| &sent.results);
             results::note_earlier(results, earlier, chosen, upload);
         }
         let mut packages = draft.packages;
-        if let Some(project) = &project {
+        if let Some(project) = project {
             let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec().into();
             let project_dir = submit.files.is_some().then(|| bytes(&project.root));
             let mut options = TaskOptions { project_dir, ..TaskOptions::default() };
@@ -238,12 +247,12 @@ impl Sender<'_> {
                 options.venv =
                     packages::environment(project, &sent.manifest).map(|path| bytes(&path));
                 if let Some(list) = &packages {
-                    packages::tell_neighbours(list, project, &data, self.progress);
+                    packages::tell_neighbours(list, project, data, self.progress);
                 }
             }
             submit.add_options(&options);
         }
-        let list = project.as_ref().zip(packages.as_ref());
+        let list = project.zip(packages.as_ref());
         let list = list.map(|(project, list)| project.root.join(&project.folder).join(list));
         let has_lightning = || list.is_some_and(|list| interactive::has_lightning(&list));
         if draft.is_plain && (!draft.is_named || has_lightning()) {
@@ -253,12 +262,14 @@ impl Sender<'_> {
         if submit.image.is_none() && submit.files.is_some() {
             submit.installer = upload.send_installer(&submit).await;
         }
-        let held = match planner {
-            Some(it) => Box::pin(it.finish(&mut submit, results.as_ref(), &sent.manifest)).await?,
-            None => Vec::new(),
-        };
+        let mut held = Vec::new();
+        if let Some((project, others)) = project.zip(others) {
+            let planner = Planner { upload, project, others, is_fresh };
+            held = Box::pin(planner.finish(&mut submit, results.as_ref(), &sent.manifest)).await?;
+        }
         let results = results.and_then(|results| add_results(&mut submit, results));
-        let repository = project.map(|it| it.root).filter(|root| root.join(".git").exists());
+        let repository =
+            project.map(|it| it.root.clone()).filter(|root| root.join(".git").exists());
         Ok(Ready { submit, results, repository, held })
     }
 
@@ -319,4 +330,20 @@ async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobVi
         jobs.push((job, home.is_of_other_home()));
     }
     Ok(jobs)
+}
+
+/// The version of the user's service that has data on a node.
+async fn present_version(name: String, client: &Client) -> Result<Option<PresentVersion>, Error> {
+    let mut versions = client.until_answered(async |it| it.services(true).await).await?;
+    versions.retain(|it| it.own && it.name == name && it.proven && it.state != "stopping");
+    let Some(version) = versions.iter().max_by_key(|it| it.current) else { return Ok(None) };
+    let found = client.until_answered(async |it| it.find(&version.job).await).await;
+    let (_, job) = found.map_err(|error| {
+        let how = format!(
+            "the present version of {name} may have data; to start without it, add --fresh"
+        );
+        Error::from(error).hint(how)
+    })?;
+    let pipeline = job.details.pipeline.filter(|_| !job.state.is_ended());
+    Ok(pipeline.map(|it| PresentVersion { name, root: it.root, shared: it.shared }))
 }

@@ -94,7 +94,7 @@ impl<'a> TaskFiles<'a> {
 
     /// The first paths that the job has written. It asks once, and does not wait long: nothing
     /// depends on the answer.
-    async fn written(&self) -> Option<Vec<ByteBuf>> {
+    pub(super) async fn written(&self) -> Option<Vec<ByteBuf>> {
         let ask = async {
             let mut ends = split(content::stream(self.home.folder(&self.job).await.ok()?));
             ends.1.message(&ToFolder::Written).await.ok()?;

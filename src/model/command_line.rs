@@ -104,6 +104,9 @@ pub struct Details {
     /// Whether it is attached, and has `--out`.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) brings_results: bool,
+    /// The patterns of that `--out`, from the top of its project. Its words do not have them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) results: Vec<String>,
     /// The steps that it has run, once its script has ended.
     #[serde(skip_serializing_if = "is_default")]
     pub steps: Vec<StepView>,
@@ -187,6 +190,16 @@ impl Details {
         }
     }
 
+    /// Keeps as many of these patterns as a record has room for.
+    pub(crate) fn set_results(&mut self, patterns: Vec<String>) {
+        let mut bytes = 0;
+        let fits = |pattern: &String| {
+            bytes += pattern.len() + 1;
+            bytes <= BYTES_MAX
+        };
+        self.results = patterns.into_iter().take_while(fits).collect();
+    }
+
     /// The same with texts that are cut to a length that a record has room for.
     pub(crate) fn shortened(mut self) -> Self {
         let names = [&mut self.partition, &mut self.account, &mut self.comment];
@@ -196,6 +209,7 @@ impl Details {
             text.truncate(text.floor_char_boundary(DETAIL_MAX));
         }
         self.steps.clear();
+        self.results.clear();
         self.service = self.public().service;
         (self.interruptions, self.standing) = (None, None);
         self.pipeline = self.pipeline.map(|whole| {

@@ -9,6 +9,8 @@ use crate::support::{call, code, mesh, on_all_nodes, skipped, text};
 
 mod databases;
 mod project;
+mod services;
+mod sources;
 mod stages;
 
 const GPUS: &str = "sim:4xA100-80G";

@@ -12,21 +12,13 @@ use crate::client::job::JobOptions;
 use crate::client::project::Project;
 use crate::client::project::packages::read;
 use crate::client::results::DATABASES;
+use crate::client::start_files::Wish;
 use crate::content::sqlite::is_database;
 use crate::content::{Selection, literal};
-use crate::model::files::{Manifest, is_in_or_at};
+use crate::model::files::Manifest;
 use crate::model::folder::resolve;
-use crate::model::pipeline::{SharedPath, overlap};
+use crate::model::pipeline::SharedPath;
 use crate::model::text::{escape_glob, printable};
-
-/// A path of the project that a job should share.
-#[derive(Clone, Debug)]
-pub(in crate::client) struct Wish {
-    pub(super) path: String,
-    pub(super) is_folder: bool,
-    /// Whether `--out-shared` names it.
-    pub(super) is_named: bool,
-}
 
 /// The paths of `--out-shared`. Adds them to `--out`, whose rules they follow on this machine.
 pub(in crate::client) fn named(
@@ -120,32 +112,6 @@ pub(super) fn in_use(results: &Results, open: &[Record]) -> Vec<Wish> {
     meant
         .map(|it| Wish { path: it.path.clone(), is_folder: it.is_folder, is_named: false })
         .collect()
-}
-
-/// The wishes that are in no other one. Refuses a path that a job cannot share.
-pub(super) fn outermost(
-    mut wishes: Vec<Wish>,
-    project: &Project,
-    data: &[&Path],
-) -> Result<Vec<Wish>, Error> {
-    wishes.sort_by(|one, other| Path::new(&one.path).cmp(other.path.as_ref()));
-    wishes.dedup_by(|inner, outer| {
-        let is_inside = is_in_or_at(inner.path.as_bytes(), outer.path.as_bytes());
-        outer.is_named |= is_inside && inner.is_named;
-        is_inside
-    });
-    for Wish { path, .. } in &wishes {
-        let why = if project.folder.starts_with(path) {
-            "the command starts there, and each job needs its own code"
-        } else if data.iter().any(|at| overlap(at.as_os_str().as_bytes(), path.as_bytes())) {
-            "--data names a part of it"
-        } else {
-            continue;
-        };
-        let told = format!("jobs cannot share ./{}: {why}", printable(path));
-        return Err(Error::usage(told).hint("name only the results, for example --out-shared runs"));
-    }
-    Ok(wishes)
 }
 
 pub(super) fn shown(shared: &SharedPath) -> String {

@@ -7,9 +7,13 @@ use crate::api::client::{Client, ClientError};
 use crate::api::{Code, DeliveryState, JobView};
 use crate::client::Error;
 use crate::client::results::pattern;
+use crate::client::start_files::EarlierStage;
+use crate::clock;
 use crate::content::Selection;
 use crate::model::files::is_in_or_at;
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage};
+use crate::model::text::escape_glob;
+use crate::model::time::WallTime;
 
 /// By their ids. `None` for a shared path that has come home, or a job that is long forgotten.
 #[derive(Default)]
@@ -22,10 +26,10 @@ pub(super) struct Stages {
 struct Known {
     stage: Stage,
     after: BTreeSet<String>,
-    /// Whether the user's folder has its results.
-    is_here: bool,
-    /// What `--out` names, and which of that is shared.
-    results: Option<Selection>,
+    files: EarlierStage,
+    /// Whether only a part of its results has arrived.
+    is_partial: bool,
+    /// The part of its results that is shared.
     shared: Vec<SharedPath>,
 }
 
@@ -58,7 +62,8 @@ impl Stages {
             ended: None,
             shared: Some(shared.clone()),
         };
-        let known = Known { stage, after, is_here: false, results: None, shared: Vec::new() };
+        let files = EarlierStage::default();
+        let known = Known { stage, after, files, is_partial: false, shared: Vec::new() };
         self.known.insert(shared.id.to_string(), Some(known));
     }
 
@@ -80,13 +85,24 @@ impl Stages {
             || matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
         let folder =
             directory(job).and_then(|it| it.strip_prefix(root).ok()).unwrap_or_else(|| "".as_ref());
-        let patterns = option(job, "--out=").flat_map(|it| pattern(it, root, folder, &[]));
-        let ended = job.ended.as_ref().and_then(|at| at.parse().ok());
-        let known = Known {
-            stage: Stage { id, after: Vec::new(), is_named: has_results(job), ended, shared: None },
+        let patterns = |start| option(job, start).flat_map(|it| pattern(it, root, folder));
+        let time = |at: &Option<String>| at.as_ref().and_then(|at| at.parse::<WallTime>().ok());
+        let as_file_time = |at: WallTime| {
+            WallTime(clock::file_time().0.saturating_sub(clock::wall().0.saturating_sub(at.0)))
+        };
+        let files = EarlierStage {
+            job: job.id.clone(),
+            results: patterns("--out=").chain(job.details.results.iter().cloned()).collect(),
+            data: patterns("--data=").collect(),
             is_here: job.state.is_ended() && (!has_run || has_come && !is_foreign),
-            results: Selection::new(&patterns.collect::<Vec<_>>()).ok(),
+            submitted: time(&job.submitted).map(as_file_time),
+        };
+        let (is_named, ended) = (has_results(job), time(&job.ended));
+        let known = Known {
+            stage: Stage { id, after: Vec::new(), is_named, ended, shared: None },
+            is_partial: files.is_here && matches!(job.results, Some(DeliveryState::Partial(_))),
             shared: pipeline.shared,
+            files,
             after,
         };
         self.known.insert(job.id.clone(), Some(known));
@@ -138,10 +154,12 @@ impl Stages {
     /// if an earlier one does, because it may have replaced its files.
     pub(super) fn ordered(&self, last: &BTreeSet<String>, own: &[SharedPath]) -> Vec<Stage> {
         let (mut stages, mut positions) = (Vec::new(), BTreeMap::new());
-        for (id, Known { stage, after, is_here, .. }) in self.up_to(last) {
+        for (id, Known { stage, after, files, .. }) in self.up_to(last) {
             let after: Vec<usize> =
                 after.iter().filter_map(|it| positions.get(it).copied()).collect();
-            if (!is_here || !after.is_empty()) && own.iter().all(|shared| shared.id != stage.id) {
+            if (!files.is_here || !after.is_empty())
+                && own.iter().all(|shared| shared.id != stage.id)
+            {
                 positions.insert(id, stages.len());
                 stages.push(Stage { after, ..stage.clone() });
             }
@@ -149,12 +167,30 @@ impl Stages {
         stages
     }
 
+    /// What the jobs among them write. A path that a job has shared may be away, although the rest
+    /// of its results is here.
+    pub(super) fn files(&self, last: &BTreeSet<String>) -> Vec<EarlierStage> {
+        let is_away =
+            |it: &&SharedPath| self.known.get(&it.id.to_string()).is_some_and(Option::is_some);
+        let mut all = Vec::new();
+        for (_, Known { files, shared, .. }) in self.up_to(last) {
+            let results = shared.iter().filter(is_away).map(|it| escape_glob(&it.path)).collect();
+            all.extend([files.clone(), EarlierStage { results, is_here: false, ..files.clone() }]);
+        }
+        all
+    }
+
+    /// The jobs among them of whose results the user's folder lacks a part.
+    pub(super) fn partial(&self, last: &BTreeSet<String>) -> impl Iterator<Item = &String> {
+        self.up_to(last).into_iter().filter(|(_, it)| it.is_partial).map(|(id, _)| id)
+    }
+
     /// The jobs among them that may write their own copy of a path.
     pub(super) fn writers(&self, last: &BTreeSet<String>, path: &str) -> BTreeSet<String> {
         let path = path.as_bytes();
         let writes = |(_, it): &(&String, &Known)| {
-            !it.is_here
-                && it.results.as_ref().is_some_and(|results| results.reaches(path))
+            !it.files.is_here
+                && Selection::new(&it.files.results).is_ok_and(|results| results.reaches(path))
                 && !it.shared.iter().any(|shared| is_in_or_at(path, shared.path.as_bytes()))
         };
         self.up_to(last).into_iter().filter(writes).map(|(id, _)| id.clone()).collect()

@@ -24,7 +24,7 @@ use crate::model::text::printable;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) struct Data {
     /// As the user has named it.
-    named: String,
+    pub(in crate::client) named: String,
     from: Source,
     /// Its place in the copy of the project.
     pub(in crate::client) at: PathBuf,
@@ -83,22 +83,7 @@ pub(in crate::client) fn find(
     }
     let current = std::env::current_dir()?;
     let home = std::env::var_os("HOME").and_then(|home| Path::new(&home).canonicalize().ok());
-    let mut found: Vec<Data> = Vec::new();
-    for path in named {
-        let data = find_one(path, &current, home.as_deref(), project)?;
-        if let Some(other) = found.iter().find(|it| is_within(&it.at, &data.at)) {
-            let at = printable(&data.at.to_string_lossy());
-            let told = format!("--data {}: its place in the job, {at}/, is taken by", data.named);
-            let hint = "if they differ, link to one in the project under another name";
-            return Err(Error::usage(format!("{told} --data {}", other.named)).hint(hint));
-        }
-        found.push(data);
-    }
-    Ok(found)
-}
-
-fn is_within(one: &Path, other: &Path) -> bool {
-    one.starts_with(other) || other.starts_with(one)
+    named.iter().map(|path| find_one(path, &current, home.as_deref(), project)).collect()
 }
 
 fn find_one(
@@ -190,13 +175,9 @@ type SentFolder = (FileHash, Option<String>);
 
 impl Upload<'_> {
     /// Sends the project of a new job, and what it reads. Returns what was sent of the project.
-    pub(in crate::client) async fn send_all(
-        self,
-        project: Option<&Project>,
-        data: &[Data],
-        submit: &mut Submit,
-    ) -> Result<Sent, Error> {
-        let sent = match project {
+    pub(in crate::client) async fn send_all(self, submit: &mut Submit) -> Result<Sent, Error> {
+        let data = self.start.data();
+        let sent = match self.start.project() {
             Some(project) => self.send(project).await?,
             None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
         };
@@ -277,11 +258,12 @@ impl Upload<'_> {
     /// folder, too, to reach the next attempt.
     async fn send_places(self, submit: &Submit) -> Result<Option<SubmitFiles>, Error> {
         let starts_again = submit.retries.is_some() || submit.contact_limit.is_some();
-        let carries = self.earlier.is_some() && starts_again && submit.array.is_none();
-        if self.places.is_empty() && !carries {
+        let carries = self.start.earlier().is_some() && starts_again && submit.array.is_none();
+        let places = self.start.places();
+        if places.is_empty() && !carries {
             return Ok(None);
         }
-        let (hash, ..) = self.send_folder(Path::new(""), || Ok(only_places(self.places))).await?;
+        let (hash, ..) = self.send_folder(Path::new(""), || Ok(only_places(&places))).await?;
         Ok(Some(SubmitFiles { manifest: hash.to_string(), folder: String::new() }))
     }
 
@@ -304,7 +286,7 @@ impl Upload<'_> {
         self,
         send: impl AsyncFn(&Self) -> Result<Result<SentFolder, ApiError>, Error>,
     ) -> Result<SentFolder, Error> {
-        let upload = Self { max: u64::MAX, earlier: None, ..self };
+        let upload = Self { max: u64::MAX, ..self };
         let mut why = not_sent("");
         for _ in 0..TRIES {
             match send(&upload).await? {

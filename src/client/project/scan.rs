@@ -2,6 +2,7 @@
 
 mod accents;
 mod earlier;
+mod inherited;
 mod stream;
 
 use std::collections::BTreeSet;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 pub(in crate::client) use self::earlier::{Chosen, Earlier, RESULTS_MAX};
+pub(in crate::client) use self::inherited::Inherited;
 pub(super) use self::stream::{has_more_than, stream_data};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
@@ -44,6 +46,8 @@ pub(in crate::client) struct Scan {
     pub(in crate::client) left_out: Vec<LeftOut>,
     /// What git ignores, and was looked at because it may be an earlier result.
     pub(super) ignored: BTreeSet<Vec<u8>>,
+    /// The part of that which `.gpuvineignore` names.
+    pub(super) excluded: BTreeSet<Vec<u8>>,
     /// The folders of a project that have a `.git` which is not sent, the topmost first.
     pub(super) repositories: Vec<Vec<u8>>,
     /// What has become of the earlier results.
@@ -322,7 +326,8 @@ impl<'a> Search<'a> {
             (Some(why), _) => Decision::LeaveOut(why),
         };
         let Some(earlier) = self.earlier else { return Some(decision) };
-        let is_ignored = decision == Decision::LeaveOut(GIT);
+        let is_excluded = earlier.overrides && decision == Decision::LeaveOut(OWN);
+        let is_ignored = is_excluded || decision == Decision::LeaveOut(GIT);
         let is_wanted = is_ignored && earlier.wants(path, !kind.is_file());
         if is_wanted || earlier.is_result(path) || self.scan.ignored.contains(split(path).0) {
             self.results_seen += 1;
@@ -334,6 +339,7 @@ impl<'a> Search<'a> {
             return Some(decision);
         }
         self.scan.ignored.insert(path.to_vec());
+        self.scan.excluded.extend(is_excluded.then(|| path.to_vec()));
         Some(Decision::SendTracked)
     }
 

@@ -12,12 +12,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use data_encoding::BASE64;
 
 use super::direct_data::send_directly;
-use super::{Chosen, Earlier, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
+use super::{Chosen, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
 use crate::api::client::{Client, ClientError};
 use crate::api::{ApiError, Code, SubmitFiles};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
+use crate::client::start_files::StartFiles;
 use crate::clock;
 use crate::content::{self, Open, Request, Serve, hash, opener, rate_and_rest};
 use crate::fs::lane::Lane;
@@ -51,10 +52,7 @@ pub(in crate::client) struct Upload<'a> {
     pub(in crate::client) max: u64,
     /// The command. Files that it names should be sent.
     pub(in crate::client) command: &'a [OsString],
-    /// Where the project has places for data, see `data.rs`.
-    pub(in crate::client) places: &'a [&'a Path],
-    /// Set if the job has `--out` paths.
-    pub(in crate::client) earlier: Option<&'a Earlier>,
+    pub(in crate::client) start: &'a StartFiles,
     /// The earlier results that a scan has found.
     pub(in crate::client) results: Option<&'a Chosen>,
     /// Whether the daemon may do without a copy, see `direct_data.rs`.
@@ -86,13 +84,17 @@ impl Upload<'_> {
     /// Sends what the daemon lacks, and returns what the job has.
     pub(in crate::client) async fn send(mut self, project: &Project) -> Result<Sent, Error> {
         let mut why = not_sent("");
+        let (places, earlier) = (self.start.places(), self.start.earlier());
         for _ in 0..TRIES {
-            let found = scan(&project.root, self.places, self.earlier)?;
+            let mut found = scan(&project.root, &places, earlier)?;
+            let inherited = self.start.inherited();
+            let warning =
+                inherited.and_then(|it| it.add_to(&mut found, (&project.root, &places), earlier));
             let left_out = found.left_out.clone();
             let results = found.results.clone();
             let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;
-            if found.is_empty() && self.places.is_empty() && self.earlier.is_none() {
+            if found.is_empty() && places.is_empty() && earlier.is_none() {
                 self.tell(project, &Manifest::default(), &[], &left_out);
                 return Ok(Sent::default());
             }
@@ -110,6 +112,7 @@ impl Upload<'_> {
             match end {
                 End::Done(sent) => {
                     upload.tell(project, &manifest, &sent, &left_out);
+                    warning.inspect(|warning| self.progress.message(warning));
                     let folder = BASE64.encode(project.folder.as_os_str().as_bytes());
                     let files = Some(SubmitFiles { manifest: hash.to_string(), folder });
                     return Ok(Sent { files, manifest, results });
@@ -129,7 +132,8 @@ impl Upload<'_> {
     /// Whether a file counts as one of the project. Earlier results and what git needs have limits
     /// of their own.
     fn counts(&self, path: &[u8]) -> bool {
-        !is_summary(path) && !self.results.is_some_and(|results| results.files.contains(path))
+        let is_result = |it: &Chosen| it.files.contains(path) || it.inherited.contains(path);
+        !is_summary(path) && !self.results.is_some_and(is_result)
     }
 
     /// The paths and sizes of those of these entries that count towards the limit.

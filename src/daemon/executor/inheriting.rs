@@ -56,6 +56,8 @@ struct Inheriting<'a> {
     sources: Vec<(usize, Ran)>,
     merge: Merge,
     notices: Vec<String>,
+    /// Set if the job's data is older than the results that it has waited for.
+    stale: Option<String>,
 }
 
 fn refuse(why: &str, elsewhere: bool) -> Refusal {
@@ -99,6 +101,7 @@ impl Executor {
                 sources: Vec::new(),
                 merge: Merge::default(),
                 notices: Vec::new(),
+                stale: None,
             };
             inheriting.run().await
         };
@@ -164,6 +167,9 @@ impl<'a> Inheriting<'a> {
                 }
             }
         }
+        if let Some(told) = &self.stale {
+            return Err(refuse(&format!("{told}; submit the job again, or without --data"), false));
+        }
         for clash in std::mem::take(&mut self.merge.clashes) {
             self.on_clash(clash)?;
         }
@@ -190,6 +196,25 @@ impl<'a> Inheriting<'a> {
         }
         self.merge.leave_out(path);
         Ok(())
+    }
+
+    /// Notes a result in whose place the job has data, which its submitter could not foresee.
+    fn note_hidden(&mut self, stage: &Stage, results: &Manifest) {
+        let files = results.entries.iter().filter(|entry| entry.kind != Kind::Folder);
+        let mut paths = files.map(|entry| &entry.path).chain(&results.removed);
+        let Some(path) = paths.find(|path| is_in_data(self.wanted, path)) else { return };
+        let told = format!(
+            "{} of --after has changed {}, and --data has sent that directory as it was at the \
+             submission",
+            name_of(stage),
+            printable_bytes(path)
+        );
+        // The data may have the results of a stage that had ended by then. Without `--out`, the
+        // file is probably a cache.
+        match stage.is_named && stage.ended.is_none() {
+            true => self.stale = Some(told),
+            false => self.notices.push(told),
+        }
     }
 
     async fn add_stage(&mut self, position: usize, stage: &Stage) -> Result<(), Missing> {
@@ -268,11 +293,12 @@ impl<'a> Inheriting<'a> {
         let Some(manifest) = manifest else { return Ok(()) };
         let store = launcher.job_files.store.of_results(self.wanted.user, ran.node).await?;
         let results = self.merge.list(manifest, &store, &mut ends).await?;
+        self.note_hidden(stage, &results);
         let counts = |path: &[u8]| {
             let own = self.given.find(path).filter(|it| it.kind != Kind::Folder);
             let edited = own.and_then(|it| u64::try_from(it.modified? / 1_000_000).ok());
             stage.ended.is_none_or(|ended| edited <= Some(ended.0))
-                && !self.wanted.command.data.iter().any(|data| is_in_or_at(path, &data.path))
+                && !is_in_data(self.wanted, path)
         };
         let gives_way = |source: usize| {
             let (later, task) = &self.sources[source];
@@ -299,6 +325,10 @@ impl<'a> Inheriting<'a> {
         }
         fetched
     }
+}
+
+fn is_in_data(wanted: &Wanted<'_>, path: &[u8]) -> bool {
+    wanted.command.data.iter().any(|data| is_in_or_at(path, &data.path))
 }
 
 fn name_of(stage: &Stage) -> String {

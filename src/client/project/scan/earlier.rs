@@ -33,6 +33,8 @@ pub(in crate::client) struct Earlier {
     pub(in crate::client) includes_code: bool,
     /// `None` for `--fresh`.
     pub(in crate::client) bytes_max: Option<u64>,
+    /// Whether a scan lists all files in the paths, whatever their size and `.gpuvineignore` say.
+    pub(super) overrides: bool,
 }
 
 /// What has become of them.
@@ -47,6 +49,8 @@ pub(in crate::client) struct Chosen {
     pub(in crate::client) unsent: Vec<ByteBuf>,
     /// Whether that was too much to list, so that it also has files that are sent.
     pub(in crate::client) protects_sent: bool,
+    /// The files that are sent as results of the jobs that it waits for.
+    pub(in crate::client) inherited: BTreeSet<Vec<u8>>,
 }
 
 impl Earlier {
@@ -67,11 +71,16 @@ impl Earlier {
             specific: Selection::new(&specific).ok()?,
             includes_code: specific.len() < patterns.len(),
             bytes_max: (!is_fresh).then_some(upload_max.unwrap_or(BYTES_MAX)),
+            overrides: false,
         })
     }
 
+    pub(super) fn overriding(self) -> Self {
+        Self { overrides: true, ..self }
+    }
+
     /// Whether a path is in the `--out` paths.
-    fn has(&self, path: &[u8]) -> bool {
+    pub(super) fn has(&self, path: &[u8]) -> bool {
         self.all.has(path)
     }
 
@@ -98,7 +107,8 @@ impl Earlier {
         let sizes = earlier.filter_map(|found| Some((&found.path, found.stamp()?.size)));
         let bytes = sizes.clone().map(|(_, size)| size).sum();
         let files = sizes.map(|(path, _)| path.clone()).collect();
-        let are_sent = !are_too_many && self.bytes_max.is_some_and(|max| bytes <= max);
+        let fits = self.overrides || self.bytes_max.is_some_and(|max| bytes <= max);
+        let are_sent = fits && !are_too_many;
         let stays = |found: &Found| match found.what {
             _ if !is_earlier(&found.path) => true,
             // A command may write `runs/log` without creating `runs`.
@@ -121,7 +131,9 @@ impl Earlier {
             unsent.extend(self.all.literals().map(<[u8]>::to_vec));
         }
         let (unsent, protects_sent) = shorten(unsent);
-        scan.results = Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent };
+        let inherited = BTreeSet::new();
+        scan.results =
+            Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent, inherited };
     }
 
     /// The path of something that the rules leave out, if a result could replace it.

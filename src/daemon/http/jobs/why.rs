@@ -1,5 +1,7 @@
 //! Requests to explain the state of a job, or where a new one would run.
 
+use std::cmp::Reverse;
+
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Path, State};
@@ -49,7 +51,10 @@ pub(in crate::daemon::http) async fn explain(
     body: Bytes,
 ) -> Result<Json<Explained>, ApiError> {
     api.check(&peer.user, Action::Submit)?;
-    let mut draft = draft(parse(&body)?, Vec::new(), String::new(), None)?;
+    let submit = parse(&body)?;
+    let replicas = submit.details.service.as_ref().map(|service| service.spec.most);
+    let has_several = submit.array.is_some() && replicas != Some(1);
+    let mut draft = draft(submit, Vec::new(), String::new(), None)?;
     let (need, node) = (draft.need, draft.node);
     let need = api.ask(|reply| Request::Need { need, node, reply }).await??;
     let mesh = api.ask(Request::Snapshot).await?;
@@ -69,8 +74,14 @@ pub(in crate::daemon::http) async fn explain(
             .map(|it| it.0)
             .filter(|it| it.state == NodeState::Serving && it.allows(account_on, &owner));
         // A shared path would keep its jobs waiting while the owner has taken the node back.
-        let (lent, servers): (Vec<_>, Vec<_>) =
+        let (lent, mut servers): (Vec<_>, Vec<_>) =
             open.partition(|it| it.is_borrowed_by(account_on, &owner));
+        if has_several && need.gpus > 0 {
+            // All elements run on that node, so the tightest fit would be the slowest.
+            let candidate = |node| Some(mesh.nodes.get(&node)?.candidate(&need));
+            let room = |node| candidate(node).map(|it| (it.free, it.matching));
+            servers.sort_by_cached_key(|report| Reverse(room(report.node)));
+        }
         pipeline.nodes =
             servers.into_iter().chain(lent).map(|report| report.node.to_string()).collect();
     }

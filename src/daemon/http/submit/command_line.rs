@@ -6,6 +6,7 @@ use data_encoding::BASE64;
 use crate::api::Submit;
 use crate::core::jobs::ExpectedEnd;
 use crate::model::command_line::{CommandLine, Details};
+use crate::model::compat::task::ResultFiles;
 use crate::model::memory_size;
 use crate::model::service::Service;
 use crate::model::task::IMAGE_FOLDER;
@@ -84,7 +85,11 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     add_services(&submit.details, &mut options);
     let options = options.into_iter().chain(after).chain(results).chain(data).chain(env);
     let mut details = submit.details.clone().shortened();
-    details.brings_results = !submit.detached && submit.options().results.is_some();
+    let brought = (!submit.detached).then(|| submit.options().results).flatten();
+    details.brings_results = brought.is_some();
+    if let Some(ResultFiles::Named(wanted)) = brought {
+        details.set_results(wanted.patterns);
+    }
     details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
     CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
 }

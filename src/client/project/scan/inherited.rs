@@ -1,0 +1,177 @@
+//! The results of the jobs that a new job waits for, as far as the user's folder has them.
+//!
+//! While such a job runs, its results go from node to node, where no ignore rule applies. So they
+//! are sent whatever the rules say, and the new job gets the same files whenever it is submitted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use super::{Earlier, Found, RESULTS_MAX, Scan, What, list};
+use crate::client::progress::size;
+use crate::model::files::split;
+use crate::model::folder::PATTERNS_MAX;
+use crate::model::text::{printable, shorten};
+use crate::model::time::WallTime;
+
+#[derive(Debug)]
+pub(in crate::client) struct Inherited {
+    /// Their `--out` paths. One selection takes only so many.
+    groups: Vec<Earlier>,
+    /// A file that was changed before this time is no result of theirs.
+    since: WallTime,
+    /// The paths, for the user.
+    named: String,
+}
+
+impl Inherited {
+    /// `start` is the folder of the project in which the new job starts.
+    pub(in crate::client) fn new(
+        patterns: BTreeSet<&String>,
+        start: &Path,
+        since: WallTime,
+        upload_max: Option<u64>,
+    ) -> Option<Self> {
+        let patterns: Vec<String> = patterns.into_iter().cloned().collect();
+        let group = |patterns| Some(Earlier::new(patterns, start, false, upload_max)?.overriding());
+        let groups: Vec<_> = patterns.chunks(PATTERNS_MAX).filter_map(group).collect();
+        let named: Vec<_> =
+            patterns.iter().map(|it| if it.is_empty() { "." } else { it }).collect();
+        let named = shorten(printable(&named.join(", ")), 200);
+        (!groups.is_empty()).then_some(Self { groups, since, named })
+    }
+
+    /// Adds the results to a scan, of which `own` has chosen the job's own `--out` paths. Returns a
+    /// warning if they cannot be sent.
+    pub(in crate::client) fn add_to(
+        &self,
+        scan: &mut Scan,
+        (root, data): (&Path, &[&Path]),
+        own: Option<&Earlier>,
+    ) -> Option<String> {
+        let add = |group| self.add_group(group, scan, (root, data), own).err();
+        let why = self.groups.iter().filter_map(add).last()?;
+        Some(format!(
+            "the job starts without the ignored files in {}, which the jobs before it write: {why}",
+            self.named
+        ))
+    }
+
+    fn add_group(
+        &self,
+        group: &Earlier,
+        scan: &mut Scan,
+        (root, data): (&Path, &[&Path]),
+        own: Option<&Earlier>,
+    ) -> Result<(), String> {
+        let all = list(root, data, Some(group), true).map_err(|error| error.error.message)?;
+        if all.results.are_too_many {
+            return Err(format!("they are more than {RESULTS_MAX}; send them with --data"));
+        }
+        // Old files stay out where the user has asked for that, or `--out .` has not named them.
+        let is_wanted = |found: &Found| {
+            let is_excluded = way_to(&found.path).any(|path| all.excluded.contains(path));
+            let is_own = own.is_some_and(|own| own.is_result(&found.path));
+            group.is_result(&found.path) && !is_excluded && !is_own || self.is_new(found)
+        };
+        let (mut taken, mut incomplete) = (BTreeSet::new(), BTreeSet::new());
+        let (mut files, mut bytes) = (Vec::new(), 0);
+        for found in all.found.iter().filter(|found| group.has(&found.path)) {
+            let is_sent = scan.found.binary_search_by(|it| it.path.cmp(&found.path)).is_ok();
+            match (is_wanted(found), is_sent) {
+                (true, false) => taken.extend(way_to(&found.path).map(<[u8]>::to_vec)),
+                (false, false) => incomplete.extend(way_to(&found.path).map(<[u8]>::to_vec)),
+                (_, true) => {}
+            }
+            if let Some(stamp) = found.stamp().filter(|_| is_wanted(found)) {
+                bytes += if is_sent { 0 } else { stamp.size };
+                files
+                    .extend((!is_sent || group.is_result(&found.path)).then(|| found.path.clone()));
+            }
+        }
+        if let Some(max) = group.bytes_max.filter(|max| bytes > *max) {
+            let (size, max, gb) = (size(bytes), size(max), bytes.div_ceil(1_000_000_000));
+            return Err(format!(
+                "{size} is more than the limit of {max}; to send them, add --upload-max {gb}GB"
+            ));
+        }
+        // A folder takes the place of a link that the earlier job has written through.
+        let added = all.found.into_iter().filter(|found| taken.contains(&found.path));
+        let merged = std::mem::take(&mut scan.found).into_iter().chain(added);
+        let merged: BTreeMap<_, _> = merged.map(|found| (found.path.clone(), found)).collect();
+        scan.found = merged.into_values().collect();
+        let is_whole =
+            |path: &[u8]| taken.contains(path) && group.has(path) && !incomplete.contains(path);
+        scan.left_out.retain(|it| {
+            !it.at.strip_prefix(root).is_ok_and(|path| is_whole(path.as_os_str().as_bytes()))
+        });
+        scan.results.unsent.retain(|path| !is_whole(path));
+        scan.results.inherited.extend(files);
+        Ok(())
+    }
+
+    fn is_new(&self, found: &Found) -> bool {
+        let secs = match &found.what {
+            What::File { stamp, .. } => Some(stamp.changed_at().0),
+            What::Folder | What::Link(_) => found.modified.map(|nanos| nanos / 1_000_000_000),
+        };
+        // The times of files are coarser than the clock.
+        secs.is_some_and(|secs| secs + 1 >= self.since.secs().cast_signed())
+    }
+}
+
+/// A path, and the folders that it is in.
+fn way_to(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(Some(path), |it| Some(split(it).0)).take_while(|it| !it.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::client::project::scan;
+    use crate::clock;
+
+    /// The files that a job gets which waits for one with this `--out`, and the warning.
+    fn sent(out: &str, is_new: bool, own: Option<&Earlier>, max: u64) -> (String, Option<String>) {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        for file in ["set/a", "set/old/b", "logs/c", "other/d"] {
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), "12345").unwrap();
+        }
+        fs::write(root.join(".gitignore"), "set/\nother/\n.*\n").unwrap();
+        fs::write(root.join(".gpuvineignore"), "old/\nlogs/\n").unwrap();
+        let since = WallTime(if is_new { 0 } else { clock::file_time().0 + 10_000 });
+        let inherited = Inherited::new([&out.to_owned()].into(), "".as_ref(), since, Some(max));
+        let mut found = scan(root, &[], own).unwrap();
+        let warning = inherited.unwrap().add_to(&mut found, (root, &[]), own);
+        let files = found.found.iter().filter(|it| it.stamp().is_some());
+        (files.map(|it| str::from_utf8(&it.path).unwrap()).collect::<Vec<_>>().join(" "), warning)
+    }
+
+    #[test]
+    fn results_are_sent_whatever_the_rules_say_and_older_files_only_if_git_ignores_them() {
+        let fresh = Earlier::new(&["set".into()], "".as_ref(), true, None);
+        for (out, is_new, own, expected) in [
+            ("set", true, None, "set/a set/old/b"),
+            ("set", false, None, "set/a"),
+            ("set", true, fresh.as_ref(), "set/a set/old/b"),
+            ("set", false, fresh.as_ref(), ""),
+            ("logs", true, None, "logs/c"),
+            ("logs", false, None, ""),
+            ("", true, None, "logs/c other/d set/a set/old/b"),
+            ("", false, None, ""),
+        ] {
+            assert_eq!(sent(out, is_new, own, 100), (expected.into(), None), "{out}, {is_new}");
+        }
+    }
+
+    #[test]
+    fn too_many_bytes_are_named_and_none_is_sent() {
+        let (files, warning) = sent("set", true, None, 9);
+        assert_eq!(files, "");
+        assert!(warning.unwrap().contains("in set, which the jobs before it write: 10 B is more"));
+    }
+}

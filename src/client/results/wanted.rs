@@ -1,0 +1,191 @@
+//! What `--out` names in a new job, and what its user is told about that before the start.
+
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use serde_bytes::ByteBuf;
+
+use crate::api::Results;
+use crate::client::Error;
+use crate::client::job::JobOptions;
+use crate::client::progress::{Progress, size};
+use crate::client::project::upload::Upload;
+use crate::client::project::{Chosen, Earlier, Project, RESULTS_MAX};
+use crate::client::task_files::files_of;
+use crate::content::{SIDE_FILES, Selection};
+use crate::fs::stamp::file_time;
+use crate::model::array::PLACES_MAX;
+use crate::model::folder::resolve;
+use crate::model::results::Wanted;
+use crate::model::text::{escape_glob, printable};
+
+/// How the names of SQLite databases end.
+pub(in crate::client) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+
+/// The results that a user wants, checked before the job is submitted. `None` if there are none.
+pub(in crate::client) fn wanted(
+    args: &JobOptions,
+    project: Option<&Project>,
+) -> Result<Option<Results>, Error> {
+    let named = &args.out;
+    if named.is_empty() {
+        return Ok(None);
+    }
+    if args.chdir.is_some() {
+        let told = "--out: with --chdir, the files of the job stay in that directory of the node";
+        return Err(Error::usage(told).hint("leave out one of the two"));
+    }
+    if args.array.as_ref().is_some_and(|array| array.indexes.len() as usize > PLACES_MAX) {
+        let told = format!("--out: an array remembers the nodes of only {PLACES_MAX} elements");
+        return Err(Error::usage(told).hint("submit several smaller arrays"));
+    }
+    let root = match project {
+        Some(project) => project.root.clone(),
+        None => std::env::current_dir()?,
+    };
+    let folder = project.map(|project| project.folder.as_path()).unwrap_or_else(|| Path::new(""));
+    let patterns = named.iter().map(|named| pattern(named, &root, folder));
+    let mut patterns = patterns.collect::<Result<Vec<String>, Error>>()?;
+    let is_database = |it: &&String| DATABASES.iter().any(|ending| it.ends_with(ending));
+    let side_files = |database: &String| format!("{database}{{{}}}", SIDE_FILES.join(","));
+    let side_files: Vec<String> = patterns.iter().filter(is_database).map(side_files).collect();
+    patterns.extend(side_files);
+    Selection::new(&patterns).map_err(|error| Error::usage(format!("--out: {error}")))?;
+    if args.detach && root.to_str().is_none() {
+        let told =
+            format!("--out: {} is not valid UTF-8, so it works only without -d", root.display());
+        return Err(Error::usage(told));
+    }
+    let cannot = |error| {
+        let told = format!("--out: cannot write into {}: {error}", root.display());
+        Error::usage(told).hint("start the job in a directory that you may change")
+    };
+    let since = File::open(&root).and_then(|root| file_time(&root.into())).map_err(cannot)?;
+    let up = vec![".."; folder.components().count()].join("/");
+    let wanted = Wanted { folder: ByteBuf::from(up), patterns, changed: true, bytes_max: u64::MAX };
+    Ok(Some(Results { root, wanted, named: named.clone(), since, ..Results::default() }))
+}
+
+/// Tells a user which results a job will not find, although it would locally.
+pub(in crate::client) fn tell_unseen(
+    args: &JobOptions,
+    has_project: bool,
+    progress: &dyn Progress,
+) {
+    if args.out.is_empty() {
+        return;
+    }
+    let named = printable(&args.out.join(", "));
+    if !args.after.is_empty() && !has_project {
+        progress.message(
+            "the job starts without the results of the jobs that it waits for, as \
+             no project is sent",
+        );
+    }
+    if args.array.is_some()
+        && !args.preemptible
+        && args.out_shared.is_empty()
+        && (args.retries.is_some() || args.restart_on.is_some())
+    {
+        progress.message(&format!(
+            "an element that starts again gets {named} as it is now, without its own checkpoints; \
+             if it needs them, use --out-shared"
+        ));
+    }
+}
+
+/// Protects the earlier results that a job does not get, and tells its user about them before it
+/// starts. `chosen` is `None` if no project is sent.
+pub(in crate::client) fn note_earlier(
+    results: &mut Results,
+    earlier: &Earlier,
+    chosen: Option<&Chosen>,
+    Upload { progress, quiet, .. }: Upload<'_>,
+) {
+    const KEPT: &str = "files that are there stay, and new ones with their names get other names";
+    // Every file counts as changed then, also for a daemon that does not know `unsent`.
+    const NEVER_REPLACED: (i64, i64) = (0, 0);
+    let named = printable(&results.named.join(", "));
+    let Some(Chosen { files, bytes, are_too_many, are_sent, unsent, protects_sent, .. }) = chosen
+    else {
+        results.unsent = vec![ByteBuf::new()];
+        results.since = NEVER_REPLACED;
+        let is_here = |path: &String| results.root.join(path).symlink_metadata().is_ok();
+        if results.wanted.patterns.iter().any(is_here) {
+            progress
+                .message(&format!("the job starts without {named}, as no project is sent; {KEPT}"));
+        }
+        return;
+    };
+    results.unsent.clone_from(unsent);
+    if !are_sent && !unsent.is_empty() {
+        results.since = NEVER_REPLACED;
+    }
+    if *protects_sent && *are_sent {
+        progress.message(&format!(
+            "too many files in {named} are left out to list them, so in their directories {KEPT}; \
+             move those files away"
+        ));
+    }
+    let all = format!("{}, {}", files_of(files.len()), size(*bytes));
+    let (told, is_warning) = match earlier.bytes_max {
+        _ if files.is_empty() && !are_too_many => return,
+        _ if *are_sent => (format!("the job starts with what is in {named}: {all}"), false),
+        None => (format!("the job starts without what is in {named}; {KEPT}"), false),
+        Some(max) => {
+            let why = match are_too_many {
+                true => format!("it has more than {RESULTS_MAX} files; name a smaller directory"),
+                false => format!(
+                    "{} is more than the limit of {}; to send it, add --upload-max {}GB",
+                    size(*bytes),
+                    size(max),
+                    bytes.div_ceil(1_000_000_000),
+                ),
+            };
+            (format!("the job starts without what is in {named}: {why}; {KEPT}"), true)
+        }
+    };
+    if is_warning || !quiet {
+        progress.message(&told);
+    }
+}
+
+/// A pattern relative to the topmost folder.
+pub(in crate::client) fn pattern(named: &str, root: &Path, folder: &Path) -> Result<String, Error> {
+    let outside = || {
+        let told = format!("--out {}: not in the directory that is sent", printable(named));
+        Error::usage(told).hint("results come back to where the job has them: use a path in it")
+    };
+    let path = match Path::new(named).strip_prefix(root) {
+        Ok(inside) => resolve(b"", inside.as_os_str().as_bytes()),
+        Err(_) => {
+            let folder = escape_glob(&folder.to_string_lossy());
+            resolve(folder.as_bytes(), named.as_bytes())
+        }
+    };
+    path.and_then(|path| String::from_utf8(path).ok()).ok_or_else(outside)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_start_where_the_user_is() {
+        let pattern =
+            |named: &str| pattern(named, Path::new("/home/ada/x"), Path::new("src[1]/in")).ok();
+        for (named, expected) in [
+            ("runs", "src[[]1[]]/in/runs"),
+            ("./runs/", "src[[]1[]]/in/runs"),
+            ("../../runs/*.pt", "runs/*.pt"),
+            ("/home/ada/x/runs", "runs"),
+            ("../..", ""),
+        ] {
+            assert_eq!(pattern(named).as_deref(), Some(expected), "{named}");
+        }
+        for named in ["../../../runs", "/etc"] {
+            assert_eq!(pattern(named), None, "{named}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! Decides which files a job starts with.
+//!
+//! A path of a job has one source: the project, `--data`, the results of an earlier job, or a
+//! shared path. [`StartFiles::of`] refuses a job in which two sources claim one path. Nothing is
+//! sent without a [`StartFiles`]. This module does no I/O.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::Error;
+use super::job::JobOptions;
+use super::project::data::Data;
+use super::project::{Earlier, Inherited, Project};
+use crate::api::Results;
+use crate::model::files::is_in_or_at;
+use crate::model::id::JobId;
+use crate::model::pipeline::SharedPath;
+use crate::model::text::{escape_glob, printable};
+use crate::model::time::WallTime;
+
+/// The sources of a job's files, which do not contradict each other.
+#[derive(Debug)]
+pub(super) struct StartFiles {
+    named: Named,
+    /// The files in the job's own `--out` paths.
+    earlier: Option<Earlier>,
+    /// The files in the `--out` paths of the jobs that it waits for.
+    inherited: Option<Inherited>,
+    present: Option<PresentVersion>,
+}
+
+/// What the options of a job name.
+#[derive(Debug)]
+pub(super) struct Named {
+    pub(super) project: Option<Project>,
+    pub(super) data: Vec<Data>,
+    pub(super) results: Option<Results>,
+    pub(super) shared: Vec<Wish>,
+}
+
+/// A path of the project that a job should share.
+#[derive(Clone, Debug)]
+pub(super) struct Wish {
+    pub(super) path: String,
+    pub(super) is_folder: bool,
+    /// Whether `--out-shared` names it.
+    pub(super) is_named: bool,
+}
+
+/// What other jobs mean for the files of a new one.
+#[derive(Debug, Default)]
+pub(super) struct Others {
+    /// The jobs that it waits for, directly or not, and the paths that those share.
+    pub(super) stages: Vec<EarlierStage>,
+    /// The ids of the paths that this machine shares in this project.
+    pub(super) records: BTreeSet<JobId>,
+    /// Set if the job replaces a version of a service, whose data it has to continue.
+    pub(super) present: Option<PresentVersion>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct EarlierStage {
+    /// The job that a user would name in `--after`.
+    pub(super) job: String,
+    /// Its `--out` and its `--data`, as patterns from the top of the project.
+    pub(super) results: Vec<String>,
+    pub(super) data: Vec<String>,
+    /// Whether the user's folder has its results.
+    pub(super) is_here: bool,
+    /// No result of it has an earlier time of change on this machine.
+    pub(super) submitted: Option<WallTime>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct PresentVersion {
+    pub(super) name: String,
+    /// The project from which it was started.
+    pub(super) root: String,
+    pub(super) shared: Vec<SharedPath>,
+}
+
+/// A path, as a pattern from the top of the project, and what wants to supply it.
+struct Claim<'a> {
+    pattern: String,
+    source: Source<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// The project, at the folder in which the command starts.
+    Code,
+    Data(&'a Data),
+    /// The job's own `--out`, as it was typed.
+    Out(&'a str),
+    Shared(&'a Wish),
+    /// An earlier job whose results are not in the user's folder yet.
+    Stage(&'a EarlierStage),
+}
+
+impl StartFiles {
+    pub(super) fn of(
+        mut named: Named,
+        options: &JobOptions,
+        others: Others,
+    ) -> Result<Self, Error> {
+        named.shared = outermost(named.shared);
+        let Others { stages, records, present } = others;
+        let mut claims = claims(&named, &named.shared);
+        let folder = named.project.as_ref().map_or_else(|| Path::new(""), |it| &it.folder);
+        for stage in stages.iter().filter(|stage| !stage.is_here) {
+            // A job with `--out .` may write anything. The executor sees what it has written.
+            let specific = stage.results.iter().filter(|it| !contains(it, &pattern_of(folder)));
+            let source = Source::Stage(stage);
+            claims.extend(specific.map(|pattern| Claim { pattern: pattern.clone(), source }));
+        }
+        check(&claims)?;
+        let max = options.upload_max.map(|max| max.as_u64());
+        let results = named.results.as_ref();
+        let earlier =
+            results.and_then(|it| Earlier::new(&it.wanted.patterns, folder, options.fresh, max));
+        if let Some((results, earlier)) = results.zip(earlier.as_ref())
+            && options.fresh
+            && named.project.is_some()
+            && earlier.includes_code
+        {
+            let named = printable(&results.named.join(", "));
+            let told =
+                format!("--fresh: `--out {named}` also means your code, which the job needs");
+            return Err(Error::usage(told).hint("name the results, for example --out runs"));
+        }
+        let patterns: BTreeSet<&String> = stages.iter().flat_map(|it| &it.results).collect();
+        let since = stages.iter().filter_map(|it| it.submitted).min();
+        let inherited = since.and_then(|since| Inherited::new(patterns, folder, since, max));
+        let this = Self { named, earlier, inherited, present };
+        this.check_continues(|present| {
+            records.contains(&present.id) && this.shared().iter().any(|it| it.path == present.path)
+        })?;
+        Ok(this)
+    }
+
+    pub(super) const fn project(&self) -> Option<&Project> {
+        self.named.project.as_ref()
+    }
+
+    pub(super) fn data(&self) -> &[Data] {
+        &self.named.data
+    }
+
+    /// Where the job has its data.
+    pub(super) fn places(&self) -> Vec<&Path> {
+        self.data().iter().map(|data| data.at.as_path()).collect()
+    }
+
+    pub(super) const fn results(&self) -> Option<&Results> {
+        self.named.results.as_ref()
+    }
+
+    pub(super) const fn earlier(&self) -> Option<&Earlier> {
+        self.earlier.as_ref()
+    }
+
+    pub(super) const fn inherited(&self) -> Option<&Inherited> {
+        self.inherited.as_ref()
+    }
+
+    /// The paths of `--out-shared`.
+    pub(super) fn shared(&self) -> &[Wish] {
+        &self.named.shared
+    }
+
+    /// All paths that the job shares, with those that were found among its results.
+    pub(super) fn shared_with(&self, mut found: Vec<Wish>) -> Result<Vec<Wish>, Error> {
+        found.extend_from_slice(self.shared());
+        let all = outermost(found);
+        check(&claims(&self.named, &all))?;
+        Ok(all)
+    }
+
+    /// Whether the present version of the job's service keeps its data in this path.
+    pub(super) fn continues(&self, id: JobId) -> bool {
+        self.present.iter().flat_map(|it| &it.shared).any(|shared| shared.id == id)
+    }
+
+    /// Refuses a new version of a service unless it shares each path of the present one.
+    pub(super) fn check_continues(
+        &self,
+        shares: impl Fn(&SharedPath) -> bool,
+    ) -> Result<(), Error> {
+        let Some(PresentVersion { name, root, shared }) = &self.present else { return Ok(()) };
+        let Some(lost) = shared.iter().find(|it| !shares(it)) else { return Ok(()) };
+        let (path, node, root) =
+            (printable(&lost.path), printable(&lost.node_name), printable(root));
+        let told = format!(
+            "{name} keeps its data in {path} on {node}, and this version would start without that data"
+        );
+        Err(Error::usage(told)
+            .hint(format!(
+                "to continue with it, update {name} from the machine that started it, in {root}, \
+                 with --out-shared {path} and options that fit {node}"
+            ))
+            .hint(format!("to move it, first bring it there: gpuvine services stop {name}"))
+            .hint("to start without it, add --fresh"))
+    }
+}
+
+fn pattern_of(path: &Path) -> String {
+    escape_glob(&path.to_string_lossy())
+}
+
+/// Whether one pattern is the other, or begins with it.
+fn contains(outer: &str, inner: &str) -> bool {
+    Path::new(inner).starts_with(outer)
+}
+
+/// What the options of a job claim, if it shares these paths.
+fn claims<'a>(named: &'a Named, shared: &'a [Wish]) -> Vec<Claim<'a>> {
+    let code = named.project.iter().map(|it| (pattern_of(&it.folder), Source::Code));
+    let data = named.data.iter().map(|it| (pattern_of(&it.at), Source::Data(it)));
+    let results = named.results.iter().flat_map(|it| it.wanted.patterns.iter().zip(&it.named));
+    let results = results.map(|(pattern, typed)| (pattern.clone(), Source::Out(typed)));
+    let shared = shared.iter().map(|it| (escape_glob(&it.path), Source::Shared(it)));
+    let all = code.chain(data).chain(results).chain(shared);
+    all.map(|(pattern, source)| Claim { pattern, source }).collect()
+}
+
+fn check(claims: &[Claim<'_>]) -> Result<(), Error> {
+    // Each conflict involves the code or data. Those are few, and the stages can be thousands.
+    let is_fixed = |claim: &Claim<'_>| matches!(claim.source, Source::Code | Source::Data(_));
+    for (at, first) in claims.iter().enumerate().filter(|(_, claim)| is_fixed(claim)) {
+        if let Some(error) = claims[at + 1..].iter().find_map(|later| conflict(first, later)) {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Why two claims cannot both hold. They are in the order of [`Source`].
+fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
+    let is_inside = contains(&first.pattern, &later.pattern);
+    let is_around = contains(&later.pattern, &first.pattern);
+    let cannot_share = |wish: &Wish, why: &str| {
+        let told = format!("jobs cannot share ./{}: {why}", printable(&wish.path));
+        (told, "name only the results, for example --out-shared runs".to_owned())
+    };
+    let (told, hint) = match (first.source, later.source) {
+        _ if !is_inside && !is_around => return None,
+        (Source::Code, Source::Shared(wish)) if is_around => {
+            cannot_share(wish, "the command starts there, and each job needs its own code")
+        }
+        (Source::Data(other), Source::Data(data)) => {
+            let (named, at) = (&data.named, printable(&data.at.to_string_lossy()));
+            (
+                format!(
+                    "--data {named}: its place in the job, {at}/, is taken by --data {}",
+                    other.named
+                ),
+                "if they differ, link to one in the project under another name".to_owned(),
+            )
+        }
+        (Source::Data(_), Source::Out(typed)) if is_inside => (
+            format!(
+                "--out {}: --data names it too, and a job can only read its data",
+                printable(typed)
+            ),
+            "let the job write into another directory, and name that with --out".to_owned(),
+        ),
+        (Source::Data(_), Source::Shared(wish)) => cannot_share(wish, "--data names a part of it"),
+        // A job cannot have written into its own data.
+        (Source::Data(data), Source::Stage(EarlierStage { job, data: read, .. }))
+            if !read.iter().any(|it| contains(it, &first.pattern)) =>
+        {
+            (
+                format!(
+                    "--data {} would send the files as they are now, but job {job} of --after writes there",
+                    data.named
+                ),
+                format!(
+                    "leave out --data, and the job starts with those results; or submit it after \
+                     `gpuvine wait {job}`"
+                ),
+            )
+        }
+        (
+            Source::Code | Source::Data(_) | Source::Out(_) | Source::Shared(_) | Source::Stage(_),
+            _,
+        ) => {
+            return None;
+        }
+    };
+    Some(Error::usage(told).hint(hint))
+}
+
+/// The wishes that are in no other one.
+fn outermost(mut wishes: Vec<Wish>) -> Vec<Wish> {
+    wishes.sort_by(|one, other| Path::new(&one.path).cmp(other.path.as_ref()));
+    wishes.dedup_by(|inner, outer| {
+        let is_inside = is_in_or_at(inner.path.as_bytes(), outer.path.as_bytes());
+        outer.is_named |= is_inside && inner.is_named;
+        is_inside
+    });
+    wishes
+}
+
+#[cfg(test)]
+mod tests;

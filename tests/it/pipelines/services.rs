@@ -1,0 +1,100 @@
+//! A service never continues with other data than it has stored.
+
+use super::{Desk, GPUS, has};
+use crate::support::{mesh_of_users, on_all_nodes, skipped};
+
+/// A server that adds a line to its data at each start.
+const SERVER: [(&str, &str); 2] = [
+    ("db.sh", "mkdir -p pg; echo row >>pg/rows; exec python3 -m http.server -b 127.0.0.1 $PORT"),
+    (
+        "rows.py",
+        "import os, urllib.request
+address = 'http://' + os.environ['GPUVINE_SERVICE_DB'].split('//')[-1] + '/pg/rows'
+print(len(urllib.request.urlopen(address).readlines()), 'rows')",
+    ),
+];
+
+const SERVE: &str = "gpuvine serve -q --name db -G0";
+const ROWS: &str = "gpuvine run -q -G0 --service db -- python3 rows.py";
+
+/// Starts the service, and waits until its node has the data and no replica.
+async fn asleep() -> Option<Desk> {
+    let desk = Desk::with_python(&SERVER).await?;
+    desk.run(&format!(
+        "{SERVE} --idle 1s --out-shared pg -- sh db.sh
+        until gpuvine disk | grep -q 'shared pg.*undelivered results, a job needs them'; do
+            sleep 0.1
+        done"
+    ))
+    .await;
+    Some(desk)
+}
+
+#[deadline::test]
+async fn a_sleeping_service_keeps_its_data_after_a_backup_and_clean() {
+    let Some(desk) = asleep().await else { return };
+    assert_eq!(
+        desk.run("gpuvine pull db --to ../copy >/dev/null; cat ../copy/pg/*").await,
+        "row\n"
+    );
+    // Commands of 0.2.0 tell the node that the user has the data.
+    desk.run("for it in ../*/tasks/caches/live-*; do touch $it/delivered; done").await;
+    has(&desk.run("gpuvine clean").await, "what your unfinished jobs and services need stays");
+    has(&desk.ends(2, "gpuvine clean --all").await, "unfinished jobs need some of them");
+    assert_eq!(desk.run(ROWS).await, "2 rows\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_service_does_not_wake_without_data_that_was_removed() {
+    let Some(desk) = asleep().await else { return };
+    desk.run("gpuvine clean --all --yes").await;
+    desk.run(
+        "gpuvine submit -G0 -J caller --service db -- python3 rows.py
+        until gpuvine services | grep -q 'has removed the shared pg'; do sleep 0.1; done
+        gpuvine cancel caller; test ! -e ../*/tasks/caches/live-*",
+    )
+    .await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn an_update_continues_with_the_data_or_is_refused() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of a service: it needs python3 in /usr/local/bin or /usr/bin");
+    }
+    let machines = [
+        ("alpha", "admin", GPUS),
+        ("beta", "admin", GPUS),
+        ("laptop", "ada", "none"),
+        ("desktop", "ada", "none"),
+    ];
+    let mesh = mesh_of_users(&machines).await;
+    let desk = Desk { folder: crate::files::project(&mesh, "project", &SERVER), mesh };
+    let update = |options: &str| format!("{SERVE} {options} -- sh db.sh >/dev/null");
+    desk.run(&update("-w alpha --out-shared pg")).await;
+    let elsewhere = format!("cp -r . ../other; cd ../other; {}", update("--out-shared pg"));
+    let on_desktop = format!(
+        "gpuvine() {{ '{}' --dir '{}' \"$@\"; }}
+        until gpuvine services | grep -q ready; do sleep 0.1; done; {}",
+        crate::support::program().path.display(),
+        desk.mesh.nodes[3].dir.display(),
+        update("--out-shared pg")
+    );
+    let options = ["", "--out-shared logs", "--out-shared pg/base", "--out-shared pg -w beta"];
+    for script in options.map(update).into_iter().chain([elsewhere, on_desktop]) {
+        has(&desk.ends(2, &script).await, "db keeps its data in pg on alpha");
+    }
+    for (options, rows) in [
+        ("--out-shared pg", "2 rows\n"),
+        ("--out-shared pg --fresh", "1 rows\n"),
+        ("--out-shared pg", "2 rows\n"),
+    ] {
+        desk.run(&update(options)).await;
+        assert_eq!(desk.run(ROWS).await, rows, "{options}");
+    }
+    desk.run(&update("--fresh")).await;
+    desk.mesh.stop().await.unwrap();
+}

@@ -1,0 +1,121 @@
+//! Each path of a job has one source, whichever command submits the job, and whenever.
+
+use super::{Desk, has};
+
+const PREPARE: &str = "-- sh -c 'mkdir -p data; echo new >data/x'";
+
+#[deadline::test]
+async fn a_job_does_not_read_old_data_in_the_place_of_results() {
+    let desk = Desk::new(&[("data/x", "old\n")]).await;
+    desk.run(&format!("gpuvine submit -J a -H --out data {PREPARE}")).await;
+    for command in ["run", "run --explain", "submit", "serve --name db"] {
+        let told = desk.ends(2, &format!("gpuvine {command} --after a --data data true")).await;
+        has(&told, "--data data would send the files as they are now, but job");
+        has(&told, "of --after writes there");
+    }
+    let script = "gpuvine release a >/dev/null 2>&1; gpuvine wait -q a >/dev/null
+        gpuvine run -q --after a --data data cat data/x";
+    assert_eq!(desk.run(script).await, "new\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn data_that_an_earlier_job_changes_without_naming_it_is_noticed_on_the_node() {
+    let desk = Desk::new(&[("data/x", "old\n")]).await;
+    for (name, out, code) in [("a", "", 0), ("b", "--out .", 1)] {
+        let script = format!(
+            "gpuvine submit -J {name} -H {out} {PREPARE}
+            job=$(gpuvine submit --after {name} --data data true); gpuvine release {name}
+            gpuvine wait $job; gpuvine logs $job"
+        );
+        has(&desk.ends(code, &script).await, "of --after has changed data/x, and --data has sent");
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn ignored_results_reach_the_next_job_also_after_their_job_has_ended() {
+    let desk = Desk::new(&[(".gitignore", "data/\n"), ("data/kept", "kept\n")]).await;
+    desk.run(&format!("gpuvine submit -J a --out data {PREPARE}; gpuvine wait a")).await;
+    assert_eq!(desk.run("gpuvine run -q --after a cat data/kept data/x").await, "kept\nnew\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+/// Each command as the first job, with each rule that hides its results, at both moments.
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_next_job_gets_the_same_files_whenever_it_is_submitted() {
+    let script = "#!/bin/sh\nmkdir -p data; echo new >data/x\n";
+    let desk = Desk::new(&[("prepare.sh", script)]).await;
+    let firsts = [
+        "submit -H --out data",
+        "submit -H --out .",
+        "submit -H --out-shared data",
+        "submit -H --array 0 --out 'data/*'",
+        "run --out data",
+    ];
+    let rules = [(".gitignore", ""), (".gpuvineignore", ""), ("none", "--fresh --out data")];
+    for (number, first) in firsts.into_iter().enumerate() {
+        for (file, options) in rules {
+            let name = format!("j{number}{file}");
+            let next = format!("gpuvine submit --after {name} {options} cat data/x");
+            let script = format!(
+                "rm -rf data .gitignore .gpuvineignore; echo data/ >{file}
+                gpuvine {first} -J {name} sh prepare.sh
+                early=$({next}); gpuvine release {name} || true; gpuvine wait {name} $early
+                late=$({next}); gpuvine wait $late
+                test \"$(gpuvine logs $early) $(gpuvine logs $late)\" = 'new new'"
+            );
+            desk.run(&script).await;
+        }
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn clean_keeps_delivered_results_while_a_waiting_job_needs_them() {
+    let desk = Desk::new(&[]).await;
+    desk.run(&format!(
+        "gpuvine submit -J a -H --out data {PREPARE}
+        gpuvine submit -J b -H --after a --out y -- cp data/x y
+        gpuvine release a; gpuvine wait a
+        until gpuvine disk | grep -q ' delivered, a job needs them'; do sleep 0.1; done
+        gpuvine clean; gpuvine release b; gpuvine wait b
+        while gpuvine disk | grep -q 'a job needs them'; do sleep 0.1; done
+        gpuvine clean; ! gpuvine ls a"
+    ))
+    .await;
+    assert_eq!(desk.run("cat y").await, "new\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn files_that_a_mistyped_out_has_missed_are_named_and_can_be_pulled() {
+    let desk = Desk::new(&[]).await;
+    let write = "-- sh -c 'mkdir -p outputs runs; echo 1 >outputs/x; echo 2 >runs/y'";
+    for out in ["--out output", "--out output --out runs"] {
+        let told = desk.run(&format!("rm -rf outputs runs; gpuvine run {out} {write}")).await;
+        has(&told, "the job has written outputs/");
+        let advice = told.split("to get that: ").nth(1).unwrap().split(" (").next().unwrap();
+        let plain = desk.run(&format!("gpuvine clean; {}", advice.replace(" --all", ""))).await;
+        assert!(!plain.contains("all files are here"), "{plain}");
+        assert_eq!(desk.folder.join("outputs/x").exists(), out == "--out output");
+        assert_eq!(desk.run(&format!("{advice} >/dev/null; cat outputs/x runs/y")).await, "1\n2\n");
+        assert!(!desk.run("gpuvine disk").await.contains("without --out"));
+    }
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn an_array_with_a_shared_path_gets_the_node_with_the_most_room() {
+    let mut desk = Desk::new(&[]).await;
+    let large = ["--gpus", "sim:8xA100-80G"];
+    desk.mesh.add(&crate::support::program(), "gamma", &large).await.unwrap();
+    desk.mesh.settle().await.unwrap();
+    let told = desk.run("gpuvine submit -H --array 0-7 --out study.db true").await;
+    has(&told, "your jobs share study.db on gamma");
+    desk.mesh.stop().await.unwrap();
+}
