@@ -11,8 +11,8 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from aging_mesh import GPUS, MEMORY, AgingMesh
 from mesh import LAPTOP, remove_folder
+from server_room import GPUS, MEMORY, ServerRoom
 
 USERS = ("ada", "bob", "eve")
 EVENTS = ("holiday", "reboot", "crash", "drain", "reinstall", "theft", "fill_disk", "fill_memory")
@@ -289,7 +289,7 @@ class Year:
 def live(seed, events):
     root = Path(tempfile.mkdtemp(prefix=f"year{seed}-", dir="/var/tmp"))
     root.chmod(0o755)
-    lab, story, began = AgingMesh(root), [], time.monotonic()
+    lab, story, began = ServerRoom(root), [], time.monotonic()
     try:
         year = Year(seed, lab, story)
         for event in year.random.sample(events, min(4, len(events))):

@@ -1,13 +1,13 @@
-"""The machines of a lab: servers with small disks and little memory, laptops, and their clock."""
+"""The machines of a lab: servers with small disks and little memory, and laptops."""
 
 import contextlib
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
 import psutil
-from mesh import LAPTOP, Mesh, until
+from aging import AgingMesh
+from mesh import LAPTOP, until
 
 GPUS = 2
 SERVER = ("--gpus", f"sim:{GPUS}xA100-80G")
@@ -26,24 +26,12 @@ def memory_groups():
     return None
 
 
-class AgingMesh(Mesh):
+class ServerRoom(AgingMesh):
     def __init__(self, root):
         super().__init__(root)
-        (root / "bin").mkdir()
-        program = root / "bin/gpuvine"
-        try:
-            program.hardlink_to(self.program)
-        except OSError:
-            shutil.copy(self.program, program)
-        self.program = program
-        self.clock = root / "bin/skipped-seconds"
-        self.clock.touch()
         self.groups = memory_groups()
         self.servers = {}
         self.add("admin", *LAPTOP, user="admin")
-
-    def skip(self, days):
-        os.truncate(self.clock, self.clock.stat().st_size + days * 86_400)
 
     def limited(self, server):
         """The words before a command that give it the memory of a server."""
@@ -60,9 +48,7 @@ class AgingMesh(Mesh):
         disk = self.root / server
         if disk.exists():
             subprocess.run(["umount", "--lazy", disk], check=True)
-        disk.mkdir(exist_ok=True)
-        options = f"size={DISK + self.program.stat().st_size},mode=700"
-        subprocess.run(["mount", "-t", "tmpfs", "-o", options, "disk", disk], check=True)
+        self.mount(disk, DISK + self.program.stat().st_size, "700")
         self.add(server, *SERVER, user=None, before=self.limited(server))
         self.servers[server] = self.json(server, "status")["node"]
 

@@ -1,0 +1,80 @@
+"""What happens outside of gpuvine: edits, ignore rules, links, closed laptops, and days that pass."""
+
+import files
+import options
+from jobs import Job
+from options import JOBS
+
+from commands import command, no_target
+
+
+def draw_edit(drawing):
+    action = options.action(drawing)
+    return None if files.has_rows(action) else [f"edit{len(drawing.steps)}", action]
+
+
+@command("edit", draw_edit, weight=2, share=0.4, types=())
+def edit(lab, step):
+    editor, reference = Job(step, lab.step_number), lab.references[step.user]
+    for action in reference.possible(editor, step.actions):
+        lab.say(f"an edit on {step.machine}: {action}")
+        reference.perform(lab.machines.project(step.machine), action, editor.name)
+        for version in reference.record(editor, action, editor.name):
+            version.home_at = lab.step_number
+
+
+def before_first_job(drawing):
+    is_late = drawing.earlier(*JOBS, "serve") or len(drawing.own_steps()) > drawing.choice([0, 1])
+    return None if is_late else [drawing.choice(drawing.folders)]
+
+
+def projects(lab, step):
+    return [lab.machines.project(f"{step.user}{number}") for number in (1, 2)]
+
+
+@command("gitignore", before_first_job, weight=40, share=0.3, types=())
+@command("gpuvineignore", before_first_job, weight=40, share=0.1, types=())
+def ignore(lab, step):
+    lab.say(f".{step.command} of {step.user} has {step.target}/")
+    lab.ignored[step.user].add(step.target)
+    for project in projects(lab, step):
+        with (project / f".{step.command}").open("a") as rules:
+            rules.write(f"{step.target}/\n")
+
+
+@command("link", before_first_job, weight=40, share=0.15, types=())
+def link(lab, step):
+    """Moves a place out of the project, as to another disk."""
+    lab.say(f"{step.target} of {step.user} is a link that leads out of the project")
+    lab.ignored[step.user].add(step.target)
+    for project in projects(lab, step):
+        place = project / step.target
+        if not place.is_symlink():
+            place.mkdir(exist_ok=True)
+            place.rename(project.with_name(step.target))
+            place.symlink_to(f"../{step.target}")
+
+
+@command("close", no_target, weight=1, share=0.3, types=())
+def close(lab, step):
+    """The laptop is opened again for the next command on it."""
+    if lab.machines.is_on(step.machine):
+        lab.say(f"{step.machine} is switched off")
+        lab.machines.close(step.machine)
+        for job in lab.jobs.values():
+            job.may_fail |= job.is_attached and job.machine == step.machine
+
+
+@command("days", lambda it: [str(it.choice([1, 8, 30]))], share=0.25, types=())
+def days(lab, step):
+    lab.say(f"{step.target} days pass")
+    now = lab.witnesses.now()
+    lab.machines.skip(int(step.target))
+    for machine in filter(lab.machines.is_on, lab.machines.daemons):
+        lab.machines.until_connected(machine)
+    for job in lab.jobs.values():
+        # Nothing has kept in contact during the skipped time.
+        job.may_fail |= job.is_attached or bool(job.step.values("--restart-on"))
+        job.may_restart |= bool(job.step.values("--restart-on"))
+    # A node keeps files that no --out has named only for some time.
+    lab.give_up([job for job in lab.jobs.values() if not job.named], now)

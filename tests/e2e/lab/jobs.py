@@ -1,0 +1,95 @@
+"""What the generator knows of a job or of a version of a service, from what its user has typed."""
+
+from dataclasses import dataclass, field
+
+from files import DATABASES, PLACES
+from plan import Step
+
+
+@dataclass(eq=False)
+class Job:
+    step: Step
+    # The number of its step, and of the first step at which its user has seen its end.
+    typed_at: int
+    waited_at: int | None = None
+    id: str = ""
+    number: int = 0
+    # The command that has submitted it. That of an attached job runs until the job ends.
+    process: object = None
+    actions: list = field(default_factory=list)
+    # The jobs that it waits for, and those among them that must succeed. Both include earlier ones.
+    awaited: set = field(default_factory=set)
+    ancestors: set = field(default_factory=set)
+    # For a service, the name of the first version whose data this version continues.
+    lineage: str | None = None
+    is_held: bool = False
+    # Whether `run` or `wait` has said that all its results are on its machine.
+    is_received: bool = False
+    # The places that it may not see as they are, because its user was told so before the start.
+    # It must still see the results of its ancestors in a place that was only left out.
+    warned_of: set = field(default_factory=set)
+    left_out: set = field(default_factory=set)
+    # What its user or the lab has done to it.
+    may_fail: bool = False
+    may_restart: bool = False
+    is_given_up: bool = False
+    # How gpuvine says that it has ended.
+    state: str = ""
+    reason: str = ""
+
+    def __repr__(self):
+        return self.name
+
+    @property
+    def name(self):
+        return self.step.target
+
+    @property
+    def machine(self):
+        return self.step.machine
+
+    @property
+    def user(self):
+        return self.step.user
+
+    @property
+    def handle(self):
+        """How commands name it. All versions of a service have the same name."""
+        return self.id if self.lineage else self.name
+
+    @property
+    def indexes(self):
+        return ["0", "1", "2"] if self.step.values("--array") else [""]
+
+    @property
+    def is_attached(self):
+        """Whether its command runs until the job has ended."""
+        detaching = ("--detach", "--array")
+        return self.step.command == "run" and not any(map(self.step.values, detaching))
+
+    @property
+    def is_fresh(self):
+        return bool(self.step.values("--fresh"))
+
+    @property
+    def named(self):
+        """The places whose changes come back by themselves."""
+        paths = {*self.step.values("--out"), *self.step.values("--out-shared")}
+        if "." in paths or self.step.command in ("sbatch", "edit"):
+            return set(PLACES)
+        return paths
+
+    @property
+    def shared(self):
+        """The places in which it works together with other jobs."""
+        if self.lineage:
+            return self.named
+        databases = set(self.step.values("--out")) & set(DATABASES)
+        return databases | set(self.step.values("--out-shared"))
+
+    def shares_with(self, other, place):
+        is_common = place in self.shared & other.shared and self.machine == other.machine
+        return is_common and not self.is_fresh and not other.is_fresh
+
+    def continues(self, other):
+        return self.lineage is not None and self.lineage == other.lineage

@@ -1,0 +1,118 @@
+"""Servers with small disks, and laptops that each have their own home folder."""
+
+import contextlib
+import http.client
+import json
+import os
+import socket
+import time
+
+import psutil
+from aging import DAYS_BEHIND, AgingMesh
+from mesh import LAPTOP
+from plan import SERVERS, user_of
+
+DISK = 48 << 20
+SERVER = ("--gpus", "sim:8xA100-80G")
+# Seconds for anything that must happen.
+PATIENCE = 60
+
+
+def soon(find, patience=PATIENCE, pause=0.01):
+    """Returns the first true value of `find`, or its last value when the time is over."""
+    deadline = time.monotonic() + patience
+    longest = 6 * pause
+    while not (found := find()) and time.monotonic() < deadline:
+        time.sleep(pause)
+        pause = min(longest, pause * 1.3)
+    return found
+
+
+class Machines(AgingMesh):
+    """All machines of a user have the project at the same path, in mount namespaces of their own."""
+
+    def __init__(self, root, servers, days):
+        """The clock of the mesh is right once so many days have been skipped."""
+        super().__init__(root)
+        self.skip(max(0, DAYS_BEHIND - days))
+        (root / "bin/sbatch").symlink_to(self.program)
+        self.namespaces = {}
+        self.closed = set()
+        for server in servers:
+            self.mount(root / server, DISK, "700")
+            # The daemon keeps a copy of the program here, which would be most of the disk.
+            self.mount(root / server / "bin", 2 * self.program.stat().st_size, "755")
+            self.join(server, SERVER, "ops" if server == SERVERS[0] else None)
+
+    def home(self, machine):
+        """The home folder of a laptop, as the generator sees it."""
+        return self.root / "disks" / machine
+
+    def project(self, machine):
+        return self.home(machine) / "project"
+
+    def inside(self, machine):
+        """The words before a command that run it in the project of a laptop."""
+        if machine in SERVERS:
+            return []
+        home = self.root / "home" / user_of(machine)
+        if machine not in self.namespaces:
+            home.mkdir(exist_ok=True)
+            script = 'mount --bind "$1" "$2" && echo mounted && exec cat'
+            holder = self.start(
+                ["unshare", "--mount", "sh", "-c", script, "sh", self.home(machine), home]
+            )
+            assert soon(lambda: holder.stdout), holder
+            self.namespaces[machine] = f"/proc/{holder.popen.pid}/ns/mnt"
+        variables = [f"HOME={home}", f"GPUVINE_DIR={self.root / machine}", "GPUVINE_IN_PLACE=0"]
+        enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
+        return [*enter, "env", f"--chdir={home}/project", *variables]
+
+    def get(self, node, path):
+        """Asks a daemon directly, which costs far less processor time than a command."""
+        connection = http.client.HTTPConnection("gpuvine")
+        with socket.socket(socket.AF_UNIX) as connection.sock:
+            connection.sock.settimeout(PATIENCE)
+            connection.sock.connect(str(self.root / node / "gpuvine.sock"))
+            connection.request("GET", f"/v1/{path}")
+            return json.load(connection.getresponse())
+
+    def join(self, name, options, user):
+        named = ["--user", user] if user else []
+        if self.daemons:
+            options += ("--join", self.on(SERVERS[0], "invite", *named).output().strip())
+        else:
+            self.on(name, "init", *named).output()
+        self.up(name, *options, before=self.inside(name))
+        self.until_connected(name)
+
+    def until_connected(self, name):
+        def is_connected():
+            nodes = self.get(name, "nodes")
+            linked = {it["name"] for it in nodes if it["linked"] and it["state"] != "starting"}
+            return linked >= self.daemons.keys() - self.closed - {name}
+
+        assert soon(is_connected, pause=0.1), f"{name} lacks links: {self.get(name, 'nodes')}"
+
+    def is_on(self, machine):
+        return machine in self.daemons and machine not in self.closed
+
+    def open(self, machine):
+        """A laptop joins the mesh when it is first used."""
+        if machine not in self.daemons:
+            self.join(machine, LAPTOP, user_of(machine))
+        elif machine in self.closed:
+            self.closed.remove(machine)
+            self.up(machine, *LAPTOP, before=self.inside(machine))
+            self.until_connected(machine)
+
+    def close(self, machine):
+        """Ends all processes of a laptop at once. Only the process that holds its namespace stays."""
+        self.closed.add(machine)
+        self.daemons[machine].kill()
+        namespace = os.readlink(self.namespaces[machine])
+        for process in psutil.process_iter():
+            path = f"/proc/{process.pid}/ns/mnt"
+            with contextlib.suppress(OSError, psutil.Error):
+                if path != self.namespaces[machine] and os.readlink(path) == namespace:
+                    process.kill()

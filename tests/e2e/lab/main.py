@@ -1,0 +1,82 @@
+"""Users type generated commands on real daemons. The same commands in a local directory judge."""
+
+import argparse
+import os
+import shutil
+import sys
+import tempfile
+import textwrap
+from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import completeness
+import plan
+import trial
+from commands import COMMANDS
+
+
+def plans_of(word):
+    """The names and steps of a seed, of a range of seeds, or of the plan in a file."""
+    first, _, last = word.partition("-")
+    if not first.isdigit():
+        return [(word, [plan.Step.parse(line) for line in Path(word).read_text().splitlines()])]
+    seeds = range(int(first), int(last or first) + 1)
+    return [(f"seed {seed}", plan.draw(seed, COMMANDS.values())) for seed in seeds]
+
+
+def report(name, verdict):
+    if not verdict.faults:
+        return f"{name} holds ({verdict.counts['processor seconds']} s of processor time)"
+    faults = "".join(f"{kind}: {details}\n" for kind, details in verdict.faults.items())
+    steps = "".join(f"  {step}\n" for step in verdict.steps)
+    story = textwrap.indent(verdict.story, "  ")
+    body = f"{faults}files and logs: {verdict.folder}\nplan:\n{steps}commands:\n{story}"
+    return f"{name} FAILS\n{textwrap.indent(body, '  ')}"
+
+
+def check(name, steps, shrinks):
+    verdict = trial.play(steps)
+    if verdict.faults and shrinks:
+        verdict = trial.shrink(verdict)
+    print(f"{report(name, verdict)}\n", end="", flush=True)
+    return name, verdict
+
+
+def summarize(verdicts):
+    counts, by_kind = Counter(), defaultdict(list)
+    for name, verdict in verdicts:
+        counts.update(verdict.counts)
+        for kind in verdict.faults:
+            by_kind[kind].append(name.removeprefix("seed "))
+    print(", ".join(f"{count:.0f} {what}" for what, count in sorted(counts.items())))
+    for kind, names in sorted(by_kind.items()):
+        print(f"{kind}: {' '.join(names)}")
+    failed = sum(bool(verdict.faults) for _, verdict in verdicts)
+    print(f"lab: {len(verdicts) - failed} passed, {failed} failed")
+    return failed
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="tests/e2e/run lab", description=__doc__)
+    parser.add_argument("plans", nargs="*", metavar="SEED|FIRST-LAST|FILE")
+    parser.add_argument("--at-once", default=3, type=int, help="meshes [default: 3]")
+    parser.add_argument("--shrink", action="store_true", help="shorten each plan that fails")
+    arguments = parser.parse_args()
+    if os.getuid() != 0:
+        sys.exit("the lab mounts small disks, which needs root: use sudo")
+    try:
+        plans = [it for word in arguments.plans for it in plans_of(word)]
+    except (OSError, ValueError) as error:
+        parser.error(f"not a seed, a range of seeds or a plan: {error}")
+    with tempfile.TemporaryDirectory(prefix="lab-program-", dir="/var/tmp") as folder:
+        # Each mesh links to this copy, which a build does not replace.
+        program = os.environ["GPUVINE_BIN"] = shutil.copy(os.environ["GPUVINE_BIN"], folder)
+        problems = list(completeness.problems(program))
+        print(*problems, sep="\n", end="\n" * bool(problems))
+        with ThreadPoolExecutor(arguments.at_once) as pool:
+            verdicts = list(pool.map(lambda it: check(*it, arguments.shrink), plans))
+    sys.exit(bool(summarize(verdicts) or problems))
+
+
+main()

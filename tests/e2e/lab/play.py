@@ -1,0 +1,77 @@
+"""Plays the plan in `FOLDER/plan`, and writes the verdict to `FOLDER/verdict`.
+
+It is the first process of namespaces of its own, so its processes and disks end with it.
+"""
+
+import contextlib
+import json
+import os
+import sys
+import traceback
+from pathlib import Path
+
+import psutil
+import waiting
+from commands import COMMANDS
+from lab import Lab
+from plan import SERVERS, USERS, Step
+from rules import RULES
+
+
+def end_everything(lab):
+    """Stops the services, lets all jobs end, and waits for their results."""
+    lab.say("the plan is over")
+    for user in USERS:
+        if versions := lab.services[user]:
+            COMMANDS["call"].play(lab, Step(versions[-1].machine, "call"))
+            COMMANDS["stop"].play(lab, Step(versions[-1].machine, "stop"))
+    waiting.unblock(lab, [job for job in lab.jobs.values() if job.waited_at is None])
+    for job in lab.jobs.values():
+        lab.step_number += 1
+        if job.waited_at is not None:
+            continue
+        # A node refuses the jobs of a user who has filled its disk.
+        if not waiting.bring_to_end(lab, job, patience=1 if lab.is_disk_short else 15):
+            reason = lab.view(job).get("reason")
+            lab.type(job.machine, "cancel", job.handle)
+            lab.until_ended(job, patience=15)
+            if job.state != "succeeded":
+                job.state, job.reason = "waiting", reason
+        waiting.receive(lab, job)
+
+
+def processor_seconds():
+    seconds = 0
+    for process in psutil.process_iter():
+        with contextlib.suppress(psutil.Error):
+            seconds += sum(process.cpu_times()[:4])
+    return seconds
+
+
+def main(root):
+    plan = (root / "plan").read_text()
+    steps = [Step.parse(line) for line in plan.splitlines()]
+    days = sum(int(step.target) for step in steps if step.command == "days")
+    lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days)
+    try:
+        for step in steps:
+            lab.step_number += 1
+            COMMANDS[step.command].play(lab, step)
+        lab.step_number += 1
+        end_everything(lab)
+        for rule in RULES:
+            rule.check(lab)
+    except Exception:  # noqa: BLE001
+        lab.fault("the plan cannot be played", traceback.format_exc())
+    for _, process in lab.transcript:
+        if process and "panicked" in process.stderr:
+            lab.fault("a command panics", repr(process))
+    counts = {**lab.counts, "processor seconds": round(processor_seconds(), 1)}
+    verdict = {"faults": lab.faults, "story": lab.story(), "counts": counts}
+    (root / "verdict").write_text(json.dumps(verdict))
+    for name, daemon in lab.machines.daemons.items():
+        (root / f"{name}.log").write_text(daemon.stderr)
+
+
+os.umask(0o022)
+main(Path(sys.argv[1]))
