@@ -76,6 +76,12 @@ def load(daemon: Daemon, job: View, folder: Path) -> list[Any]:
         raise RemoteError(f"{message}; return plain values, or install what it needs") from error
 
 
+def is_unloaded(outcome: object) -> bool:
+    """Whether `load` has failed with a value that another process may be able to load."""
+    cause = outcome.__cause__ if isinstance(outcome, RemoteError) else None
+    return cause is not None and not isinstance(cause, RemoteTraceback)
+
+
 def job_error(daemon: Daemon, job: View) -> JobError:
     """Explains why a job has no result."""
     state, reason = job["state"], job.get("reason") or job["state"]

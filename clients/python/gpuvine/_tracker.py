@@ -177,12 +177,15 @@ class Tracker:
             with tempfile.TemporaryDirectory(prefix="gpuvine-") as folder:
                 if wanted := [view for _, view in group if self.must_fetch(view)]:
                     _outcomes.fetch(self.daemon, wanted, Path(folder))
-                for entry, view in group:
-                    run(functools.partial(self.resolve, entry.future, view, Path(folder)))
+                outcomes = [self.outcome(view, Path(folder)) for _, view in group]
                 # A single element shares its task with others, which stay on the node.
                 is_whole = len(self.entries) > 1 or group[0][1]["id"] == self.job_id
-                if wanted and is_whole and all(entry.future._values for entry, _ in group):
+                is_loaded = not any(map(_outcomes.is_unloaded, outcomes))
+                # This comes first, because the program may end as soon as it has an outcome.
+                if is_whole and is_loaded and any(Path(folder).iterdir()):
                     _outcomes.confirm(self.daemon, wanted[0])
+            for (entry, _), outcome in zip(group, outcomes):
+                run(functools.partial(resolve, entry.future, outcome))
         except Exception as error:  # noqa: BLE001
             time.sleep(COPY_PAUSE)
             for entry, _ in group:
@@ -193,18 +196,24 @@ class Tracker:
                 elif not entry.future.done():
                     run(functools.partial(entry.future.set_exception, error))
 
-    def resolve(self, future: Future[Any], view: View, folder: Path) -> None:
+    def outcome(self, view: View, folder: Path) -> list[Any] | BaseException:
+        """The value of each process of an ended job, or its exception."""
         try:
             if self.must_fetch(view):
-                future._values = _outcomes.load(self.daemon, view, folder)
-            elif view["state"] == "succeeded":
-                future._values = [job_of(view)]
-            else:
-                raise _outcomes.job_error(self.daemon, view)
+                return _outcomes.load(self.daemon, view, folder)
+            if view["state"] == "succeeded":
+                return [job_of(view)]
+            return _outcomes.job_error(self.daemon, view)
         except BaseException as error:  # noqa: BLE001
-            future.set_exception(error.with_traceback(None))
-        else:
-            future.set_result(future._values[0])
+            return error.with_traceback(None)
+
+
+def resolve(future: Future[Any], outcome: list[Any] | BaseException) -> None:
+    if isinstance(outcome, BaseException):
+        future.set_exception(outcome)
+    else:
+        future._values = outcome
+        future.set_result(outcome[0])
 
 
 def run(task: Task) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import gpuvine
 import pytest
+from gpuvine._daemon import Daemon
 from isolated_mesh import gate, until_running
 
 pytestmark = pytest.mark.usefixtures("lab")
@@ -125,3 +126,29 @@ def test_the_options_are_those_of_the_program(lab):
     assert [
         it for it in gpuvine.Options.__annotations__ if f"--{it}".replace("_", "-") not in known
     ] == []
+
+
+def undelivered(*jobs):
+    """Those of these jobs whose results a node keeps because their user lacks them."""
+    nodes = Daemon.find().run(["disk"])["nodes"]
+    items = [item for node in nodes for item in node["items"]]
+    return [item["id"] for item in items if item["kind"] == "undelivered" and item["id"] in jobs]
+
+
+def test_an_exception_that_has_arrived_leaves_nothing_undelivered():
+    ex = gpuvine.Executor()
+    single = ex.submit(divmod, 1, 0)
+    elements = ex.submit_array(divmod, [1, 1, 1], [1, 0, 1])
+    assert type(single.exception()) is ZeroDivisionError
+    assert [it.exception() is None for it in elements] == [True, False, True]
+    assert undelivered(single.job_id, elements[0].job_id.partition(".")[0]) == []
+
+
+def test_a_value_that_cannot_be_loaded_stays_undelivered():
+    class Unloadable:
+        def __reduce__(self):
+            return int, ("no number",)
+
+    future = gpuvine.Executor().submit(Unloadable)
+    assert "cannot load the result" in str(future.exception())
+    assert undelivered(future.job_id) == [future.job_id]
