@@ -213,8 +213,48 @@ async fn a_task_that_has_asked_for_no_memory_is_killed_before_one_that_has() {
     };
     let own: i32 =
         std::fs::read_to_string("/proc/self/oom_score_adj").unwrap().trim().parse().unwrap();
-    assert_eq!(score(&[]).await, 1_000);
+    assert!(score(&[]).await >= 500);
     assert_eq!(score(&["--mem", "640M"]).await, (own.max(0) + 100).min(1_000));
+    mesh.stop().await.unwrap();
+}
+
+/// Before the fix, the kernel chose the neighbour, because it had the largest process.
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_task_with_the_most_memory_is_killed_first_wherever_it_has_that() {
+    let Some(mesh) = mesh_with(&["memory"]).await else { return };
+    let alpha = &mesh.nodes[0];
+    // `tail` keeps all of a line, and prints nothing before its input ends.
+    let hold = |size: &str| format!("(head -c {size} /dev/zero; exec sleep 1000) | tail -n1 &");
+    let tell = "while sleep 0.2; do cat /proc/$!/oom_score_adj; done";
+    let shared = "f=/dev/shm/$GPUVINE_JOB_ID; exec 3>$f; rm $f; head -c 300M /dev/zero >&3;";
+    let scripts = [
+        ("neighbour", hold("100M")),
+        ("workers", hold("40M").repeat(5)),
+        ("shared", format!("{shared} {}", hold("1M"))),
+    ];
+    for (name, script) in &scripts {
+        let script = format!("{script} {tell}");
+        alpha.output(&["submit", "-G0", "-J", name, "--", "sh", "-c", &script]).await.unwrap();
+    }
+    let score = async |name: &str| {
+        let last = gpuvine(alpha, &["logs", "--tail", "1", name], b"").await;
+        text(&last.stdout).trim().parse::<u32>().ok()
+    };
+    let mut scores = Vec::new();
+    let is_ordered = |scores: &[Option<u32>]| {
+        scores.first().is_some_and(Option::is_some) && scores.is_sorted_by(|a, b| a < b)
+    };
+    let ordered = async {
+        while !is_ordered(&scores) {
+            scores = vec![score("neighbour").await, score("workers").await, score("shared").await];
+        }
+    };
+    let ordered = tokio::time::timeout(PATIENCE, ordered).await;
+    assert!(ordered.is_ok(), "{scores:?}");
+    for (name, _) in scripts {
+        alpha.output(&["cancel", "--now", name]).await.unwrap();
+    }
     mesh.stop().await.unwrap();
 }
 

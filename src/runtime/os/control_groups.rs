@@ -6,6 +6,8 @@
 //! change: the root, or that of its user's service manager. With version 1, each controller has a
 //! hierarchy of its own, and only root can use them.
 
+mod kill_order;
+
 use std::cell::Cell;
 use std::fs;
 use std::io::{self, Write as _};

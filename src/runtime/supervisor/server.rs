@@ -5,6 +5,8 @@
 //! daemon executes one fork server, and sends it a socket for each supervisor that it needs. After
 //! its daemon is gone, the fork server stays as long as its supervisors do: it adopts the processes
 //! that a killed supervisor leaves behind, so that they can be found.
+//!
+//! It sees the control groups of all tasks, so it also tells the kernel which task is the largest.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,10 +15,16 @@ use std::os::unix::net::UnixStream;
 use nix::unistd::{ForkResult, fork};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{WaitOptions, wait};
+use rustix::time::Timespec;
 use signal_hook::consts::SIGCHLD;
 
+use crate::clock;
+use crate::model::time::{Duration, Instant};
 use crate::runtime::os::control_groups::ControlGroups;
 use crate::runtime::os::descriptors;
+
+/// How often the tasks are ordered by their memory.
+const ORDER_EVERY: Duration = Duration::from_secs(1);
 
 /// Serves the daemon at standard input. Returns the daemon's socket in each new process, which
 /// becomes a supervisor, and `None` in the fork server when its daemon is gone.
@@ -33,8 +41,13 @@ pub(super) fn serve(groups: &ControlGroups) -> io::Result<Option<UnixStream>> {
         // Supervisors inherit this: other processes of the same user cannot inspect them.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     }
+    let mut order_at = groups.enforced().memory.then(|| clock::now() + ORDER_EVERY);
     loop {
-        let asked = wait_for(stdin.as_fd(), &ended)?;
+        if order_at.is_some_and(|at| at <= clock::now()) {
+            groups.order_tasks();
+            order_at = Some(clock::now() + ORDER_EVERY);
+        }
+        let asked = wait_for(stdin.as_fd(), &ended, order_at)?;
         super::signals::drain(&ended);
         reap(WaitOptions::NOHANG, groups);
         if !asked {
@@ -68,11 +81,16 @@ pub(super) fn fork_alone() -> nix::Result<ForkResult> {
     }
 }
 
-/// Waits for the daemon or the end of a supervisor. Returns whether it was the daemon.
-fn wait_for(daemon: BorrowedFd<'_>, ended: &UnixStream) -> io::Result<bool> {
+/// Waits for the daemon, the end of a supervisor, or a time. Returns whether it was the daemon.
+fn wait_for(
+    daemon: BorrowedFd<'_>,
+    ended: &UnixStream,
+    until: Option<Instant>,
+) -> io::Result<bool> {
+    let timeout = until.and_then(|at| Timespec::try_from(at.since(clock::now())).ok());
     let mut fds =
         [PollFd::from_borrowed_fd(daemon, PollFlags::IN), PollFd::new(ended, PollFlags::IN)];
-    match poll(&mut fds, None) {
+    match poll(&mut fds, timeout.as_ref()) {
         Ok(_) => Ok(!fds[0].revents().is_empty()),
         Err(rustix::io::Errno::INTR) => Ok(false),
         Err(error) => Err(error.into()),
