@@ -20,6 +20,7 @@ mod inherit;
 mod link;
 mod pack;
 mod parallel;
+mod private_folders;
 mod recent;
 mod selection;
 mod sender;
@@ -30,6 +31,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 mod unpack;
+mod user_links;
 mod verify;
 mod whole;
 
@@ -46,9 +48,11 @@ pub(crate) use self::fetch::{Fetch, FetchError, ask, found, in_time, while_wante
 pub(crate) use self::inherit::{Clash, Inherited, Merge};
 pub(crate) use self::pack::{INDEX_MAX, ITEMS_MAX, Index, Item, PACK, Packed, packed_bytes};
 pub(crate) use self::parallel::{map_each, map_parallel};
+pub(crate) use self::private_folders::PrivateFolders;
 pub(crate) use self::selection::{SIDE_FILES, Selection, literal};
 pub(crate) use self::serve::{Open, Opened, Request, Serve, opener};
 pub(crate) use self::store::Store;
+pub(crate) use self::user_links::may_follow;
 pub(crate) use self::whole::{Writers, has_writer};
 use crate::model::files::FileHash;
 use crate::model::time::Duration;

@@ -10,7 +10,6 @@ use serde_bytes::ByteBuf;
 use super::collect::may_be_needed;
 use super::store::Store;
 use super::whole::Interrupted;
-use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, split};
 
 /// What a node has said about the results of a task.
@@ -69,9 +68,14 @@ impl Store {
     }
 
     /// Adds a manifest that names only contents of stored ones. Returns when it is on the disk.
-    pub(crate) async fn add_merged(&self, manifest: Manifest) -> io::Result<FileHash> {
+    /// It gets the private folders of the stored manifest `latest`.
+    pub(crate) async fn add_merged(
+        &self,
+        manifest: Manifest,
+        latest: FileHash,
+    ) -> io::Result<FileHash> {
         manifest.check().map_err(io::Error::other)?;
-        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
+        let bytes: Arc<[u8]> = self.private_folders(latest).await?.encode(&manifest).into();
         let hash = super::hash(&bytes);
         if self.manifest(hash).await?.is_none() {
             self.add(hash, (bytes, Arc::new(manifest))).await;

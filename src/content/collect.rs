@@ -17,6 +17,7 @@ use serde_bytes::ByteBuf;
 
 pub(super) use self::read::WhileWanted;
 pub(crate) use self::read::is_unfinished;
+use super::private_folders::PrivateFolders;
 use super::selection::{Selection, bad_name};
 use super::whole::{Writers, is_new_checkpoint};
 use crate::fs::below::{Top, open_below, open_file_below};
@@ -62,6 +63,7 @@ pub(crate) struct Collected {
     pub(crate) bytes: u64,
     /// The modification times of the folders that were searched.
     folders: BTreeMap<Vec<u8>, i64>,
+    private_folders: PrivateFolders,
     /// The folders that are sent only when all files in them are whole.
     checkpoints: Vec<Vec<u8>>,
     /// When the last of the files was changed, in seconds since 1970.
@@ -183,7 +185,9 @@ impl Source {
         if path.is_empty() {
             return Ok(());
         }
-        let modified = modified(&fstat(open)?);
+        let about = fstat(open)?;
+        let modified = modified(&about);
+        found.private_folders.note(path, about.st_mode);
         found.folders.insert(path.to_vec(), modified);
         // What a task has not changed is not sent: neither are its folders.
         if selection.has(path) && !self.was_given(path) {

@@ -81,13 +81,21 @@ impl Store {
     ) -> Result<Project, CopyError> {
         let folders = self.folders.clone();
         let (hash, start) = (files.manifest, files.folder.clone());
+        let mut private = self.private_folders(hash).await?;
+        private.add(owner.inherited.private_folders.clone());
+        if let Some((earlier, _)) = &carried {
+            private.add(self.private_folders(*earlier).await?);
+        }
         let (asked, _waits) = oneshot::channel::<()>();
         let copy = move || {
             let folder = folders.root.join("ready").join(task);
             // Left by an earlier attempt to copy.
             let _ = fs::remove_dir_all(&folder);
             let earlier = carried.as_ref().map(|(_, manifest)| &**manifest);
-            let copied = folders.copy(&manifest, earlier, &folder, &owner);
+            let copied = folders.copy(&manifest, earlier, &folder, &owner).and_then(|copies| {
+                private.restrict(&folder)?;
+                Ok(copies)
+            });
             if let Err(CopyError::Missing { is_carried, .. }) = copied {
                 let damaged = carried.filter(|_| is_carried).map_or(hash, |(carried, _)| carried);
                 folders.remove_manifest(damaged)?;

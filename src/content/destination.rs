@@ -1,12 +1,13 @@
 //! Writes files that arrive into a folder: of a user, who may have changed files there, or of a
 //! task, which may be running.
 //!
-//! Files appear when they are complete. No link is followed that did not exist before, so that
-//! nothing is written outside of the folder.
+//! Files appear when they are complete. Only links of the user are followed, so the other end
+//! cannot choose a place outside of the folder.
 
 mod aliases;
 mod append;
 mod database;
+mod folders;
 mod guard;
 mod links;
 mod own;
@@ -16,16 +17,14 @@ mod sweep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
 
 use bytesize::ByteSize;
 use parking_lot::Mutex;
 use rustix::fs::{
-    AtFlags, FileType, Mode, OFlags, mkdirat, openat, readlinkat, renameat, statat, unlinkat,
-    utimensat,
+    AtFlags, FileType, Mode, OFlags, openat, readlinkat, renameat, statat, unlinkat, utimensat,
 };
-use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
 use self::aliases::Aliases;
@@ -35,6 +34,7 @@ use super::collect::WhileWanted;
 use super::fetch::{FetchError, manifest, receive_all, while_wanted};
 use super::hash_file;
 use super::incoming::{Incoming, Target};
+use super::private_folders::PrivateFolders;
 use super::selection::Selection;
 use super::whole::Interrupted;
 use crate::fs::lane::Lane;
@@ -90,6 +90,10 @@ struct State {
     /// Those of other files, which may still be wanted.
     unclaimed: BTreeSet<Vec<u8>>,
     aliases: Aliases,
+    /// The links that were followed, although the user has not named them.
+    followed: BTreeSet<Vec<u8>>,
+    /// The folders of the transfer that are private if they are created, by their paths here.
+    private_folders: PrivateFolders,
     /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
     replaced: Option<Replaced>,
     /// The hashes of protected files, so that each version is read once.
@@ -163,33 +167,6 @@ impl Destination {
         }
     }
 
-    /// Returns when all that has arrived is on disk: the node of the job may remove it then.
-    pub(crate) fn sync(&self) -> io::Result<()> {
-        // What the user has named may be on another disk.
-        let named = self.selection.literals().flat_map(|path| [path, split(path).0]);
-        let folders = named.filter_map(|path| self.folder(path, false).ok());
-        for folder in folders.chain([self.top.try_clone()?]) {
-            #[cfg(target_os = "linux")]
-            rustix::fs::syncfs(&folder)?;
-            #[cfg(not(target_os = "linux"))]
-            File::from(folder).sync_all()?;
-        }
-        Ok(())
-    }
-
-    /// The size of the disk, or of the largest one: a folder that the user has named may be on
-    /// another disk. Nothing that is larger can arrive.
-    pub(crate) fn size(&self) -> u64 {
-        self.largest(|disk| disk.size)
-    }
-
-    /// The largest of these numbers.
-    fn largest(&self, bytes: impl Fn(Space) -> u64) -> u64 {
-        let named = self.selection.literals().filter_map(|path| self.folder(path, false).ok());
-        let bytes = |folder: &OwnedFd| Space::of_open(folder).map_or(0, &bytes);
-        named.map(|folder| bytes(&folder)).chain([bytes(&self.top)]).max().unwrap_or(0)
-    }
-
     /// Gets the files of a manifest from the other end, and tells it how that has ended.
     pub(crate) async fn fetch(
         &self,
@@ -220,6 +197,8 @@ impl Destination {
         ends.1.message(&ToSource::Manifest(hash)).await?;
         let (bytes, manifest) = manifest(&mut ends.0, hash, disk).await?;
         self.note_replaced(&bytes);
+        let private_folders = PrivateFolders::read(&bytes).renamed(|path| self.local(path));
+        self.state.lock().private_folders = private_folders;
         // Nothing has been written yet.
         self.selection.check(&manifest)?;
         let asked = Arc::new(());
@@ -255,35 +234,6 @@ impl Destination {
         let Some(name) = &self.renamed else { return path.to_vec() };
         let rest = path.iter().position(|byte| *byte == b'/').map_or(&[][..], |at| &path[at..]);
         [name, rest].concat()
-    }
-
-    /// Opens a folder, and creates it if that is wanted.
-    fn folder(&self, path: &[u8], create: bool) -> io::Result<OwnedFd> {
-        let mut at = self.top.as_fd().try_clone_to_owned()?;
-        let mut end = 0;
-        for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            end += name.len() + usize::from(end > 0);
-            let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY;
-            let flags = match self.selection.names(&path[..end]) {
-                true => flags,
-                false => flags | OFlags::NOFOLLOW,
-            };
-            at = match openat(&at, name, flags, Mode::empty()) {
-                Err(Errno::NOENT) if create => {
-                    mkdirat(&at, name, Mode::from_raw_mode(0o777))?;
-                    let new = openat(&at, name, flags, Mode::empty())?;
-                    self.give(&new)?;
-                    new
-                }
-                Err(Errno::NOTDIR | Errno::LOOP) => {
-                    let told =
-                        format!("{} is a file or a link here", printable_bytes(&path[..end]));
-                    return Err(io::Error::new(io::ErrorKind::NotADirectory, told));
-                }
-                opened => opened?,
-            };
-        }
-        Ok(at)
     }
 
     /// Whether a file or link is here with the content of this entry.

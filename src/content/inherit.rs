@@ -12,6 +12,7 @@ use serde_bytes::ByteBuf;
 use super::checksums::Checksums;
 use super::fetch::{FetchError, manifest, receive_all};
 use super::incoming::{Incoming, Target};
+use super::private_folders::PrivateFolders;
 use super::selection::Selection;
 use super::store::{Folders, Store};
 use crate::fs::below::open_file_below;
@@ -29,6 +30,7 @@ const DIRECT_MIN: u64 = 4 * 1024 * 1024;
 pub(crate) struct Inherited {
     /// The changes to the files of its job.
     pub(crate) changes: Manifest,
+    pub(super) private_folders: PrivateFolders,
     /// The folder of a task, and the path in it, for contents that are not in the store.
     direct: HashMap<FileHash, (PathBuf, ByteBuf)>,
     /// The store keeps their contents.
@@ -103,7 +105,7 @@ impl Merge {
 
     /// Gets the manifest that the other end has offered.
     pub(crate) async fn list(
-        &self,
+        &mut self,
         hash: FileHash,
         store: &Store,
         ends: &mut Ends,
@@ -112,8 +114,9 @@ impl Merge {
             return Err(ManifestError::TooMany(self.claims.len()).into());
         }
         ends.1.message(&ToSource::Manifest(hash)).await?;
-        let (_, results) = manifest(&mut ends.0, hash, &store.disk).await?;
+        let (bytes, results) = manifest(&mut ends.0, hash, &store.disk).await?;
         Selection::everything().check(&results)?;
+        self.inherited.private_folders.add(PrivateFolders::read(&bytes));
         Ok(results)
     }
 

@@ -93,6 +93,22 @@ async fn copy(store: &Store, hash: FileHash, serve: &Serve) -> Result<PathBuf, C
 }
 
 #[tokio::test]
+async fn the_private_folders_of_a_stored_manifest_are_private_in_the_copy() {
+    let place = place();
+    let folder = |path: &str| Entry::new(path, Kind::Folder);
+    let manifest = Manifest::from(vec![folder("keys"), folder("open")]);
+    let mut private = PrivateFolders::default();
+    private.note(b"keys", 0o700_u32);
+    let (bytes, manifest) = (private.encode(&manifest).into(), Arc::new(manifest));
+    let serve = Serve { bytes, manifest, ..files(&place.source, &[]).1 };
+    let hash = hash(&serve.bytes);
+    transfer(&mut Fetch::new(place.store.clone(), hash), &serve).await.0.unwrap();
+    let copied = copy(&place.store, hash, &serve).await.unwrap();
+    let mode = |name| fs::metadata(copied.join(name)).unwrap().permissions().mode() & 0o777;
+    assert_eq!([mode("keys"), mode("open")], [0o700, mode(".")]);
+}
+
+#[tokio::test]
 async fn each_content_is_sent_once() {
     let place = place();
     let large = vec![7; 300_000];

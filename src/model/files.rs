@@ -96,7 +96,9 @@ impl From<Vec<Entry>> for Manifest {
 
 /// Decodes a list, but no more than [`ENTRIES_MAX`] items: they take ten times the memory of their
 /// bytes.
-fn limited<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+pub(crate) fn limited<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
     struct Items<T>(PhantomData<T>);
 
     impl<'de, T: Deserialize<'de>> Visitor<'de> for Items<T> {
@@ -155,7 +157,7 @@ pub enum Kind {
         /// Whether it can be executed.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         executable: bool,
-        /// Whether only its owner may read it. No other permission travels.
+        /// Whether only its owner may read it. No other permission of a file travels.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         private: bool,
     },

@@ -343,3 +343,18 @@ async fn a_job_gets_only_contents_that_its_own_node_has() {
     assert!(told.contains("`file` is not as it was when the job was submitted"), "{told}");
     mesh.stop().await.unwrap();
 }
+
+/// Parsl refuses certificates in a directory that others may enter.
+#[deadline::test]
+async fn a_private_directory_is_private_in_the_job() {
+    let mesh = mesh(&[("alpha", "none"), ("beta", "none")]).await;
+    let root = project(&mesh, "project", &[("keys/in/a", "1"), ("open/b", "2")]);
+    // The second job takes over the copies of the first.
+    for mode in [0o700, 0o755] {
+        fs::set_permissions(root.join("keys"), fs::Permissions::from_mode(mode)).unwrap();
+        let line = ["--node", "alpha", "--", "stat", "-c%a", "keys", "keys/in", "open"];
+        let output = run(&mesh.nodes[1], &root, &line).await;
+        assert_eq!(text(&output.stdout), format!("{mode:o}\n755\n755\n"));
+    }
+    mesh.stop().await.unwrap();
+}

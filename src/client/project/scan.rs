@@ -19,7 +19,7 @@ pub(in crate::client) use self::inherited::Inherited;
 pub(super) use self::stream::{has_more_than, stream_data};
 use super::rules::{Decision, GIT, OWN, Rules};
 use crate::client::Error;
-use crate::content::map_parallel;
+use crate::content::{PrivateFolders, map_parallel, may_follow};
 use crate::fs::stamp::Stamp;
 use crate::model::files::{ENTRIES_MAX, join, portable_link, split};
 use crate::model::folder::resolve;
@@ -34,10 +34,6 @@ const OPEN_MAX: usize = 64;
 /// How the reason begins for which a link is left out.
 pub(in crate::client) const LINK_TO: &str = "link to ";
 
-/// Folders with keys. A link in a data set that somebody else has made must not send them.
-const PRIVATE: [&str; 4] = [".aws", ".config", ".gnupg", ".ssh"];
-const SYSTEM: [&str; 3] = ["/etc", "/proc", "/sys"];
-
 /// What a project consists of.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Scan {
@@ -50,6 +46,8 @@ pub(in crate::client) struct Scan {
     pub(super) excluded: BTreeSet<Vec<u8>>,
     /// The folders of a project that have a `.git` which is not sent, the topmost first.
     pub(super) repositories: Vec<Vec<u8>>,
+    /// Empty for data, which all tasks of a node can share.
+    pub(super) private_folders: PrivateFolders,
     /// What has become of the earlier results.
     pub(in crate::client) results: Chosen,
 }
@@ -302,6 +300,9 @@ impl<'a> Search<'a> {
         if kind.is_dir() {
             let Some(found) = unless_gone(&at, at.metadata())? else { return Ok(()) };
             let at = self.root.join(OsStr::from_bytes(&path));
+            if self.is_project {
+                self.scan.private_folders.note(&path, found.mode());
+            }
             self.scan.found.push(Found::new(path, &found));
             self.folders.push(Folder { at, path: Vec::new(), rules, left_out: None });
         } else if kind.is_file() {
@@ -361,12 +362,8 @@ impl<'a> Search<'a> {
             return None;
         }
         let target = at.canonicalize().ok()?;
-        let is_above = at.parent()?.canonicalize().ok()?.starts_with(&target);
-        let is_private = target.iter().any(|name| PRIVATE.iter().any(|it| name == *it))
-            || SYSTEM.iter().any(|folder| target.starts_with(folder))
-            || PRIVATE.iter().any(|name| target.join(name).exists());
-        let found = target.metadata().ok().filter(|found| found.is_dir() || found.is_file());
-        found.filter(|_| !is_above && !is_private)
+        let is_allowed = may_follow(&at.parent()?.canonicalize().ok()?, &target);
+        target.metadata().ok().filter(|found| is_allowed && (found.is_dir() || found.is_file()))
     }
 
     fn leave_out(&mut self, path: &[u8], at: PathBuf, kind: FileType, why: String) {

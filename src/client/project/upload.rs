@@ -20,9 +20,8 @@ use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
 use crate::client::start_files::StartFiles;
 use crate::clock;
-use crate::content::{self, Open, Request, Serve, hash, opener, rate_and_rest};
+use crate::content::{self, Open, PrivateFolders, Request, Serve, hash, opener, rate_and_rest};
 use crate::fs::lane::Lane;
-use crate::model::cbor;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::text::printable;
 use crate::model::time::Duration;
@@ -151,10 +150,10 @@ impl Upload<'_> {
         root: &Path,
         found: Scan,
     ) -> Result<(FileHash, Arc<Manifest>, End), Error> {
-        let folder = root.to_owned();
+        let (folder, private) = (root.to_owned(), found.private_folders.clone());
         let (sources, manifest) = self.reading(root, move || Sources::read(folder, found)).await?;
         let open = opener(move |entry| std::fs::File::open(sources.find(&entry.path)));
-        self.send_contents(manifest, open).await
+        self.send_contents(manifest, &private, open).await
     }
 
     /// Does work that reads the files in a folder.
@@ -173,10 +172,11 @@ impl Upload<'_> {
     pub(super) async fn send_contents(
         &self,
         manifest: Manifest,
+        private: &PrivateFolders,
         open: Open,
     ) -> Result<(FileHash, Arc<Manifest>, End), Error> {
         manifest.check().map_err(|error| Error::usage(error.to_string()))?;
-        let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
+        let bytes: Arc<[u8]> = private.encode(&manifest).into();
         let hash = hash(&bytes);
         let serve = Serve { bytes, manifest: Arc::new(manifest), open, disk: Lane::new(1) };
         let serve = Arc::new(serve);

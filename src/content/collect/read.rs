@@ -187,7 +187,7 @@ impl Source {
         manifest: Manifest,
         disk: Lane,
     ) -> (FileHash, Serve) {
-        let mut bytes = cbor::encode(&manifest);
+        let mut bytes = found.private_folders.encode(&manifest);
         let replaced = found.replaced.as_ref().map(cbor::encode).unwrap_or_default();
         if (bytes.len() + replaced.len()) as u64 <= MANIFEST_MAX {
             bytes.extend(replaced);

@@ -105,7 +105,9 @@ impl Destination {
             .is_some_and(|own| own.stamp == Stamp::from(found).version())
         {
             None
-        } else if guard.unsent.iter().any(|unsent| is_in_or_at(here, unsent)) {
+        } else if guard.unsent.iter().any(|unsent| is_in_or_at(here, unsent))
+            || self.link_above(here).is_some()
+        {
             Some(Kept::Unsent)
         } else {
             (is_special(found) || Stamp::from(found).changed_at() >= guard.since)

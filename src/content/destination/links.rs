@@ -5,7 +5,7 @@ use std::io;
 use rustix::fs::{AtFlags, symlinkat, unlinkat};
 
 use super::{Destination, explain, set_time};
-use crate::model::files::{Entry, Kind, Manifest, split};
+use crate::model::files::{Entry, Kind, Manifest, split, stays_inside};
 use crate::model::folder::resolve;
 
 impl Destination {
@@ -31,12 +31,15 @@ impl Destination {
             let target = target.filter(|it| self.selection.takes(it)).map(|it| self.local(&it));
             let path = self.local(path);
             // With another name above it, the link may lead to other files.
-            let stays = target.is_some() && target == resolve(split(&path).0, to);
+            let target = target.filter(|it| Some(it) == resolve(split(&path).0, to).as_ref());
             let write = || {
                 let (folder, new) = (self.folder(split(&path).0, true)?, self.new_name());
                 if self.has(&folder, split(&path).1, kind) {
                     return Ok(());
                 }
+                // Behind a link of the user, `..` leads to other files.
+                let behind = self.link_above(split(&path).0).map_or(0, |link| link.len() + 1);
+                let stays = target.is_some() && stays_inside(&path[behind..], to);
                 // A program that writes there later would change other files of the user.
                 if !stays {
                     let why = "a link to something that is not copied";

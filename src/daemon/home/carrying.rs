@@ -163,7 +163,7 @@ async fn get(
     };
     let given = all.read(*files).await?.unwrap_or_default();
     let merged = Latest { manifest: &manifest, left_out: &left_out };
-    let merged = all.add_merged(merged.merge(&before, &given)).await?;
+    let merged = all.add_merged(merged.merge(&before, &given), hash).await?;
     Ok(Some(merged).filter(|merged| carried.latest != Some(*merged)))
 }
 
