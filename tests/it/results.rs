@@ -1,6 +1,7 @@
 //! The files that a job creates come back to its user.
 
 use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
@@ -205,11 +206,11 @@ async fn files_are_copied_between_a_job_and_any_machine_of_its_user() {
     assert!(here.join("runs/empty").is_dir());
     // Only regular files are replaced.
     fs::write(here.join("real.pt"), "longer than before").unwrap();
-    std::os::unix::fs::symlink("real.pt", here.join("link.pt")).unwrap();
+    symlink("real.pt", here.join("link.pt")).unwrap();
     let (code, _, told) = call(beta, &["cp", "llama:runs/b.pt", "link.pt"]).await;
     assert_eq!((code, read(here.join("real.pt"))), (0, "two\n".into()), "{told}");
     assert!(here.join("link.pt").is_symlink());
-    std::os::unix::fs::symlink("real.pt", here.join("a.pt")).unwrap();
+    symlink("real.pt", here.join("a.pt")).unwrap();
     let (code, _, told) = call(beta, &["cp", "llama:runs/1/a.pt", "."]).await;
     assert_eq!((code, read(here.join("real.pt"))), (0, "one\n".into()), "{told}");
     assert!(here.join("a.pt").is_symlink());
@@ -503,5 +504,151 @@ async fn early_results_stand_in_the_way_of_no_others() {
     let found = ["file/x", "folder", "same"].map(|it| read(root.join("runs").join(it)));
     assert_eq!(found, ["2\n", "2\n", "1\n"], "{waited:?}");
     assert!(!root.join("runs/old").exists());
+    mesh.stop().await.unwrap();
+}
+
+/// The job for `pull` and the options for the next time, from the hint about written files.
+fn advice(output: &Output) -> (String, Vec<String>) {
+    let told = text(&output.stderr);
+    let (_, advice) = told.split_once("gpuvine pull ").unwrap_or_else(|| panic!("{told}"));
+    let (job, options) = advice.trim_end().split_once(" (or next time: ").unwrap();
+    (job.into(), shlex::split(options.strip_suffix(')').unwrap()).unwrap())
+}
+
+/// Before the fix, the hint named only the first path, such as `mlflow.db` without `mlruns/`.
+#[deadline::test]
+#[ignore = "slow"]
+async fn each_advice_about_written_files_brings_all_of_them() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let cases: [(&[&str], &str); 4] = [
+        (&["mlflow.db", "mlruns/1/model"], "--out mlflow.db --out mlruns"),
+        (&["../up", "-v", "a [1]", "~"], "--out ../up --out ./-v --out a [[]1[]] --out ~"),
+        (&["1", "2", "3", "4", "5", "6", "7", "../z"], "--out .."),
+        (&["a\u{200b}b"], "--out ."),
+    ];
+    for (number, (paths, expected)) in cases.into_iter().enumerate() {
+        let [first, second] = ["pulled", "named"].map(|name| {
+            let files = [(".git/HEAD", ""), ("src/train", "")];
+            crate::files::project(&mesh, &format!("{name}{number}"), &files).join("src")
+        });
+        let words = shlex::try_join(paths.iter().copied()).unwrap();
+        let script =
+            format!("for f in {words}; do mkdir -p \"$(dirname \"./$f\")\"; echo 1 > \"$f\"; done");
+        let (job, options) = advice(&run(alpha, &first, &[], &script).await);
+        assert_eq!(options.join(" "), expected);
+        let options: Vec<&str> = options.iter().map(String::as_str).collect();
+        let pulled = gpuvine(alpha, &first, &["pull", &job]).await;
+        let named = run(alpha, &second, &options, &script).await;
+        for (output, start) in [(pulled, first), (named, second)] {
+            assert_eq!(code(&output), 0, "{}", text(&output.stderr));
+            for path in paths {
+                assert_eq!(read(start.join(path)), "1\n");
+            }
+        }
+    }
+    mesh.stop().await.unwrap();
+}
+
+/// Before the fix, `pull` refused the id of the element that the hint had named.
+#[deadline::test]
+async fn the_advice_for_an_element_is_about_its_array() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let root = project(&mesh, &[("train", "")]);
+    run(alpha, &root, &["-Jsweep", "--array", "0-1"], "echo 1 > $SLURM_ARRAY_TASK_ID").await;
+    gpuvine(alpha, &root, &["wait", "sweep"]).await;
+    let (job, options) = advice(&gpuvine(alpha, &root, &["wait", "sweep.1"]).await);
+    assert_eq!(options, ["--out", "."]);
+    assert_eq!(code(&gpuvine(alpha, &root, &["pull", &job]).await), 0);
+    assert_eq!(["0", "1"].map(|name| read(root.join(name))), ["1\n"; 2]);
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn results_arrive_behind_a_link_to_another_disk() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let root = project(&mesh, &[("runs/log", "")]);
+    let disk = crate::files::project(&mesh, "disk", &[("a/old", "mine"), ("b/old", "mine")]);
+    symlink(disk.join("a"), root.join("artifacts")).unwrap();
+    symlink("../../disk/b", root.join("runs/large")).unwrap();
+    let write =
+        |folder: &str| format!("mkdir -p {folder}/1; echo 1 | tee {folder}/1/new {folder}/old");
+    let (job, _) = advice(&run(alpha, &root, &[], &write("artifacts")).await);
+    let pulled = gpuvine(alpha, &root, &["pull", &job]).await;
+    let script = format!("{}; ln -s ../log runs/large/up", write("runs/large"));
+    let named = run(alpha, &root, &["--out", "runs"], &script).await;
+    for (output, folder) in [(pulled, "a"), (named, "b")] {
+        let told = text(&output.stderr);
+        assert_eq!(code(&output), 0, "{told}");
+        assert_eq!(read(disk.join(folder).join("1/new")), "1\n");
+        // The job has not seen this file.
+        assert_eq!(read(disk.join(folder).join("old")), "mine");
+        assert!(told.contains("/old.job-"), "{told}");
+    }
+    assert!(root.join("artifacts").is_symlink() && !disk.join("b/up").is_symlink());
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn no_result_is_written_through_a_link_to_keys_or_to_the_project() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let root = project(&mesh, &[("train", "")]);
+    let home = crate::files::project(&mesh, "ada", &[(".ssh/id", ""), ("code/.git/HEAD", "")]);
+    let (job, _) = advice(&run(alpha, &root, &[], "mkdir linked; echo 1 > linked/new").await);
+    let unmounted = mesh.root().join("unmounted");
+    let inside = [root.join(".git"), root.clone(), mesh.root().to_owned()];
+    let outside = [home.join(".ssh"), home.join("code/.git"), home, unmounted];
+    for target in inside.into_iter().chain(outside) {
+        symlink(&target, root.join("linked")).unwrap();
+        let told = text(&gpuvine(alpha, &root, &["pull", &job]).await.stderr);
+        assert!(told.contains("linked is a file or a link here; move it away, or"), "{told}");
+        assert!(!target.join("new").exists());
+        fs::remove_file(root.join("linked")).unwrap();
+    }
+    assert_eq!(code(&gpuvine(alpha, &root, &["pull", &job, "--to", "other"]).await), 0);
+    assert_eq!(read(root.join("other/linked/new")), "1\n");
+    mesh.stop().await.unwrap();
+}
+
+/// An offline run names the files of its tables and models by their paths in that directory.
+#[deadline::test]
+async fn what_wandb_keeps_for_an_upload_comes_back_with_its_run() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let root = project(&mesh, &[("train", "")]);
+    let stage = "d=${WANDB_DATA_DIR:?}/artifacts/staging; mkdir -p $d; echo 1 > $d/model";
+    let cases: [(&[&str], &str); 3] = [
+        (&["--out", "wandb"], "wandb"),
+        (&["--out", "logs", "-e", "WANDB_DIR=logs"], "logs/wandb"),
+        (&["--out", "mine", "-e", "WANDB_DATA_DIR=mine"], "mine"),
+    ];
+    for (options, folder) in cases {
+        let told = text(&run(alpha, &root, options, stage).await.stderr);
+        assert_eq!(read(root.join(folder).join("artifacts/staging/model")), "1\n", "{told}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_private_directory_of_a_job_is_private_here_and_in_the_next_job() {
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let alpha = &mesh.nodes[0];
+    let root = project(&mesh, &[("train", "")]);
+    let make =
+        "umask 022; mkdir -p runs/open; mkdir -m700 runs/keys runs/empty; echo > runs/keys/a";
+    assert_eq!(code(&run(alpha, &root, &["-dJfirst"], make).await), 0);
+    let list = "stat -c%a runs/keys runs/empty runs/open";
+    let next = run(alpha, &root, &["--after", "first"], list).await;
+    assert_eq!(text(&next.stdout), "700\n700\n755\n", "{}", text(&next.stderr));
+    for line in [&["pull", "first"][..], &["cp", "first:runs", "copy"]] {
+        assert_eq!(code(&gpuvine(alpha, &root, line).await), 0);
+    }
+    let mode = |path: &str| fs::metadata(root.join(path)).unwrap().permissions().mode() & 0o777;
+    assert_eq!(["runs/keys", "runs/empty", "copy/keys"].map(mode), [0o700; 3]);
+    assert_eq!(mode("runs/open"), mode(".git"));
     mesh.stop().await.unwrap();
 }

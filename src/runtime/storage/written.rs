@@ -1,5 +1,7 @@
 //! Names the files that a task has written, for a user who has not asked for them with `--out`.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 
@@ -12,8 +14,9 @@ use super::task_folders::walk;
 use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
 use crate::model::files::{is_in_or_at, join};
+use crate::model::id::split_element;
 use crate::model::task::TaskId;
-use crate::model::text::{escape_glob, printable_bytes};
+use crate::model::text::{escape_glob, is_printable, printable_bytes};
 use crate::runtime::environment::team::HOST_FILE;
 
 /// Most paths that are named.
@@ -25,17 +28,18 @@ const SEEN_MAX: usize = 1_000_000;
 struct Search<'a> {
     task: &'a WorkFolder,
     seen: usize,
-    found: Vec<ByteBuf>,
+    /// The first paths, each with the number of folders that it goes up.
+    found: BTreeSet<(Reverse<usize>, ByteBuf)>,
 }
 
 impl WorkFolder {
     /// The files that the task has written, or the topmost folders with them, relative to where it
     /// has started. Those of folders end with `/`. One more than are named, if there are so many.
+    /// Those that go furthest up come first, so the first one shows which folder contains all.
     pub(crate) fn written(&self) -> Vec<ByteBuf> {
-        let mut search = Search { task: self, seen: 0, found: Vec::new() };
+        let mut search = Search { task: self, seen: 0, found: BTreeSet::new() };
         search.look(&self.top.folder, b"", 0);
-        search.found.sort_unstable();
-        search.found
+        search.found.into_iter().map(|(_, path)| path).collect()
     }
 }
 
@@ -47,7 +51,7 @@ impl Search<'_> {
         for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
             let name = entry.file_name().to_bytes();
             self.seen += 1;
-            if self.seen > SEEN_MAX || self.found.len() > NAMED_MAX {
+            if self.seen > SEEN_MAX {
                 break;
             }
             // Git and installers write these.
@@ -78,8 +82,12 @@ impl Search<'_> {
             }
             if is_written {
                 let below = start[path.len()..].split(|byte| *byte == b'/');
-                let up = "../".repeat(below.filter(|name| !name.is_empty()).count());
-                self.found.push([up.as_bytes(), name, end.as_bytes()].concat().into());
+                let up = below.filter(|name| !name.is_empty()).count();
+                let written = ["../".repeat(up).as_bytes(), name, end.as_bytes()].concat();
+                self.found.insert((Reverse(up), written.into()));
+                if self.found.len() > NAMED_MAX + 1 {
+                    self.found.pop_last();
+                }
             }
         }
         false
@@ -88,16 +96,43 @@ impl Search<'_> {
 
 /// Tells the user of a job about these paths. `None` if there are none.
 pub(crate) fn tell_written(job: &str, paths: &[ByteBuf]) -> Option<String> {
+    if paths.is_empty() {
+        return None;
+    }
     let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
     let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
-    let quoted = |word: &str| shlex::try_quote(word).map(String::from).unwrap_or_default();
-
-    let first = quoted(&escape_glob(names.first()?.trim_end_matches('/')));
+    let each: Option<Vec<String>> = paths.iter().map(|path| out_option(path)).collect();
+    // `pull` and `--out` apply to a whole array, whose other elements have written other files.
+    let array = split_element(job).map(|(array, _)| array);
+    let job = array.unwrap_or(job);
+    let options = match each.filter(|_| more.is_empty() && array.is_none()) {
+        Some(each) => each.join(" "),
+        None => format!("--out {}", folder_with(paths)),
+    };
     Some(format!(
         "the job has written {}{more} on its node; to get that: gpuvine pull {job} (or next time: \
-         --out {first})",
+         {options})",
         names.join(", "),
     ))
+}
+
+/// The option that brings this path, for a shell. `None` if its name cannot be printed.
+fn out_option(path: &[u8]) -> Option<String> {
+    let path = str::from_utf8(path).ok().filter(|path| is_printable(path))?;
+    // Otherwise it would be taken for an option.
+    let here = if path.starts_with('-') { "./" } else { "" };
+    let pattern = format!("{here}{}", escape_glob(path.trim_end_matches('/')));
+    Some(format!("--out {}", shlex::try_quote(&pattern).ok()?))
+}
+
+/// The folder that contains all of these paths: `.`, `..`, or one further up.
+fn folder_with(paths: &[ByteBuf]) -> String {
+    let up =
+        |path: &ByteBuf| path.split(|byte| *byte == b'/').take_while(|it| *it == b"..").count();
+    match paths.iter().map(up).max() {
+        None | Some(0) => ".".into(),
+        Some(up) => vec![".."; up].join("/"),
+    }
 }
 
 impl TaskFiles {

@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::OnceLock;
 
@@ -24,6 +24,7 @@ use super::directory::enter_directory;
 use super::login;
 use super::output_pipes::Drain;
 use crate::model::access::LoginName;
+use crate::model::compat::variables::PROJECT_DIR;
 use crate::model::grant::Refusal;
 use crate::model::task::{Outcome, Unprepared};
 use crate::model::text::printable_bytes;
@@ -35,6 +36,9 @@ use crate::runtime::protocol::{STDIN_MAX, Start, node_failure};
 use crate::runtime::storage::task_folders::WORK;
 use crate::runtime::storage::task_state::make_dir;
 use crate::runtime::{IN_CONTAINER, INSIDE, TERMINAL};
+
+/// See [`wandb_folder`].
+const WANDB_DATA: &str = "WANDB_DATA_DIR";
 
 /// The process of the task's command.
 pub(super) struct Child {
@@ -207,8 +211,9 @@ impl Child {
 }
 
 /// How early the system kills a task that has asked for this much memory, in thousandths of all
-/// memory (proc_pid_oom_score_adj(5)). Tasks that have asked for none die first. The others get
-/// just enough to die before their supervisor when they reach their own limit.
+/// memory (proc_pid_oom_score_adj(5)). Tasks that have asked for none die first, and the fork
+/// server orders them by their size. The others get just enough to die before their supervisor when
+/// they reach their own limit.
 fn score(memory_bytes: u64) -> u64 {
     const SUPERVISOR_BYTES: u64 = 64 << 20;
     (1_000 * SUPERVISOR_BYTES).checked_div(memory_bytes).map_or(1_000, |score| score.clamp(1, 500))
@@ -330,7 +335,20 @@ fn in_task(process: &mut Command, start: &Start, index: Option<u32>) {
     let env = start.env.iter().chain(of_element.iter().flatten());
     process.env_clear().envs(env.map(|(name, set)| (os(name), os(set))));
     process.envs(start.home.as_ref().map(|home| ("HOME", os(home))));
-    process.current_dir(start.command.chdir.as_ref().map_or(&*private, |it| Path::new(os(it))));
+    let directory = start.command.chdir.as_ref().map_or(&*private, |it| Path::new(os(it)));
+    process.envs(wandb_folder(start, directory).map(|folder| (WANDB_DATA, folder)));
+    process.current_dir(directory);
+}
+
+/// Where wandb keeps logged tables and models until they are uploaded: beside its runs, if those
+/// are in a copy of the project. By default they would stay in the home on this node, and an
+/// offline run would come back without them. `directory` is where the command starts.
+fn wandb_folder(start: &Start, directory: &Path) -> Option<PathBuf> {
+    if start.command.files.is_none() || start.variable(WANDB_DATA).is_some() {
+        return None;
+    }
+    let runs = directory.join(start.variable("WANDB_DIR").unwrap_or_default());
+    runs.starts_with(start.variable(PROJECT_DIR)?).then(|| runs.join("wandb"))
 }
 
 /// The process to start for the task's command.
