@@ -10,8 +10,10 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// Variables that lead to installed packages.
-const OF_PACKAGES: [&str; 11] = [
+const OF_PACKAGES: [&str; 13] = [
     "PATH",
+    "CONDA_DEFAULT_ENV",
+    "CONDA_ENVS_PATH",
     "CONDA_PREFIX",
     "LD_LIBRARY_PATH",
     "MAMBA_ROOT_PREFIX",
@@ -31,6 +33,9 @@ const NAMESPACES: [(&str, &str); 5] =
 /// Marks the processes of a task.
 const MARK: &str = "GPUVINE_TASK";
 
+/// The first argument of the process that runs the command of a task in a terminal.
+const TERMINAL: &[u8] = b"__terminal";
+
 /// What a command in the task needs to be where the task's own command is.
 #[derive(Debug)]
 pub(super) enum CommandLocation {
@@ -47,7 +52,8 @@ impl CommandLocation {
         if has_container {
             return container();
         }
-        let mut variables = command.to_str().map(environ).unwrap_or_default();
+        let command = command.to_string_lossy();
+        let mut variables = environ(&in_terminal(&command).unwrap_or_else(|| command.to_string()));
         variables.retain(|(name, _)| OF_PACKAGES.iter().any(|it| name == it));
         Some(Self::Here(variables))
     }
@@ -92,14 +98,29 @@ impl CommandLocation {
     }
 }
 
-/// The container of this task: container engines set a variable in it.
-fn container() -> Option<CommandLocation> {
-    let own = std::env::var_os(MARK);
+/// The ids of all processes, in order.
+fn processes() -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut processes: Vec<u32> =
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     processes.sort_unstable();
-    processes.into_iter().find_map(|process| {
+    processes
+}
+
+/// The child of a process that only provides a terminal. Only that child has the packages.
+fn in_terminal(process: &str) -> Option<String> {
+    let line = fs::read(format!("/proc/{process}/cmdline")).ok()?;
+    line.split(|byte| *byte == 0).nth(1).filter(|purpose| *purpose == TERMINAL)?;
+    let parent = format!("\nPPid:\t{process}\n");
+    processes().iter().map(u32::to_string).find(|other| {
+        fs::read_to_string(format!("/proc/{other}/status")).is_ok_and(|it| it.contains(&parent))
+    })
+}
+
+/// The container of this task: container engines set a variable in it.
+fn container() -> Option<CommandLocation> {
+    let own = std::env::var_os(MARK);
+    processes().into_iter().find_map(|process| {
         let variables = environ(&process.to_string());
         let value = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| &it.1);
         let is_ours = value("container").is_some() && value(MARK) == own.as_ref();

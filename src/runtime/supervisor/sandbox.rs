@@ -7,7 +7,7 @@
 //! Data that the task reads is mounted in its private folder. The supervisor accesses the real
 //! state folder through a descriptor that it opened before. A task can open only the device files
 //! of its own GPUs (`gpu_files.rs`), has its own `/tmp` (`private.rs`), and finds its project at
-//! the user's path (`project_path.rs`).
+//! the user's path (`project_path.rs`). Its login shells keep its `PATH` (`profile.rs`).
 //!
 //! Each task gets a copy of the supervisor's mount namespace, so all its mounts end at once.
 //!
@@ -20,6 +20,7 @@ mod mounts;
 mod names;
 mod overlay;
 mod private;
+mod profile;
 mod project_path;
 
 use std::ffi::{OsStr, OsString};
@@ -217,6 +218,10 @@ impl Sandbox {
         if start.command.options().steps.is_some() {
             cover_slurm(&shown_program(start.tasks()).join("gpuvine"));
         }
+        if start.command.image.is_none() {
+            // Only login shells need it, and a node may have no such file.
+            let _ = profile::show(&self.shown, start.tasks());
+        }
         if !start.hosts.is_empty()
             && let Ok(machine) = fs::read_to_string(HOSTS)
         {
@@ -243,7 +248,7 @@ impl Sandbox {
         Ok(is_private)
     }
 
-    /// Shows the copy of the task's project, or its data, at another path.
+    /// Shows the copy of the task's project, its data or a file of its data at another path.
     ///
     /// # Errors
     /// Why that is not possible. The task can run without it.
