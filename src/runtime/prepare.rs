@@ -22,7 +22,9 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 
 pub(super) use self::beginning::Beginning;
 use self::image::Container;
-pub(crate) use self::packages::{CUDA_FOR_CONDA, INSTALLER, UV_MIN, find_installer, is_for_conda};
+pub(crate) use self::packages::{
+    CUDA_FOR_CONDA, INSTALLER, UV_MIN, conda_name, find_installer, is_for_conda,
+};
 use super::environment::Variable;
 use super::os::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
@@ -82,6 +84,15 @@ const OFFLINE: &str = "it does not reach the network, or not this address";
 const CERTIFICATES: &str =
     "hint: add e.g. `-e SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt`, a file of the node";
 
+/// What uv says if the code that builds a package has failed.
+const BUILD_FAILED: &str = "build backend returned an error";
+
+/// What helps if that code needs another package, and uv has no name for its own advice.
+const FOR_BUILD: &str = "hint: if a package needs the missing module for its build, list it as \
+    `NAME @ PATH` or `NAME @ URL`, and add `NAME = [\"MODULE\"]` under \
+    `[tool.uv.extra-build-dependencies]` in pyproject.toml; for your own package, add the module \
+    to `build-system.requires`\n";
+
 /// Most characters of what a tool says.
 const SAID_MAX: usize = 300;
 
@@ -135,8 +146,8 @@ impl PrepareError {
     }
 }
 
-/// Replaces the hint of uv to add an option: users of a job cannot do that. Leaves out the log that
-/// micromamba prints with some errors.
+/// Replaces the hints of uv to add an option: users of a job cannot do that. Adds a missing hint
+/// for a failed build. Leaves out the log that micromamba prints with some errors.
 fn replace_hint(told: &str) -> String {
     let is_hint = |line: &str| line.starts_with("hint: ") && line.contains("TLS certificates");
     let is_log = |line: &str| {
@@ -145,9 +156,12 @@ fn replace_hint(told: &str) -> String {
     };
     let lines = told
         .split('\n')
-        .filter(|line| !is_log(line))
+        .filter(|line| !is_log(line) && !line.starts_with("or `uv pip install"))
         .map(|line| if is_hint(line) { CERTIFICATES } else { line });
-    lines.collect::<Vec<_>>().join("\n")
+    let lacks_hint = told.contains(BUILD_FAILED)
+        && told.contains("ModuleNotFoundError")
+        && !told.contains("hint: ");
+    lines.collect::<Vec<_>>().join("\n") + if lacks_hint { FOR_BUILD } else { "" }
 }
 
 /// The last message of a tool, in one line without decoration.
@@ -159,7 +173,18 @@ fn last_message(told: &str) -> String {
     };
     let lines: Vec<&str> = told.lines().collect();
     let start = lines.iter().rposition(is_start).unwrap_or(0);
-    let words = lines[start..].iter().flat_map(|line| line.split_whitespace());
+    // Of a traceback of Python, only the exception after its indented lines counts.
+    let mut traceback = None;
+    let is_outside_traceback = |line: &&&str| {
+        let depth = line.len() - line.trim_start().len();
+        let is_inside = traceback.is_some_and(|first| depth > first);
+        if !is_inside {
+            traceback = line.trim_start().starts_with("Traceback (").then_some(depth);
+        }
+        traceback.is_none()
+    };
+    let lines = lines[start..].iter().filter(is_outside_traceback);
+    let words = lines.flat_map(|line| line.split_whitespace());
     let is_word = |word: &&str| word.contains(char::is_alphanumeric);
     let said = words.filter(is_word).collect::<Vec<_>>().join(" ").replace(" cause: ", ": ");
     let said = said.replace(" hint: ", "; ");

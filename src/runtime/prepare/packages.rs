@@ -7,6 +7,7 @@
 mod conda;
 mod installers;
 mod kept;
+mod links;
 mod pipenv;
 mod poetry;
 mod pyproject;
@@ -22,6 +23,7 @@ use std::process::Command;
 
 use toml::{Table, Value};
 
+pub(crate) use self::conda::conda_name;
 use self::installers::Installer;
 pub(crate) use self::installers::{INSTALLER, UV_MIN, find_installer};
 use self::kept::{Inventory, Key};
@@ -38,6 +40,10 @@ use crate::runtime::protocol::Start;
 
 /// Variables that a task gets besides its own.
 type Variables = Vec<(OsString, OsString)>;
+
+/// A file in the place of an array. It says that the environment suits only the task that has
+/// installed it.
+const NOT_SHARED: &str = "not-shared";
 
 /// The format of a list of packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,14 +141,9 @@ pub(super) fn install(
     let format = Format::of(list);
     let installer = format.installer().choose(candidates)?;
     let array = std::env::var_os("GPUVINE_ARRAY_ID").filter(|_| sharing::suits_array(list, line));
-    let is_shared = array.is_some();
-    let key = Key::of(list, &installer).filter(|_| !is_shared);
     let mut installation =
-        Installation { installer, cache, list, place: PathBuf::new(), is_shared };
-    let (place, mut variables) = telling(described(list), || match key {
-        Some(key) => installation.take_over(&key),
-        None => installation.in_place(array.or_else(|| std::env::var_os(MARK)).unwrap_or_default()),
-    })?;
+        Installation { installer, cache, list, place: PathBuf::new(), is_shared: false };
+    let (place, mut variables) = telling(described(list), || installation.choose_place(array))?;
     let prefix = installation.prefix(&variables);
     let capability = std::env::var_os(CAPABILITY);
     let can_choose = matches!(format, Format::Pyproject | Format::Requirements);
@@ -152,7 +153,7 @@ pub(super) fn install(
         return Err(PrepareError::Node { what: "use its GPUs for this job".into(), why });
     }
     super::python::stand_in(&prefix, &place.folder.join("bin"))?;
-    if is_shared || place.folder.join(uv_lock::EXPORTED).exists() {
+    if installation.is_shared || place.folder.join(uv_lock::EXPORTED).exists() {
         // `uv run` would install the project of this element for all, or lock it for the mirror.
         variables.push(("UV_NO_SYNC".into(), "1".into()));
     }
@@ -163,11 +164,33 @@ pub(super) fn install(
 }
 
 impl Installation<'_> {
-    /// Installs into the place with this name, unless another task has done that.
-    fn in_place(&mut self, name: OsString) -> Result<(InstallFolder, Variables), PrepareError> {
-        let mut place = InstallFolder::take(self.cache, name)?;
+    /// Uses the environment of this array if that is possible, or else one for this task alone.
+    fn choose_place(
+        &mut self,
+        array: Option<OsString>,
+    ) -> Result<(InstallFolder, Variables), PrepareError> {
+        let shared = array.map(|array| InstallFolder::take(self.cache, array)).transpose()?;
+        if let Some(place) = shared.filter(|place| !place.folder.join(NOT_SHARED).exists()) {
+            self.is_shared = true;
+            return self.in_place(place);
+        }
+        if let Some(key) = Key::of(self.list, &self.installer) {
+            return self.take_over(&key);
+        }
+        self.in_place(InstallFolder::take(self.cache, std::env::var_os(MARK).unwrap_or_default())?)
+    }
+
+    /// Installs into a place, unless another task has done that.
+    fn in_place(
+        &mut self,
+        mut place: InstallFolder,
+    ) -> Result<(InstallFolder, Variables), PrepareError> {
         self.place.clone_from(&place.folder);
+        let before = (self.is_shared && !place.is_ready).then(|| sharing::sources(self.list));
         let variables = self.complete(place.is_ready)?;
+        if before.is_some_and(|before| before != sharing::sources(self.list)) {
+            fs::write(place.folder.join(NOT_SHARED), "")?;
+        }
         place.share()?;
         Ok((place, variables))
     }
@@ -213,6 +236,9 @@ impl Installation<'_> {
     fn complete(&self, is_ready: bool) -> Result<Variables, PrepareError> {
         let format = Format::of(self.list);
         if !is_ready {
+            // uv could otherwise take the wheel that another task with the same path has unpacked.
+            let has_links = !links::packages(self.list).is_empty();
+            let _unpacking = has_links.then(|| self.lock_folder("links")).transpose()?;
             match format {
                 Format::Script => self.script(),
                 Format::UvLock => uv_lock::install(self),
@@ -229,6 +255,9 @@ impl Installation<'_> {
             if !is_ready {
                 self.equip(&self.prefix(&variables))?;
             }
+        }
+        if format == Format::Conda {
+            variables.extend(conda::allow_activation(self)?);
         }
         if !is_ready {
             sharing::leave_cache(&self.environment())?;
@@ -306,6 +335,10 @@ impl Installation<'_> {
         command.args(arguments);
         let asks_index = arguments.contains(&"pip") || arguments.contains(&"sync");
         command.args((asks_index && is_refresh()).then_some("--refresh"));
+        if asks_index && !arguments.contains(&"compile") {
+            let linked = links::packages(self.list);
+            command.args(linked.iter().map(|name| format!("--reinstall-package={name}")));
+        }
         command
     }
 
@@ -363,8 +396,13 @@ impl Installation<'_> {
     /// again, uv accepts a build that is newer than its own start. One task would then lack its
     /// compiled modules, or get the code of the other.
     fn lock_builds(&self) -> io::Result<InstallFolder> {
+        self.lock_folder("build")
+    }
+
+    /// Takes the lock with this purpose for the path of the list's folder.
+    fn lock_folder(&self, purpose: &str) -> io::Result<InstallFolder> {
         let path = blake3::hash(self.folder().canonicalize()?.as_os_str().as_encoded_bytes());
-        InstallFolder::take(self.cache, format!("build-{}", &path.to_hex()[..24]).into())
+        InstallFolder::take(self.cache, format!("{purpose}-{}", &path.to_hex()[..24]).into())
     }
 
     fn script(&self) -> Result<(), PrepareError> {
@@ -382,6 +420,15 @@ impl Installation<'_> {
         let _building = self.lock_builds()?;
         self.run(self.pip_install().args(["-e", "."])).map(drop)
     }
+}
+
+/// Whether all tasks of an array find their copies of the project at the same path. Without a
+/// mount, that path leads through the task's own folder.
+fn has_common_path() -> bool {
+    let is_of_task = |path: &Path| {
+        std::env::var_os(MARK).is_some_and(|task| path.iter().any(|part| part == task))
+    };
+    std::env::current_dir().is_ok_and(|folder| !is_of_task(&folder))
 }
 
 fn is_refresh() -> bool {

@@ -39,7 +39,7 @@ const SIGNS: [&str; 3] = ["python", ".py", ".sh"];
 const PROGRAMS: [&str; 5] = ["just", "make", "pip", "pip3", "uv"];
 
 /// The script `activate` of an environment that has none. It is active from the start.
-const ACTIVATE: &str = "deactivate() { :; }\n";
+pub(super) const ACTIVATE: &str = "deactivate() { :; }\n";
 
 /// A virtual environment, or one of conda.
 pub(super) struct Python<'a> {

@@ -1,16 +1,58 @@
 //! Conda packages: `environment.yml` by micromamba, and `pixi.toml` by pixi.
 
 use std::fs;
+use std::io;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use super::{Format, Installation, Variables};
-use crate::runtime::prepare::{PrepareError, os};
+use crate::runtime::prepare::{PrepareError, os, python};
 
 /// Variables that differ in the shell that activates an environment, but not because of that.
 const OF_SHELL: [&str; 7] = ["_", "OLDPWD", "PS1", "PWD", "SHLVL", "TMPDIR", "XDG_CONFIG_HOME"];
 
 /// Runs the activation in its argument, and prints the resulting variables.
 const ACTIVATE: &str = r#"eval "$1" >&2; exec /usr/bin/env -0"#;
+
+/// The programs `conda` and `mamba` of a job.
+const STAND_IN: &str = include_str!("conda.sh");
+
+/// The folders in which conda, mamba and micromamba look for an environment with a name.
+const NAMED_IN: &str = "CONDA_ENVS_PATH";
+
+/// The name that a conda list gives its environment.
+pub(crate) fn conda_name(list: &str) -> Option<&str> {
+    let value = list.lines().find_map(|line| line.strip_prefix("name:"))?;
+    let name = value.split_whitespace().next()?.trim_matches(['"', '\'']);
+    (name.starts_with(char::is_alphanumeric) && !name.contains('/')).then_some(name)
+}
+
+/// Lets scripts activate the environment by its name, although it is active already, and whether
+/// or not the node has conda. Returns the variables for that.
+pub(super) fn allow_activation(installation: &Installation<'_>) -> io::Result<Variables> {
+    let place = &installation.place;
+    let (named, tools) = (place.join("envs"), place.join("bin"));
+    if !named.exists() {
+        fs::create_dir_all(&tools)?;
+        for program in ["conda", "mamba"].map(|name| tools.join(name)) {
+            fs::write(&program, STAND_IN)?;
+            fs::set_permissions(program, fs::Permissions::from_mode(0o755))?;
+        }
+        // Scripts read these files with `source`, some after asking `conda info --base`.
+        fs::create_dir_all(place.join("etc/profile.d"))?;
+        for file in ["bin/activate", "bin/deactivate", "etc/profile.d/conda.sh"] {
+            fs::write(place.join(file), python::ACTIVATE)?;
+        }
+        fs::create_dir(&named)?;
+        if let Some(name) = conda_name(&String::from_utf8_lossy(&fs::read(installation.list)?)) {
+            symlink(installation.environment(), named.join(name))?;
+        }
+    }
+    let others = std::env::var_os(NAMED_IN);
+    let folders = [named].into_iter().chain(others.iter().flat_map(std::env::split_paths));
+    let folders = std::env::join_paths(folders).ok();
+    Ok(Vec::from_iter(folders.map(|folders| (NAMED_IN.into(), folders))))
+}
 
 pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareError> {
     let mut command;

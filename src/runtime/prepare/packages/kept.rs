@@ -15,7 +15,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Format, requirements};
+use super::{Format, links, requirements};
 use crate::clock;
 
 use crate::model::cbor;
@@ -58,7 +58,7 @@ impl Key {
         let text = || Some(String::from_utf8_lossy(&fs::read(list).ok()?).into_owned());
         let (wanted, is_complete) = match Format::of(list) {
             // The rest of a script changes with each run.
-            Format::Script => (metadata(&text()?), false),
+            Format::Script => (links::metadata(&text()?).collect(), false),
             Format::UvLock
             | Format::PoetryLock
             | Format::Pyproject
@@ -77,7 +77,7 @@ impl Key {
         let path = std::path::absolute(list).ok()?;
         let settings = path.ancestors().skip(1).flat_map(|it| SETTINGS.map(|name| it.join(name)));
         let settings: Vec<Vec<u8>> = settings.map(|it| fs::read(it).unwrap_or_default()).collect();
-        let has_links = variables.iter().any(|(name, value)| links_into(name, value, &path))
+        let has_links = !links::folders(list).is_empty()
             || settings.iter().any(|text| String::from_utf8_lossy(text).contains("find-links"));
         if !is_locked && (has_links || MOVING.iter().any(|sign| wanted.contains(sign))) {
             return None;
@@ -108,30 +108,12 @@ impl Key {
     }
 }
 
-/// Whether a variable makes installers look for wheels in the project of this list. A site's folder
-/// with wheels counts as an index.
-fn links_into(name: &OsStr, value: &OsStr, list: &Path) -> bool {
-    let is_of_project = |place: &str| {
-        let is_beside = list.parent().is_some_and(|folder| Path::new(place).starts_with(folder));
-        is_beside || !place.starts_with('/') && !place.starts_with("http")
-    };
-    let value = value.to_string_lossy();
-    let mut places = value.split([' ', ',']).filter(|place| !place.is_empty());
-    name.as_bytes().ends_with(b"FIND_LINKS") && places.any(is_of_project)
-}
-
 /// Whether a conda list installs something from the project, or from a URL through pip.
 fn names_other_files(list: &str) -> bool {
     let of_pip = list.split_once("pip:").map_or("", |(_, rest)| rest);
     let items = of_pip.lines().take_while(|line| !line.starts_with(char::is_alphabetic));
     let mut words = items.flat_map(|line| line.split([' ', '[', ']', ',', '"', '\'']));
     OF_OTHER_FILES.iter().any(|it| list.contains(it)) || words.any(requirements::is_place)
-}
-
-/// The lines of a script with its inline metadata (PEP 723).
-fn metadata(script: &str) -> String {
-    let block = script.lines().skip_while(|line| !line.contains("# /// script"));
-    block.take_while(|line| line.contains('#')).collect()
 }
 
 /// What is in the folders of an environment. Compiled modules do not count.
@@ -306,8 +288,5 @@ mod tests {
         assert!(conda("\n  - six==1.0").is_some());
         key("uv.toml", "find-links = ['wheels']");
         assert_eq!(key("a.txt", "six"), None);
-        let links = |to: &str| links_into("UV_FIND_LINKS".as_ref(), to.as_ref(), "/p/a".as_ref());
-        let places = ["wheels", "/site,/p/dist", "/site", "https://x/y"];
-        assert_eq!(places.map(links), [true, true, false, false]);
     }
 }

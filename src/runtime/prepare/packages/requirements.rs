@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::Installation;
 use crate::runtime::prepare::places::InstallFolder;
-use crate::runtime::prepare::{PrepareError, output};
+use crate::runtime::prepare::{BUILD_FAILED, PrepareError, output};
 
 /// Most files that are read for one list. Only the options in further ones are missed.
 const FILES_MAX: usize = 100;
@@ -22,7 +22,7 @@ const FILES_MAX: usize = 100;
 const UNKNOWN_NAME: &str = "was not found in the package registry";
 
 /// What uv says if it has understood the list. Its explanation is then better than that of pip.
-const NO_SOLUTION: &str = "No solution found";
+const UNDERSTOOD: [&str; 3] = ["No solution found", "Failed to build", BUILD_FAILED];
 
 /// Variables of pip, those of uv, and what separates their values there. The values may have
 /// passwords, which all accounts could read in options.
@@ -70,7 +70,8 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
         return Ok(());
     }
     let has_run = String::from_utf8_lossy(&of_pip.stderr).contains("ERROR: ");
-    let failed = if has_run && !said.contains(NO_SOLUTION) { &of_pip } else { &of_uv };
+    let is_understood = UNDERSTOOD.iter().any(|sign| said.contains(sign));
+    let failed = if has_run && !is_understood { &of_pip } else { &of_uv };
     Err(PrepareError::new(installation.what(), failed))
 }
 
@@ -99,12 +100,30 @@ pub(super) fn rebuild_folders(
 }
 
 /// The folders that the list may install as editable.
-pub(super) fn editable(list: &Path) -> Vec<std::path::PathBuf> {
+pub(super) fn editable(list: &Path) -> Vec<PathBuf> {
     let lines = lines(list);
     let editable =
         lines.iter().filter(|words| words.first().is_some_and(|it| is_editable_option(it)));
     let paths = editable.filter_map(|words| words.get(1)?.split('[').next());
     paths.flat_map(|path| [list.with_file_name(path), path.into()]).collect()
+}
+
+/// The folders from which the list may build packages, as editable or not.
+pub(super) fn built(list: &Path) -> Vec<PathBuf> {
+    let lines = lines(list);
+    let plain = lines.iter().filter(|words| words.first().is_some_and(|it| !it.starts_with('-')));
+    let paths = plain.flatten().filter(|it| is_place(it)).filter_map(|it| it.split('[').next());
+    let folders = paths.flat_map(|path| [list.with_file_name(path), path.into()]);
+    folders.chain(editable(list)).filter(|folder| folder.is_dir()).collect()
+}
+
+/// The values of `--find-links`, each with the file that has it.
+pub(super) fn links(list: &Path) -> Vec<(PathBuf, String)> {
+    let link = |(file, words): (PathBuf, Vec<String>)| {
+        let at = words.iter().position(|word| word == "-f" || word == "--find-links")?;
+        Some((file, words.get(at + 1)?.clone()))
+    };
+    lines_with_files(list).into_iter().filter_map(link).collect()
 }
 
 /// What a list and the files that it includes ask for, and whether all of that comes from an index.
@@ -181,6 +200,10 @@ fn options(lines: &[Vec<String>], variable: &dyn Fn(&str) -> Option<String>) -> 
 /// The words of each line of a list and of the files that it includes. An option and its value are
 /// two words. The installer reports files that cannot be read.
 fn lines(list: &Path) -> Vec<Vec<String>> {
+    lines_with_files(list).into_iter().map(|(_, words)| words).collect()
+}
+
+fn lines_with_files(list: &Path) -> Vec<(PathBuf, Vec<String>)> {
     let mut lines = Vec::new();
     let mut seen = BTreeSet::new();
     let mut files = vec![list.to_owned()];
@@ -195,7 +218,7 @@ fn lines(list: &Path) -> Vec<Vec<String>> {
             {
                 files.push(file.parent().unwrap_or(&file).join(other));
             }
-            lines.push(words);
+            lines.push((file.clone(), words));
         }
     }
     lines

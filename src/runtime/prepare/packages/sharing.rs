@@ -1,15 +1,18 @@
 //! What an environment may have in common with other tasks, and with the cache of its installer.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::{Format, requirements};
-use crate::runtime::os::processes::MARK;
+use super::{Format, has_common_path, requirements, uv_lock};
+use crate::model::compat::variables::PROJECT_DIR;
 
-/// Signs of a build that leaves files in the project, which only the first task would have.
+/// Signs of a build that leaves files in the project, which only the first task would have. Other
+/// such builds are noticed afterwards, by [`sources`].
 const BUILDS: [&str; 10] = [
     "cmdclass",
     "ext-modules",
@@ -28,6 +31,9 @@ const EXTRAS: [&str; 5] = ["--all-extras", "--all-groups", "--extra", "--group",
 
 /// Most bytes that are searched for those in a file.
 const READ_MAX: u64 = 256 * 1024;
+
+/// Most files and folders among which the files of a build are noticed, the topmost first.
+const WATCHED_MAX: usize = 100_000;
 
 /// Larger files stay links to the cache. They are libraries, and most of the bytes of PyTorch.
 const COPIED_MAX: u64 = 1024 * 1024;
@@ -59,13 +65,52 @@ pub(super) fn suits_array(list: &Path, line: &[OsString]) -> bool {
     {
         return false;
     }
-    // Without a mount, the path of the project leads through the task's own folder.
-    let is_of_task = |path: &Path| {
-        std::env::var_os(MARK).is_some_and(|task| path.iter().any(|part| part == task))
+    editable.is_empty() || format == Format::UvLock || has_common_path()
+}
+
+/// A checksum of the files in the folders from which a list builds packages. If an installation
+/// changes it, the environment needs files that only this task's copy of the project has.
+pub(super) fn sources(list: &Path) -> u64 {
+    let folders = match Format::of(list) {
+        // All tasks use the same folder of the node.
+        _ if std::env::var_os(PROJECT_DIR).is_none() => Vec::new(),
+        Format::Script => Vec::new(),
+        Format::Requirements => requirements::built(list),
+        Format::UvLock => uv_lock::built(list),
+        _ => vec![list.with_file_name(".")],
     };
-    editable.is_empty()
-        || format == Format::UvLock
-        || std::env::current_dir().is_ok_and(|folder| !is_of_task(&folder))
+    let mut folders = VecDeque::from(folders);
+    let (mut sum, mut left) = (0_u64, WATCHED_MAX);
+    while let Some(folder) = folders.pop_front().filter(|_| left > 0) {
+        let device = folder.metadata().map(|found| found.dev()).ok();
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten().take(left) {
+            left -= 1;
+            let path = entry.path();
+            let Some(found) = entry.metadata().ok().filter(|_| !is_by_product(&path)) else {
+                continue;
+            };
+            if !found.is_dir() {
+                let mut hasher = DefaultHasher::new();
+                (path, found.len(), found.mtime(), found.mtime_nsec()).hash(&mut hasher);
+                // A sum does not depend on the order of the entries.
+                sum = sum.wrapping_add(hasher.finish());
+            } else if Some(found.dev()) == device {
+                // Another device has data.
+                folders.push_back(path);
+            }
+        }
+    }
+    sum
+}
+
+/// Whether installers and setuptools leave this file or folder, which no import needs.
+fn is_by_product(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_staged = path.parent().is_some_and(|folder| folder.ends_with("build"))
+        && ["bdist.", "lib", "scripts-", "temp."].iter().any(|start| name.starts_with(start));
+    is_staged
+        || name.starts_with('.')
+        || ["__pycache__", ".egg-info", "pixi.lock"].iter().any(|end| name.ends_with(end))
 }
 
 /// Keeps a write into an installed file from reaching the cache, and with it other environments.

@@ -1,7 +1,7 @@
 //! Installs what `uv.lock` names, also on a node whose index is a mirror.
 
 use std::collections::BTreeSet;
-
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use toml::Value;
@@ -16,12 +16,11 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
     let lock = read_toml(installation.list).unwrap_or_default();
     let packages = items(lock.get("package"));
     // An editable project would be the copy of the first task.
-    let no_editable = installation.is_shared.then_some("--no-editable");
+    let is_copied = installation.is_shared && !super::has_common_path();
+    let no_editable = is_copied.then_some("--no-editable");
     // uv keeps what it has built from a folder while `pyproject.toml` is the same, so the job
     // would get the code of an earlier job.
-    let is_folder =
-        |source: &Value| source.get("directory").or_else(|| source.get("editable")).is_some();
-    let folders = packages.iter().filter(|package| package.get("source").is_some_and(is_folder));
+    let folders = packages.iter().filter(|package| folder_of(package).is_some());
     let again: Vec<_> = folders
         .filter_map(|it| Some(format!("--reinstall-package={}", text(it, "name")?)))
         .collect();
@@ -50,6 +49,18 @@ pub(super) fn install(installation: &Installation<'_>) -> Result<(), PrepareErro
             .run(install.args(again).args(indexes.iter().map(|it| format!("--index={it}"))))?;
     }
     installation.equip(&installation.environment())
+}
+
+/// The folders from which a lock file builds packages.
+pub(super) fn built(list: &Path) -> Vec<PathBuf> {
+    let lock = read_toml(list).unwrap_or_default();
+    let folders = items(lock.get("package")).iter().filter_map(folder_of);
+    folders.map(|folder| list.with_file_name(folder)).collect()
+}
+
+fn folder_of(package: &Value) -> Option<&str> {
+    let source = package.get("source")?;
+    text(source, "directory").or_else(|| text(source, "editable"))
 }
 
 fn uv(installation: &Installation<'_>, arguments: &[&str]) -> Command {
