@@ -42,6 +42,10 @@ pub(crate) struct TaskOptions {
     /// project.
     #[serde(skip)]
     pub(crate) data_paths: BTreeMap<String, String>,
+    /// The paths that single files outside of the project have on the user's machine, by the place
+    /// of the data that has the file.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) file_paths: BTreeMap<String, String>,
     /// The path that the project has on the user's machine, as the job claims.
     #[serde(skip)]
     pub(crate) project_dir: Option<ByteBuf>,

@@ -152,6 +152,7 @@ impl SupervisorContext {
                     .or_else(|| Some(format!("on this node, {path} is only {at}/ in the project")));
             }
         }
+        notice = notice.or(self.place_files(start, has_private_tmp));
 
         // Without a slash at the end.
         let folder: PathBuf = project.join(OsStr::from_bytes(&files.folder)).components().collect();
@@ -164,6 +165,29 @@ impl SupervisorContext {
         start.set_default("SLURM_SUBMIT_DIR", &folder);
         start.command.chdir = Some(folder.into_os_string().into_vec().into());
         Ok(notice)
+    }
+
+    /// Shows single files of the task's data at the paths that they have on the user's machine.
+    /// Returns a message for the user if that fails.
+    fn place_files(&mut self, start: &Start, has_private_tmp: bool) -> Option<String> {
+        let paths = start.command.options().file_paths;
+        let mut notice = None;
+        for data in &start.data {
+            let path = str::from_utf8(&data.at).ok().and_then(|at| paths.get(at));
+            let Some(path) = path.map(Path::new) else { continue };
+            let file = start.folder().join(data.place()).join(path.file_name().unwrap_or_default());
+            // A mount would follow a link, which may lead to any file of the node.
+            let is_file = file.symlink_metadata().is_ok_and(|found| found.is_file());
+            let sandbox = self.sandbox.as_mut().filter(|_| is_file);
+            if sandbox.is_none_or(|it| it.show_at(start, (&file, path), has_private_tmp).is_err()) {
+                notice = Some(format!(
+                    "this node cannot put your file at {}; if the job misses it, move it into the \
+                     project",
+                    path.display()
+                ));
+            }
+        }
+        notice
     }
 
     /// Keeps what the task asks for, and limits it to that.

@@ -5,7 +5,7 @@
 //! to the real folder at its end, if the task could have created it there.
 
 use std::ffi::OsString;
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
@@ -67,7 +67,7 @@ impl Mirror {
         let shown = if rights.enter { entries(real, &place)? } else { Vec::new() };
         let mirror = scratch(&format!("{MIRROR}-{number}"))?;
         bind(&mirror, &mirror)?;
-        make_way(&mirror, &added, account)?;
+        make_way(&mirror, &added, content, account)?;
         bind(content, &mirror.join(&added))?;
         shown.iter().try_for_each(|name| show_entry(real, name, &mirror))?;
         match rights {
@@ -111,6 +111,8 @@ impl Mirror {
 
     /// Copies the new entries of the current folder.
     fn copy_new(&self, real: &Path) -> io::Result<()> {
+        // The mount point of a file is no file of the task.
+        self.added.iter().for_each(|added| _ = fs::remove_file(added));
         // A folder on the way stays if the task has put something into it.
         self.added
             .iter()
@@ -149,11 +151,20 @@ fn entries(real: &OwnedFd, place: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Creates all folders of a relative path in a folder that no task has used yet.
-pub(super) fn make_way(top: &Path, way: &Path, account: Option<&Account>) -> io::Result<()> {
-    let mut folder = top.to_owned();
+/// Creates a mount point for `content` at a relative path, and all folders on the way, in a folder
+/// that no task has used yet.
+pub(super) fn make_way(
+    top: &Path,
+    way: &Path,
+    content: &Path,
+    account: Option<&Account>,
+) -> io::Result<()> {
+    let (mut path, last) = (top.to_owned(), top.join(way));
     way.iter().try_for_each(|name| {
-        folder.push(name);
-        make_own(&folder, account)
+        path.push(name);
+        match path == last && content.is_file() {
+            true => File::create_new(&path).map(drop),
+            false => make_own(&path, account),
+        }
     })
 }

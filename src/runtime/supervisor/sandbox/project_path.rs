@@ -33,7 +33,7 @@ const SHARED: [&str; 5] = ["/", "/home", "/opt", "/root", "/tmp"];
 /// Most folders on the way to a project.
 const DEPTH_MAX: usize = 64;
 
-/// The last folder on the way to a path that exists.
+/// The last folder on the way to a path that exists, or the file with that path.
 struct Reached {
     folder: OwnedFd,
     path: PathBuf,
@@ -42,8 +42,8 @@ struct Reached {
     rights: Rights,
 }
 
-/// Mounts a folder of the task at `wanted`. The task needs the paths in `needed`, and `state` is
-/// the state folder.
+/// Mounts a folder or a file of the task at `wanted`. The task needs the paths in `needed`, and
+/// `state` is the state folder.
 ///
 /// # Errors
 /// Why the task cannot get this path. It then sees the same files as before.
@@ -55,7 +55,7 @@ pub(super) fn show(
     mirrors: &mut Vec<Mirror>,
 ) -> io::Result<()> {
     check(wanted)?;
-
+    let is_file = copy.is_file();
     let look = || {
         let real = without_links(wanted);
         check(&real)?;
@@ -63,7 +63,7 @@ pub(super) fn show(
             return Err(io::Error::other("the state folder of the node is there"));
         }
         check_needed(wanted, copy, needed)?;
-        reach(&real)
+        reach(&real, is_file)
     };
     let account = start.account.as_ref();
     let reached = account.map_or_else(look, |account| account.call(look).flatten())?;
@@ -84,7 +84,7 @@ pub(super) fn show(
     let in_mirror =
         |mirror: &mut Mirror| own(&mirror.place, &mirror.folder).inspect(|_| mirror.note(&whole));
     match in_tmp.or_else(|| mirrors.iter_mut().find_map(in_mirror)) {
-        Some(inside) => make_way(&inside, &missing, account)
+        Some(inside) => make_way(&inside, &missing, copy, account)
             .and_then(|()| bind(copy, &path_of(&folder).join(&missing))),
         None => {
             let mirror =
@@ -134,8 +134,8 @@ fn without_links(path: &Path) -> PathBuf {
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
-/// Follows a path without links as far as this process can.
-fn reach(path: &Path) -> io::Result<Reached> {
+/// Follows a path without links as far as this process can. If `is_file`, it may end at a file.
+fn reach(path: &Path, is_file: bool) -> io::Result<Reached> {
     let mut folder = open_entry(CWD, OsStr::new("/"))?;
     let mut passed = PathBuf::from("/");
     // Unlike opening, this ignores the capabilities that a supervisor has in its user namespace.
@@ -144,10 +144,13 @@ fn reach(path: &Path) -> io::Result<Reached> {
         if !may(&folder, Access::EXEC_OK) {
             break;
         }
+        let is_at_file = is_file && passed.join(name) == path;
+        let expected = if is_at_file { FileType::RegularFile } else { FileType::Directory };
         match open_entry(&folder, name) {
-            Ok(next) if type_of(&next)? == FileType::Directory => folder = next,
+            Ok(next) if type_of(&next)? == expected => folder = next,
             Ok(_) => {
-                let why = format!("{} is not a folder there", passed.join(name).display());
+                let kind = if is_at_file { "file" } else { "folder" };
+                let why = format!("{} is not a {kind} there", passed.join(name).display());
                 return Err(io::Error::other(why));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => break,
