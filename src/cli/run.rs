@@ -87,6 +87,8 @@ impl Args {
         self.job.notifications.hide();
         if let Some(path) = self.file.take() {
             let mut merged: Self = job_file::read(&path, !self.job.command.is_empty())?;
+            let quiet = self.view.quiet || merged.view.quiet;
+            merged.job.give_way(&self.job).tell(&path, printer, quiet);
             merged.merge(self);
             self = merged;
         }
@@ -122,6 +124,7 @@ pub(super) async fn resolve(
         job.differences.iter().filter(|_| !view.quiet).for_each(|warning| printer.message(warning));
         view.explain |= job.is_test;
     }
+    job.options.is_explained = view.explain;
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! One typed description of a job, whichever source or front end it comes from.
 
+mod conflicts;
 mod merge;
 pub(crate) mod notify;
 pub(crate) mod output;
@@ -19,7 +20,7 @@ use self::notify::NotifyOptions;
 use self::output::OutputOptions;
 use self::processes::Shares;
 use self::time_limit::{duration, restart_on, warning};
-use super::{Error, when};
+use super::when;
 use crate::api::{ExpectedEnd, SubmitAfter};
 use crate::model::array::Array;
 use crate::model::command_line::Details;
@@ -170,7 +171,8 @@ pub(crate) struct JobOptions {
     pub(crate) no_upload: bool,
     /// Give the job this directory, too, also if git ignores it, or a file that the node downloads;
     /// read-only. The node keeps it for your next jobs. `node:/PATH` names a directory that nodes
-    /// have, and hf://ORG/NAME[@REVISION] a model or data set of Hugging Face. Can be repeated
+    /// have, and hf://ORG/NAME[@REVISION][/FILE] a model or data set of Hugging Face. Can be
+    /// repeated
     #[arg(long, value_name = "DIR|URL")]
     pub(crate) data: Vec<PathBuf>,
     /// Share this directory or file with the job: it finds what is there, and its changes come
@@ -184,11 +186,14 @@ pub(crate) struct JobOptions {
     // The data and the image that only the project has named, so that they must be public.
     #[arg(skip)]
     pub(crate) named_by_project: Vec<String>,
+    // Whether the job is only explained and not submitted, so that nothing is downloaded for it.
+    #[arg(skip)]
+    pub(crate) is_explained: bool,
     /// Start without what is in the --out paths. Those files stay: new ones get other names
     #[arg(long)]
     pub(crate) fresh: bool,
-    /// Ask before sending more than this of the project [default: 200MB], and leave out larger
-    /// earlier results [default: 5GB]
+    /// Ask before sending more than this of the project, or downloading more for its gpuvine.toml
+    /// [default: 200MB], and leave out larger earlier results [default: 5GB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) upload_max: Option<ByteSize>,
     /// Install the Python packages of this file on the node: uv.lock, requirements.txt,
@@ -234,46 +239,15 @@ merge_fields!(JobOptions:
     gpus nodes ntasks_per_node shares keep_going gpu_model gpu_mem share gpu_cap filter node
     exclude exclusive cpus mem time signal begin hold after array retries restart_on priority
     preemptible grace
-    name chdir project no_upload data out out_shared named_by_project
+    name chdir project no_upload data out out_shared named_by_project is_explained
     fresh upload_max deps refresh image shm_size env files
     notifications detach tty service only_in_slurm; command
 );
 
 impl JobOptions {
-    /// Refuses options that contradict each other, or need another one. Call it after the merge:
-    /// they may be from different sources.
-    pub(crate) fn check(&self) -> Result<(), Error> {
-        let (tty, chdir) = (("--tty", self.tty), ("--chdir", self.chdir.is_some()));
-        let project = ("--project", self.project.is_some());
-        let image = ("--image", self.image.is_some());
-        let conflicts = [
-            (("--share", self.share), ("--exclusive", self.exclusive)),
-            (project, chdir),
-            (project, ("--no-upload", self.no_upload)),
-            (("--data", !self.data.is_empty()), chdir),
-            (("--deps", self.deps.is_some()), image),
-            (tty, ("--array", self.array.is_some())),
-            (tty, ("--detach", self.detach)),
-            (tty, ("--error", self.files.error.is_some())),
-            (tty, ("--ntasks", self.shares.ntasks.is_some())),
-            (tty, ("--ntasks-per-node", self.ntasks_per_node.is_some())),
-            (tty, ("--output", self.files.output.is_some())),
-            (tty, ("--preemptible", self.preemptible)),
-            (tty, ("--signal", self.signal.is_some())),
-        ];
-        if let Some(((one, _), (other, _))) = conflicts.iter().find(|(a, b)| a.1 && b.1) {
-            return Err(Error::usage(format!("{one} cannot be used with {other}: leave out one")));
-        }
-        let needs = [
-            (("--grace", self.grace.is_some()), ("--preemptible", self.preemptible)),
-            (("--keep-going", self.keep_going), ("--nodes", self.nodes.is_some())),
-            (("--fresh", self.fresh), ("--out", self.out.len() + self.out_shared.len() > 0)),
-            (("--shm-size", self.shm_size.is_some()), image),
-        ];
-        match needs.iter().find(|(a, b)| a.1 && !b.1) {
-            Some(((one, _), (other, _))) => Err(Error::usage(format!("{one} needs {other}"))),
-            None => Ok(()),
-        }
+    /// Whether the job gets a copy of the project, if there is one.
+    pub(crate) const fn sends_project(&self) -> bool {
+        !self.no_upload && self.chdir.is_none()
     }
 
     pub(crate) fn has_several_nodes(&self) -> bool {

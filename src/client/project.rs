@@ -52,19 +52,22 @@ impl Project {
     /// The project to send with a job. `None` if its user wants none, or if the current folder is
     /// no project.
     pub(crate) fn find(args: &JobOptions, start_in: &Path) -> Result<Option<Self>, Error> {
-        if args.no_upload || args.chdir.is_some() {
+        if !args.sends_project() {
             return Ok(None);
         }
+        let Some(project) = Self::locate(args)? else { return Ok(None) };
+        project.start_in(&std::env::current_dir()?, start_in).map(Some)
+    }
+
+    /// The project that the user works in, whether it is sent or not.
+    pub(super) fn locate(args: &JobOptions) -> Result<Option<Self>, Error> {
         // It may have been removed.
         let Ok(current) = std::env::current_dir() else { return Ok(None) };
         let home = std::env::var_os("HOME").map(PathBuf::from);
         let home = home.and_then(|home| home.canonicalize().ok());
         let temporary = std::env::temp_dir();
         let is_shared = |folder: &Path| is_shared(folder, home.as_deref(), &temporary);
-        let Some(named) = &args.project else {
-            let project = Self::around(&current, &is_shared);
-            return project.map(|it| it.start_in(&current, start_in)).transpose();
-        };
+        let Some(named) = &args.project else { return Ok(Self::around(&current, &is_shared)) };
         let cannot = |error| Error::usage(format!("--project {}: {error}", named.display()));
         let root = named.canonicalize().map_err(cannot)?;
         if !root.is_dir() || is_shared(&root) {
@@ -72,7 +75,7 @@ impl Project {
             return Err(Error::usage(told));
         }
         let folder = current.strip_prefix(&root).unwrap_or_else(|_| Path::new("")).to_owned();
-        Self { root, folder }.start_in(&current, start_in).map(Some)
+        Ok(Some(Self { root, folder }))
     }
 
     /// The project that a folder is in.
@@ -171,7 +174,7 @@ pub(super) fn tell_unsent(args: &JobOptions, progress: &dyn Progress) {
         path.is_relative() && path.is_file()
     };
     let named = args.command.iter().skip(1).find(is_here);
-    if let Some(file) = named.filter(|_| !args.no_upload && args.chdir.is_none()) {
+    if let Some(file) = named.filter(|_| args.sends_project()) {
         let file = printable(&file.to_string_lossy());
         progress.message(&format!("{file} is not sent: {NO_PROJECT}"));
     }

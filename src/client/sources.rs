@@ -12,6 +12,7 @@ use std::path::Path;
 
 use self::interpreter::{run_file, warning};
 pub(crate) use self::script::{FUNCTIONS, STDIN, Script};
+use self::usual::Usual;
 use super::Error;
 use super::job::output::shell_word;
 use super::job::{Job, JobOptions, Merge as _, notify, steps};
@@ -32,13 +33,12 @@ pub(crate) fn complete(
     progress: &dyn Progress,
     quiet: bool,
 ) -> Result<Job, Error> {
-    let project = Project::find(&typed, Path::new(""))?;
-    let (mut usual, told) =
-        project.as_ref().map(usual::find).transpose()?.flatten().unwrap_or_default();
-    if !quiet && !told.is_empty() {
-        progress.message(&told);
-    }
-    usual::give_way(&mut usual, &typed, is_detached);
+    let around = Project::locate(&typed)?;
+    let mut of_project = around.as_ref().map(Usual::find).transpose()?.unwrap_or_default();
+    let project = around.filter(|_| typed.sends_project());
+    of_project.tell(progress, quiet);
+    of_project.give_way(&typed, progress, quiet);
+    let usual = of_project.for_job(&typed, is_detached);
     let is_sent =
         |data: &_| typed.command.first().is_some_and(|it| Path::new(it).starts_with(data));
     let has_own =
@@ -46,7 +46,7 @@ pub(crate) fn complete(
     if project.is_some() && !has_own {
         interpreter::leave_environment(&mut typed.command);
     }
-    let mut options = usual.clone();
+    let mut options = usual;
     options.merge(typed.clone());
     check_exists(&options)?;
     let starts_steps = steps::are_started_by(
@@ -61,6 +61,14 @@ pub(crate) fn complete(
     match Script::read(&first, only_here && !is_sent)? {
         Some(script) if script.is_for_slurm() => {
             let mut slurm = script.options()?;
+            // A directory in the copy of the project contradicts no other option.
+            let is_in_copy =
+                |folder: &mut OsString| project.is_some() && Path::new(folder).is_relative();
+            let start = slurm.job.chdir.take_if(is_in_copy);
+            slurm.job.give_way(&typed).tell(&script.path, progress, quiet);
+            of_project.give_way(&slurm.job, progress, quiet);
+            slurm.job.chdir.merge(start);
+            let mut usual = of_project.for_job(&typed, is_detached);
             usual.merge(slurm.job);
             slurm.job = usual;
             if !quiet {

@@ -7,6 +7,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::OpenOptions;
 use tokio::time::timeout;
 
+use crate::files::project;
 use crate::support::{Fifo, call, code, mesh, text};
 
 /// The example in this language in the docs. What it runs prints its arguments here.
@@ -128,5 +129,99 @@ async fn the_output_of_a_detached_job_arrives_in_a_file() {
     let expected =
         format!("train.py --epochs 3 {started_at} {go_on_at}\n1\n2\n3\n4\n5\n6\n7\n8\n9\n");
     assert_eq!(text(&read), expected);
+    mesh.stop().await.unwrap();
+}
+
+/// Before the fix, the file was not read, and nothing said so.
+#[deadline::test]
+async fn the_options_of_a_project_apply_although_it_is_not_sent() {
+    let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
+    let options = "gpus = 2\ntime = '3h'\nenv.A = 'b'\nout = 'runs'\ndata = 'set'\ndeps = 'r.txt'";
+    let show = "echo $GPUVINE_GPU_COUNT $A; ls set 2>/dev/null; true";
+    let script = format!("#!/bin/sh\n#SBATCH --chdir=/\n{show}");
+    let files = [("gpuvine.toml", options), ("set/x", "1"), ("job.sh", script.as_str())];
+    let folder = project(&mesh, "project", &files);
+    for (line, winner) in [
+        (&["run", "--chdir", "/", "sh", "-c", show][..], "--chdir"),
+        (&["run", "--no-upload", "sh", "-c", show], "--no-upload"),
+        (&["run", "job.sh"], "--chdir"),
+    ] {
+        let (printed, told) = run(&mesh.nodes[0], &folder, line).await;
+        assert_eq!(printed, "2 b\n", "{told}");
+        let lost = format!("{winner} overrides --data, --deps, --out of gpuvine.toml\n");
+        assert!(told.contains(&lost) && told.contains("3h"), "{told}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+/// The options of a file, those that are typed, and a part of the job as `--explain` repeats it.
+const OVERRIDES: [(&str, &str, &str); 22] = [
+    ("gpus = 'a100:2'", "--gpu-model h100", "--gpus=h100:2"),
+    ("gpus = 'a100:80G:2'", "--gpu-mem 40G", "--gpus=a100:40G:2"),
+    ("gpu-model = 'a100'\ngpu-mem = '80G'", "-G h100:40G:2", "--gpus=h100:40G:2"),
+    ("gpus-per-task = 'a100:1'", "--gpu-model h100", "--gpus=h100:1"),
+    ("share = true\ngpu-mem = '8G'\ngpu-cap = 8.0", "-G0", "--gpus=0 -- "),
+    ("gpus = 0", "--gpu-model h100", "--gpus=h100:1"),
+    ("share = true\ngpu-mem = '8G'", "--exclusive", "--exclusive"),
+    ("exclusive = true", "--share --gpu-mem 8G", "--share"),
+    ("gpus = '1..2'", "--exclusive", "--gpus=1 "),
+    ("gpus = '1..2'", "-N2", "--gpus=1 "),
+    ("node = 'alpha'", "-N2", "--nodes=2"),
+    ("nodes = 2\nkeep-going = true", "--node alpha", "--node=alpha"),
+    ("array = '0-3'", "-N2", "--nodes=2"),
+    ("exclude = 'alpha'", "--node alpha", "--node=alpha -- "),
+    ("node = 'alpha'", "-x alpha", "--gpus=1 '--where"),
+    ("mem = '2G'", "--mem-per-gpu 1G", "--mem=1G"),
+    ("cpus-per-gpu = 2", "-c1", "--cpus=1"),
+    ("ntasks = 4", "--ntasks-per-node 2 -c1", "--cpus=2"),
+    ("image = 'a'\nshm-size = '1G'", "--deps none", "--gpus=1 -- "),
+    ("data = 'set'", "--out set/", "--out=set/"),
+    ("out = 'set'", "--data ./set", "--data=./set"),
+    ("data = 'set'\nout = 'runs'", "--chdir /", "--chdir=/"),
+];
+
+/// Before the fix, most of these were refused as contradictions, and in the others the file won.
+async fn the_command_line_overrides(file: &str, names_file: &[&str]) {
+    let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
+    let folder = project(&mesh, "project", &[("set/x", "1")]);
+    for (options, typed, expected) in OVERRIDES {
+        std::fs::write(folder.join(file), options).unwrap();
+        let mut command = mesh.nodes[0].gpuvine(&["run", "--explain"]);
+        command.args(names_file).args(typed.split(' ')).arg("true").current_dir(&folder);
+        let told = text(&call(&mut command, b"").await.unwrap().stderr);
+        let job = told.split_once("not submitted: ").map(|(_, job)| job);
+        assert!(job.is_some_and(|job| job.contains(expected)), "{options} and {typed}: {told}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn the_command_line_overrides_the_project() {
+    the_command_line_overrides("gpuvine.toml", &[]).await;
+}
+
+#[deadline::test]
+async fn the_command_line_overrides_a_job_file() {
+    the_command_line_overrides("job.toml", &["--file", "job.toml"]).await;
+}
+
+#[deadline::test]
+async fn a_script_overrides_the_project_and_one_source_cannot_contradict_itself() {
+    let mesh = mesh(&[("alpha", "sim:2xA100-80G")]).await;
+    let script = "#!/bin/sh\n#SBATCH --gpus=a100:2\n";
+    let folder = project(&mesh, "project", &[("job.sh", script)]);
+    for (options, typed, expected) in [
+        ("gpus = 1\ngpu-model = 'h100'", "job.sh", "--gpus=a100:2"),
+        ("", "--gpu-model h100 job.sh", "--gpus=h100:2"),
+        ("gpus = 'a100:2'\ngpu-model = 'h100'", "true", "contradict each other"),
+        ("share = true\nexclusive = true", "true", "--share cannot be used with --exclusive"),
+        ("upload-max = '1TB'", "true", "line 1: a project cannot set `upload-max`"),
+    ] {
+        std::fs::write(folder.join("gpuvine.toml"), options).unwrap();
+        let mut command = mesh.nodes[0].gpuvine(&["run", "--explain"]);
+        command.args(typed.split(' ')).current_dir(&folder);
+        let told = text(&call(&mut command, b"").await.unwrap().stderr);
+        assert!(told.contains(expected), "{options} and {typed}: {told}");
+    }
     mesh.stop().await.unwrap();
 }

@@ -306,7 +306,8 @@ fn a_relative_folder_in_a_script_is_one_of_the_project() {
 fn options_of_different_sources_may_need_or_contradict_each_other() {
     let told = |options, line| with_script(options, line).unwrap_err().error.message;
     let expected = "--share cannot be used with --exclusive: leave out one";
-    assert_eq!(told("--exclusive", &["--share"]), expected);
+    assert_eq!(told("-t 5", &["--share", "--exclusive"][..]), expected);
+    assert!(!with_script("--exclusive", &["--share"]).unwrap().options.exclusive);
     assert_eq!(told("-t 5", &["--keep-going"]), "--keep-going needs --nodes");
     assert!(with_script("-N 2", &["--keep-going", "--label"]).is_ok());
 }

@@ -10,6 +10,7 @@ use toml::de::DeTable;
 use super::job_file::{read_key, text_of};
 use crate::client::Error;
 use crate::client::job::{JobOptions, Merge as _};
+use crate::client::progress::Progress;
 use crate::client::project::Project;
 use crate::config;
 use crate::content::{Selection, literal};
@@ -21,8 +22,9 @@ const PYPROJECT: &str = "pyproject.toml";
 /// Most bytes of such a file.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Keys of job files that reach beyond the project, or are about one submission.
-const REFUSED: [&str; 15] = [
+/// Keys of job files that reach beyond the project, would end a question to the user, or are about
+/// one submission.
+const REFUSED: [&str; 16] = [
     "chdir",
     "command",
     "detach",
@@ -38,48 +40,69 @@ const REFUSED: [&str; 15] = [
     "quiet",
     "service",
     "tty",
+    "upload-max",
 ];
 
 /// Files in which projects usually keep secrets.
 const SECRETS: [&str; 7] =
     [".env", ".env.local", ".env.production", ".envrc", ".netrc", ".npmrc", ".pypirc"];
 
-/// The options of the nearest file from the command's folder up, and a line about them.
-pub(super) fn find(project: &Project) -> Result<Option<(JobOptions, String)>, Error> {
-    let current = std::env::current_dir()?;
-    for (levels, inside) in project.folder.ancestors().enumerate() {
-        let folder = project.root.join(inside);
-        let up: PathBuf = std::iter::repeat_n("..", levels).collect();
-        let shown = if current.starts_with(&folder) { up.clone() } else { folder.clone() };
-        let place = ProjectFolder { root: &project.root, folder, up, shown };
-        for name in [OWN, PYPROJECT] {
-            if let Some(found) = place.read(name)? {
-                return Ok(Some(found));
-            }
-        }
-    }
-    Ok(None)
+/// The options of a project.
+#[derive(Default)]
+pub(super) struct Usual {
+    options: JobOptions,
+    /// The file that has them, and its keys.
+    path: PathBuf,
+    keys: Vec<String>,
 }
 
-/// Leaves out those that do not go with what was typed.
-pub(super) fn give_way(usual: &mut JobOptions, typed: &JobOptions, is_detached: bool) {
-    if !is_detached && !typed.detach && typed.array.is_none() && usual.array.is_none() {
-        (usual.retries, usual.restart_on) = (None, None);
-        usual.preemptible = false;
-        usual.grace.take_if(|_| !typed.preemptible);
+impl Usual {
+    /// Reads the nearest file from the command's folder up.
+    pub(super) fn find(project: &Project) -> Result<Self, Error> {
+        let current = std::env::current_dir()?;
+        for (levels, inside) in project.folder.ancestors().enumerate() {
+            let folder = project.root.join(inside);
+            let up: PathBuf = std::iter::repeat_n("..", levels).collect();
+            let shown = if current.starts_with(&folder) { up.clone() } else { folder.clone() };
+            let place = ProjectFolder { root: &project.root, folder, up, shown };
+            for name in [OWN, PYPROJECT] {
+                if let Some(found) = place.read(name)? {
+                    return Ok(found);
+                }
+            }
+        }
+        Ok(Self::default())
     }
-    if typed.tty {
-        (usual.files, usual.signal, usual.ntasks_per_node, usual.array) = Default::default();
+
+    /// Tells the user which options the project has.
+    pub(super) fn tell(&self, progress: &dyn Progress, quiet: bool) {
+        if !quiet && !self.keys.is_empty() {
+            let (path, keys) = (self.path.display(), self.keys.join(", "));
+            progress.message(&format!("options of {path}: {keys}"));
+        }
     }
-    usual.deps.take_if(|_| typed.image.is_some());
-    if typed.deps.is_some() {
-        (usual.image, usual.shm_size) = (None, None);
+
+    /// Leaves out the options that do not go with a later source, and tells the user.
+    pub(super) fn give_way(&mut self, later: &JobOptions, progress: &dyn Progress, quiet: bool) {
+        let mut overridden = self.options.give_up_files(later);
+        overridden.extend(self.options.give_way(later));
+        overridden.tell(&self.path, progress, quiet);
     }
-    usual.out.retain(|it| !typed.out.contains(it));
-    usual.data.retain(|it| !typed.data.contains(it));
-    let image = usual.image.clone().filter(|_| typed.image.is_none());
-    usual.named_by_project =
-        usual.data.iter().map(|it| it.display().to_string()).chain(image).collect();
+
+    /// The options for a job with these typed ones. `is_detached`: the subcommand detaches the job
+    /// later.
+    pub(super) fn for_job(&self, typed: &JobOptions, is_detached: bool) -> JobOptions {
+        let mut usual = self.options.clone();
+        if !is_detached && !typed.detach && typed.array.is_none() && usual.array.is_none() {
+            (usual.retries, usual.restart_on) = (None, None);
+            usual.preemptible = false;
+            usual.grace.take_if(|_| !typed.preemptible);
+        }
+        let image = usual.image.clone().filter(|_| typed.image.is_none());
+        usual.named_by_project =
+            usual.data.iter().map(|it| it.display().to_string()).chain(image).collect();
+        usual
+    }
 }
 
 /// A folder of the project, to which the paths in its file are relative.
@@ -92,7 +115,7 @@ struct ProjectFolder<'a> {
 }
 
 impl ProjectFolder<'_> {
-    fn read(&self, name: &str) -> Result<Option<(JobOptions, String)>, Error> {
+    fn read(&self, name: &str) -> Result<Option<Usual>, Error> {
         let path = self.shown.join(name);
         let Some(size) = path.metadata().ok().filter(fs::Metadata::is_file).map(|it| it.len())
         else {
@@ -137,8 +160,7 @@ impl ProjectFolder<'_> {
             options.merge(one);
             names.push(key);
         }
-        let told = format!("options of {}: {}", path.display(), names.join(", "));
-        Ok((!names.is_empty()).then_some((options, told)))
+        Ok((!names.is_empty()).then_some(Usual { options, path, keys: names }))
     }
 
     /// Checks what some options name, and makes their paths relative to the user's directory.
