@@ -17,6 +17,8 @@ use crate::support::{
     Fifo, call, code, gpuvine, lacks, mesh, mesh_of_users, program, skipped, text,
 };
 
+mod hub;
+
 /// Prints which file it is, and tries to change the data.
 const SPOIL: &str = "
 cat data/set/x; stat -Lc ' %i' data/set/x; ls data

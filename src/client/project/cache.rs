@@ -18,7 +18,7 @@ pub(super) enum Cache {
     Git,
     /// Exported container images.
     Images,
-    /// Links to snapshots in the cache of Hugging Face.
+    /// Links to files in the cache of Hugging Face.
     Hub,
 }
 

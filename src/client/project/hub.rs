@@ -1,119 +1,242 @@
-//! `--data hf://ORG/NAME[@REVISION]`: a repository of Hugging Face as data.
+//! `--data hf://ORG/NAME[@REVISION][/PATH]`: files of Hugging Face as data.
 //!
-//! Their client gets it into the user's cache on this machine, so the token stays here. It then
-//! travels like any folder with data.
+//! Their client gets them into the user's cache on this machine, so the token stays here. They then
+//! travel like any folder with data. The job has them in a cache of its own. Data sets and single
+//! files are also in the folder `ORG/NAME`, because `load_dataset` and servers for GGUF files do
+//! not read that cache. A node stores their contents only once.
 
-use std::fs;
-use std::io;
+mod address;
+mod fetch;
+mod layout;
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use tokio::process::Command;
-
-use super::cache::Cache;
-use super::data::Data;
+use self::address::{MAIN, Repository};
+use self::fetch::{Fetch, Snapshot};
+use super::Project;
+use super::data::{self, Data};
 use crate::client::Error;
 use crate::client::job::JobOptions;
-use crate::client::progress::{Notice, Progress};
-use crate::model::data::HUB;
-use crate::model::files::is_path;
+use crate::client::progress::{Notice, Progress, size};
+use crate::fs::space::Space;
+use crate::model::data::DATA_MAX;
 use crate::model::text::printable;
 
-const SCHEME: &str = "hf://";
-const FETCH: &str = include_str!("hub/fetch.py");
+/// Bytes that a project may have downloaded without a question, unless `--upload-max` is given.
+const UNASKED_MAX: u64 = 200_000_000;
 
-/// The exit code of that script in a Python without their client.
-const NO_CLIENT: i32 = 3;
+const OFFLINE: &str = "HF_HUB_OFFLINE";
+const DATASETS_CACHE: &str = "HF_DATASETS_CACHE";
 
-/// Ways to start a Python that may have it. `-I` ignores the modules of the project.
-const PYTHONS: [&[&str]; 2] = [
-    &["python3", "-I"],
-    &["uv", "tool", "run", "--quiet", "--from", "huggingface_hub", "python", "-I"],
-];
+/// A repository whose files are known, and may not be downloaded yet.
+struct Listed {
+    repository: Repository,
+    snapshot: Snapshot,
+    fetch: Fetch,
+}
 
-/// Takes these addresses out of a job's options, and gets their files.
+/// Takes these addresses out of a job's options, gets their files, and sets the variables with
+/// which the job finds them.
 pub(in crate::client) async fn take(
     options: &mut JobOptions,
+    project: Option<&Project>,
     progress: &dyn Progress,
     quiet: bool,
 ) -> Result<Vec<Data>, Error> {
-    let is_of_hub = |it: &mut PathBuf| it.to_string_lossy().starts_with(SCHEME);
-    let mut all: Vec<Data> = Vec::new();
-    for named in options.data.extract_if(.., is_of_hub).collect::<Vec<_>>() {
-        let is_typed = !options.named_by_project.contains(&named.display().to_string());
-        let named = printable(&named.to_string_lossy());
-        let refuse = |why: &str| Error::usage(format!("--data {named}: {}", printable(why)));
-        let address = named[SCHEME.len()..].trim_end_matches('/');
-        let (name, revision) = address.split_once('@').unwrap_or((address, "main"));
-        if !is_path(name.as_bytes()) || !is_path(revision.as_bytes()) {
-            return Err(refuse("write hf://ORG/NAME, or hf://ORG/NAME@REVISION"));
-        }
-        let what = || format!("getting {named}");
-        let snapshot = Notice::new(progress, quiet)
-            .during(what, fetch([name, revision, if is_typed { "any" } else { "public" }], quiet))
-            .await;
-        let (folder, at) = lay_out(&snapshot.map_err(|why| refuse(&why))?, revision)?;
-        if all.iter().any(|other| other.at == at) {
-            return Err(refuse("a job gets one revision of a repository; name it once"));
-        }
-        if revision != "main" {
-            // Online, their client would ask for the latest revision. A later `-e` wins.
-            options.env.insert(0, "HF_HUB_OFFLINE=1".into());
-            if !quiet {
-                progress.message(&format!(
-                    "{named}: the job has HF_HUB_OFFLINE=1, so that it loads this revision"
-                ));
+    let repositories = address::take(options)?;
+    if repositories.is_empty() {
+        return Ok(Vec::new());
+    }
+    let other_data = data::find(&options.data, project)?;
+    let Some(spare) = DATA_MAX.checked_sub(other_data.len() + repositories.len()) else {
+        return Err(Error::usage(format!("a job can have at most {DATA_MAX} --data; name fewer")));
+    };
+    let mut all = list(repositories, progress, quiet).await?;
+    if options.is_explained {
+        for Listed { repository, snapshot, .. } in &mut all {
+            if snapshot.missing_bytes > 0 {
+                let (named, bytes) = (repository.named(), size(snapshot.missing_bytes));
+                progress.message(&format!("{named}: a submission would download {bytes}"));
+                snapshot.files.clear();
             }
         }
-        all.push(Data::new(named, folder, at));
+    } else {
+        check_room(&all)?;
+        confirm(&all, options.upload_max.map_or(UNASKED_MAX, |max| max.as_u64()), progress)?;
+        for Listed { repository, snapshot, fetch } in &mut all {
+            if snapshot.missing_bytes > 0 && !quiet {
+                let (named, bytes) = (repository.named(), size(snapshot.missing_bytes));
+                progress.message(&format!("{named}: downloading {bytes}"));
+            }
+            fetch.download(repository).await?;
+        }
+    }
+    separate_datasets_cache(&all, &mut options.env);
+    if set_offline(&all, &mut options.env) && !quiet {
+        progress.message(&format!(
+            "the job loads only what --data names; to let it reach the Hub, add -e {OFFLINE}=0"
+        ));
+    }
+    let taken = other_data.into_iter().map(|data| data.at).collect();
+    as_data(&all, Places { project, taken, spare }, progress)
+}
+
+/// Asks the Hub about all repositories, so that a mistake in the last one costs no download.
+async fn list(
+    repositories: Vec<Repository>,
+    progress: &dyn Progress,
+    quiet: bool,
+) -> Result<Vec<Listed>, Error> {
+    let mut all: Vec<Listed> = Vec::new();
+    let mut notice = Notice::new(progress, quiet);
+    for repository in repositories {
+        let what = || "asking Hugging Face for the list of files".to_owned();
+        let listing = Box::pin(Fetch::list(&repository, quiet));
+        let (fetch, snapshot) = notice.during(what, listing).await?;
+        if all.iter().any(|other| other.snapshot.place_in_cache() == snapshot.place_in_cache()) {
+            return Err(repository.refuse("another --data names this repository; name it once"));
+        }
+        if snapshot.is_from_cache {
+            let named = repository.named();
+            progress.message(&format!("{named}: the Hub does not answer, so your cache is used"));
+        }
+        all.push(Listed { repository, snapshot, fetch });
     }
     Ok(all)
 }
 
-/// The folder of a revision in the user's cache, or why there is none.
-async fn fetch(wanted: [&str; 3], quiet: bool) -> Result<PathBuf, String> {
-    for (program, arguments) in PYTHONS.iter().filter_map(|words| words.split_first()) {
-        let mut python = Command::new(program);
-        python.args(arguments).args(["-c", FETCH]).args(wanted).current_dir("/");
-        python.envs(quiet.then_some(("HF_HUB_DISABLE_PROGRESS_BARS", "1")));
-        let Ok(started) =
-            python.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
-        else {
-            continue;
-        };
-        let ended = started.wait_with_output().await.map_err(|error| error.to_string())?;
-        let said =
-            String::from_utf8_lossy(&ended.stdout).lines().last().unwrap_or_default().to_owned();
-        match ended.status.code() {
-            Some(0) => return Ok(said.into()),
-            Some(NO_CLIENT) => {}
-            _ if said.is_empty() => {}
-            _ => return Err(said),
-        }
-    }
-    Err("this machine lacks their client; install uv, or run `pip install huggingface_hub`".into())
+/// The addresses that need a download, and its size.
+fn downloads<'a>(all: impl Iterator<Item = &'a Listed>) -> (Vec<&'a str>, u64) {
+    let missing: Vec<_> = all.filter(|it| it.snapshot.missing_bytes > 0).collect();
+    let bytes = missing.iter().map(|it| it.snapshot.missing_bytes).fold(0, u64::saturating_add);
+    (missing.iter().map(|it| it.repository.named()).collect(), bytes)
 }
 
-/// A folder with only this snapshot of a repository, and its place in the job.
-fn lay_out(snapshot: &Path, revision: &str) -> io::Result<(PathBuf, PathBuf)> {
-    let repository = snapshot.ancestors().nth(2).and_then(Path::file_name);
-    let unknown = || io::Error::other(format!("{} is no snapshot", snapshot.display()));
-    let (repository, commit) = repository.zip(snapshot.file_name()).ok_or_else(unknown)?;
-    let cache = Cache::Hub.folder().ok_or_else(|| io::Error::other("HOME is not set"))?;
-    Cache::Hub.create_and_prune(&cache)?;
-    let name = crate::content::hash(format!("{} {revision}", snapshot.display()).as_bytes());
-    let folder = cache.join(&name.to_string()[..16]);
-    // With new times, nodes would take it for other data.
-    if !folder.exists() {
-        let new = folder.with_extension(std::process::id().to_string());
-        fs::create_dir_all(new.join("snapshots"))?;
-        std::os::unix::fs::symlink(snapshot, new.join("snapshots").join(commit))?;
-        for reference in ["main", revision].map(|it| new.join("refs").join(it)) {
-            reference.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::write(reference, commit.as_encoded_bytes())?;
-        }
-        // Another submission may have been faster.
-        fs::rename(&new, &folder).or_else(|_| fs::remove_dir_all(&new))?;
+/// Refuses a download that does not fit on the disk with the user's cache.
+fn check_room(all: &[Listed]) -> Result<(), Error> {
+    let (named, bytes) = downloads(all.iter());
+    let mut folders = all.iter().flat_map(|it| it.snapshot.folder.ancestors().skip(3));
+    let Some(cache) = folders.find(|folder| folder.exists()) else { return Ok(()) };
+    let room = Space::of(cache)?.room();
+    if bytes <= room {
+        return Ok(());
     }
-    Ok((folder, Path::new(HUB).join(repository)))
+    let told = format!(
+        "--data {}: {} to download, but {} has room for {}",
+        named.join(", "),
+        size(bytes),
+        printable(&cache.to_string_lossy()),
+        size(room)
+    );
+    let hint =
+        "name only some files, as in hf://ORG/NAME/FILE, or set HF_HUB_CACHE to another disk";
+    Err(Error::usage(told).hint(hint))
+}
+
+/// Asks before a large download that only the project has named: it may come from somebody else.
+fn confirm(all: &[Listed], max: u64, progress: &dyn Progress) -> Result<(), Error> {
+    let (named, bytes) = downloads(all.iter().filter(|it| it.repository.is_public));
+    let wish = format!("the project names {}, which is {}", named.join(", "), size(bytes));
+    if bytes <= max || progress.can_ask() && progress.confirm(&format!("{wish}; download it?"))? {
+        return Ok(());
+    }
+    let told = format!("not downloaded: {wish}, more than the limit of {}", size(max));
+    Err(Error::usage(told).hint(format!("if you want that, add --data {}", named.join(" --data "))))
+}
+
+/// The value that `-e` gives a variable.
+fn value_of(name: &str, variables: &[OsString]) -> Option<OsString> {
+    variables.iter().rev().find_map(|it| match it.as_bytes().strip_prefix(name.as_bytes())? {
+        [] => std::env::var_os(name),
+        [b'=', value @ ..] => Some(std::ffi::OsStr::from_bytes(value).to_owned()),
+        _ => None,
+    })
+}
+
+/// Keeps the job's libraries from asking the Hub, unless the user has decided that. They would need
+/// a network, a token for a private model, and would download a later revision. Returns whether it
+/// has set the variable.
+fn set_offline(all: &[Listed], variables: &mut Vec<OsString>) -> bool {
+    let is_needed = all.iter().any(|it| !it.snapshot.is_data_set || it.snapshot.revision != MAIN);
+    let sets = is_needed && value_of(OFFLINE, variables).is_none();
+    variables.extend(sets.then(|| format!("{OFFLINE}=1").into()));
+    sets
+}
+
+/// Gives each revision of the data sets its own cache for `load_dataset`. That function does not
+/// notice when the files in a folder change, and would return the rows of an earlier job.
+fn separate_datasets_cache(all: &[Listed], variables: &mut Vec<OsString>) {
+    let data_sets = all.iter().map(|it| &it.snapshot).filter(|it| it.is_data_set);
+    let identity: String = data_sets.map(Snapshot::identity).collect();
+    if identity.is_empty() {
+        return;
+    }
+    let path = |name| value_of(name, variables).map(PathBuf::from);
+    let home = path("HF_HOME").unwrap_or_else(|| "~/.cache/huggingface".into());
+    let cache = path(DATASETS_CACHE).unwrap_or_else(|| home.join("datasets"));
+    let mut variable = OsString::from(format!("{DATASETS_CACHE}="));
+    variable.push(cache.join(layout::short_hash(&identity)));
+    variables.push(variable);
+}
+
+/// Decides which repositories can also be a folder where the command starts.
+struct Places<'a> {
+    project: Option<&'a Project>,
+    /// The places of other data.
+    taken: Vec<PathBuf>,
+    /// How many more folders with data the job can have.
+    spare: usize,
+}
+
+impl Places<'_> {
+    /// Reserves the folder with this name. Returns its path in the project, or why it is not free.
+    fn reserve(&mut self, name: &str) -> Result<PathBuf, &'static str> {
+        let at = self.project.map_or_else(|| name.into(), |project| project.folder.join(name));
+        if let Some(project) = self.project {
+            let path = project.root.join(&at);
+            let above = path.parent().and_then(|above| above.symlink_metadata().ok());
+            if path.symlink_metadata().is_ok() || above.is_some_and(|it| !it.is_dir()) {
+                return Err("the project has that path");
+            }
+        }
+        if self.taken.iter().any(|other| data::is_within(other, &at)) {
+            return Err("other data has that path");
+        }
+        self.spare = self.spare.checked_sub(1).ok_or("the job has too many --data")?;
+        self.taken.push(at.clone());
+        Ok(at)
+    }
+}
+
+/// The folders that the job gets.
+fn as_data(
+    all: &[Listed],
+    mut places: Places<'_>,
+    progress: &dyn Progress,
+) -> Result<Vec<Data>, Error> {
+    let mut data = Vec::new();
+    for Listed { repository, snapshot, .. } in all {
+        let (named, name) = (repository.named(), &repository.name);
+        let is_gguf = |file: &String| Path::new(file).extension().is_some_and(|it| it == "gguf");
+        if snapshot.is_data_set || snapshot.is_part || snapshot.files.iter().any(is_gguf) {
+            // `from_pretrained` would take the folder of a data set for the model.
+            let is_model =
+                |other: &Listed| other.repository.name == *name && !other.snapshot.is_data_set;
+            let place = match snapshot.is_data_set && all.iter().any(is_model) {
+                true => Err("a model has the same name"),
+                false => places.reserve(name),
+            };
+            match place {
+                Ok(at) => data.push(Data::new(named.into(), snapshot.link_as_folder()?, at)),
+                Err(why) => progress.message(&format!(
+                    "{named} is only in the job's HF_HUB_CACHE, and not in {}/, because {why}",
+                    printable(name)
+                )),
+            }
+        }
+        data.push(Data::new(named.into(), snapshot.link_as_cache()?, snapshot.place_in_cache()));
+    }
+    Ok(data)
 }

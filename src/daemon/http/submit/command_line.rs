@@ -67,7 +67,9 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     let results = results.map(|path| format!("--out={path}"));
     // `--image` already names the image.
     let data = submit.data.iter().filter(|data| text(&data.path) != IMAGE_FOLDER);
-    let data = data.map(|data| format!("--data={}", printable(&data.named)));
+    let mut data: Vec<_> = data.map(|data| format!("--data={}", printable(&data.named))).collect();
+    // A repository of Hugging Face can have two places.
+    data.dedup();
     // Without a value, the variable is copied from the environment.
     let env = submit.env.iter().map(|(name, _)| text(name));
     // `gpuvine run` itself sets those.
