@@ -12,7 +12,7 @@ from aging import DAYS_BEHIND, AgingMesh
 from mesh import LAPTOP
 from plan import SERVERS, user_of
 
-DISK = 48 << 20
+DISK = 20 << 20
 SERVER = ("--gpus", "sim:8xA100-80G")
 # Seconds for anything that must happen.
 PATIENCE = 60

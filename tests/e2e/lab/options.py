@@ -9,7 +9,6 @@ JOBS = ("run", "submit", "sbatch")
 NEUTRAL = [
     ["--cpus=1"],
     ["--env=COLOUR=green"],
-    ["--exclude=beta"],
     ["--gpu-model=a100"],
     ["--gpus=0"],
     ["--gpus=2"],
@@ -45,7 +44,7 @@ def timing(drawing):
         condition = "any:" * drawing.sometimes("--after any:", 0.3, 0.2)
         words += [f"--after={condition}{job}" for job in sorted(earlier)]
     if drawing.sometimes("--node", 0.5, 0.4):
-        words.append(f"--node={drawing.choice(SERVERS)}")
+        words.append(drawing.choice([*(f"--node={it}" for it in SERVERS), "--exclude=beta"]))
     if drawing.sometimes("--hold", 0.25, 0.3):
         words.append("--hold")
     if drawing.sometimes("--preemptible", 0.4, 0.3):

@@ -13,7 +13,7 @@ DATABASES = ("study.db", "wal.db")
 PLACES = FOLDERS + DATABASES
 # The files with which a job fills a disk. They are not compared.
 FLOOD = "flood-"
-CHECKPOINT_BYTES = 1 << 20
+CHECKPOINT_BYTES = 256 << 10
 # A job that ends without closing these leaves its last rows in their logs, as after a crash.
 open_databases = []
 

@@ -16,7 +16,7 @@ import time
 import files
 from witness import Witness
 
-PIECE = 256 << 10
+PIECE = 128 << 10
 
 
 def flood(where, text):
@@ -28,7 +28,7 @@ def flood(where, text):
             os.makedirs(folder, exist_ok=True)
             files.write(f"{folder}/{files.FLOOD}{text}-{number}", "x" * PIECE)
         # A node cannot stop a job that fills its margin between two looks.
-        time.sleep(0.01)
+        time.sleep(0.02)
 
 
 def main(witnesses, name, *actions):
