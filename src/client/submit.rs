@@ -92,7 +92,8 @@ impl Sender<'_> {
         options.files.check()?;
         let project = Project::find(options, &job.start_in)?;
         let shared = pipeline::named(&mut job.options, project.as_ref())?;
-        let of_hub = hub::take(&mut job.options, self.progress, self.quiet).await?;
+        let of_hub =
+            hub::take(&mut job.options, project.as_ref(), self.progress, self.quiet).await?;
         let options = &job.options;
         if project.is_none() && !self.quiet {
             project::tell_unsent(options, self.progress);
@@ -104,6 +105,8 @@ impl Sender<'_> {
         })?;
         data.extend(of_hub);
         data.extend(image::find(options, self.notice()).await?);
+        let wheels = packages::wheels(options, project.as_ref(), &data);
+        data.extend(wheels);
         let results = results::wanted(options, project.as_ref())?;
         results::tell_unseen(options, project.is_some(), self.progress);
         if options.preemptible
@@ -248,6 +251,7 @@ impl Sender<'_> {
                     packages::environment(project, &sent.manifest).map(|path| bytes(&path));
                 if let Some(list) = &packages {
                     packages::tell_neighbours(list, project, data, self.progress);
+                    packages::tell_left_out(list, deps, project, &sent.manifest, upload);
                 }
             }
             submit.add_options(&options);

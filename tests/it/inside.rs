@@ -29,7 +29,7 @@ pub(crate) async fn sleeper(home: &Node, options: &[&str]) -> String {
 }
 
 /// A program in a terminal of its own.
-struct Terminal {
+pub(crate) struct Terminal {
     keys: Pty,
     program: Child,
     seen: String,
@@ -37,20 +37,23 @@ struct Terminal {
 
 impl Terminal {
     fn open(node: &Node, arguments: &[&str]) -> Self {
+        Self::start(node.gpuvine(arguments))
+    }
+
+    pub(crate) fn start(mut command: tokio::process::Command) -> Self {
         let (keys, inner) = pty_process::open().unwrap();
         keys.resize(Size::new(30, 100)).unwrap();
-        let mut command = node.gpuvine(arguments);
         command.env("TERM", "vt100");
         let program = pty_process::Command::from(command).spawn(inner).unwrap();
         Self { keys, program, seen: String::new() }
     }
 
-    async fn types(&mut self, keys: &str) {
+    pub(crate) async fn types(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).await.unwrap();
     }
 
     /// Waits until this text appears, and forgets everything up to it.
-    async fn shows(&mut self, text: &str) {
+    pub(crate) async fn shows(&mut self, text: &str) {
         let read = async {
             while !self.seen.contains(text) {
                 let mut buffer = [0; 4096];
@@ -72,7 +75,7 @@ impl Terminal {
     }
 
     /// Waits for the end of the program. Returns its exit code.
-    async fn ends(&mut self) -> i32 {
+    pub(crate) async fn ends(&mut self) -> i32 {
         timeout(PATIENCE, self.program.wait()).await.unwrap().unwrap().code().unwrap()
     }
 }

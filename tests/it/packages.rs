@@ -2,9 +2,11 @@
 //!
 //! The packages are in the projects or in a local index, so that no test needs a network.
 
+mod builds;
 mod index;
 mod lists;
 mod projects;
+mod shells;
 mod tools;
 
 use std::fs;

@@ -103,5 +103,5 @@ fn needs_site(script: &Script, folder: &Path) -> bool {
     ENVIRONMENTS.iter().any(is_set)
         || launcher(script).is_some()
         || script.text().contains("sbatch ")
-        || !script.lines_of_site(folder).is_empty()
+        || !script.uses_of_site(folder).is_empty()
 }

@@ -8,7 +8,7 @@ use data_encoding::BASE64;
 
 use super::packs::{PackedData, needs_packs};
 use super::upload::{End, Sent, TRIES, Upload, not_sent, receipt};
-use super::{LeftOut, Project, Scan, hashed, only_places, scan_data};
+use super::{LeftOut, Project, Scan, hashed, only_file, only_places, scan_data};
 use crate::api::client::Client;
 use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
@@ -37,6 +37,8 @@ pub(in crate::client) struct Data {
 enum Source {
     /// A folder of this machine.
     Folder(PathBuf),
+    /// One file of this machine: its folder and its name.
+    File(PathBuf, String),
     /// An address, from which nodes download one file, or that of a folder which they have.
     Address(String),
 }
@@ -47,6 +49,14 @@ impl Data {
         Self { named, from: Source::Folder(from), at, outside: None }
     }
 
+    /// A file outside of the project, which the job finds at the same path. `at` is the place of a
+    /// folder that has only this file.
+    pub(in crate::client) fn file(path: PathBuf, at: PathBuf) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let from = Source::File(path.parent().unwrap_or(&path).to_owned(), name);
+        Self { named: printable(&path.to_string_lossy()), from, at, outside: Some(path) }
+    }
+
     /// How a submission would name it. Reads the files, but sends nothing.
     pub(in crate::client) fn describe(&self, may_pack: bool) -> Result<SubmitData, Error> {
         let (manifest, is_packed) = match &self.from {
@@ -54,6 +64,9 @@ impl Data {
                 (hash(&cbor::encode(&PackedData::read(from)?.manifest)), true)
             }
             Source::Folder(from) => (hash(&cbor::encode(&hashed(from, scan_data(from)?)?)), false),
+            Source::File(folder, name) => {
+                (hash(&cbor::encode(&hashed(folder, only_file(folder, name)?)?)), false)
+            }
             Source::Address(address) => (hash(address.as_bytes()), false),
         };
         Ok(self.submitted(manifest, is_packed))
@@ -84,6 +97,11 @@ pub(in crate::client) fn find(
     let current = std::env::current_dir()?;
     let home = std::env::var_os("HOME").and_then(|home| Path::new(&home).canonicalize().ok());
     named.iter().map(|path| find_one(path, &current, home.as_deref(), project)).collect()
+}
+
+/// Whether one of two places is in the other.
+pub(super) fn is_within(one: &Path, other: &Path) -> bool {
+    one.starts_with(other) || other.starts_with(one)
 }
 
 fn find_one(
@@ -185,8 +203,10 @@ impl Upload<'_> {
         let path_outside = |data: &Data| {
             Some((data.at.to_str()?.to_owned(), data.outside.as_ref()?.to_str()?.to_owned()))
         };
-        let data_paths = data.iter().filter_map(path_outside).collect();
-        submit.add_options(&TaskOptions { data_paths, ..TaskOptions::default() });
+        let is_file = |data: &&Data| matches!(data.from, Source::File(..));
+        let data_paths = data.iter().filter(|it| !is_file(it)).filter_map(path_outside).collect();
+        let file_paths = data.iter().filter(is_file).filter_map(path_outside).collect();
+        submit.add_options(&TaskOptions { data_paths, file_paths, ..TaskOptions::default() });
         submit.data = Self { sends_directly: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
     }
@@ -204,10 +224,19 @@ impl Upload<'_> {
 
     /// Sends what the job reads, and tells the user where it finds that.
     async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Error> {
-        let mut submitted = Vec::new();
+        let mut submitted: Vec<SubmitData> = Vec::new();
         for one @ Data { named, from, at, .. } in data {
             let from = match from {
                 Source::Folder(from) => from,
+                Source::File(folder, name) => {
+                    let (hash, receipt) =
+                        self.send_folder(folder, || only_file(folder, name)).await?;
+                    if let Some(receipt) = receipt.filter(|_| !self.quiet) {
+                        self.progress.message(&format!("{named}: {receipt}"));
+                    }
+                    submitted.push(one.submitted(hash, false));
+                    continue;
+                }
                 Source::Address(address) => {
                     if !self.quiet {
                         let at = at.join(name_at(address).unwrap_or_default());
@@ -226,7 +255,9 @@ impl Upload<'_> {
             let Some(receipt) = receipt else {
                 return Err(Error::usage(format!("--data {named}: there are no files in it")));
             };
-            if !self.quiet {
+            // A repository of Hugging Face can have two places, and the user needs only the first.
+            let is_told = submitted.last().is_some_and(|last| last.named == *named);
+            if !self.quiet && !is_told {
                 let at = printable(&at.to_string_lossy());
                 let told = match named.trim_end_matches('/') == at {
                     true => format!("{at}/: {receipt}"),
@@ -248,7 +279,7 @@ impl Upload<'_> {
             let folder = root.to_owned();
             let mut data = upload.reading(root, move || PackedData::read(&folder)).await?;
             let manifest = std::mem::take(&mut data.manifest);
-            let sent = upload.send_contents(manifest, data.opener()).await?;
+            let sent = upload.send_contents(manifest, &Default::default(), data.opener()).await?;
             Ok(described(sent, &data.left_out, |path| data.files_in(path)))
         })
         .await

@@ -1,6 +1,8 @@
 //! Chooses the file that lists the Python packages of a job.
 
 mod installer;
+mod named;
+mod unsent;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -11,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
 
+pub(in crate::client) use self::unsent::{tell_neighbours, wheels};
 use super::Project;
-use super::data::Data;
 use super::upload::Upload;
 use crate::client::Error;
 use crate::client::progress::Progress;
@@ -45,15 +47,29 @@ const RECIPES: [&str; 5] = ["GNUmakefile", "Makefile", "makefile", "Justfile", "
 
 const PYPROJECT: &str = "pyproject.toml";
 
+/// Files that describe the same packages. When one of a group is installed, no other is skipped.
+const GROUPS: [&[&str]; 5] = [
+    &["uv.lock", PYPROJECT, "setup.py"],
+    &["poetry.lock", PYPROJECT, "setup.py"],
+    &["pixi.toml", "pixi.lock", PYPROJECT],
+    &["pylock.toml", PYPROJECT],
+    &["Pipfile.lock", "Pipfile"],
+];
+
+const SHELLS: [&str; 7] = ["bash", "csh", "dash", "fish", "sh", "tcsh", "zsh"];
+
 /// What commands contain that run Python.
 const SIGNS: [&str; 2] = ["python", ".py"];
 
 /// Programs of Python packages, and those that manage them.
-const PROGRAMS: [&str; 11] = [
+const PROGRAMS: [&str; 14] = [
     "accelerate",
+    "conda",
     "dask",
     "deepspeed",
     "jupyter",
+    "mamba",
+    "micromamba",
     "pip",
     "pip3",
     "pixi",
@@ -80,10 +96,21 @@ pub(in crate::client) fn of_project(
     sent: &Manifest,
     command: &[OsString],
 ) -> Result<Option<PathBuf>, Error> {
-    let is_sent = |path: &Path| {
-        let path = resolve(project.folder.as_os_str().as_bytes(), path.as_os_str().as_bytes());
-        path.is_some_and(|path| sent.entries.iter().any(|entry| entry.path == path))
-    };
+    choose(option, project, &|path| is_among(sent, project, path), command)
+}
+
+/// Whether a manifest has a path that is relative to the folder in which the command starts.
+fn is_among(sent: &Manifest, project: &Project, path: &Path) -> bool {
+    let path = resolve(project.folder.as_os_str().as_bytes(), path.as_os_str().as_bytes());
+    path.is_some_and(|path| sent.entries.iter().any(|entry| entry.path == path))
+}
+
+fn choose(
+    option: Option<&Path>,
+    project: &Project,
+    is_sent: &dyn Fn(&Path) -> bool,
+    command: &[OsString],
+) -> Result<Option<PathBuf>, Error> {
     if let Some(path) = option {
         if path == Path::new(NONE) {
             return Ok(None);
@@ -106,10 +133,12 @@ pub(in crate::client) fn of_project(
     let words = command.iter().filter_map(|it| it.to_str());
     let words: Vec<&str> =
         words.clone().chain(words.flat_map(|it| it.split([' ', ';', '&', '\n']))).collect();
-    let has_script = words.iter().enumerate().any(|(index, word)| {
-        let is_run = index == 0 || index == 1 && words[0].ends_with("sh");
+    let is_script = |(index, word): &(usize, &&str)| {
+        let is_run = *index == 0 || *index == 1 && words[0].ends_with("sh");
         (is_run || word.ends_with(".sh")) && is_sent(word.as_ref())
-    });
+    };
+    let scripts: BTreeSet<&str> =
+        words.iter().enumerate().filter(is_script).map(|it| *it.1).collect();
     // From the folder of the command up to that of the project.
     let up = |levels| (0..levels).map(|_| "..").collect::<PathBuf>();
     let folders = (0..=project.folder.components().count()).map(up);
@@ -123,26 +152,94 @@ pub(in crate::client) fn of_project(
     let sent_lists = lists.clone().filter(|list| is_sent(list)).map(|list| start.join(list));
     let has_runner = words.iter().any(|word| RUNNERS.contains(word));
     let needs_packages = is_python(command)
-        || has_script
+        || !scripts.is_empty()
+        || ends_with_shell(&words)
         || is_own_program(command, projects)
         || is_listed(command, sent_lists.clone())
         || has_runner && has_recipe(&start, &sent_lists);
     if !needs_packages {
         return Ok(None);
     }
-    let mut lists = lists.filter(|list| is_sent(list) && is_list(&start.join(list)));
-    let Some(nearest) = lists.next() else { return Ok(None) };
+    let lists: Vec<_> = lists.filter(|list| is_sent(list) && is_list(&start.join(list))).collect();
+    let mut texts: Vec<_> = scripts.iter().map(|script| read(&start.join(script))).collect();
+    texts.push(command.join(" ".as_ref()).to_string_lossy().into_owned());
+    Ok(best(&lists, &start, &texts).cloned())
+}
+
+/// The first of these lists, unless another one stands for it or a script activates another one.
+fn best<'a>(lists: &'a [PathBuf], start: &Path, scripts: &[String]) -> Option<&'a PathBuf> {
+    let (nearest, others) = lists.split_first()?;
+    let is_activated = |list: &&PathBuf| {
+        scripts.iter().any(|script| named::is_activated_by(&start.join(list), script))
+    };
+    let includes_nearest = |list: &&PathBuf| {
+        named::with_included(&start.join(list)).contains(&named::normalized(&start.join(nearest)))
+    };
     // A member of a uv workspace has its versions in the lock file of the workspace.
-    let has_member = |lock: &PathBuf| {
+    let has_member = |lock: &&PathBuf| {
         let folder = |list: &Path| start.join(list).parent()?.canonicalize().ok();
-        let member = || Some(folder(&nearest)?.strip_prefix(folder(lock)?).ok()?.to_owned());
+        let member = || Some(folder(nearest)?.strip_prefix(folder(lock)?).ok()?.to_owned());
         let source = member().map(|member| format!(" = \"{}\" }}", member.display()));
         let is_named = |source: String| {
             std::fs::read_to_string(start.join(lock)).is_ok_and(|text| text.contains(&source))
         };
         nearest.ends_with(PYPROJECT) && lock.ends_with("uv.lock") && source.is_some_and(is_named)
     };
-    Ok(Some(lists.find(has_member).unwrap_or(nearest)))
+    let wider = || others.iter().find(|list| includes_nearest(list) || has_member(list));
+    Some(lists.iter().find(is_activated).or_else(wider).unwrap_or(nearest))
+}
+
+/// Whether a line of a script activates the environment of a conda list of the project in this
+/// folder. The job then gets that environment.
+pub(in crate::client) fn has_environment_for(line: &str, folder: &Path) -> bool {
+    let levels = folder.ancestors().position(|above| above.join(".git").exists());
+    let folders = folder.ancestors().take(levels.unwrap_or_default() + 1);
+    let lists = folders.flat_map(|folder| LISTS.map(|name| folder.join(name)));
+    lists.filter(|list| list.is_file()).any(|list| named::is_activated_by(&list, line))
+}
+
+/// Tells the user which other lists beside the chosen one are not installed, and which of its
+/// wheels are not sent. `option` is the value of `--deps`.
+pub(in crate::client) fn tell_left_out(
+    list: &Path,
+    option: Option<&Path>,
+    project: &Project,
+    sent: &Manifest,
+    upload: Upload<'_>,
+) {
+    unsent::tell_ignored(list, project, sent, &upload.start.places(), upload.progress);
+    if option.is_some() || upload.quiet || !LISTS.iter().any(|name| list.ends_with(name)) {
+        return;
+    }
+    let start = project.root.join(&project.folder);
+    let installed = named::with_included(&start.join(list));
+    let is_in_group = |name: &str| {
+        GROUPS.iter().any(|all| all.contains(&name) && all.iter().any(|it| list.ends_with(it)))
+    };
+    let is_skipped = |name: &&str| {
+        let other = list.with_file_name(name);
+        let file = named::normalized(&start.join(&other));
+        let is_of_project = [PYPROJECT, "setup.py"].contains(name);
+        let is_installed = || {
+            installed.contains(&file)
+                || is_in_group(name)
+                || is_of_project && named::installs_project(&start.join(list))
+        };
+        is_among(sent, project, &other) && is_list(&file) && !is_installed()
+    };
+    let skipped: Vec<&str> = LISTS.into_iter().filter(is_skipped).collect();
+    if !skipped.is_empty() {
+        let (list, skipped) = (list.display(), skipped.join(" or "));
+        let told =
+            format!("only {list} is installed, not {skipped}; to choose a list: --deps FILE");
+        upload.progress.message(&told);
+    }
+}
+
+/// Whether a command ends by starting a shell, in which its user may run anything.
+fn ends_with_shell(words: &[&str]) -> bool {
+    let last = words.iter().rfind(|word| !word.starts_with('-'));
+    last.is_some_and(|last| SHELLS.iter().any(|name| Path::new(last).ends_with(name)))
 }
 
 /// Whether a file with the name of a list is one: `pyproject.toml` may only configure tools, and
@@ -151,7 +248,7 @@ fn is_list(file: &Path) -> bool {
     let has_line = |starts: &[&str]| {
         read(file).lines().any(|line| starts.iter().any(|it| line.trim_start().starts_with(it)))
     };
-    if file.extension().is_some_and(|extension| extension == "yml" || extension == "yaml") {
+    if named::is_for_conda(file) {
         return has_line(&["dependencies:"]);
     }
     if file.ends_with("setup.py") {
@@ -243,8 +340,12 @@ fn has_metadata(script: &Path) -> bool {
 
 /// The start of a file without a byte order mark. Empty if it cannot be read.
 pub(in crate::client) fn read(path: &Path) -> String {
+    read_up_to(path, READ_MAX)
+}
+
+fn read_up_to(path: &Path, max: u64) -> String {
     let mut text = Vec::new();
-    let _ = File::open(path).and_then(|file| file.take(READ_MAX).read_to_end(&mut text));
+    let _ = File::open(path).and_then(|file| file.take(max).read_to_end(&mut text));
     // PowerShell writes UTF-16. Its ASCII is enough to recognize a list.
     text.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
     String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').to_owned()
@@ -276,47 +377,6 @@ pub(in crate::client) fn environment(project: &Project, sent: &Manifest) -> Opti
         project.root.join(it).join("pyvenv.cfg").exists()
             && sent.find(it.as_os_str().as_bytes()).is_none()
     })
-}
-
-/// Says how to send the folders beside the project that a list installs.
-pub(in crate::client) fn tell_neighbours(
-    list: &Path,
-    project: &Project,
-    data: &[Data],
-    progress: &dyn Progress,
-) {
-    let file = project.root.join(&project.folder).join(list);
-    let text = read(&file);
-    let lines = text
-        .lines()
-        .filter(|line| list.extension().is_some_and(|it| it == "py") == line.starts_with('#'));
-    let words = lines.flat_map(|line| line.split([' ', '"', '\'', '=', ':', '[']));
-    let paths = words
-        .filter(|it| it.starts_with("../"))
-        .flat_map(|it| file.with_file_name(it).canonicalize());
-    let folders = paths.filter_map(|it| Some(it.ancestors().find(|it| it.is_dir())?.to_owned()));
-    let sent: Vec<_> = data.iter().flat_map(|it| &it.outside).chain([&project.root]).collect();
-    for folder in folders.collect::<BTreeSet<_>>() {
-        if !sent.iter().any(|sent| folder.starts_with(sent)) && has_packages(&folder) {
-            let option = if project.root.starts_with(&folder) { "--project" } else { "--data" };
-            let folder = folder.to_string_lossy();
-            let folder = shlex::try_quote(&folder).unwrap_or_default();
-            progress.message(&format!(
-                "{} needs a directory that is not sent; add {option} {folder}",
-                list.display()
-            ));
-        }
-    }
-}
-
-/// Whether a folder has something to install. A cloned list could also name one with secrets.
-fn has_packages(folder: &Path) -> bool {
-    let is_sign = |name: &str| {
-        LISTS.contains(&name) || [".whl", ".tar.gz"].iter().any(|end| name.ends_with(end))
-    };
-    let mut files = folder.read_dir().into_iter().flatten().flatten();
-    std::env::home_dir().is_none_or(|home| !home.starts_with(folder))
-        && files.any(|file| is_sign(&file.file_name().to_string_lossy()))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::client::Error;
+use crate::client::project::packages::has_environment_for;
 use crate::client::slurm::{SBATCH, SlurmOptions, getopt};
 use crate::model::saved_text::plain;
 use crate::model::text::{printable, shorten};
@@ -140,9 +141,8 @@ impl Script {
         self.code().iter().any(|(_, line)| line.contains("srun"))
     }
 
-    /// Warnings about its lines that need the files of the submitter's site. The job starts in
-    /// `folder`.
-    pub(crate) fn lines_of_site(&self, folder: &Path) -> Vec<String> {
+    /// Its lines that use the files of the submitter's site. The job starts in `folder`.
+    pub(crate) fn uses_of_site(&self, folder: &Path) -> Vec<(usize, String)> {
         let own = folder.to_string_lossy();
         let home = std::env::var("HOME").ok().filter(|home| home.len() > 1);
         let is_of_site = |(_, line): &(usize, String)| {
@@ -152,6 +152,12 @@ impl Script {
                 line.contains(&*own) || home.as_ref().is_some_and(|home| line.contains(home));
             OF_SITE.iter().any(has_word) || has_path
         };
+        self.code().into_iter().filter(is_of_site).collect()
+    }
+
+    /// Warnings about those lines, except where the job gets a conda environment in their place.
+    pub(crate) fn lines_of_site(&self, folder: &Path) -> Vec<String> {
+        let is_replaced = |line: &str| !line.contains('/') && has_environment_for(line, folder);
         let warning = |(number, line)| {
             format!(
                 "{} line {number} may not work there: {}",
@@ -159,7 +165,8 @@ impl Script {
                 shorten(line, 60)
             )
         };
-        self.code().into_iter().filter(is_of_site).take(LINES_MAX).map(warning).collect()
+        let lines = self.uses_of_site(folder).into_iter().filter(|(_, line)| !is_replaced(line));
+        lines.take(LINES_MAX).map(warning).collect()
     }
 
     /// The lines for `sh` that start it. A shell first reads a file of the keeper, if there is one:
