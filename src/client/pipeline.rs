@@ -140,14 +140,16 @@ impl Planner<'_> {
                      than {STAGES_MAX}; if it needs them, submit it after `gpuvine wait`"
             ));
             stages.clear();
+            self.others.after.clear();
         }
         if !quiet && stages.iter().any(|it| it.is_named) {
             progress.message("the job starts with the results of the jobs that it waits for");
         }
-        if !stages.is_empty() || !shared.is_empty() {
+        // Later jobs find the jobs before this one by `after`, also if their results are here.
+        if !self.others.after.is_empty() || !shared.is_empty() {
             submit.details.pipeline = Some(Box::new(Pipeline {
                 root: root.unwrap_or_default().to_owned(),
-                after: self.others.after.into_iter().filter(|_| !stages.is_empty()).collect(),
+                after: self.others.after.into_iter().collect(),
                 registry: self.others.registry.folder.to_string_lossy().into_owned(),
                 shared,
                 stages,
@@ -278,6 +280,7 @@ impl Planner<'_> {
         let mut record = Record::new(shared, results, sent);
         record.is_fresh = self.is_fresh;
         record.after = self.others.stages.writers(&self.others.after, &wish.path);
+        record.after.extend(self.others.stages.unnamed(&self.others.after).cloned());
         record.waits.clone_from(&record.after);
         for before in
             open.iter().filter(|it| overlap(it.shared.path.as_bytes(), wish.path.as_bytes()))
@@ -300,9 +303,16 @@ impl Planner<'_> {
     ) -> Result<(), Error> {
         self.others.held.push(self.others.registry.hold(record)?);
         self.others.registry.set_home(record, false)?;
-        self.others.after.extend(record.after.iter().cloned());
-        self.others.stages.add_shared(&record.shared, record.after.clone());
         let (progress, path) = (self.upload.progress, paths::shown(&record.shared));
+        let OtherJobs { stages, after, .. } = &mut self.others;
+        if let Some(job) = stages.unnamed(after).find(|job| !record.after.contains(*job)) {
+            progress.message(&format!(
+                "the job starts without what job {job} writes into {path}, which other jobs \
+                 share already; give that job --out"
+            ));
+        }
+        after.extend(record.after.iter().cloned());
+        stages.add_shared(&record.shared, record.after.clone());
         let before = submit.after.len();
         for job in jobs.iter().filter(|it| !it.state.is_ended() && record.waits.contains(&it.id)) {
             if submit.after.iter().all(|after| after.job != job.id) {

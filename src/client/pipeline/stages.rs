@@ -185,6 +185,12 @@ impl Stages {
         self.up_to(last).into_iter().filter(|(_, it)| it.is_partial).map(|(id, _)| id)
     }
 
+    /// The jobs among them without `--out`. Nobody knows what they write.
+    pub(super) fn unnamed(&self, last: &BTreeSet<String>) -> impl Iterator<Item = &String> {
+        let is_unnamed = |it: &Known| !it.stage.is_named && !it.files.is_here;
+        self.up_to(last).into_iter().filter(move |(_, it)| is_unnamed(it)).map(|(id, _)| id)
+    }
+
     /// The jobs among them that may write their own copy of a path.
     pub(super) fn writers(&self, last: &BTreeSet<String>, path: &str) -> BTreeSet<String> {
         let path = path.as_bytes();

@@ -38,7 +38,10 @@ async fn data_that_an_earlier_job_changes_without_naming_it_is_noticed_on_the_no
 async fn ignored_results_reach_the_next_job_also_after_their_job_has_ended() {
     let desk = Desk::new(&[(".gitignore", "data/\n"), ("data/kept", "kept\n")]).await;
     desk.run(&format!("gpuvine submit -J a --out data {PREPARE}; gpuvine wait a")).await;
-    assert_eq!(desk.run("gpuvine run -q --after a cat data/kept data/x").await, "kept\nnew\n");
+    for options in ["-J b --after a", "--after b"] {
+        let read = format!("gpuvine run -q {options} cat data/kept data/x");
+        assert_eq!(desk.run(&read).await, "kept\nnew\n");
+    }
     desk.mesh.stop().await.unwrap();
 }
 
@@ -102,7 +105,10 @@ async fn files_that_a_mistyped_out_has_missed_are_named_and_can_be_pulled() {
         let plain = desk.run(&format!("gpuvine clean; {}", advice.replace(" --all", ""))).await;
         assert!(!plain.contains("all files are here"), "{plain}");
         assert_eq!(desk.folder.join("outputs/x").exists(), out == "--out output");
-        assert_eq!(desk.run(&format!("{advice} >/dev/null; cat outputs/x runs/y")).await, "1\n2\n");
+        assert_eq!(
+            desk.run(&format!("{advice} >/dev/null 2>&1; cat outputs/x runs/y")).await,
+            "1\n2\n"
+        );
         assert!(!desk.run("gpuvine disk").await.contains("without --out"));
     }
     desk.mesh.stop().await.unwrap();
@@ -117,5 +123,24 @@ async fn an_array_with_a_shared_path_gets_the_node_with_the_most_room() {
     desk.mesh.settle().await.unwrap();
     let told = desk.run("gpuvine submit -H --array 0-7 --out study.db true").await;
     has(&told, "your jobs share study.db on gamma");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_shared_path_begins_with_what_a_job_without_out_has_written_or_its_user_is_told() {
+    let desk = Desk::new(&[]).await;
+    let first = format!(
+        "gpuvine submit -J a -H {PREPARE}
+        gpuvine submit -J b -H --after a --out-shared data true
+        gpuvine submit -J c --after a --out-shared data --out y cp data/x y"
+    );
+    assert!(!desk.run(&first).await.contains("starts without"));
+    let late = "gpuvine submit -J d -H true; gpuvine submit --after d --out-shared data true";
+    has(&desk.run(late).await, "writes into data/, which other jobs share already");
+    assert_eq!(
+        desk.run("{ gpuvine release a; gpuvine wait c; } >/dev/null 2>&1; cat y").await,
+        "new\n"
+    );
     desk.mesh.stop().await.unwrap();
 }
