@@ -137,7 +137,9 @@ async fn items_of(id: &str, node: Option<&str>, client: &Client) -> Vec<DiskItem
 /// Names an element of an array whose files are on none of these disks, if its home knows one.
 async fn lacking_element(job: &str, disks: &Disks, client: &Client) -> Option<String> {
     let (home, whole) = client.find(job).await.ok()?;
-    let array: Array = whole.array?.spec.parse().ok()?;
+    // A service always has a next replica.
+    let array: Array =
+        whole.array.filter(|_| whole.details.service.is_none())?.spec.parse().ok()?;
     for index in (0..).map_while(|position| array.indexes.get(position)) {
         let element = home.job(&format!("{job}.{index}")).await.ok()?;
         let has_answered = |node: &String| disks.nodes.iter().any(|it| it.id == *node);

@@ -34,7 +34,7 @@ async fn asleep() -> Option<Desk> {
 async fn a_sleeping_service_keeps_its_data_after_a_backup_and_clean() {
     let Some(desk) = asleep().await else { return };
     assert_eq!(
-        desk.run("gpuvine pull db --to ../copy >/dev/null; cat ../copy/pg/*").await,
+        desk.run("gpuvine pull db --to ../copy >/dev/null 2>&1; cat ../copy/pg/*").await,
         "row\n"
     );
     // Commands of 0.2.0 tell the node that the user has the data.
