@@ -144,6 +144,8 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     if let Some(path) = args.file.take() {
         let mut merged: Args = job_file::read(&path, !args.job.command.is_empty())?;
+        let quiet = args.quiet || merged.quiet;
+        merged.job.give_way(&args.job).tell(&path, printer, quiet);
         merged.merge(args);
         args = merged;
     }
