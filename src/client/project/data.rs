@@ -2,22 +2,18 @@
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
 
 use data_encoding::BASE64;
 
 use super::packs::{PackedData, needs_packs};
-use super::upload::{End, Sent, TRIES, Upload, not_sent, receipt};
-use super::{LeftOut, Project, Scan, hashed, only_file, only_places, scan_data};
+use super::{Project, hashed, only_file, scan_data};
+use crate::api::SubmitData;
 use crate::api::client::Client;
-use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
 use crate::content::hash;
 use crate::model::cbor;
-use crate::model::compat::task::TaskOptions;
-use crate::model::data::{HUB, ON_NODE, name_at, node_folder};
-use crate::model::files::{FileHash, Manifest};
-use crate::model::task::IMAGE_FOLDER;
+use crate::model::data::{ON_NODE, name_at, node_folder};
+use crate::model::files::FileHash;
 use crate::model::text::printable;
 
 /// A folder that a job reads.
@@ -25,7 +21,7 @@ use crate::model::text::printable;
 pub(in crate::client) struct Data {
     /// As the user has named it.
     pub(in crate::client) named: String,
-    from: Source,
+    pub(super) from: Source,
     /// Its place in the copy of the project.
     pub(in crate::client) at: PathBuf,
     /// Its path on this machine, if that is outside of the project.
@@ -34,7 +30,7 @@ pub(in crate::client) struct Data {
 
 /// Where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Source {
+pub(super) enum Source {
     /// A folder of this machine.
     Folder(PathBuf),
     /// One file of this machine: its folder and its name.
@@ -72,7 +68,7 @@ impl Data {
         Ok(self.submitted(manifest, is_packed))
     }
 
-    fn submitted(&self, manifest: FileHash, packed: bool) -> SubmitData {
+    pub(super) fn submitted(&self, manifest: FileHash, packed: bool) -> SubmitData {
         let address = if let Source::Address(it) = &self.from { Some(it.clone()) } else { None };
         let (path, named) = (BASE64.encode(self.at.as_os_str().as_bytes()), self.named.clone());
         SubmitData { manifest: manifest.to_string(), address, path, named, packed }
@@ -186,162 +182,6 @@ fn place_of_address(address: &str) -> Result<PathBuf, &'static str> {
 
 fn is_in(project: Option<&Project>, at: &Path) -> bool {
     project.is_some_and(|project| project.root.join(at).symlink_metadata().is_ok())
-}
-
-/// The manifest of what was sent, and what to tell the user. `None` if there were no files.
-type SentFolder = (FileHash, Option<String>);
-
-impl Upload<'_> {
-    /// Sends the project of a new job, and what it reads. Returns what was sent of the project.
-    pub(in crate::client) async fn send_all(self, submit: &mut Submit) -> Result<Sent, Error> {
-        let data = self.start.data();
-        let sent = match self.start.project() {
-            Some(project) => self.send(project).await?,
-            None => Sent { files: self.send_places(submit).await?, ..Sent::default() },
-        };
-        submit.files.clone_from(&sent.files);
-        let path_outside = |data: &Data| {
-            Some((data.at.to_str()?.to_owned(), data.outside.as_ref()?.to_str()?.to_owned()))
-        };
-        let is_file = |data: &&Data| matches!(data.from, Source::File(..));
-        let data_paths = data.iter().filter(|it| !is_file(it)).filter_map(path_outside).collect();
-        let file_paths = data.iter().filter(is_file).filter_map(path_outside).collect();
-        submit.add_options(&TaskOptions { data_paths, file_paths, ..TaskOptions::default() });
-        submit.data = Self { sends_directly: !submit.detached, ..self }.send_data(data).await?;
-        Ok(sent)
-    }
-
-    /// Whether all nodes can take this data in packs. Tells the user if not.
-    async fn may_pack(&self, named: &str) -> Result<bool, Error> {
-        let Some(node) = without_packs(self.client).await? else { return Ok(true) };
-        self.progress.message(&format!(
-            "{named}: its files travel one by one, and have a lower limit, because {} has an \
-             earlier version; update or expel that node",
-            printable(&node)
-        ));
-        Ok(false)
-    }
-
-    /// Sends what the job reads, and tells the user where it finds that.
-    async fn send_data(self, data: &[Data]) -> Result<Vec<SubmitData>, Error> {
-        let mut submitted: Vec<SubmitData> = Vec::new();
-        for one @ Data { named, from, at, .. } in data {
-            let from = match from {
-                Source::Folder(from) => from,
-                Source::File(folder, name) => {
-                    let (hash, receipt) =
-                        self.send_folder(folder, || only_file(folder, name)).await?;
-                    if let Some(receipt) = receipt.filter(|_| !self.quiet) {
-                        self.progress.message(&format!("{named}: {receipt}"));
-                    }
-                    submitted.push(one.submitted(hash, false));
-                    continue;
-                }
-                Source::Address(address) => {
-                    if !self.quiet {
-                        let at = at.join(name_at(address).unwrap_or_default());
-                        let at = printable(&at.to_string_lossy());
-                        self.progress.message(&format!("{named} is {at} in the job"));
-                    }
-                    submitted.push(one.describe(false)?);
-                    continue;
-                }
-            };
-            let is_packed = needs_packs(from)? && self.may_pack(named).await?;
-            let (hash, receipt) = match is_packed {
-                true => self.send_packed(from).await?,
-                false => self.send_folder(from, || scan_data(from)).await?,
-            };
-            let Some(receipt) = receipt else {
-                return Err(Error::usage(format!("--data {named}: there are no files in it")));
-            };
-            // A repository of Hugging Face can have two places, and the user needs only the first.
-            let is_told = submitted.last().is_some_and(|last| last.named == *named);
-            if !self.quiet && !is_told {
-                let at = printable(&at.to_string_lossy());
-                let told = match named.trim_end_matches('/') == at {
-                    true => format!("{at}/: {receipt}"),
-                    false if at == IMAGE_FOLDER || at.starts_with(HUB) => {
-                        format!("{named}: {receipt}")
-                    }
-                    false => format!("{named} is {at}/ in the job: {receipt}"),
-                };
-                self.progress.message(&told);
-            }
-            submitted.push(one.submitted(hash, is_packed));
-        }
-        Ok(submitted)
-    }
-
-    /// Sends the data in a folder as packs.
-    async fn send_packed(self, root: &Path) -> Result<SentFolder, Error> {
-        self.until_sent(async |upload| {
-            let folder = root.to_owned();
-            let mut data = upload.reading(root, move || PackedData::read(&folder)).await?;
-            let manifest = std::mem::take(&mut data.manifest);
-            let sent = upload.send_contents(manifest, &Default::default(), data.opener()).await?;
-            Ok(described(sent, &data.left_out, |path| data.files_in(path)))
-        })
-        .await
-    }
-
-    /// The files of a job without a project: only the places for its data. Results need such a
-    /// folder, too, to reach the next attempt.
-    async fn send_places(self, submit: &Submit) -> Result<Option<SubmitFiles>, Error> {
-        let starts_again = submit.retries.is_some() || submit.contact_limit.is_some();
-        let carries = self.start.earlier().is_some() && starts_again && submit.array.is_none();
-        let places = self.start.places();
-        if places.is_empty() && !carries {
-            return Ok(None);
-        }
-        let (hash, ..) = self.send_folder(Path::new(""), || Ok(only_places(&places))).await?;
-        Ok(Some(SubmitFiles { manifest: hash.to_string(), folder: String::new() }))
-    }
-
-    /// Sends all that `scan` finds in a folder, however much it is: the user has named it.
-    pub(in crate::client) async fn send_folder(
-        self,
-        root: &Path,
-        scan: impl Fn() -> Result<Scan, Error>,
-    ) -> Result<SentFolder, Error> {
-        self.until_sent(async |upload| {
-            let found = scan()?;
-            let left_out = found.left_out.clone();
-            Ok(described(upload.send_files(root, found).await?, &left_out, |_| 1))
-        })
-        .await
-    }
-
-    /// Tries again if a file has changed, or the connection was lost.
-    async fn until_sent(
-        self,
-        send: impl AsyncFn(&Self) -> Result<Result<SentFolder, ApiError>, Error>,
-    ) -> Result<SentFolder, Error> {
-        let upload = Self { max: u64::MAX, ..self };
-        let mut why = not_sent("");
-        for _ in 0..TRIES {
-            match send(&upload).await? {
-                Ok(sent) => return Ok(sent),
-                Err(error) => why = error,
-            }
-        }
-        Err(why.into())
-    }
-}
-
-/// How a transfer without a limit has ended. See [`receipt`] for `files_in`.
-fn described(
-    (hash, manifest, end): (FileHash, Arc<Manifest>, End),
-    left_out: &[LeftOut],
-    files_in: impl Fn(&[u8]) -> usize,
-) -> Result<SentFolder, ApiError> {
-    let sent = match &end {
-        End::Done(sent) => Some(sent.as_slice()),
-        End::Lent => None,
-        End::Again(error) => return Err(error.clone()),
-        End::TooMuch(_) => return Err(not_sent("they are too large")),
-    };
-    Ok((hash, receipt(&manifest, sent, left_out, files_in).filter(|_| manifest.bytes() > 0)))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Sends the project of a new job to the daemon, and tells the user what was sent.
 
+mod data;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -157,7 +159,7 @@ impl Upload<'_> {
     }
 
     /// Does work that reads the files in a folder.
-    pub(super) async fn reading<T: Send + 'static>(
+    async fn reading<T: Send + 'static>(
         &self,
         root: &Path,
         read: impl FnOnce() -> Result<T, Error> + Send + 'static,
@@ -169,7 +171,7 @@ impl Upload<'_> {
     }
 
     /// Sends what the daemon lacks of the contents of a manifest, once.
-    pub(super) async fn send_contents(
+    async fn send_contents(
         &self,
         manifest: Manifest,
         private: &PrivateFolders,
