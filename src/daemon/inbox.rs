@@ -220,6 +220,8 @@ pub(crate) struct Carrying {
     pub(crate) files: FileHash,
     /// Whether the job may start again after a failure of its command or of another of its tasks.
     pub(crate) has_retries: bool,
+    /// False if the job starts again only when its user requeues it.
+    pub(crate) restarts_by_itself: bool,
     /// Whether the job may give way, and whether it runs on several nodes.
     pub(crate) is_preemptible: bool,
     pub(crate) has_others: bool,

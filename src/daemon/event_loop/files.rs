@@ -206,6 +206,9 @@ impl EventLoop {
             has_others: record.spec.gang.is_some(),
             has_retries: failures < record.spec.start.retries as usize
                 || record.spec.gang.is_some() && record.spec.leaves_lost_nodes(),
+            restarts_by_itself: record.spec.start.retries > 0
+                || record.spec.leaves_lost_nodes()
+                || record.spec.is_preemptible(),
             holders,
             stored_with,
         })

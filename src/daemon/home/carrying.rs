@@ -66,7 +66,8 @@ pub(crate) async fn carry_last(streams: &Streams, inbox: &Inbox, task: TaskId, o
     let Some(now) = now else { return };
     // Of several tasks, another one may have given way, and this one then saves and exits with 0.
     let continues = outcome.has_requeue() || now.is_preemptible && now.has_others;
-    let is_retried = outcome.exit_code() != 0 && (now.has_retries || outcome.is_fault_of_node());
+    let may_start_again = now.has_retries || now.restarts_by_itself && outcome.is_fault_of_node();
+    let is_retried = outcome.exit_code() != 0 && may_start_again;
     if !continues && !is_retried {
         return;
     }

@@ -144,3 +144,17 @@ async fn a_shared_path_begins_with_what_a_job_without_out_has_written_or_its_use
     );
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_job_that_is_requeued_finds_its_results() {
+    let script = "echo run >>log; [ $(wc -l <log) = 2 ] || { echo saved; exec tail -f log; }";
+    let desk = Desk::new(&[("train.sh", script)]).await;
+    desk.run(
+        "gpuvine submit -J a --out log sh train.sh
+        until gpuvine logs a | grep -q saved; do sleep 0.1; done
+        gpuvine requeue a; gpuvine wait a",
+    )
+    .await;
+    assert_eq!(desk.run("cat log").await, "run\nrun\n");
+    desk.mesh.stop().await.unwrap();
+}

@@ -216,7 +216,9 @@ pub(in crate::daemon::http) fn carried(
         Some(gang) => gang.leaves_lost_nodes,
         None => draft.command.contact_limit.is_some() && draft.array.is_none(),
     };
+    let may_be_requeued = draft.array.is_none() && !draft.command_line.details.forbids_requeue;
     let starts_again = may_leave
+        || may_be_requeued
         || draft.command.grace_secs().is_some()
         || draft.start.retries > 0 && draft.array.is_none();
     let results = results.filter(|_| starts_again && draft.command.files.is_some())?;
