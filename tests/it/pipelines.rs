@@ -1,4 +1,4 @@
-//! Jobs see each other's results. `tests/e2e/workflows` combines these cases at random.
+//! Jobs see each other's results. `tests/e2e/lab` combines these cases at random.
 
 use std::path::PathBuf;
 
