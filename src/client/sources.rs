@@ -96,20 +96,26 @@ pub(crate) fn complete(
                 misplaced(&options).filter(|_| !quiet).inspect(|hint| progress.message(hint));
                 options.command = run_file(options.command)?;
             } else if only_here && !quiet {
-                let name = printable(&first.to_string_lossy());
-                if project.is_none() && !options.no_upload {
-                    return Err(Error::usage(format!("{name} is not sent: {NO_PROJECT}")));
-                }
-                progress.message(&format!(
-                    "{name} is not sent to the node: only scripts are, and they begin with `#!`, \
-                     e.g. #!/bin/bash"
-                ));
+                tell_unsent(&first, project.is_some() || options.no_upload, progress)?;
             }
             warning(&options.command).iter().for_each(|warning| progress.message(warning));
         }
     }
     options.check()?;
     Ok(Job { options, ..job })
+}
+
+/// Says that a program which only this machine has is not sent. Refuses the job if there is no
+/// project that could have it, and its user has not said so.
+fn tell_unsent(program: &OsString, may_run: bool, progress: &dyn Progress) -> Result<(), Error> {
+    let name = printable(&program.to_string_lossy());
+    if !may_run {
+        return Err(Error::usage(format!("{name} is not sent: {NO_PROJECT}")));
+    }
+    progress.message(&format!(
+        "{name} is not sent to the node: only scripts are, and they begin with `#!`, e.g. #!/bin/bash"
+    ));
+    Ok(())
 }
 
 /// The job of a script for Slurm, by whichever command it is submitted. `later` has its command,

@@ -108,24 +108,7 @@ impl Sender<'_> {
         let wheels = packages::wheels(options, project.as_ref(), &data);
         data.extend(wheels);
         let results = results::wanted(options, project.as_ref())?;
-        results::tell_unseen(options, project.is_some(), self.progress);
-        if options.preemptible
-            && job.details.service.is_none()
-            && options.chdir.is_none()
-            && (project.is_none()
-                || options.out.len() + options.out_shared.len() + shared.len() == 0)
-            && !self.quiet
-        {
-            let lacks = if project.is_none() { "a project" } else { "--out" };
-            self.progress.message(&format!(
-                "without {lacks}, the job begins from the start after each interruption"
-            ));
-        }
-        if job.is_for_slurm && options.has_several_nodes() && results.is_some() {
-            self.progress.message(
-                "each of the --nodes has its own copy of the project, and only files of the first come back",
-            );
-        }
+        self.tell_lost_results(&job, project.is_some());
         let has_folder = project.is_some() || options.chdir.is_some();
         let packages = packages::on_node(options.deps.as_deref(), has_folder)?;
         let (options, is_plain) = (options.clone(), interactive::is_plain(&job));
@@ -151,6 +134,28 @@ impl Sender<'_> {
             packages,
             is_plain,
         })
+    }
+
+    /// Tells the user which results a job will not find, or not bring back.
+    fn tell_lost_results(&self, job: &Job, has_project: bool) {
+        let options = &job.options;
+        results::tell_unseen(options, has_project, self.progress);
+        if options.preemptible
+            && job.details.service.is_none()
+            && options.chdir.is_none()
+            && (!has_project || options.out.is_empty())
+            && !self.quiet
+        {
+            let lacks = if has_project { "--out" } else { "a project" };
+            self.progress.message(&format!(
+                "without {lacks}, the job begins from the start after each interruption"
+            ));
+        }
+        if job.is_for_slurm && options.has_several_nodes() && !options.out.is_empty() {
+            self.progress.message(
+                "each of the --nodes has its own copy of the project, and only files of the first come back",
+            );
+        }
     }
 
     /// An earlier daemon would drop what it does not know, as the submitter or as the home.

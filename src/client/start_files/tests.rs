@@ -27,7 +27,7 @@ fn start(words: &str) -> Result<StartFiles, String> {
             "data" => named.data.push(Data::new(path.into(), "/d".into(), path.into())),
             "out" => out.push(path.to_owned()),
             "shared" => {
-                named.shared.push(Wish { path: path.into(), is_folder: true, is_named: true })
+                named.shared.push(Wish { path: path.into(), is_folder: true, is_named: true });
             }
             "running" => others.stages.push(stage),
             "arrived" => others.stages.push(EarlierStage { is_here: true, ..stage }),

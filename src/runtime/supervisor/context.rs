@@ -152,7 +152,8 @@ impl SupervisorContext {
                     .or_else(|| Some(format!("on this node, {path} is only {at}/ in the project")));
             }
         }
-        notice = notice.or(self.place_files(start, has_private_tmp));
+        let of_files = self.place_files(start, has_private_tmp);
+        notice = notice.or(of_files);
 
         // Without a slash at the end.
         let folder: PathBuf = project.join(OsStr::from_bytes(&files.folder)).components().collect();

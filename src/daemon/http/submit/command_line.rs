@@ -86,6 +86,12 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
     let mut options: Vec<_> = options.into_iter().flatten().collect();
     add_services(&submit.details, &mut options);
     let options = options.into_iter().chain(after).chain(results).chain(data).chain(env);
+    let details = details(submit);
+    CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
+}
+
+/// The details that the record of a job keeps.
+fn details(submit: &Submit) -> Details {
     let mut details = submit.details.clone().shortened();
     let brought = (!submit.detached).then(|| submit.options().results).flatten();
     details.brings_results = brought.is_some();
@@ -93,7 +99,7 @@ pub(in crate::daemon::http) fn command_line(submit: &Submit) -> CommandLine {
         details.set_results(wanted.patterns);
     }
     details.time_limit_secs = submit.time_limit.map(|limit| limit.secs);
-    CommandLine { details, ..CommandLine::new(options.chain(command), submit.directory.clone()) }
+    details
 }
 
 /// Adds `--service`, and replaces what makes a service an array by the options of `gpuvine serve`.
