@@ -63,7 +63,11 @@ impl Destination {
         let (top, target) = (real_path(&self.top).ok()?, real_path(&folder).ok()?);
         let is_repository = bad_name(target.as_os_str().as_bytes()).is_some();
         let leads_out = !target.starts_with(&top);
-        (leads_out && !is_repository && may_follow(&top, &target)).then_some(folder)
+        // A cloned project could link to a place such as `~/.local/lib`, whose files get executed.
+        let mut own_folders = target.ancestors().take_while(|it| !top.starts_with(it));
+        let is_hidden = own_folders
+            .any(|it| it.file_name().is_some_and(|name| name.as_bytes().starts_with(b".")));
+        (leads_out && !is_repository && !is_hidden && may_follow(&top, &target)).then_some(folder)
     }
 
     /// The last link on the way to this path that was followed, although the user has not named it.
