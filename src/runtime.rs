@@ -55,7 +55,7 @@ pub(crate) use self::storage::task_outputs::TaskOutputs;
 pub(crate) use self::storage::task_state::{Ending, task_of};
 pub(crate) use self::storage::unsaved::{Reading, Unsaved};
 pub(crate) use self::storage::work_folder::WorkFolder;
-pub(crate) use self::storage::written::tell_written;
+pub(crate) use self::storage::written::WrittenFiles;
 pub use self::supervisor::supervisor_main;
 
 /// First argument that makes this program run as the fork server for supervisors.

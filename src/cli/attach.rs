@@ -14,7 +14,7 @@ use crate::api::client::Client;
 use crate::api::client::FOLLOW_AGAIN;
 use crate::api::messages;
 use crate::client::job::output::OutputOptions;
-use crate::client::task_files::tell_left_files;
+use crate::client::results::unnamed::tell_left_files;
 use crate::signals::Signals;
 
 #[derive(Debug, clap::Args)]
@@ -108,6 +108,9 @@ pub(crate) async fn run(
     }
     let job = wait::ended(client, &id).await?;
     messages::results(&job).iter().for_each(|told| printer.message(told));
+    if !quiet {
+        tell_left_files(client, &id, printer).await;
+    }
     // Missing results must not look like success.
     Ok(if exit == Exit::Task(0) && wait::lacks_results(&job) { Exit::Failed } else { exit })
 }

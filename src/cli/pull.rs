@@ -96,7 +96,7 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         return Err(Failure::from(error)
             .hint("`gpuvine ls` lists those of a running job, or says why they are gone"));
     };
-    if !first.is_batch && first.wanted.is_some() {
+    if !first.is_batch && first.wanted.is_some() && !pull.wants_all {
         tasks.truncate(1);
     }
     pull.job.clone_from(job);
@@ -117,21 +117,14 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     }
     if first.wanted.is_some() && !pull.wants_all {
         // The nodes look for other files when they hear that the results have arrived.
-        let is_unnamed = |item: &DiskItem| item.kind == DiskKind::Unnamed;
-        pull.has_more = items_of(job, None, client).await.iter().any(is_unnamed);
+        let items = client.items_of(job, None).await;
+        pull.has_more = items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed);
     }
     if pull.has_more {
         let how = format!("to get that: gpuvine pull {job} --all");
         printer.message(&format!("the job has written more than --out names; {how}"));
     }
     Ok(is_all)
-}
-
-/// What a node, or each node, keeps of a job or a shared path.
-async fn items_of(id: &str, node: Option<&str>, client: &Client) -> Vec<DiskItem> {
-    let (job, node) = (Some(id.to_owned()), node.map(str::to_owned));
-    let disks = client.disks(&DiskQuery { node, job, ..DiskQuery::default() }).await;
-    disks.unwrap_or_default().nodes.into_iter().flat_map(|node| node.items).collect()
 }
 
 /// Names an element of an array whose files are on none of these disks, if its home knows one.
@@ -255,9 +248,9 @@ impl Pull<'_> {
         let Some(FolderId::SharedPath(id)) = task_of(&task.task).map(FolderId::read) else {
             return true;
         };
-        let items = items_of(&id.to_string(), Some(node), self.client).await;
+        let items = self.client.items_of(&id.to_string(), Some(node)).await;
         let is_idle = |item: &DiskItem| item.kind != DiskKind::Running && !item.is_needed;
-        self.has_ended && items.first().is_some_and(is_idle)
+        self.has_ended && items.first().is_some_and(|(_, item)| is_idle(item))
     }
 
     async fn folder(

@@ -11,7 +11,7 @@ use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::disk::OutputFollower;
 use crate::api::{Code, DeliveryState, JobStatus, JobView, messages};
 use crate::client::progress::Notice;
-use crate::client::task_files::tell_left_files;
+use crate::client::results::unnamed::tell_left_files;
 use crate::clock;
 use crate::model::text::printable;
 use crate::model::time::Duration;

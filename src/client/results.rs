@@ -1,13 +1,13 @@
 //! `--out`: the files that a job has created or changed come back.
 
 pub(crate) mod elements;
+pub(crate) mod unnamed;
 mod wanted;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 
 pub(super) use self::wanted::{DATABASES, note_earlier, pattern, tell_unseen, wanted};
 use super::project::is_summary;
@@ -17,13 +17,13 @@ use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::task_files::{LeftOut, TaskFiles, not_copied, received};
 use crate::content::sqlite::is_database;
-use crate::content::{Destination, Guard, Kept, Receipt, Selection, is_link, literal};
+use crate::content::{Destination, Guard, Kept, Receipt, Selection, is_link};
 use crate::fs::lane::Lane;
 use crate::model::compat::sentences::Sentence;
 use crate::model::id::split_element;
 use crate::model::results::Wanted;
 use crate::model::text::printable;
-use crate::runtime::{Replaced, tell_written};
+use crate::runtime::Replaced;
 
 /// The results of one job on their way to its user.
 pub(crate) struct Arriving {
@@ -202,40 +202,7 @@ impl Arriving {
             let hint = format!("to get them: gpuvine pull {}", job.id);
             Error { error: Code::NoResults.error(told), ..failure }.hint(hint)
         })?;
-        let has_some = got.0;
-        let mut received =
-            self.report(got, &self.phase(job), job.batch.as_ref().map(|_| job.id.as_str()));
-        if self.seems_mistyped(job, has_some) {
-            received.notes.extend(self.tell_other_files(job, has_some, client).await);
-        }
-        Ok(received)
-    }
-
-    /// Whether a job has written none of its results, or a path of `--out` still does not exist.
-    fn seems_mistyped(&self, job: &JobView, has_some: bool) -> bool {
-        let Results { root, wanted, .. } = &self.results;
-        let is_missing =
-            |it: &String| literal(it) == it && root.join(it).symlink_metadata().is_err();
-        let has_shared = job.details.pipeline.as_ref().is_some_and(|it| !it.shared.is_empty());
-        let means_all = wanted.patterns.iter().any(String::is_empty);
-        !means_all && (!has_some && !has_shared || wanted.patterns.iter().any(is_missing))
-    }
-
-    /// Names what a job has written beside its results.
-    async fn tell_other_files(
-        &self,
-        job: &JobView,
-        has_some: bool,
-        home: &Client,
-    ) -> Option<String> {
-        let mut paths = TaskFiles::new(home, &job.id).written().await?;
-        let is_named = |path: &[u8]| {
-            let mut named = self.results.named.iter().map(|it| it.trim_start_matches("./"));
-            named.any(|it| Path::new(it).starts_with(OsStr::from_bytes(path)))
-        };
-        paths.retain(|path| !has_some || !is_named(path));
-        let whole = split_element(&job.id).map_or(job.id.as_str(), |(whole, _)| whole);
-        tell_written(&format!("{whole} --all"), &paths)
+        Ok(self.report(got, &self.phase(job), job.batch.as_ref().map(|_| job.id.as_str())))
     }
 
     fn named(&self) -> String {

@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use serde_bytes::ByteBuf;
-use tokio::time::timeout;
 
 use super::Error;
-use super::progress::{Progress, size};
+use super::progress::size;
 use crate::api::client::{Client, ClientError, RESTARTS_WITHIN};
 use crate::api::{Code, JobView};
 use crate::clock;
@@ -20,7 +19,6 @@ use crate::model::results::Wanted;
 use crate::model::stream::ProtocolError;
 use crate::model::text::{printable, printable_bytes};
 use crate::model::time::Duration;
-use crate::runtime::tell_written;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// How often a transfer starts again because a file has changed.
@@ -31,9 +29,6 @@ const TRY_AGAIN: Duration = Duration::from_millis(250);
 
 /// A connection that has lasted so long has brought something.
 const LONG: Duration = Duration::from_secs(10);
-
-/// How long a node may take to name what a job has written.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Files that cannot be sent, and why.
 pub(crate) type LeftOut = Vec<(ByteBuf, String)>;
@@ -92,18 +87,22 @@ impl<'a> TaskFiles<'a> {
         self.repeat(list).await
     }
 
-    /// The first paths that the job has written. It asks once, and does not wait long: nothing
-    /// depends on the answer.
+    /// The first paths that the job has written beside its results. It asks only once.
     pub(super) async fn written(&self) -> Option<Vec<ByteBuf>> {
-        let ask = async {
-            let mut ends = split(content::stream(self.home.folder(&self.job).await.ok()?));
-            ends.1.message(&ToFolder::Written).await.ok()?;
-            match ends.0.message().await.ok()? {
-                FromFolder::Written(paths) => Some(paths),
-                _ => None,
-            }
+        let mut ends = self.connect().await.ok()?;
+        ends.1.message(&ToFolder::Written).await.ok()?;
+        match ends.0.message().await.ok()? {
+            FromFolder::Written(paths) => Some(paths),
+            _ => None,
+        }
+    }
+
+    async fn connect(&self) -> Result<Ends, ClientError> {
+        let stream = match &self.kept {
+            Some((node, element)) => self.home.kept_folder(node, &self.job, *element).await?,
+            None => self.home.folder(&self.job).await?,
         };
-        timeout(WRITTEN_WITHIN, ask).await.ok()?
+        Ok(split(content::stream(stream)))
     }
 
     /// Gets files from the job. `None` if it has none like these.
@@ -164,12 +163,8 @@ impl<'a> TaskFiles<'a> {
         let mut tries = 1;
         loop {
             let asked = clock::now();
-            let stream = match &self.kept {
-                Some((node, element)) => self.home.kept_folder(node, &self.job, *element).await,
-                None => self.home.folder(&self.job).await,
-            };
-            let error: Error = match stream {
-                Ok(stream) => match talk(&mut split(content::stream(stream))).await {
+            let error: Error = match self.connect().await {
+                Ok(mut ends) => match talk(&mut ends).await {
                     Ok(done) => return Ok(done),
                     Err(FetchError::Changed(_, file) | FetchError::Unreadable(file))
                         if tries < TRIES =>
@@ -197,18 +192,6 @@ impl<'a> TaskFiles<'a> {
             clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;
         }
     }
-}
-
-/// Names the files that a job has left on its node, if it has ended and has no `--out`.
-pub(crate) async fn tell_left_files(client: &Client, job: &str, progress: &dyn Progress) {
-    let Ok((home, job)) = client.find(job).await else { return };
-    let mut options = job.command_line.iter().flat_map(|line| &line.words);
-    let has_out = job.results.is_some() || options.any(|word| word.starts_with("--out="));
-    if has_out || !job.state.is_ended() || job.node.is_none() {
-        return;
-    }
-    let paths = TaskFiles::new(&home, &job.id).written().await.unwrap_or_default();
-    tell_written(&job.id, &paths).iter().for_each(|told| progress.message(told));
 }
 
 fn refusal(answer: FromFolder) -> FetchError {

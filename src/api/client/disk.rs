@@ -7,11 +7,20 @@ use serde_json::Value;
 use super::{Attached, Client, ClientError, escape, lost};
 use crate::api::JobView;
 use crate::api::NodeStatus;
-use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
+use crate::api::disk::{Clean, Cleaned, Delivered, DiskItem, DiskQuery, Disks, OutputFollower};
 
 impl Client {
     pub(crate) async fn disks(&self, query: &DiskQuery) -> Result<Disks, ClientError> {
         self.query("/v1/disk", query).await
+    }
+
+    /// What a node, or each node, keeps of a job or a shared path, with the id of that node. Nodes
+    /// that do not answer are left out.
+    pub(crate) async fn items_of(&self, id: &str, node: Option<&str>) -> Vec<(String, DiskItem)> {
+        let (job, node) = (Some(id.to_owned()), node.map(str::to_owned));
+        let disks = self.disks(&DiskQuery { node, job, ..DiskQuery::default() }).await;
+        let nodes = disks.unwrap_or_default().nodes.into_iter();
+        nodes.flat_map(|node| std::iter::repeat(node.id).zip(node.items)).collect()
     }
 
     pub(crate) async fn clean(&self, clean: &Clean) -> Result<Cleaned, ClientError> {

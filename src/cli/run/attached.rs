@@ -13,8 +13,8 @@ use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
 use crate::client::results::Arriving;
+use crate::client::results::unnamed::tell_left_files;
 use crate::client::submit::Ready;
-use crate::client::task_files::tell_left_files;
 use crate::model::compat::task::TaskOptions;
 use crate::signals::Signals;
 
@@ -37,10 +37,10 @@ impl Attached {
         printer: &Printer,
     ) -> Result<Exit, Failure> {
         let Self { files, ports, quiet, has_labels, rejection_hint } = self;
-        let names_files = results.is_none() && !quiet;
-        // The node's message does not belong into a file, and several nodes would repeat it.
-        let asks_node = names_files && (files.is_some() || submit.nodes.is_some());
-        let tells_written = names_files && !asks_node;
+        // The supervisor's message saves a request. But it does not belong into a file, several
+        // nodes would repeat it, and it would name the results, too.
+        let asks_node = !quiet && (files.is_some() || submit.nodes.is_some() || results.is_some());
+        let tells_written = !quiet && !asks_node;
         submit.add_options(&TaskOptions { tells_written, ..TaskOptions::default() });
         let files = OutputFiles::new(files, false);
         let (folder, signals) = (globals.own_folder(client)?, Signals::new()?);

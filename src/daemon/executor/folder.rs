@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::Caller;
+use super::kept::unnamed_files;
 use super::local_tasks::LocalTask;
 use super::{Executor, FIRST_MESSAGE_WITHIN, Served};
 use crate::clock;
@@ -32,7 +33,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::model::transfer::ToSource;
-use crate::runtime::WorkFolder;
+use crate::runtime::{Keeping, WorkFolder};
 use crate::wire::stream::{Ends, StreamError, TaskStream, Writer, split as split_stream};
 
 /// How often a client hears how much is left to read. It gives up after a minute of silence.
@@ -57,6 +58,7 @@ struct Opened {
     folder: Option<WorkFolder>,
     owner: String,
     ended: Option<Outcome>,
+    keeping: Keeping,
 }
 
 /// Who gets files.
@@ -95,7 +97,7 @@ impl Executor {
         let request = timeout(FIRST_MESSAGE_WITHIN, ends.0.message()).await;
         let request = request.map_err(|_| ProtocolError("no request"))??;
         let answered = match self.folder((from, caller.user.as_deref()), of).await? {
-            Ok(Opened { folder, owner, ended }) => {
+            Ok(Opened { folder, owner, ended, keeping }) => {
                 let lanes = self.launcher.job_files.folders.of(from, &owner);
                 match request {
                     ToFolder::List(path) => list_folder(folder, &path, &lanes.files).await?,
@@ -112,7 +114,8 @@ impl Executor {
                         send_files((folder, ended), (wanted, reader), ends, &lanes).await?
                     }
                     ToFolder::Written => {
-                        let written = move || Ok(folder.map(|it| it.written()).unwrap_or_default());
+                        let unnamed = move |folder| unnamed_files(&folder, &keeping);
+                        let written = move || Ok(folder.map(unnamed).unwrap_or_default());
                         Ok(Some(FromFolder::Written(lanes.files.run(written).await?)))
                     }
                     ToFolder::Put { manifest, to } => {
@@ -144,7 +147,12 @@ impl Executor {
         if let FolderId::SharedPath(id) = FolderId::read(of.task) {
             let live = self.launcher.files.shared_path_files(id).await?;
             let own = live.filter(|(live, _)| speaks_for(from, user, &live.user));
-            let opened = own.map(|(live, folder)| Opened { folder, owner: live.user, ended: None });
+            let opened = own.map(|(live, folder)| Opened {
+                folder,
+                owner: live.user,
+                ended: None,
+                keeping: Keeping::default(),
+            });
             return Ok(opened.ok_or_else(|| "its node does not have this shared path".into()));
         }
         // After a restart the supervisor may not have answered yet.
@@ -165,7 +173,7 @@ impl Executor {
         }
         let folder = self.launcher.files.started_in(of.task, of.element).await?;
         let ended = task.progress.borrow().ended.clone().map(|(how, _)| how);
-        Ok(Ok(Opened { folder, owner: task.owner.clone(), ended }))
+        Ok(Ok(Opened { folder, owner: task.owner.clone(), ended, keeping: task.keeping() }))
     }
 }
 

@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
 
 use super::launch::Launcher;
@@ -29,9 +30,6 @@ use crate::runtime::{
 /// Most items of one answer, and of a brief one.
 const ITEMS_MAX: usize = 10_000;
 const BRIEF_MAX: usize = 100;
-
-/// The caches of tools count as files of a task from so many bytes on.
-const BY_PRODUCTS_MAX: u64 = 1 << 20;
 
 /// A task, with its entry in the table if it is not archived yet.
 struct Found {
@@ -61,23 +59,18 @@ impl Found {
     /// What its user has, if the results have arrived. A task without results counts only if the
     /// list of ids names the task itself. Blocks.
     fn fetched(&self, files: &TaskFiles, delivered: &Delivered) -> Option<Left> {
-        let Some(wanted) = self.keeping(files).wanted.filter(|_| !delivered.all) else {
-            let is_all = self.kept.owed.results == ResultsState::Undelivered
-                || delivered.ids.contains(&self.task.to_string());
-            return is_all.then_some(Left::Files);
-        };
-        let selection = Selection::new(&wanted.patterns).ok()?;
-        let (mut has_others, mut by_products) = (false, 0_u64);
-        files.left_by(self.task, |path, bytes| {
-            // The patterns can begin in a folder further down, such as that of an element.
-            let mut ends = path.ancestors().skip(1).flat_map(|above| path.strip_prefix(above));
-            match ends.any(|end| selection.takes(end.as_os_str().as_encoded_bytes())) {
-                true => {}
-                false if is_by_product(path) => by_products = by_products.saturating_add(bytes),
-                false => has_others |= bytes > 0,
-            }
-        });
-        let is_all = !has_others && by_products < BY_PRODUCTS_MAX;
+        let keeping = self.keeping(files);
+        let has_results = keeping.wanted.is_some()
+            || keeping.has_unlisted_results
+            || self.kept.owed.results == ResultsState::Undelivered;
+        if !has_results {
+            return delivered.ids.contains(&self.task.to_string()).then_some(Left::Files);
+        }
+        if delivered.all {
+            return Some(Left::Files);
+        }
+        let folder = WorkFolder::open(files.folder(self.task), None).ok()?;
+        let is_all = folder.is_none_or(|folder| unnamed_files(&folder, &keeping).is_empty());
         Some(if is_all { Left::Files } else { Left::NamedFiles })
     }
 
@@ -348,11 +341,15 @@ fn id_of(folder: &UserFolder) -> String {
     folder.shared.map_or_else(name, |id| id.to_string())
 }
 
-/// Whether a file is in a cache that a tool has written, such as `__pycache__` or `.ruff_cache`.
-fn is_by_product(path: &Path) -> bool {
-    let is_cache =
-        |name: &str| name.starts_with('.') || name == "__pycache__" || name.ends_with(".egg-info");
-    path.iter().filter_map(|name| name.to_str()).any(is_cache)
+/// The first paths that a task has written and that its `--out` does not name. Blocks.
+pub(super) fn unnamed_files(folder: &WorkFolder, keeping: &Keeping) -> Vec<ByteBuf> {
+    let results = keeping.wanted.as_ref().and_then(|wanted| Selection::new(&wanted.patterns).ok());
+    // The patterns begin in the folder of each element, if those have folders of their own.
+    let depth = usize::from(keeping.has_element_folders && folder.element.is_none());
+    folder.written(&|path| {
+        let path = path.splitn(depth + 1, |byte| *byte == b'/').nth(depth);
+        results.as_ref().zip(path).is_some_and(|(results, path)| results.takes(path))
+    })
 }
 
 /// The name of a user or of an account, without the node of that account.

@@ -61,11 +61,6 @@ impl TaskFiles {
         }
     }
 
-    /// Shows the path and the size of each file that a task has written in its working folder.
-    pub(crate) fn left_by(&self, task: TaskId, each: impl FnMut(&Path, u64)) {
-        named_changes(&self.work(task), self.begun(task).unwrap_or_default(), each);
-    }
-
     /// Bytes that the processes of a task have written anywhere.
     pub(crate) fn write_calls(&self, task: TaskId) -> u64 {
         let of = |pid| {

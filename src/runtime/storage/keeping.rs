@@ -17,6 +17,8 @@ pub(crate) struct Keeping {
     pub(crate) name: String,
     /// The files that the job has named as its results.
     pub(crate) wanted: Option<Wanted>,
+    /// Whether it has results that `wanted` does not list, such as the outcomes of Python calls.
+    pub(crate) has_unlisted_results: bool,
     /// Whether the task runs elements of an array, and whether each has a folder of its own.
     pub(crate) is_batch: bool,
     pub(crate) has_element_folders: bool,
@@ -68,6 +70,7 @@ impl Owed {
         let before = *self;
         match what {
             Left::Files => self.results = ResultsState::Delivered,
+            Left::NamedFiles if self.results == ResultsState::Delivered => {}
             Left::NamedFiles => self.results = ResultsState::Unnamed,
             Left::Output => self.output = false,
             Left::Renewed => self.delivered = Some(now),

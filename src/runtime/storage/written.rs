@@ -1,4 +1,5 @@
-//! Names the files that a task has written, for a user who has not asked for them with `--out`.
+//! Finds the files that a task has written beside its results. Its user is told of them, and its
+//! node does not count them as delivered.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,8 +14,8 @@ use super::task_files::TaskFiles;
 use super::task_folders::walk;
 use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
+use crate::fs::stamp::UNFINISHED;
 use crate::model::files::{is_in_or_at, join};
-use crate::model::id::split_element;
 use crate::model::task::TaskId;
 use crate::model::text::{escape_glob, is_printable, printable_bytes};
 use crate::runtime::environment::team::HOST_FILE;
@@ -25,8 +26,15 @@ const NAMED_MAX: usize = 5;
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
 
+/// The caches that tools write into a project.
+const TOOL_CACHES: [&[u8]; 4] = [b"__pycache__", b".mypy_cache", b".pytest_cache", b".ruff_cache"];
+
+/// How the files with the outcomes of Python calls begin. The Python package fetches them itself.
+const CALL_OUTCOME: &[u8] = b".call-result-";
+
 struct Search<'a> {
     task: &'a WorkFolder,
+    is_result: &'a dyn Fn(&[u8]) -> bool,
     seen: usize,
     /// The first paths, each with the number of folders that it goes up.
     found: BTreeSet<(Reverse<usize>, ByteBuf)>,
@@ -36,8 +44,9 @@ impl WorkFolder {
     /// The files that the task has written, or the topmost folders with them, relative to where it
     /// has started. Those of folders end with `/`. One more than are named, if there are so many.
     /// Those that go furthest up come first, so the first one shows which folder contains all.
-    pub(crate) fn written(&self) -> Vec<ByteBuf> {
-        let mut search = Search { task: self, seen: 0, found: BTreeSet::new() };
+    /// `is_result` gets paths from the topmost folder, and says which to leave out.
+    pub(crate) fn written(&self, is_result: &dyn Fn(&[u8]) -> bool) -> Vec<ByteBuf> {
+        let mut search = Search { task: self, is_result, seen: 0, found: BTreeSet::new() };
         search.look(&self.top.folder, b"", 0);
         search.found.into_iter().map(|(_, path)| path).collect()
     }
@@ -54,20 +63,16 @@ impl Search<'_> {
             if self.seen > SEEN_MAX {
                 break;
             }
-            // Git and installers write these.
-            let is_byproduct = name == GIT
-                || name.starts_with(crate::fs::stamp::UNFINISHED)
-                || name == b"__pycache__"
-                || name.ends_with(b".egg-info");
-            let about = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).ok();
-            let Some(about) = about.filter(|_| !is_byproduct && !matches!(name, b"." | b".."))
-            else {
-                continue;
-            };
             let inside = join(path, name);
-            if self.task.copies.is_none() && inside == HOST_FILE.as_bytes() {
+            let is_host_file = self.task.copies.is_none() && inside == HOST_FILE.as_bytes();
+            if matches!(name, b"." | b"..")
+                || is_host_file
+                || is_by_product(name)
+                || (self.is_result)(&inside)
+            {
                 continue;
             }
+            let Ok(about) = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             let is_unchanged = |copies: &Copies| copies.has_unchanged(&inside, &about);
             let (is_written, end) = match FileType::from_raw_mode(about.st_mode) {
                 FileType::Directory if depth < DEPTH_MAX => {
@@ -94,26 +99,47 @@ impl Search<'_> {
     }
 }
 
-/// Tells the user of a job about these paths. `None` if there are none.
-pub(crate) fn tell_written(job: &str, paths: &[ByteBuf]) -> Option<String> {
-    if paths.is_empty() {
-        return None;
+/// Whether git, a tool or gpuvine has written the file or folder with this name for its own use.
+fn is_by_product(name: &[u8]) -> bool {
+    name == GIT
+        || TOOL_CACHES.contains(&name)
+        || name.ends_with(b".egg-info")
+        || name.starts_with(UNFINISHED)
+        || name.starts_with(CALL_OUTCOME)
+}
+
+/// What a job has written beside its results.
+#[derive(Default)]
+pub(crate) struct WrittenFiles<'a> {
+    pub(crate) job: &'a str,
+    /// See [`WorkFolder::written`].
+    pub(crate) paths: Vec<ByteBuf>,
+    /// Whether other tasks of the job may have written further paths.
+    pub(crate) is_sample: bool,
+    pub(crate) has_out: bool,
+}
+
+impl WrittenFiles<'_> {
+    /// Names the paths for the job's user, and says how to get them. `None` if there are none.
+    pub(crate) fn message(&self) -> Option<String> {
+        let Self { job, paths, is_sample, has_out } = self;
+        if paths.is_empty() {
+            return None;
+        }
+        let names: Vec<_> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
+        let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
+        let each: Option<Vec<String>> = paths.iter().map(|path| out_option(path)).collect();
+        let options = match each.filter(|_| more.is_empty() && !is_sample) {
+            Some(each) => each.join(" "),
+            None => format!("--out {}", folder_with(paths)),
+        };
+        let (all, also) = if *has_out { (" --all", " also") } else { ("", "") };
+        Some(format!(
+            "the job has written {}{more} on its node; to get that: gpuvine pull {job}{all} (or \
+             next time{also}: {options})",
+            names.join(", "),
+        ))
     }
-    let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|it| printable_bytes(it)).collect();
-    let more = if paths.len() > NAMED_MAX { " and more" } else { "" };
-    let each: Option<Vec<String>> = paths.iter().map(|path| out_option(path)).collect();
-    // `pull` and `--out` apply to a whole array, whose other elements have written other files.
-    let array = split_element(job).map(|(array, _)| array);
-    let job = array.unwrap_or(job);
-    let options = match each.filter(|_| more.is_empty() && array.is_none()) {
-        Some(each) => each.join(" "),
-        None => format!("--out {}", folder_with(paths)),
-    };
-    Some(format!(
-        "the job has written {}{more} on its node; to get that: gpuvine pull {job} (or next time: \
-         {options})",
-        names.join(", "),
-    ))
 }
 
 /// The option that brings this path, for a shell. `None` if its name cannot be printed.

@@ -11,7 +11,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::runtime::protocol::ToDaemon;
 use crate::runtime::storage::task_state::{Ending, OUTCOME, save};
-use crate::runtime::{WorkFolder, tell_written};
+use crate::runtime::{WorkFolder, WrittenFiles};
 
 impl Supervisor<'_> {
     /// All processes are gone. Reads what is left in the pipes and reports the outcome.
@@ -74,7 +74,9 @@ impl Supervisor<'_> {
         let job = self.start.variable("GPUVINE_JOB_ID").filter(|_| is_wanted);
         let Some(job) = job.map(|job| job.to_string_lossy()) else { return };
         let Ok(Some(folder)) = WorkFolder::open(".".into(), None) else { return };
-        if let Some(told) = tell_written(&job, &folder.written()) {
+        let paths = folder.written(&|_| false);
+        let written = WrittenFiles { job: &job, paths, ..WrittenFiles::default() };
+        if let Some(told) = written.message() {
             let line = if self.start.command.terminal { "\r\n" } else { "\n" };
             self.outputs[1].append(&format!("gpuvine: {told}{line}"));
         }

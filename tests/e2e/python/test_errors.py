@@ -152,3 +152,12 @@ def test_a_value_that_cannot_be_loaded_stays_undelivered():
     future = gpuvine.Executor().submit(Unloadable)
     assert "cannot load the result" in str(future.exception())
     assert undelivered(future.job_id) == [future.job_id]
+
+
+def test_plain_clean_keeps_the_files_that_a_call_has_written(tmp_path):
+    future = gpuvine.Executor().submit(Path("checkpoint").write_text, "weights")
+    assert future.result() == len("weights")
+    daemon = Daemon.find()
+    daemon.run(["clean"])
+    daemon.run(["pull", future.job_id, f"--to={tmp_path}"])
+    assert (tmp_path / "checkpoint").read_text() == "weights"

@@ -158,3 +158,27 @@ async fn a_job_that_is_requeued_finds_its_results() {
     assert_eq!(desk.run("cat log").await, "run\nrun\n");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn files_beside_the_results_are_named_and_stay_until_they_are_pulled() {
+    let desk = Desk::new(&[]).await;
+    // `old/model` ends like the result, and `.state` is small and hidden like a cache.
+    let cases = [
+        ("--out model", "old/model", "old/"),
+        ("--out 'mod*'", ".state", ".state"),
+        ("--out model --array 0", "of-array", "of-array"),
+        ("--out model --array 0 --no-upload", "of-element", "of-element"),
+    ];
+    for (number, (options, path, named)) in cases.into_iter().enumerate() {
+        let write = format!("mkdir -p old .ruff_cache; echo 1 | tee model .ruff_cache/x {path}");
+        let job = format!("j{number}");
+        let submit = format!("gpuvine submit -J {job} {options} -- sh -c '{write}'");
+        let told = desk.run(&format!("{submit}; gpuvine wait {job}")).await;
+        has(&told, &format!("the job has written {named} on its node"));
+        desk.run(&format!("gpuvine clean; gpuvine pull {job} --all; test -s {path}")).await;
+        let again = desk.run(&format!("gpuvine pull {job}; gpuvine wait {job}")).await;
+        assert!(!again.contains("has written"), "{again}");
+    }
+    desk.mesh.stop().await.unwrap();
+}

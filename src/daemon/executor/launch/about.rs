@@ -41,6 +41,7 @@ impl About {
             user: user.to_owned(),
             job: offer.part_of(),
             name: lease.name.clone(),
+            has_unlisted_results: wanted.is_none() && owed.results == ResultsState::Undelivered,
             wanted,
             is_batch: offer.batch.is_some(),
             has_element_folders: offer.batch.is_some() && offer.command.files.is_none(),

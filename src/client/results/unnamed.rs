@@ -1,0 +1,62 @@
+//! Tells a user which files a job has written that no `--out` names.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use serde_bytes::ByteBuf;
+use tokio::time::timeout;
+
+use crate::api::client::Client;
+use crate::api::disk::{DiskItem, DiskKind, DiskTask};
+use crate::client::progress::Progress;
+use crate::client::task_files::TaskFiles;
+use crate::model::id::split_element;
+use crate::model::time::Duration;
+use crate::runtime::WrittenFiles;
+
+/// How long the nodes may take. They keep the files also if their user is not told.
+const NAMED_WITHIN: Duration = Duration::from_secs(3);
+
+/// Most tasks of one job that are asked.
+const ASKED_MAX: usize = 8;
+
+/// Names the files that an ended job has left on its nodes, unless its user has pulled them.
+pub(crate) async fn tell_left_files(client: &Client, job: &str, progress: &dyn Progress) {
+    if let Ok(Some(told)) = timeout(NAMED_WITHIN, Box::pin(describe(client, job))).await {
+        progress.message(&told);
+    }
+}
+
+async fn describe(client: &Client, job: &str) -> Option<String> {
+    let (_, job) = client.find(job).await.ok()?;
+    if !job.state.is_ended() || job.node.is_none() && job.array.is_none() {
+        return None;
+    }
+    // `pull` and `--out` apply to a whole array.
+    let whole = split_element(&job.id).map_or(job.id.as_str(), |(whole, _)| whole);
+    let items = client.items_of(whole, job.node.as_deref().filter(|_| job.gang.is_none())).await;
+    let has_out = items.iter().flat_map(|(_, item)| &item.tasks).any(|task| task.wanted.is_some());
+    // A node looks for other files when it hears that the results have arrived.
+    let may_have_some = |item: &DiskItem| match item.kind {
+        DiskKind::Running | DiskKind::Undelivered => !has_out,
+        kind => kind == DiskKind::Unnamed,
+    };
+    let items = items.iter().filter(|(_, item)| may_have_some(item));
+    let tasks = items.flat_map(|(node, item)| item.tasks.iter().map(move |task| (node, task)));
+    let tasks: Vec<_> = tasks.collect();
+    let asked = tasks.iter().take(ASKED_MAX).map(|(node, task)| written_by(client, node, task));
+    let paths: BTreeSet<ByteBuf> = join_all(asked).await.into_iter().flatten().flatten().collect();
+    let is_sample = tasks.len() > ASKED_MAX || tasks.iter().any(|(_, task)| task.is_batch);
+    WrittenFiles { job: whole, paths: Vec::from_iter(paths), is_sample, has_out }.message()
+}
+
+/// If each element of the task has a folder of its own, the first one with files stands for all.
+async fn written_by(client: &Client, node: &str, task: &DiskTask) -> Option<Vec<ByteBuf>> {
+    let files = |element| TaskFiles::kept(client, node, &task.task, element);
+    let paths = files(None).written().await?;
+    if !task.has_element_folders {
+        return Some(paths);
+    }
+    let index = |path: &ByteBuf| str::from_utf8(path).ok()?.strip_suffix('/')?.parse().ok();
+    files(Some(paths.iter().find_map(index)?)).written().await
+}
