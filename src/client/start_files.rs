@@ -4,7 +4,7 @@
 //! shared path. [`StartFiles::of`] refuses a job in which two sources claim one path. Nothing is
 //! sent without a [`StartFiles`]. This module does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::Error;
@@ -52,6 +52,8 @@ pub(super) struct Wish {
 pub(super) struct Others {
     /// The jobs that it waits for, directly or not, and the paths that those share.
     pub(super) stages: Vec<EarlierStage>,
+    /// The results of those stages as absolute patterns without links.
+    pub(super) resolved: BTreeMap<String, String>,
     /// The ids of the paths that this machine shares in this project.
     pub(super) records: BTreeSet<JobId>,
     /// Set if the job replaces a version of a service, whose data it has to continue.
@@ -67,6 +69,8 @@ pub(super) struct EarlierStage {
     pub(super) data: Vec<String>,
     /// Whether the user's folder has its results.
     pub(super) is_here: bool,
+    /// Whether they will come there without a further command.
+    pub(super) is_coming: bool,
     /// No result of it has an earlier time of change on this machine.
     pub(super) submitted: Option<WallTime>,
 }
@@ -93,8 +97,8 @@ enum Source<'a> {
     /// The job's own `--out`, as it was typed.
     Out(&'a str),
     Shared(&'a Wish),
-    /// An earlier job whose results are not in the user's folder yet.
-    Stage(&'a EarlierStage),
+    /// An earlier job whose results are not in the user's folder yet, and where they will really be.
+    Stage(&'a EarlierStage, Option<&'a String>),
 }
 
 impl StartFiles {
@@ -104,14 +108,16 @@ impl StartFiles {
         others: Others,
     ) -> Result<Self, Error> {
         named.shared = outermost(named.shared);
-        let Others { stages, records, present } = others;
+        let Others { stages, resolved, records, present } = others;
         let mut claims = claims(&named, &named.shared);
         let folder = named.project.as_ref().map_or_else(|| Path::new(""), |it| &it.folder);
         for stage in stages.iter().filter(|stage| !stage.is_here) {
             // A job with `--out .` may write anything. The executor sees what it has written.
             let specific = stage.results.iter().filter(|it| !contains(it, &pattern_of(folder)));
-            let source = Source::Stage(stage);
-            claims.extend(specific.map(|pattern| Claim { pattern: pattern.clone(), source }));
+            claims.extend(specific.map(|pattern| Claim {
+                pattern: pattern.clone(),
+                source: Source::Stage(stage, resolved.get(pattern)),
+            }));
         }
         check(&claims)?;
         let max = options.upload_max.map(|max| max.as_u64());
@@ -243,7 +249,7 @@ fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
         (told, "name only the results, for example --out-shared runs".to_owned())
     };
     let (told, hint) = match (first.source, later.source) {
-        _ if !is_inside && !is_around => return None,
+        _ if !is_inside && !is_around && !are_linked(first, later) => return None,
         (Source::Code, Source::Shared(wish)) if is_around => {
             cannot_share(wish, "the command starts there, and each job needs its own code")
         }
@@ -266,28 +272,40 @@ fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
         ),
         (Source::Data(_), Source::Shared(wish)) => cannot_share(wish, "--data names a part of it"),
         // A job cannot have written into its own data.
-        (Source::Data(data), Source::Stage(EarlierStage { job, data: read, .. }))
-            if !read.iter().any(|it| contains(it, &first.pattern)) =>
+        (Source::Data(data), Source::Stage(stage, _))
+            if !stage.data.iter().any(|it| contains(it, &first.pattern)) =>
         {
-            (
-                format!(
-                    "--data {} would send the files as they are now, but job {job} of --after writes there",
-                    data.named
-                ),
-                format!(
-                    "leave out --data, and the job starts with those results; or submit it after \
-                     `gpuvine wait {job}`"
-                ),
-            )
+            stale_data(data, stage)
         }
         (
-            Source::Code | Source::Data(_) | Source::Out(_) | Source::Shared(_) | Source::Stage(_),
+            Source::Code | Source::Data(_) | Source::Out(_) | Source::Shared(_) | Source::Stage(..),
             _,
         ) => {
             return None;
         }
     };
     Some(Error::usage(told).hint(hint))
+}
+
+/// Whether data and the results of a stage are the same files, although their paths differ.
+fn are_linked(first: &Claim<'_>, later: &Claim<'_>) -> bool {
+    let (Source::Data(data), Source::Stage(_, Some(results))) = (first.source, later.source) else {
+        return false;
+    };
+    data.folder().map(pattern_of).is_some_and(|it| contains(&it, results) || contains(results, &it))
+}
+
+/// The message and the hint for data into which an earlier job writes.
+fn stale_data(data: &Data, EarlierStage { job, is_coming, .. }: &EarlierStage) -> (String, String) {
+    let told = format!(
+        "--data {} would send the files as they are now, but job {job} of --after writes there",
+        data.named
+    );
+    let later = match is_coming {
+        true => format!("submit it after `gpuvine wait {job}`"),
+        false => format!("run `gpuvine wait {job}; gpuvine pull {job}`, and leave out --after"),
+    };
+    (told, format!("leave out --data, and the job starts with those results; or {later}"))
 }
 
 /// The wishes that are in no other one.

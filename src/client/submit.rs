@@ -118,7 +118,8 @@ impl Sender<'_> {
         let user = (self.client, self.progress, self.quiet);
         let find = |project| Box::pin(OtherJobs::find(project, &after, results.is_some(), user));
         let others = OptionFuture::from(project.as_ref().map(find)).await.transpose()?;
-        let mut of_others = others.as_ref().map(OtherJobs::files).unwrap_or_default();
+        let files = others.as_ref().zip(project.as_ref()).map(|(jobs, it)| jobs.files(&it.root));
+        let mut of_others = files.unwrap_or_default();
         if let Some(name) = service.filter(|_| !options.fresh) {
             of_others.present = present_version(name, self.client).await?;
         }

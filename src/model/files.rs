@@ -302,6 +302,11 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     slash.map_or((&[], path), |at| (&path[..at], &path[at + 1..]))
 }
 
+/// A path and the folders that it is in, without the topmost one.
+pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(Some(path), |it| Some(split(it).0)).take_while(|it| !it.is_empty())
+}
+
 /// The path of what has this name in a folder, which may be the topmost one.
 pub fn join(folder: &[u8], name: &[u8]) -> Vec<u8> {
     if folder.is_empty() { name.to_vec() } else { [folder, name].join(&b'/') }

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use tokio::time::timeout;
+
 use crate::api::client::{Client, ClientError};
+use crate::api::disk::DiskKind;
 use crate::api::{Code, DeliveryState, JobView};
 use crate::client::Error;
 use crate::client::results::pattern;
@@ -13,7 +16,10 @@ use crate::content::Selection;
 use crate::model::files::is_in_or_at;
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage};
 use crate::model::text::escape_glob;
-use crate::model::time::WallTime;
+use crate::model::time::{Duration, WallTime};
+
+/// How long a node may take to say whether it has delivered the results of a job.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 
 /// By their ids. `None` for a shared path that has come home, or a job that is long forgotten.
 #[derive(Default)]
@@ -46,6 +52,20 @@ pub(super) fn has_results(job: &JobView) -> bool {
     job.details.brings_results || job.results.is_some() || option(job, "--out=").next().is_some()
 }
 
+/// Whether the results of an ended job have come to the machine that has submitted it.
+async fn has_arrived(job: &JobView, client: &Client) -> bool {
+    if !job.details.brings_results {
+        return matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
+    }
+    // `gpuvine run` may still be fetching them, or may have failed to. Only their node knows that.
+    // If the node is off, the usual case is assumed, so that the next job does not wait for it.
+    if client.is_node_away(job).await {
+        return true;
+    }
+    let items = timeout(ANSWERED_WITHIN, client.items_of(&job.id, job.node.as_deref())).await;
+    items.is_ok_and(|items| items.iter().all(|(_, item)| item.kind != DiskKind::Undelivered))
+}
+
 /// Whether a job seems to have this project. Its node knows for certain.
 pub(super) fn is_of(job: &JobView, root: &Path) -> bool {
     let is_current = |it: &Path| std::env::current_dir().is_ok_and(|current| current == it);
@@ -68,7 +88,13 @@ impl Stages {
     }
 
     /// Returns the ids of the job and of its shared paths.
-    pub(super) fn add_job(&mut self, job: &JobView, is_foreign: bool, root: &Path) -> Vec<String> {
+    pub(super) async fn add_job(
+        &mut self,
+        job: &JobView,
+        is_foreign: bool,
+        client: &Client,
+        root: &Path,
+    ) -> Vec<String> {
         let Ok(id) = job.id.parse() else { return Vec::new() };
         let pipeline = job.details.pipeline.clone().unwrap_or_default();
         let after = BTreeSet::from_iter(pipeline.after);
@@ -81,8 +107,9 @@ impl Stages {
         }
         self.has_foreign |= is_foreign;
         let has_run = job.node.is_some() || job.array.is_some();
-        let has_come = job.details.brings_results
-            || matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
+        let is_here =
+            job.state.is_ended() && (!has_run || !is_foreign && has_arrived(job, client).await);
+        let is_on_way = !job.state.is_ended() || job.results == Some(DeliveryState::Coming);
         let folder =
             directory(job).and_then(|it| it.strip_prefix(root).ok()).unwrap_or_else(|| "".as_ref());
         let patterns = |start| option(job, start).flat_map(|it| pattern(it, root, folder));
@@ -94,7 +121,8 @@ impl Stages {
             job: job.id.clone(),
             results: patterns("--out=").chain(job.details.results.iter().cloned()).collect(),
             data: patterns("--data=").collect(),
-            is_here: job.state.is_ended() && (!has_run || has_come && !is_foreign),
+            is_here,
+            is_coming: is_on_way && !is_foreign,
             submitted: time(&job.submitted).map(as_file_time),
         };
         let (is_named, ended) = (has_results(job), time(&job.ended));
@@ -125,7 +153,7 @@ impl Stages {
             match client.until_answered(find).await {
                 Ok((home, job)) => {
                     open.extend(job.details.pipeline.iter().flat_map(|it| it.after.clone()));
-                    self.add_job(&job, home.is_of_other_home(), root);
+                    self.add_job(&job, home.is_of_other_home(), client, root).await;
                 }
                 Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
                 Err(error) => return Err(error.into()),

@@ -53,6 +53,11 @@ impl Data {
         Self { named: printable(&path.to_string_lossy()), from, at, outside: Some(path) }
     }
 
+    /// The folder of this machine from which it is sent.
+    pub(in crate::client) fn folder(&self) -> Option<&Path> {
+        if let Source::Folder(folder) = &self.from { Some(folder) } else { None }
+    }
+
     /// How a submission would name it. Reads the files, but sends nothing.
     pub(in crate::client) fn describe(&self, may_pack: bool) -> Result<SubmitData, Error> {
         let (manifest, is_packed) = match &self.from {
@@ -93,11 +98,6 @@ pub(in crate::client) fn find(
     let current = std::env::current_dir()?;
     let home = std::env::var_os("HOME").and_then(|home| Path::new(&home).canonicalize().ok());
     named.iter().map(|path| find_one(path, &current, home.as_deref(), project)).collect()
-}
-
-/// Whether one of two places is in the other.
-pub(super) fn is_within(one: &Path, other: &Path) -> bool {
-    one.starts_with(other) || other.starts_with(one)
 }
 
 fn find_one(

@@ -22,6 +22,7 @@ use crate::client::job::JobOptions;
 use crate::client::progress::{Notice, Progress, size};
 use crate::fs::space::Space;
 use crate::model::data::DATA_MAX;
+use crate::model::pipeline::overlap;
 use crate::model::text::printable;
 
 /// Bytes that a project may have downloaded without a question, unless `--upload-max` is given.
@@ -201,7 +202,11 @@ impl Places<'_> {
                 return Err("the project has that path");
             }
         }
-        if self.taken.iter().any(|other| data::is_within(other, &at)) {
+        if self
+            .taken
+            .iter()
+            .any(|other| overlap(other.as_os_str().as_bytes(), at.as_os_str().as_bytes()))
+        {
             return Err("other data has that path");
         }
         self.spare = self.spare.checked_sub(1).ok_or("the job has too many --data")?;

@@ -156,7 +156,7 @@ impl<'a> Inheriting<'a> {
                     ));
                 }
                 Err(Missing::Gone(why)) if stage.is_named => {
-                    let how = "submit this job again when they are in your directory";
+                    let how = "when they are in your directory, submit this job without --after";
                     return Err(refuse(
                         &format!("cannot get the results of {name}: {why}; {how}"),
                         false,

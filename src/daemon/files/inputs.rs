@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::{Files, refuse};
 use crate::content::sqlite::database_of;
 use crate::content::{CopyOwner, Inherited, with_results};
-use crate::model::files::{Entry, FileHash, JobFiles, Kind, Manifest, is_in_or_at, split};
+use crate::model::files::{
+    Entry, FileHash, JobFiles, Kind, Manifest, ancestors, is_in_or_at, split,
+};
 use crate::model::grant::Refusal;
 use crate::model::id::JobId;
 use crate::model::pipeline::{Plan, SharedPath, overlap};
@@ -170,8 +172,7 @@ fn divide(all: &Manifest, shared: &SharedPath, place: Kind) -> [Manifest; 2] {
     let entries = all.entries.iter().map(|entry| (entry.path.as_slice(), entry.clone()));
     let (mut inside, mut outside): (BTreeMap<_, _>, _) = entries.partition(|it| is_inside(it.0));
     let first = if shared.is_folder { path } else { split(path).0 };
-    let way = std::iter::successors(Some(first), |it| Some(split(it).0));
-    for at in way.take_while(|it| !it.is_empty()) {
+    for at in ancestors(first) {
         let known = all.find(at).filter(|it| it.kind == Kind::Folder).cloned();
         let folder = known.unwrap_or_else(|| Entry::new(at, Kind::Folder));
         inside.insert(at, folder.clone());

@@ -182,3 +182,29 @@ async fn files_beside_the_results_are_named_and_stay_until_they_are_pulled() {
     }
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn a_link_does_not_hide_that_an_earlier_job_writes_into_data() {
+    let desk = Desk::new(&[]).await;
+    desk.run("mkdir -p ../disk/set ../disk/other; ln -s ../disk/set data; ln -s data alias").await;
+    desk.run(&format!("gpuvine submit -J a -H --out data {PREPARE}")).await;
+    for path in ["alias", "../disk/set", "../disk"] {
+        let told = desk.ends(2, &format!("gpuvine submit --after a --data {path} true")).await;
+        has(&told, "of --after writes there");
+    }
+    desk.run("gpuvine submit --after a --data ../disk/other true").await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn results_that_run_could_not_bring_reach_the_next_job_from_their_node() {
+    let desk = Desk::new(&[]).await;
+    // The link leads to a disk that is not mounted.
+    desk.ends(1, &format!("ln -s /unmounted data; gpuvine run -J a --out data {PREPARE}")).await;
+    assert_eq!(desk.run("rm data; gpuvine run -q --after a cat data/x").await, "new\n");
+    let told = desk.ends(2, "mkdir data; gpuvine run --after a --data data true").await;
+    desk.run(told.split('`').nth(1).unwrap()).await;
+    assert_eq!(desk.run("gpuvine run -q --data data cat data/x").await, "new\n");
+    desk.mesh.stop().await.unwrap();
+}

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::{Earlier, Found, RESULTS_MAX, Scan, What, list};
 use crate::client::progress::size;
-use crate::model::files::split;
+use crate::model::files::ancestors;
 use crate::model::folder::PATTERNS_MAX;
 use crate::model::text::{printable, shorten};
 use crate::model::time::WallTime;
@@ -70,7 +70,7 @@ impl Inherited {
         }
         // Old files stay out where the user has asked for that, or `--out .` has not named them.
         let is_wanted = |found: &Found| {
-            let is_excluded = way_to(&found.path).any(|path| all.excluded.contains(path));
+            let is_excluded = ancestors(&found.path).any(|path| all.excluded.contains(path));
             let is_own = own.is_some_and(|own| own.is_result(&found.path));
             group.is_result(&found.path) && !is_excluded && !is_own || self.is_new(found)
         };
@@ -79,8 +79,8 @@ impl Inherited {
         for found in all.found.iter().filter(|found| group.has(&found.path)) {
             let is_sent = scan.found.binary_search_by(|it| it.path.cmp(&found.path)).is_ok();
             match (is_wanted(found), is_sent) {
-                (true, false) => taken.extend(way_to(&found.path).map(<[u8]>::to_vec)),
-                (false, false) => incomplete.extend(way_to(&found.path).map(<[u8]>::to_vec)),
+                (true, false) => taken.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
+                (false, false) => incomplete.extend(ancestors(&found.path).map(<[u8]>::to_vec)),
                 (_, true) => {}
             }
             if let Some(stamp) = found.stamp().filter(|_| is_wanted(found)) {
@@ -118,11 +118,6 @@ impl Inherited {
         // The times of files are coarser than the clock.
         secs.is_some_and(|secs| secs + 1 >= self.since.secs().cast_signed())
     }
-}
-
-/// A path, and the folders that it is in.
-fn way_to(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::successors(Some(path), |it| Some(split(it).0)).take_while(|it| !it.is_empty())
 }
 
 #[cfg(test)]
