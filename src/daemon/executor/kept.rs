@@ -264,7 +264,7 @@ impl Launcher {
             let tasks: (Vec<Removal>, Vec<Found>) =
                 found.into_iter().filter_map(with_removal).unzip();
             let named = files.user_folders().filter(|it| ids.contains(&id_of(it)));
-            let folders = named.filter(|it| may_remove(it.stored(), cause).is_ok());
+            let folders = named.filter(|it| may_remove(it.stored(), cause).is_some());
             Ok((tasks, folders.collect::<Vec<_>>()))
         };
         let ((removals, found), folders) = self.files.surveys.run(look).await?;

@@ -280,7 +280,7 @@ fn is_too_full(root: &Path, free_min: u64) -> bool {
 /// The bytes that a full disk would gain from a folder, and the cause by which it may get them.
 /// `None` if the folder stays, or is too small to matter.
 fn gain(folder: &UserFolder) -> Option<(u64, Cause)> {
-    let permits = |cause: &Cause| may_remove(folder.stored_if_unused(), *cause).is_ok();
+    let permits = |cause: &Cause| may_remove(folder.stored_if_unused(), *cause).is_some();
     let cause = [Cause::Shortage, Cause::Flood].into_iter().find(permits)?;
     let least = match (cause, folder.kind) {
         (Cause::Flood, _) => Space::of(&folder.path).ok()?.size / 4,

@@ -82,7 +82,7 @@ impl UserFolder {
             return Ok(Space::of(&self.path)?.is_short_of(0) && self.remove(Cause::Flood)?);
         }
         // Other tasks of its user may keep a home in use for weeks, so it loses single files.
-        let Ok(permit) = may_remove(self.stored_if_unused(), Cause::Flood) else {
+        let Some(permit) = may_remove(self.stored_if_unused(), Cause::Flood) else {
             return Ok(false);
         };
         remove_largest(&self.path, since, &permit).map(|()| true)

@@ -61,14 +61,6 @@ pub(crate) enum Cause {
     Consent,
 }
 
-/// Why something may not be removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stays {
-    InUse,
-    OnlyCopy,
-    Needed,
-}
-
 /// The proof that [`may_remove`] has agreed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Permit(());
@@ -81,17 +73,10 @@ impl Permit {
     }
 }
 
-pub(crate) fn may_remove(stored: Stored, cause: Cause) -> Result<Permit, Stays> {
+pub(crate) fn may_remove(stored: Stored, cause: Cause) -> Option<Permit> {
     let Stored { kind, worth, is_in_use, is_needed } = stored;
-    if is_in_use {
-        Err(Stays::InUse)
-    } else if worth > highest_loss(cause, kind) {
-        Err(Stays::OnlyCopy)
-    } else if is_needed && spares_needed(cause) {
-        Err(Stays::Needed)
-    } else {
-        Ok(Permit(()))
-    }
+    let stays = is_in_use || worth > highest_loss(cause, kind) || is_needed && spares_needed(cause);
+    (!stays).then_some(Permit(()))
 }
 
 /// The most that a cause may cost a user.
@@ -153,13 +138,13 @@ mod tests {
             let letter = |cause| {
                 let stored = Stored { kind, worth, is_in_use: false, is_needed: false };
                 let in_use = may_remove(Stored { is_in_use: true, ..stored }, cause);
-                assert_eq!(in_use, Err(Stays::InUse));
+                assert_eq!(in_use, None);
                 let needed = may_remove(Stored { is_needed: true, ..stored }, cause);
                 match (may_remove(stored, cause), needed) {
-                    (Ok(_), Ok(_)) => 'y',
-                    (Ok(_), Err(Stays::Needed)) => 'n',
-                    (Err(Stays::OnlyCopy), Err(Stays::OnlyCopy)) => '-',
-                    _ => '?',
+                    (Some(_), Some(_)) => 'y',
+                    (Some(_), None) => 'n',
+                    (None, None) => '-',
+                    (None, Some(_)) => '?',
                 }
             };
             assert_eq!(String::from_iter(CAUSES.map(letter)), expected, "{kind:?}, {worth:?}");

@@ -104,7 +104,7 @@ impl Kept {
     }
 
     fn may_lose(&self, cause: Cause, needs: &Needs) -> bool {
-        may_remove(self.stored(needs)[0], cause).is_ok()
+        may_remove(self.stored(needs)[0], cause).is_some()
     }
 
     /// Removes as much as a cause may. `why` tells the user the cause.
@@ -116,7 +116,7 @@ impl Kept {
         why: impl FnOnce() -> String,
     ) -> Option<Removal> {
         let [files, output] = self.stored(needs).map(|stored| may_remove(stored, cause));
-        Some(Removal { task, permit: files.ok()?, with_output: output.is_ok(), why: why() })
+        Some(Removal { task, permit: files?, with_output: output.is_some(), why: why() })
     }
 
     /// Whether a disk that lacks room keeps it.

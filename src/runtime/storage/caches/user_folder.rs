@@ -72,7 +72,7 @@ impl UserFolder {
     pub(crate) fn remove(&self, cause: Cause) -> io::Result<bool> {
         let lock = self.lock();
         let stored = Stored { is_in_use: lock.is_none(), ..self.stored_if_unused() };
-        let Ok(permit) = may_remove(stored, cause) else { return Ok(false) };
+        let Some(permit) = may_remove(stored, cause) else { return Ok(false) };
         permit.remove(&self.path)?;
         let (path, kind) = (self.path.display(), self.kind);
         tracing::info!(%path, ?kind, ?cause, "removed a folder that no task uses");
