@@ -597,14 +597,15 @@ async fn no_result_is_written_through_a_link_to_keys_or_to_the_project() {
     let mesh = mesh(&[("alpha", "none")]).await;
     let alpha = &mesh.nodes[0];
     let root = project(&mesh, &[("train", "")]);
-    let files = [(".ssh/id", ""), (".local/lib/x", ""), ("code/.git/HEAD", "")];
+    let files =
+        [".ssh/id", ".local/lib/x", "code/.git/HEAD", "bin/x", "conda/bin/x", "conda/lib/x"]
+            .map(|path| (path, ""));
     let home = crate::files::project(&mesh, "ada", &files);
     let (job, _) = advice(&run(alpha, &root, &[], "mkdir linked; echo 1 > linked/new").await);
     let unmounted = mesh.root().join("unmounted");
     let inside = [root.join(".git"), root.clone(), mesh.root().to_owned()];
-    let outside =
-        [home.join(".ssh"), home.join(".local/lib"), home.join("code/.git"), home, unmounted];
-    for target in inside.into_iter().chain(outside) {
+    let outside = [".ssh", ".local/lib", "code/.git", "bin", "conda", "conda/lib", ""];
+    for target in inside.into_iter().chain(outside.map(|it| home.join(it))).chain([unmounted]) {
         symlink(&target, root.join("linked")).unwrap();
         let told = text(&gpuvine(alpha, &root, &["pull", &job]).await.stderr);
         assert!(told.contains("linked is a file or a link here; move it away, or"), "{told}");

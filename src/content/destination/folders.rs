@@ -5,7 +5,6 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
 use rustix::fs::{Dir, FileType, Mode, OFlags, mkdirat, openat, readlinkat};
@@ -13,8 +12,7 @@ use rustix::io::Errno;
 
 use super::Destination;
 use crate::content::private_folders::PRIVATE;
-use crate::content::selection::bad_name;
-use crate::content::user_links::may_follow;
+use crate::content::user_links::may_write;
 use crate::fs::space::Space;
 use crate::model::files::{is_in_or_at, split, stays_inside};
 use crate::model::text::printable_bytes;
@@ -61,13 +59,7 @@ impl Destination {
         }
         let folder = openat(above, name, OPEN, Mode::empty()).ok()?;
         let (top, target) = (real_path(&self.top).ok()?, real_path(&folder).ok()?);
-        let is_repository = bad_name(target.as_os_str().as_bytes()).is_some();
-        let leads_out = !target.starts_with(&top);
-        // A cloned project could link to a place such as `~/.local/lib`, whose files get executed.
-        let mut own_folders = target.ancestors().take_while(|it| !top.starts_with(it));
-        let is_hidden = own_folders
-            .any(|it| it.file_name().is_some_and(|name| name.as_bytes().starts_with(b".")));
-        (leads_out && !is_repository && !is_hidden && may_follow(&top, &target)).then_some(folder)
+        (!target.starts_with(&top) && may_write(&top, &target)).then_some(folder)
     }
 
     /// The last link on the way to this path that was followed, although the user has not named it.
@@ -131,5 +123,6 @@ fn real_path(folder: &OwnedFd) -> io::Result<PathBuf> {
 
 #[cfg(target_os = "macos")]
 fn real_path(folder: &OwnedFd) -> io::Result<PathBuf> {
+    use std::os::unix::ffi::OsStrExt as _;
     Ok(std::ffi::OsStr::from_bytes(rustix::fs::getpath(folder)?.as_bytes()).into())
 }
