@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::live::mesh::Mesh;
 
 use crate::manual;
-use crate::support::{call, code, mesh, on_all_nodes, skipped, text};
+use crate::support::{call, code, mesh, mesh_of_users, on_all_nodes, program, skipped, text};
 
 mod databases;
 mod project;
@@ -27,6 +27,23 @@ impl Desk {
         let folder =
             crate::files::project(&mesh, "project", &[&[("code", "first\n")], files].concat());
         Self { mesh, folder }
+    }
+
+    /// The user of the laptop also has a desktop, on which scripts type after [`Self::on_desktop`].
+    async fn with_desktop(files: &[(&str, &str)]) -> Self {
+        let machines = [
+            ("alpha", "admin", GPUS),
+            ("beta", "admin", GPUS),
+            ("laptop", "ada", "none"),
+            ("desktop", "ada", "none"),
+        ];
+        let mesh = mesh_of_users(&machines).await;
+        Self { folder: crate::files::project(&mesh, "project", files), mesh }
+    }
+
+    fn on_desktop(&self, script: &str) -> String {
+        let (program, state) = (program().path, self.mesh.nodes[3].dir.display());
+        format!("gpuvine() {{ '{}' --dir '{state}' \"$@\"; }}\n{script}", program.display())
     }
 
     async fn with_python(files: &[(&str, &str)]) -> Option<Self> {

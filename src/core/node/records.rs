@@ -92,8 +92,9 @@ impl Node {
     /// Whether a node is believed that tells how a job has ended.
     pub(super) fn may_tell_end(&self, from: NodeId, job: JobId) -> bool {
         let stays_on = self.directory.get(from).is_some_and(|entry| entry.report().stays_on());
+        let is_of_same_user = |node| node == from || self.peer_rights.has_same_user(node, from);
         self.peer_rights.may(from, Action::HoldJobs)
             || stays_on && self.may_run_tasks(from)
-            || self.jobs.is_awaited_from(job, from)
+            || self.jobs.submitters_awaiting(job).any(is_of_same_user)
     }
 }

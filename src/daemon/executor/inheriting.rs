@@ -12,6 +12,7 @@ use crate::content::{self, Clash, FetchError, Merge, found, is_link, is_unfinish
 use crate::core::node::Input;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::Rights;
+use crate::core::policy::files::speaks_for;
 use crate::daemon::files::{Inputs, ToStage, Wanted};
 use crate::daemon::inbox::Request;
 use crate::model::compat::sentences::Sentence;
@@ -260,12 +261,14 @@ impl<'a> Inheriting<'a> {
         if let Some(known) = ask(self.wanted.home).await {
             return Ok(known);
         }
+        // Only the machine that has submitted an attached job knows it.
+        let users = executor.launcher.inbox.ask(Request::Users).await.unwrap_or_default();
         let mut others = Vec::new();
         for (id, node) in &self.mesh.nodes {
             let holds_jobs = node.may_run_tasks && node.report().stays_on();
-            others.extend(
-                (node.state.is_alive() && (holds_jobs || *id == self.plan.signer())).then_some(*id),
-            );
+            let is_of_user = speaks_for(*id, users.get(id).map(String::as_str), self.wanted.user);
+            let is_believed = holds_jobs || is_of_user || *id == self.mesh.me;
+            others.extend((node.state.is_alive() && is_believed).then_some(*id));
         }
         let mut answers = stream::iter(others).map(ask).buffer_unordered(ASKED_AT_ONCE);
         while let Some(answer) = answers.next().await {

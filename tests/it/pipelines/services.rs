@@ -1,7 +1,7 @@
 //! A service never continues with other data than it has stored.
 
-use super::{Desk, GPUS, has};
-use crate::support::{mesh_of_users, on_all_nodes, skipped};
+use super::{Desk, has};
+use crate::support::{on_all_nodes, skipped};
 
 /// A server that adds a line to its data at each start.
 const SERVER: [(&str, &str); 2] = [
@@ -65,24 +65,12 @@ async fn an_update_continues_with_the_data_or_is_refused() {
     if !on_all_nodes("python3") {
         return skipped("a test of a service: it needs python3 in /usr/local/bin or /usr/bin");
     }
-    let machines = [
-        ("alpha", "admin", GPUS),
-        ("beta", "admin", GPUS),
-        ("laptop", "ada", "none"),
-        ("desktop", "ada", "none"),
-    ];
-    let mesh = mesh_of_users(&machines).await;
-    let desk = Desk { folder: crate::files::project(&mesh, "project", &SERVER), mesh };
+    let desk = Desk::with_desktop(&SERVER).await;
     let update = |options: &str| format!("{SERVE} {options} -- sh db.sh >/dev/null");
     desk.run(&update("-w alpha --out-shared pg")).await;
     let elsewhere = format!("cp -r . ../other; cd ../other; {}", update("--out-shared pg"));
-    let on_desktop = format!(
-        "gpuvine() {{ '{}' --dir '{}' \"$@\"; }}
-        until gpuvine services | grep -q ready; do sleep 0.1; done; {}",
-        crate::support::program().path.display(),
-        desk.mesh.nodes[3].dir.display(),
-        update("--out-shared pg")
-    );
+    let listed = "until gpuvine services | grep -q ready; do sleep 0.1; done";
+    let on_desktop = desk.on_desktop(&format!("{listed}; {}", update("--out-shared pg")));
     let options = ["", "--out-shared logs", "--out-shared pg/base", "--out-shared pg -w beta"];
     for script in options.map(update).into_iter().chain([elsewhere, on_desktop]) {
         has(&desk.ends(2, &script).await, "db keeps its data in pg on alpha");

@@ -208,3 +208,14 @@ async fn results_that_run_could_not_bring_reach_the_next_job_from_their_node() {
     assert_eq!(desk.run("gpuvine run -q --data data cat data/x").await, "new\n");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_gets_the_results_of_an_attached_job_of_its_users_other_machine() {
+    let desk = Desk::with_desktop(&[("code", "")]).await;
+    desk.run(&format!("gpuvine run -J a --out data {PREPARE}; rm -r data")).await;
+    let next = "gpuvine submit -J b --after a --out y cp data/x y; gpuvine wait b";
+    desk.run(&desk.on_desktop(next)).await;
+    assert_eq!(desk.run("cat y").await, "new\n");
+    desk.mesh.stop().await.unwrap();
+}

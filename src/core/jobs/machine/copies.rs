@@ -22,10 +22,9 @@ impl Jobs {
         (first..=u64::MAX).zip(ids.map(|id| self.find(id)))
     }
 
-    /// Whether a job that was submitted on this node waits for that one.
-    pub(crate) fn is_awaited_from(&self, job: JobId, node: NodeId) -> bool {
-        let mut dependents = self.dependents(job).into_iter().filter_map(|it| self.find(it));
-        dependents.any(|record| record.spec.origin == Some(node))
+    /// The nodes that have submitted the jobs which wait for this one.
+    pub(crate) fn submitters_awaiting(&self, job: JobId) -> impl Iterator<Item = NodeId> {
+        self.dependents(job).into_iter().filter_map(|dependent| self.find(dependent)?.spec.origin)
     }
 
     pub(super) fn on_keep(

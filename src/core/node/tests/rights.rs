@@ -292,3 +292,18 @@ fn a_home_that_may_not_submit_loses_only_its_own_requests_of_a_page() {
     });
     assert_eq!(Vec::from_iter(verdicts), [(attempt(1), false), (attempt(2), true)]);
 }
+
+#[test]
+fn a_guest_is_believed_about_the_end_of_a_job_only_if_its_own_user_waits_for_that() {
+    let mut mesh = Mesh::new(&[1, 0, 0, 0]);
+    let guest = Rights { submit: true, ..Rights::NONE };
+    for (node, user) in [(1, "ada"), (2, "ada"), (3, "mallory")] {
+        mesh.input(mesh.ids[0], Input::Recognized(mesh.ids[node], guest, Some(user.into())));
+    }
+    let awaited = JobId::from_bits(7);
+    let mut spec = JobSpec { origin: Some(mesh.ids[1]), ..spec(1, 0) };
+    spec.start.after.push(jobs::After { job: awaited, end: jobs::ExpectedEnd::Success });
+    mesh.input(mesh.ids[0], Input::Job(jobs::Input::Submit(Box::new(spec), Vec::new())));
+    let is_believed = |node: usize| mesh.nodes[&mesh.ids[0]].may_tell_end(mesh.ids[node], awaited);
+    assert_eq!([1, 2, 3].map(is_believed), [true, true, false]);
+}
