@@ -4,17 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures::{StreamExt as _, stream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock;
 use crate::daemon::files::ToStage;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::daemon::streams::Streams;
+use crate::fs::permits::Permits;
 use crate::model::id::{JobId, NodeId};
 use crate::model::task::SharedSpec;
-use crate::model::time::{Duration, Instant};
+use crate::model::time::Duration;
+use crate::spawn;
 
 /// Nodes keep a list for three times as long, so that one may be lost.
 const REPEAT_EVERY: Duration = Duration::from_hours(1);
@@ -23,77 +25,88 @@ const REPEAT_EVERY: Duration = Duration::from_hours(1);
 const CHECK_EVERY: Duration = Duration::from_mins(1);
 
 const SENT_WITHIN: Duration = Duration::from_secs(5);
-const SENT_AT_ONCE: usize = 32;
+const SENT_AT_ONCE: u32 = 32;
 
-/// The pause after a round is so many times as long as the round, within the limits.
-const PAUSE_FACTOR: u32 = 10;
-const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The pause between two lists, for each node and for each job in it. `gpuvine clean` does not
+/// spare what a job needs before the list has arrived, so the pause is short in a small mesh.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
+const PAUSE_PER_JOB: Duration = Duration::from_millis(1);
 
-type Needed = Arc<BTreeSet<JobId>>;
-
+/// The latest list, and the nodes that can get it.
 #[derive(Default)]
-struct Teller {
-    /// What each job needs. Reading that from its plan checks a signature.
-    of_jobs: BTreeMap<JobId, Vec<JobId>>,
-    /// The last list that each node has got and when, unless that was empty.
-    told: BTreeMap<NodeId, (Needed, Instant)>,
+struct Round {
+    needed: Arc<BTreeSet<JobId>>,
+    up: BTreeSet<NodeId>,
 }
 
 /// Runs until the daemon stops. `changed` says that a job with a plan has changed.
 pub(crate) async fn run(streams: Streams, inbox: Inbox, changed: Arc<Notify>) -> Option<()> {
-    let mut teller = Teller::default();
+    let (rounds, places) = (watch::Sender::new(Round::default()), Permits::new(SENT_AT_ONCE));
+    // Each node has a task of its own, so that a node that does not answer delays no other.
+    let mut tellers = BTreeMap::new();
+    let mut of_jobs = BTreeMap::new();
     loop {
-        let began = clock::now();
-        let needed = teller.needed(inbox.ask(Request::Planned).await?).await;
-        if !needed.is_empty() || !teller.told.is_empty() {
+        of_jobs = needs_of(inbox.ask(Request::Planned).await?, of_jobs).await;
+        if !of_jobs.is_empty() || !tellers.is_empty() {
             let mesh = inbox.ask(Request::Snapshot).await?;
             let up = mesh.nodes.iter().filter(|(_, it)| it.state.is_alive() && it.may_run_tasks);
-            teller.tell(up.map(|(id, _)| *id).collect(), &needed, &streams).await;
+            let up: BTreeSet<NodeId> = up.map(|(id, _)| *id).collect();
+            tellers.retain(|node, _| mesh.nodes.contains_key(node));
+            for node in &up {
+                tellers.entry(*node).or_insert_with(|| {
+                    let teller = tell(*node, rounds.subscribe(), streams.clone(), places.clone());
+                    AbortOnDropHandle::new(spawn::task(teller))
+                });
+            }
+            let needed = Arc::new(of_jobs.values().flatten().copied().collect());
+            rounds.send_replace(Round { needed, up });
         }
-        let pause = clock::now().since(began) * PAUSE_FACTOR;
-        tokio::time::sleep(pause.clamp(PAUSE_MIN, CHECK_EVERY)).await;
+        let [nodes, jobs] = [tellers.len().max(1), of_jobs.len()].map(|count| count as u32);
+        tokio::time::sleep((PAUSE_PER_NODE * nodes + PAUSE_PER_JOB * jobs).min(CHECK_EVERY)).await;
         let _ = timeout(CHECK_EVERY, changed.notified()).await;
     }
 }
 
-impl Teller {
-    async fn needed(&mut self, jobs: Vec<(JobId, SharedSpec)>) -> Needed {
-        let mut known = std::mem::take(&mut self.of_jobs);
-        let mut needed = BTreeSet::new();
-        for (job, task) in jobs {
-            let ids = known.remove(&job).unwrap_or_else(|| needed_by(&task));
-            needed.extend(&ids);
-            self.of_jobs.insert(job, ids);
-            // Thousands of jobs must not hold up other work.
-            tokio::task::consume_budget().await;
-        }
-        needed.into()
+/// What each job needs. Reading that from a plan checks a signature, so `known` is used first.
+async fn needs_of(
+    jobs: Vec<(JobId, SharedSpec)>,
+    mut known: BTreeMap<JobId, Vec<JobId>>,
+) -> BTreeMap<JobId, Vec<JobId>> {
+    let mut needs = BTreeMap::new();
+    for (job, task) in jobs {
+        needs.insert(job, known.remove(&job).unwrap_or_else(|| needed_by(&task)));
+        // Thousands of jobs must not hold up other work.
+        tokio::task::consume_budget().await;
     }
+    needs
+}
 
-    /// Sends a list to those of these nodes that lack it.
-    async fn tell(&mut self, mut nodes: Vec<NodeId>, needed: &Needed, streams: &Streams) {
-        let now = clock::now();
-        nodes.retain(|node| match self.told.get(node) {
-            Some((told, at)) => told != needed || now.since(*at) >= REPEAT_EVERY,
-            None => !needed.is_empty(),
-        });
-        let message = &ToStage::Renew(BTreeSet::clone(needed));
-        let send = |node| async move {
-            let send = async {
-                let (mut reader, writer) = streams.executor.ask_stage(node, message).await.ok()?;
-                writer.close().await;
-                // The node closes the stream when it has the list. A later one must not pass it.
-                let _ = reader.message::<()>().await;
-                Some(node)
-            };
-            timeout(SENT_WITHIN, send).await.ok().flatten()
+/// Sends one node each list that it lacks. After a failure, the next round tries again.
+async fn tell(node: NodeId, mut rounds: watch::Receiver<Round>, streams: Streams, places: Permits) {
+    // `None` if the node may or may not have got the last list.
+    let (mut told, mut told_at) = (Some(Arc::default()), clock::now());
+    while rounds.changed().await.is_ok() {
+        let _place = places.take().await;
+        let (needed, is_up) = {
+            let round = rounds.borrow_and_update();
+            (Arc::clone(&round.needed), round.up.contains(&node))
         };
-        let sent: Vec<_> =
-            stream::iter(nodes).map(send).buffer_unordered(SENT_AT_ONCE).collect().await;
-        self.told.extend(sent.into_iter().flatten().map(|node| (node, (Arc::clone(needed), now))));
-        // A node that is gone forgets its list by itself.
-        self.told.retain(|_, (told, at)| !told.is_empty() && now.since(*at) < 3 * REPEAT_EVERY);
+        let is_old = !needed.is_empty() && clock::now().since(told_at) >= REPEAT_EVERY;
+        if is_up && (is_old || told.as_ref() != Some(&needed)) {
+            told_at = clock::now();
+            let sent = timeout(SENT_WITHIN, send(node, &needed, &streams)).await;
+            told = sent.ok().flatten().map(|()| needed);
+        }
     }
+}
+
+async fn send(node: NodeId, needed: &BTreeSet<JobId>, streams: &Streams) -> Option<()> {
+    let message = ToStage::Renew(needed.clone());
+    let (mut reader, writer) = streams.executor.ask_stage(node, &message).await.ok()?;
+    writer.close().await;
+    // The node closes the stream when it has the list. A later one must not pass it.
+    let _ = reader.message::<()>().await;
+    Some(())
 }
 
 fn needed_by(task: &SharedSpec) -> Vec<JobId> {
