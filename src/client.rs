@@ -17,6 +17,7 @@ pub(crate) mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod project;
 pub(crate) mod results;
+pub(crate) mod service_data;
 pub(crate) mod slurm;
 pub(crate) mod sources;
 mod start_files;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::exit::{Exit, Failure};
 use super::output::{Printer, ago};
-use crate::api::client::Client;
+use crate::api::client::{Client, ClientError};
 use crate::api::disk::{DiskItem, DiskKind, DiskQuery, Disks, NodeDisk};
-use crate::api::{Code, messages};
+use crate::api::{Code, JobView, messages};
 use crate::client::progress::{Notice, size};
 use crate::clock;
 use crate::model::id::{JobId, split_element};
@@ -76,6 +76,14 @@ pub(super) async fn ask(
     Ok(disks)
 }
 
+/// The job that a user means. `None` if no home answers for it.
+pub(super) async fn known_job(text: &str, client: &Client) -> Result<Option<JobView>, Failure> {
+    match client.find(text).await {
+        Err(ClientError::Api(error)) if error.is(Code::AmbiguousJob) => Err(error.into()),
+        found => Ok(found.ok().map(|(_, job)| job)),
+    }
+}
+
 /// Like [`ask`] for one job, which its nodes may know although no home does.
 pub(super) async fn of_job(
     text: &str,
@@ -84,8 +92,8 @@ pub(super) async fn of_job(
     printer: &Printer,
 ) -> Result<Disks, Failure> {
     let is_id = text.parse::<JobId>().is_ok_and(|id| id.to_string() == text);
-    let known = if is_id { None } else { client.find(text).await.ok() };
-    let job = known.map_or_else(|| text.to_owned(), |(_, job)| job.id);
+    let known = if is_id { None } else { known_job(text, client).await? };
+    let job = known.map_or_else(|| text.to_owned(), |job| job.id);
     if let Some((whole, _)) = split_element(&job) {
         return Err(Failure::usage(format!("this works only for a whole job: use {whole}")));
     }

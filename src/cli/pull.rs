@@ -22,6 +22,7 @@ use crate::client::task_files::{TaskFiles, not_copied, received};
 use crate::content::{Destination, Guard, Receipt, Selection};
 use crate::model::array::Array;
 use crate::model::compat::folder_id::FolderId;
+use crate::model::id::JobId;
 use crate::model::results::Wanted;
 use crate::runtime::task_of;
 
@@ -44,7 +45,7 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let to = args.to.as_deref();
-    let known = client.find(&args.job).await.ok().map(|(_, job)| job);
+    let known = disk::known_job(&args.job, client).await?;
     let mut pull = Pull {
         job: String::new(),
         to,
@@ -224,7 +225,7 @@ impl Pull<'_> {
         let mut has_unnamed = true;
         for folder in folders {
             let named = match task.wanted.as_ref().filter(|_| !self.wants_all) {
-                Some(wanted) => Some(self.folder(&folder, wanted, to).await?),
+                Some(wanted) => Some(self.folder(&folder, task, wanted, to).await?),
                 None => None,
             };
             // If `--out` has missed all files, the user has mistyped it.
@@ -232,7 +233,7 @@ impl Pull<'_> {
             has_unnamed &= named.is_none();
             is_all &= match named {
                 Some(got) => got.is_all,
-                None => self.folder(&folder, &everything, to).await?.is_all,
+                None => self.folder(&folder, task, &everything, to).await?.is_all,
             };
         }
         if is_all && is_final {
@@ -245,9 +246,7 @@ impl Pull<'_> {
     /// Whether no job will change a folder. Before that, a copy of a shared path is only a backup,
     /// and its node must not hear that the user has it.
     async fn is_final(&self, node: &str, task: &DiskTask) -> bool {
-        let Some(FolderId::SharedPath(id)) = task_of(&task.task).map(FolderId::read) else {
-            return true;
-        };
+        let Some(id) = shared_path_of(task) else { return true };
         let items = self.client.items_of(&id.to_string(), Some(node)).await;
         let is_idle = |item: &DiskItem| item.kind != DiskKind::Running && !item.is_needed;
         self.has_ended && items.first().is_some_and(|(_, item)| is_idle(item))
@@ -256,6 +255,7 @@ impl Pull<'_> {
     async fn folder(
         &mut self,
         files: &TaskFiles<'_>,
+        task: &DiskTask,
         wanted: &Wanted,
         to: &Path,
     ) -> Result<Got, Failure> {
@@ -264,6 +264,14 @@ impl Pull<'_> {
         let job: String = self.job.chars().filter(char::is_ascii_alphanumeric).collect();
         let guard = Guard { suffix: format!("job-{job}"), ..Guard::default() };
         let destination = Destination::new(File::open(to)?.into(), selection).guard(guard);
+        // With the journal, a second backup replaces the files of the first.
+        if let Some(id) = shared_path_of(task)
+            && let Ok(journal) = Registry::of(&to.canonicalize()?, self.client).pulled(id)
+        {
+            destination.continue_with(journal)?;
+            // This only lists what earlier commands have copied.
+            destination.take_receipt();
+        }
         let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
         let (has_some, mut left_out) = files.get(&wanted, &destination).await?;
         destination.sync()?;
@@ -276,6 +284,14 @@ impl Pull<'_> {
         self.sum.files += receipt.files;
         self.sum.bytes += receipt.bytes;
         Ok(Got { has_some, is_all: is_complete(&left_out, &wanted) })
+    }
+}
+
+/// The id of the shared path that is listed like this task.
+fn shared_path_of(task: &DiskTask) -> Option<JobId> {
+    match FolderId::read(task_of(&task.task)?) {
+        FolderId::SharedPath(id) => Some(id),
+        FolderId::Task(_) => None,
     }
 }
 

@@ -14,6 +14,7 @@ use crate::api::client::{Client, OutputReader, Wanted};
 use crate::api::services::ServiceView;
 use crate::api::{Code, JobView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
+use crate::client::service_data::left_data;
 use crate::model::results::DeliveryState;
 use crate::model::stream::Latest;
 use crate::model::text::{printable, shorten};
@@ -201,5 +202,10 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
             _ => failure,
         }
     })?;
+    if let Some(last) = jobs.last()
+        && let Some(told) = left_data(last, &client).await
+    {
+        printer.message(&told);
+    }
     printer.value(&json!({ "stopped": name, "jobs": jobs }), |_| format!("{name} is stopped"))
 }

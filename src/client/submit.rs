@@ -13,7 +13,8 @@ use super::pipeline::{self, OtherJobs, Planner};
 use super::progress::{Notice, Progress, when_ready};
 use super::project::upload::Upload;
 use super::project::{self, Project, data, hub, image, packages, revision};
-use super::start_files::{Named, PresentVersion, StartFiles};
+use super::service_data::{left_data, present_version};
+use super::start_files::{Named, StartFiles};
 use super::{Error, results};
 use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
@@ -121,7 +122,12 @@ impl Sender<'_> {
         let files = others.as_ref().zip(project.as_ref()).map(|(jobs, it)| jobs.files(&it.root));
         let mut of_others = files.unwrap_or_default();
         if let Some(name) = service.filter(|_| !options.fresh) {
-            of_others.present = present_version(name, self.client).await?;
+            of_others.present = present_version(&name, self.client).await?;
+            if !shared.is_empty()
+                && let Some(told) = Box::pin(left_data(&name, self.client)).await
+            {
+                self.progress.message(&format!("this version starts without earlier data: {told}"));
+            }
         }
         Ok(Draft {
             start: StartFiles::of(Named { project, data, results, shared }, &options, of_others)?,
@@ -333,27 +339,11 @@ async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobVi
     for after in &mut submit.after {
         let (home, job) = client.until_answered(async |it| it.find(&after.job).await).await?;
         if home.is_of_other_home() && !submit.detached {
-            let told = format!("--after {}: that job was submitted on {}", after.job, job.home);
+            let told = format!("--after {}: that job was submitted on another machine", after.job);
             return Err(Error::usage(told).hint("only detached jobs can wait for it: add -d"));
         }
         after.job.clone_from(&job.id);
         jobs.push((job, home.is_of_other_home()));
     }
     Ok(jobs)
-}
-
-/// The version of the user's service that has data on a node.
-async fn present_version(name: String, client: &Client) -> Result<Option<PresentVersion>, Error> {
-    let mut versions = client.until_answered(async |it| it.services(true).await).await?;
-    versions.retain(|it| it.own && it.name == name && it.proven && it.state != "stopping");
-    let Some(version) = versions.iter().max_by_key(|it| it.current) else { return Ok(None) };
-    let found = client.until_answered(async |it| it.find(&version.job).await).await;
-    let (_, job) = found.map_err(|error| {
-        let how = format!(
-            "the present version of {name} may have data; to start without it, add --fresh"
-        );
-        Error::from(error).hint(how)
-    })?;
-    let pipeline = job.details.pipeline.filter(|_| !job.state.is_ended());
-    Ok(pipeline.map(|it| PresentVersion { name, root: it.root, shared: it.shared }))
 }

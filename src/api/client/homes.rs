@@ -176,7 +176,7 @@ impl Client {
     }
 
     /// Sets `is_unsure` if a node did not answer that may be gone: the others will know soon.
-    async fn find_now(
+    pub(crate) async fn find_now(
         &self,
         text: &str,
         is_unsure: &mut bool,

@@ -23,12 +23,19 @@ impl Client {
     ) -> Result<String, ApiError> {
         let mut versions = self.services(false).await.unwrap_or_default();
         versions.retain(|version| version.own && version.name == name);
-        match &versions[..] {
-            [] | [_] => Err(ambiguous),
-            [older @ .., newest] if older.iter().all(|old| old.state == "stopping") => {
-                Ok(newest.job.clone())
-            }
-            [.., newest] => {
+        let Some((newest, older)) = versions.split_last() else { return Err(ambiguous) };
+        // A replaced version leaves the list before its job has ended.
+        let mut jobs = self.jobs(false).await.unwrap_or_default();
+        jobs.extend(self.ask_for_jobs().await.into_iter().flat_map(|listed| listed.jobs));
+        jobs.retain(|job| job.name == name && job.owner == newest.owner && !job.state.is_ended());
+        if jobs.iter().any(|job| job.details.service.is_none()) {
+            return Err(ambiguous);
+        }
+        let is_replaced =
+            |old: &ServiceView| old.state == "stopping" || newest.proven && old.replicas_ready == 0;
+        match older.iter().all(is_replaced) {
+            true => Ok(newest.job.clone()),
+            false => {
                 Err(ambiguous.hint(format!("{} is the new version of this service", newest.job)))
             }
         }

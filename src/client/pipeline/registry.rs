@@ -33,7 +33,10 @@ use crate::runtime::Replaced;
 const RECORD: &str = "record";
 const JOURNAL: &str = "journal";
 
-/// The extension of an empty file that says that they are all.
+/// The extension of the list of the files that `gpuvine pull` has copied from a shared path.
+const PULLED: &str = "pulled";
+
+/// The extension of an empty file that says that all files have come home.
 const HOME: &str = "home";
 
 /// Time between two tries to take the lock. A thread that waited for it would block Ctrl-C.
@@ -138,18 +141,23 @@ impl Registry {
         }
     }
 
+    /// Opens a file in its folder, and creates both if necessary.
+    fn create(&self, file: &Path) -> io::Result<File> {
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+        created.and_then(|()| lockable().create(true).open(file)).map_err(|error| {
+            let folder = self.folder.display();
+            io::Error::other(format!("cannot write {folder}: {error}; set XDG_STATE_HOME"))
+        })
+    }
+
+    /// The journal of the copies of a shared path in this directory, which need not be a project.
+    pub(crate) fn pulled(&self, id: JobId) -> io::Result<File> {
+        self.create(&self.path(id, PULLED))
+    }
+
     /// Waits until no other process adds a record, or brings a path home.
     pub(super) async fn lock(&self) -> io::Result<File> {
-        let open = || {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
-            lockable().create(true).open(self.folder.join("lock"))
-        };
-        let lock = open().map_err(|error| {
-            io::Error::other(format!(
-                "cannot write {}: {error}; set XDG_STATE_HOME",
-                self.folder.display()
-            ))
-        })?;
+        let lock = self.create(&self.folder.join("lock"))?;
         while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
             tokio::time::sleep(LOCK_AGAIN).await;
         }

@@ -86,3 +86,37 @@ async fn an_update_continues_with_the_data_or_is_refused() {
     desk.run(&update("--fresh")).await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_backup_right_after_an_update_replaces_the_one_before() {
+    let Some(desk) = Desk::with_python(&SERVER).await else { return };
+    let back_up = format!("{SERVE} --out-shared pg -- sh db.sh; gpuvine pull db --to ../copy");
+    for rows in 1..=3 {
+        desk.run(&back_up).await;
+        assert_eq!(desk.run("cat ../copy/pg/*").await, "row\n".repeat(rows));
+    }
+    has(&desk.run(&format!("echo mine >../copy/pg/rows; {back_up}")).await, "kept your file");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_other_machine_of_a_user_is_told_where_a_stopped_service_has_its_data() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of a service: it needs python3 in /usr/local/bin or /usr/bin");
+    }
+    let mut desk = Desk::with_desktop(&SERVER).await;
+    let serve = format!("{SERVE} --out-shared pg -- sh db.sh");
+    desk.run(&format!("cp -r . ../other; {serve}")).await;
+    desk.run(&desk.on_desktop("until gpuvine services | grep -q ready; do sleep 0.1; done")).await;
+    desk.mesh.nodes[2].kill().await.unwrap();
+    let typed =
+        async |script: &str| desk.run(&desk.on_desktop(&format!("cd ../other; {script}"))).await;
+    let told = typed("gpuvine services stop db").await;
+    let explain = serve.replace(" -q ", " --explain ");
+    has(&typed(&explain).await, "this version starts without earlier data: pg on");
+    typed(told.split_once("to get it here: ").unwrap().1.lines().next().unwrap()).await;
+    assert_eq!(typed("cat pg/rows").await, "row\n");
+    desk.mesh.stop().await.unwrap();
+}
