@@ -70,6 +70,7 @@ impl Received {
 
     pub(super) fn add(&mut self, Self { receipt, notes, is_all, .. }: Self) {
         self.receipt.files += receipt.files;
+        self.receipt.open += receipt.open;
         self.receipt.deleted += receipt.deleted;
         self.receipt.bytes = self.receipt.bytes.saturating_add(receipt.bytes);
         self.notes.extend(notes);

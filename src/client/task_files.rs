@@ -232,11 +232,15 @@ pub(crate) fn not_copied(left_out: &LeftOut) -> impl Iterator<Item = String> {
 pub(crate) fn received(receipt: &Receipt) -> String {
     let received = format!("received {}, {}", files_of(receipt.files), size(receipt.bytes));
     let deleted = format!("deleted {} as the job has", files_of(receipt.deleted));
-    match (receipt.files, receipt.deleted) {
-        (0, 0) => "nothing to copy: all files are here".into(),
-        (0, _) => deleted,
+    let done = match (receipt.files, receipt.deleted) {
+        (0, 0) if receipt.open == 0 => "nothing to copy: all files are here".into(),
         (_, 0) => received,
+        (0, _) => deleted,
         _ => format!("{received}, and {deleted}"),
+    };
+    match receipt.open {
+        0 => done,
+        open => format!("{done}, but not yet {} that a job is writing", files_of(open)),
     }
 }
 

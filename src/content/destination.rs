@@ -109,6 +109,8 @@ pub(crate) struct Receipt {
     pub(crate) bytes: u64,
     /// How many files that were here before the job were deleted.
     pub(crate) deleted: usize,
+    /// How many files of a shared path come later, because a job is writing them.
+    pub(crate) open: usize,
     /// The first files that were written beside others, and why those were kept.
     pub(crate) beside: Vec<(String, Kept)>,
     /// The first links that were not created, and why.
@@ -162,6 +164,7 @@ impl Destination {
             files: arrived.len(),
             bytes: arrived.values().copied().fold(0, u64::saturating_add),
             deleted,
+            open: 0,
             beside: beside.take(BESIDE_MAX).collect(),
             refused: refused.map(|(path, why)| (path.into(), why.to_owned())).collect(),
         }

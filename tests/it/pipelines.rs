@@ -8,6 +8,7 @@ use crate::manual;
 use crate::support::{call, code, mesh, mesh_of_users, on_all_nodes, program, skipped, text};
 
 mod databases;
+mod messages;
 mod project;
 mod services;
 mod sources;

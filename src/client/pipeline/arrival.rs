@@ -146,8 +146,9 @@ impl Homecoming<'_> {
         };
         let arriving = self.registry.arriving(record)?;
         let (has_some, mut left_out) = Box::pin(arriving.fetch_from(&files, &phase, None)).await?;
-        left_out.retain(|(_, why)| !(is_early && is_unfinished(why)));
-        let received = arriving.report((has_some, left_out), &phase, None);
+        let open = left_out.extract_if(.., |(_, why)| is_early && is_unfinished(why)).count();
+        let mut received = arriving.report((has_some, left_out), &phase, None);
+        received.receipt.open = open;
         if !is_early {
             if shared.is_folder {
                 // Its jobs have found it there, so it is no result if they have left it empty.

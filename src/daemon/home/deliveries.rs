@@ -176,6 +176,26 @@ impl Deliveries {
         self.0.known.lock().get(&job).cloned()
     }
 
+    /// Tries a late delivery again at once, because its user has just pulled the results.
+    pub(crate) fn retry(&self, job: JobId) {
+        let mut known = self.0.known.lock();
+        if let Some(Delivery { state: state @ DeliveryState::Late(_), .. }) = known.get_mut(&job) {
+            *state = DeliveryState::Coming;
+            self.0.changed.notify_waiters();
+        }
+    }
+
+    /// Waits for [`Self::retry`].
+    async fn retried(&self, job: JobId) {
+        loop {
+            let changed = self.0.changed.notified();
+            if self.0.known.lock().get(&job).is_none_or(|it| it.state == DeliveryState::Coming) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     fn write(
         &self,
         job: JobId,
@@ -240,7 +260,7 @@ impl Deliveries {
                 Err(_) => DeliveryState::Late("they did not arrive within a day".into()),
             };
             drop(place);
-            let is_final = state.is_final();
+            let (is_final, is_late) = (state.is_final(), matches!(state, DeliveryState::Late(_)));
             tracing::debug!(%job, ?state, "results of a detached job");
             self.set(job, state);
             self.0.inbox.tell(Request::Changed).await;
@@ -248,7 +268,10 @@ impl Deliveries {
                 return;
             }
             let pause = TRY_AGAIN.wait(tries) * if tries < QUICK_TRIES { 1 } else { 60 };
-            clock::sleep_until(Some(clock::now() + pause)).await;
+            tokio::select! {
+                () = clock::sleep_until(Some(clock::now() + pause)) => {}
+                () = self.retried(job), if is_late => {}
+            }
         }
         let why = format!("they have not come for a year; try `gpuvine pull {job}`");
         self.set(job, DeliveryState::Failed(why));

@@ -200,6 +200,9 @@ pub(in crate::daemon::http) async fn delivered(
     body: Bytes,
 ) -> Result<Json<Value>, ApiError> {
     let delivered: Delivered = parse(&body)?;
+    for task in delivered.ids.iter().filter_map(|id| task_of(id)) {
+        api.deliveries.retry(task.job);
+    }
     let [up, _] = api.nodes_with_disks(delivered.node.clone()).await?;
     let (api, peer, order) = (&api, &peer, &Order::Delivered(delivered));
     let tell = |node: NodeRef| async move {

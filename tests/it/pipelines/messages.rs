@@ -1,0 +1,26 @@
+//! What a user is told about results is true.
+
+use super::{Desk, has};
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_shared_file_that_another_job_is_writing_is_not_said_to_be_here() {
+    let desk =
+        Desk::new(&[("db.sh", "exec 3>pg/page; echo 1 >&3; echo open; exec tail -f code")]).await;
+    let script = "gpuvine submit -J db --out-shared pg sh db.sh
+        until gpuvine logs db | grep -q open; do sleep 0.1; done
+        gpuvine run --out pg true; test ! -e pg/page; gpuvine cancel db";
+    has(&desk.run(script).await, "but not yet 1 file that a job is writing");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn results_that_were_late_count_as_here_once_they_are_pulled() {
+    let desk = Desk::new(&[]).await;
+    let submit = "gpuvine submit -J a --out runs -- sh -c 'mkdir -p runs; echo 1 >runs/x'";
+    let told = desk.ends(1, &format!("ln -s ../disk runs; {submit}; gpuvine wait a")).await;
+    has(&told, "not here yet");
+    desk.run("mkdir ../disk; gpuvine pull a; gpuvine wait a").await;
+    desk.mesh.stop().await.unwrap();
+}
