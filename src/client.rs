@@ -13,6 +13,7 @@
 mod error;
 pub(crate) mod in_place;
 pub(crate) mod job;
+mod links;
 pub(crate) mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod project;

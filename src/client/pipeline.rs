@@ -8,7 +8,6 @@ mod stages;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::path::Path;
 
 use self::arrival::Homecoming;
 pub(super) use self::paths::named;
@@ -90,13 +89,13 @@ impl OtherJobs {
         Ok(Self { registry, stages, after, held, records })
     }
 
-    /// What they mean for the files of a job in the project with this root.
-    pub(super) fn files(&self, root: &Path) -> Others {
-        let stages = self.stages.files(&self.after);
-        let patterns: BTreeSet<&String> = stages.iter().flat_map(|stage| &stage.results).collect();
-        let resolve = |pattern: &String| Some((pattern.clone(), paths::resolved(root, pattern)?));
-        let resolved = patterns.into_iter().filter_map(resolve).collect();
-        Others { stages, resolved, records: self.records.clone(), present: None }
+    /// What they mean for the files of the job.
+    pub(super) fn files(&self) -> Others {
+        Others {
+            stages: self.stages.files(&self.after),
+            records: self.records.clone(),
+            present: None,
+        }
     }
 }
 

@@ -4,14 +4,16 @@
 //! shared path. [`StartFiles::of`] refuses a job in which two sources claim one path. Nothing is
 //! sent without a [`StartFiles`]. This module does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::Error;
 use super::job::JobOptions;
+use super::links::Links;
 use super::project::data::Data;
 use super::project::{Earlier, Inherited, Project};
 use crate::api::Results;
+use crate::content::Selection;
 use crate::model::files::is_in_or_at;
 use crate::model::id::JobId;
 use crate::model::pipeline::SharedPath;
@@ -52,8 +54,6 @@ pub(super) struct Wish {
 pub(super) struct Others {
     /// The jobs that it waits for, directly or not, and the paths that those share.
     pub(super) stages: Vec<EarlierStage>,
-    /// The results of those stages as absolute patterns without links.
-    pub(super) resolved: BTreeMap<String, String>,
     /// The ids of the paths that this machine shares in this project.
     pub(super) records: BTreeSet<JobId>,
     /// Set if the job replaces a version of a service, whose data it has to continue.
@@ -97,8 +97,8 @@ enum Source<'a> {
     /// The job's own `--out`, as it was typed.
     Out(&'a str),
     Shared(&'a Wish),
-    /// An earlier job whose results are not in the user's folder yet, and where they will really be.
-    Stage(&'a EarlierStage, Option<&'a String>),
+    /// An earlier job whose results are not in the user's folder yet.
+    Stage(&'a EarlierStage),
 }
 
 impl StartFiles {
@@ -106,20 +106,19 @@ impl StartFiles {
         mut named: Named,
         options: &JobOptions,
         others: Others,
+        links: &Links,
     ) -> Result<Self, Error> {
         named.shared = outermost(named.shared);
-        let Others { stages, resolved, records, present } = others;
+        let Others { stages, records, present } = others;
         let mut claims = claims(&named, &named.shared);
         let folder = named.project.as_ref().map_or_else(|| Path::new(""), |it| &it.folder);
         for stage in stages.iter().filter(|stage| !stage.is_here) {
             // A job with `--out .` may write anything. The executor sees what it has written.
             let specific = stage.results.iter().filter(|it| !contains(it, &pattern_of(folder)));
-            claims.extend(specific.map(|pattern| Claim {
-                pattern: pattern.clone(),
-                source: Source::Stage(stage, resolved.get(pattern)),
-            }));
+            let source = Source::Stage(stage);
+            claims.extend(specific.map(|pattern| Claim { pattern: pattern.clone(), source }));
         }
-        check(&claims)?;
+        check(&claims, links)?;
         let max = options.upload_max.map(|max| max.as_u64());
         let results = named.results.as_ref();
         let earlier =
@@ -142,6 +141,29 @@ impl StartFiles {
             records.contains(&present.id) && this.shared().iter().any(|it| it.path == present.path)
         })?;
         Ok(this)
+    }
+
+    /// Says where the results of the job will differ from those of a local run.
+    pub(super) fn warnings(&self, links: &Links) -> impl Iterator<Item = String> {
+        let results = self.results().and_then(|it| Selection::new(&it.wanted.patterns).ok());
+        let is_among_results = move |data: &&Data| {
+            let place = data.at.as_os_str().as_encoded_bytes();
+            data.is_in_project && results.as_ref().is_some_and(|results| results.reaches(place))
+        };
+        let in_data = self.data().iter().filter(is_among_results).map(|data| {
+            format!(
+                "what the job writes into {} will not come back, because --data names it",
+                data.named
+            )
+        });
+        let linked = links.in_project.iter().map(|(path, target)| {
+            format!(
+                "{path} leads to {0} here, but the job gets its own copy of each; to keep them \
+                 together, name {0} as the result",
+                target.display()
+            )
+        });
+        in_data.chain(linked)
     }
 
     pub(super) const fn project(&self) -> Option<&Project> {
@@ -178,7 +200,7 @@ impl StartFiles {
     pub(super) fn shared_with(&self, mut found: Vec<Wish>) -> Result<Vec<Wish>, Error> {
         found.extend_from_slice(self.shared());
         let all = outermost(found);
-        check(&claims(&self.named, &all))?;
+        check(&claims(&self.named, &all), &Links::default())?;
         Ok(all)
     }
 
@@ -229,11 +251,12 @@ fn claims<'a>(named: &'a Named, shared: &'a [Wish]) -> Vec<Claim<'a>> {
     all.map(|(pattern, source)| Claim { pattern, source }).collect()
 }
 
-fn check(claims: &[Claim<'_>]) -> Result<(), Error> {
+fn check(claims: &[Claim<'_>], links: &Links) -> Result<(), Error> {
     // Each conflict involves the code or data. Those are few, and the stages can be thousands.
     let is_fixed = |claim: &Claim<'_>| matches!(claim.source, Source::Code | Source::Data(_));
     for (at, first) in claims.iter().enumerate().filter(|(_, claim)| is_fixed(claim)) {
-        if let Some(error) = claims[at + 1..].iter().find_map(|later| conflict(first, later)) {
+        if let Some(error) = claims[at + 1..].iter().find_map(|later| conflict(first, later, links))
+        {
             return Err(error);
         }
     }
@@ -241,7 +264,7 @@ fn check(claims: &[Claim<'_>]) -> Result<(), Error> {
 }
 
 /// Why two claims cannot both hold. They are in the order of [`Source`].
-fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
+fn conflict(first: &Claim<'_>, later: &Claim<'_>, links: &Links) -> Option<Error> {
     let is_inside = contains(&first.pattern, &later.pattern);
     let is_around = contains(&later.pattern, &first.pattern);
     let cannot_share = |wish: &Wish, why: &str| {
@@ -249,7 +272,7 @@ fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
         (told, "name only the results, for example --out-shared runs".to_owned())
     };
     let (told, hint) = match (first.source, later.source) {
-        _ if !is_inside && !is_around && !are_linked(first, later) => return None,
+        _ if !is_inside && !is_around && !are_linked(first, later, links) => return None,
         (Source::Code, Source::Shared(wish)) if is_around => {
             cannot_share(wish, "the command starts there, and each job needs its own code")
         }
@@ -272,13 +295,13 @@ fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
         ),
         (Source::Data(_), Source::Shared(wish)) => cannot_share(wish, "--data names a part of it"),
         // A job cannot have written into its own data.
-        (Source::Data(data), Source::Stage(stage, _))
+        (Source::Data(data), Source::Stage(stage))
             if !stage.data.iter().any(|it| contains(it, &first.pattern)) =>
         {
             stale_data(data, stage)
         }
         (
-            Source::Code | Source::Data(_) | Source::Out(_) | Source::Shared(_) | Source::Stage(..),
+            Source::Code | Source::Data(_) | Source::Out(_) | Source::Shared(_) | Source::Stage(_),
             _,
         ) => {
             return None;
@@ -288,11 +311,9 @@ fn conflict(first: &Claim<'_>, later: &Claim<'_>) -> Option<Error> {
 }
 
 /// Whether data and the results of a stage are the same files, although their paths differ.
-fn are_linked(first: &Claim<'_>, later: &Claim<'_>) -> bool {
-    let (Source::Data(data), Source::Stage(_, Some(results))) = (first.source, later.source) else {
-        return false;
-    };
-    data.folder().map(pattern_of).is_some_and(|it| contains(&it, results) || contains(results, &it))
+fn are_linked(first: &Claim<'_>, later: &Claim<'_>, links: &Links) -> bool {
+    let (Source::Data(data), Source::Stage(_)) = (first.source, later.source) else { return false };
+    links.into_data.contains(&(data.at.clone(), later.pattern.clone()))
 }
 
 /// The message and the hint for data into which an earlier job writes.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use futures::future::OptionFuture;
 
-use super::job::Job;
+use super::job::{Job, JobOptions};
+use super::links::Links;
 use super::pipeline::{self, OtherJobs, Planner};
 use super::progress::{Notice, Progress, when_ready};
 use super::project::upload::Upload;
@@ -119,18 +120,9 @@ impl Sender<'_> {
         let user = (self.client, self.progress, self.quiet);
         let find = |project| Box::pin(OtherJobs::find(project, &after, results.is_some(), user));
         let others = OptionFuture::from(project.as_ref().map(find)).await.transpose()?;
-        let files = others.as_ref().zip(project.as_ref()).map(|(jobs, it)| jobs.files(&it.root));
-        let mut of_others = files.unwrap_or_default();
-        if let Some(name) = service.filter(|_| !options.fresh) {
-            of_others.present = present_version(&name, self.client).await?;
-            if !shared.is_empty()
-                && let Some(told) = Box::pin(left_data(&name, self.client)).await
-            {
-                self.progress.message(&format!("this version starts without earlier data: {told}"));
-            }
-        }
+        let named = Named { project, data, results, shared };
         Ok(Draft {
-            start: StartFiles::of(Named { project, data, results, shared }, &options, of_others)?,
+            start: Box::pin(self.start_files(named, &options, others.as_ref(), service)).await?,
             upload_max: options.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64()),
             is_named: options.name.is_some(),
             is_fresh: options.fresh,
@@ -141,6 +133,31 @@ impl Sender<'_> {
             packages,
             is_plain,
         })
+    }
+
+    /// Gathers the facts that decide the files of a job. `service` is the name of its service.
+    async fn start_files(
+        &self,
+        named: Named,
+        options: &JobOptions,
+        others: Option<&OtherJobs>,
+        service: Option<String>,
+    ) -> Result<StartFiles, Error> {
+        let mut others = others.map(OtherJobs::files).unwrap_or_default();
+        if let Some(name) = service.filter(|_| !options.fresh) {
+            others.present = present_version(&name, self.client).await?;
+            if !named.shared.is_empty()
+                && let Some(told) = left_data(&name, self.client).await
+            {
+                self.progress.message(&format!("this version starts without earlier data: {told}"));
+            }
+        }
+        let find = spawn::blocking(move || (Links::find(&named, &others.stages), named, others));
+        let found = self.notice().during(|| "looking for links in the data".into(), find).await;
+        let (links, named, others) = found.map_err(std::io::Error::other)?;
+        let start = StartFiles::of(named, options, others, &links)?;
+        start.warnings(&links).for_each(|warning| self.progress.message(&printable(&warning)));
+        Ok(start)
     }
 
     /// Tells the user which results a job will not find, or not bring back.

@@ -114,14 +114,6 @@ pub(super) fn in_use(results: &Results, open: &[Record]) -> Vec<Wish> {
         .collect()
 }
 
-/// A pattern of the project as an absolute one, in which the user's links are resolved.
-pub(super) fn resolved(root: &Path, pattern: &str) -> Option<String> {
-    Path::new(literal(pattern)).ancestors().find_map(|start| {
-        let real = escape_glob(root.join(start).canonicalize().ok()?.to_str()?);
-        Some(format!("{real}/{}", Path::new(pattern).strip_prefix(start).ok()?.display()))
-    })
-}
-
 pub(super) fn shown(shared: &SharedPath) -> String {
     printable(&shared.path) + if shared.is_folder { "/" } else { "" }
 }

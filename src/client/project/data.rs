@@ -24,6 +24,8 @@ pub(in crate::client) struct Data {
     pub(super) from: Source,
     /// Its place in the copy of the project.
     pub(in crate::client) at: PathBuf,
+    /// Whether the user's own project has it at that place.
+    pub(in crate::client) is_in_project: bool,
     /// Its path on this machine, if that is outside of the project.
     pub(in crate::client) outside: Option<PathBuf>,
 }
@@ -42,7 +44,7 @@ pub(super) enum Source {
 impl Data {
     /// A folder of this machine.
     pub(in crate::client) const fn new(named: String, from: PathBuf, at: PathBuf) -> Self {
-        Self { named, from: Source::Folder(from), at, outside: None }
+        Self { named, from: Source::Folder(from), at, is_in_project: false, outside: None }
     }
 
     /// A file outside of the project, which the job finds at the same path. `at` is the place of a
@@ -50,7 +52,13 @@ impl Data {
     pub(in crate::client) fn file(path: PathBuf, at: PathBuf) -> Self {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let from = Source::File(path.parent().unwrap_or(&path).to_owned(), name);
-        Self { named: printable(&path.to_string_lossy()), from, at, outside: Some(path) }
+        Self {
+            named: printable(&path.to_string_lossy()),
+            from,
+            at,
+            is_in_project: false,
+            outside: Some(path),
+        }
     }
 
     /// The folder of this machine from which it is sent.
@@ -115,7 +123,13 @@ fn find_one(
             let name = printable(&at.to_string_lossy());
             return Err(refuse(&format!("the project has a `{name}` of its own")));
         }
-        return Ok(Data { from: Source::Address(named.clone()), named, at, outside: None });
+        return Ok(Data {
+            from: Source::Address(named.clone()),
+            named,
+            at,
+            is_in_project: false,
+            outside: None,
+        });
     }
     let from = current.join(path).canonicalize().map_err(|error| match path.is_absolute() {
         true => refuse(&error).hint(format!("if the nodes have it: --data {ON_NODE}{named}")),
@@ -149,7 +163,7 @@ fn find_one(
         if project.folder.starts_with(inside) {
             return Err(refuse(&"the command starts there, and could not write anything"));
         }
-        return Ok(Data::new(named, from, inside.to_owned()));
+        return Ok(Data { is_in_project: true, ..Data::new(named, from, inside.to_owned()) });
     }
     let at = PathBuf::from(place.file_name().unwrap_or_default());
     if is_in(project, &at) {

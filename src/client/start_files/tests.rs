@@ -42,7 +42,8 @@ fn start(words: &str) -> Result<StartFiles, String> {
     }
     let wanted = Wanted { patterns: out.clone(), ..Wanted::default() };
     named.results = (!out.is_empty()).then(|| Results { wanted, named: out, ..Results::default() });
-    StartFiles::of(named, &JobOptions::default(), others).map_err(|it| it.error.message)
+    StartFiles::of(named, &JobOptions::default(), others, &Links::default())
+        .map_err(|it| it.error.message)
 }
 
 #[test]

@@ -24,3 +24,17 @@ async fn results_that_were_late_count_as_here_once_they_are_pulled() {
     desk.run("mkdir ../disk; gpuvine pull a; gpuvine wait a").await;
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn results_that_would_differ_from_local_ones_are_named_before_the_start() {
+    let desk = Desk::new(&[("set/x", ""), ("runs/3/x", "")]).await;
+    desk.run("ln -s runs/3 latest").await;
+    let told =
+        async |options| desk.run(&format!("gpuvine submit -qH {options} true >/dev/null")).await;
+    for options in ["--data set --out .", "--data set --out '**/*.pt'"] {
+        has(&told(options).await, "what the job writes into set will not come back");
+    }
+    has(&told("--out latest").await, "latest leads to runs/3 here, but the job gets its own copy");
+    assert_eq!(told("--data set --out '*.pt' --out runs/3").await, "");
+    desk.mesh.stop().await.unwrap();
+}

@@ -188,7 +188,8 @@ async fn a_link_does_not_hide_that_an_earlier_job_writes_into_data() {
     let desk = Desk::new(&[]).await;
     desk.run("mkdir -p ../disk/set ../disk/other; ln -s ../disk/set data; ln -s data alias").await;
     desk.run(&format!("gpuvine submit -J a -H --out data {PREPARE}")).await;
-    for path in ["alias", "../disk/set", "../disk"] {
+    desk.run("echo old >data/x; mkdir split; ln -s ../data/x split/").await;
+    for path in ["alias", "split", "../disk/set", "../disk"] {
         let told = desk.ends(2, &format!("gpuvine submit --after a --data {path} true")).await;
         has(&told, "of --after writes there");
     }
