@@ -64,6 +64,7 @@ impl OtherJobs {
             for record in registry.all()? {
                 held.push(registry.hold(&record)?);
                 records.insert(record.shared.id);
+                stages.has_foreign |= record.has_foreign;
                 stages.add_shared(&record.shared, record.after);
             }
         }
@@ -149,6 +150,7 @@ impl Planner<'_> {
         if !self.others.after.is_empty() || !shared.is_empty() {
             submit.details.pipeline = Some(Box::new(Pipeline {
                 root: root.unwrap_or_default().to_owned(),
+                has_foreign: self.others.stages.has_foreign,
                 after: self.others.after.into_iter().collect(),
                 registry: self.others.registry.folder.to_string_lossy().into_owned(),
                 shared,
@@ -279,6 +281,7 @@ impl Planner<'_> {
         };
         let mut record = Record::new(shared, results, sent);
         record.is_fresh = self.is_fresh;
+        record.has_foreign = self.others.stages.has_foreign;
         record.after = self.others.stages.writers(&self.others.after, &wish.path);
         record.after.extend(self.others.stages.unnamed(&self.others.after).cloned());
         record.waits.clone_from(&record.after);
@@ -314,9 +317,15 @@ impl Planner<'_> {
         after.extend(record.after.iter().cloned());
         stages.add_shared(&record.shared, record.after.clone());
         let before = submit.after.len();
-        for job in jobs.iter().filter(|it| !it.state.is_ended() && record.waits.contains(&it.id)) {
-            if submit.after.iter().all(|after| after.job != job.id) {
-                submit.after.push(SubmitAfter { job: job.id.clone(), end: ExpectedEnd::Any });
+        let unended = jobs.iter().filter(|it| !it.state.is_ended()).map(|it| &it.id);
+        let elsewhere = record.waits.iter().filter(|id| stages.runs_elsewhere(id));
+        if let Some(job) = elsewhere.clone().next().filter(|_| !submit.detached) {
+            let told = format!("{path} begins with the results of job {job} of another machine");
+            return Err(Error::usage(told).hint("only detached jobs can wait for it: add -d"));
+        }
+        for job in unended.filter(|id| record.waits.contains(*id)).chain(elsewhere) {
+            if submit.after.iter().all(|after| after.job != *job) {
+                submit.after.push(SubmitAfter { job: job.clone(), end: ExpectedEnd::Any });
             }
         }
         if submit.after.len() > before && !self.upload.quiet {

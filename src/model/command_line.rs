@@ -213,8 +213,8 @@ impl Details {
         self.service = self.public().service;
         (self.interruptions, self.standing) = (None, None);
         self.pipeline = self.pipeline.map(|whole| {
-            let Pipeline { root, after, shared, .. } = *whole;
-            Box::new(Pipeline { root, after, shared, ..Pipeline::default() })
+            let Pipeline { root, after, shared, has_foreign, .. } = *whole;
+            Box::new(Pipeline { root, after, shared, has_foreign, ..Pipeline::default() })
         });
         self
     }

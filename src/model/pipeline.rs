@@ -34,6 +34,9 @@ pub(crate) struct Pipeline {
     pub(crate) after: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) shared: Vec<SharedPath>,
+    /// Whether another machine has submitted one of the stages before the job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) has_foreign: bool,
     /// In a submission: all stages whose results the user's machine lacks, earlier ones first.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) stages: Vec<Stage>,

@@ -75,7 +75,7 @@ impl Client {
         Ok((found.jobs, found.missing))
     }
 
-    async fn ask_for_jobs(&self) -> Result<Found, ClientError> {
+    pub(super) async fn ask_for_jobs(&self) -> Result<Found, ClientError> {
         let mut found = Found::default();
         let answers = self.ask_homes(async |home| home.jobs(false).await).await?;
         for Answer { result, is_up, .. } in answers.into_iter().flatten() {

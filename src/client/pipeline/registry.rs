@@ -52,6 +52,9 @@ pub(super) struct Record {
     /// The stages with whose results it begins, and the jobs that have to end before that.
     pub(super) after: BTreeSet<String>,
     pub(super) waits: BTreeSet<String>,
+    /// Whether another machine has submitted one of those.
+    #[serde(default)]
+    pub(super) has_foreign: bool,
     /// Whether it began empty, for one job with `--fresh`.
     pub(super) is_fresh: bool,
 }
@@ -89,6 +92,7 @@ impl Record {
             shared,
             after: BTreeSet::new(),
             waits: BTreeSet::new(),
+            has_foreign: false,
             is_fresh: false,
         }
     }

@@ -14,7 +14,7 @@ use crate::client::start_files::EarlierStage;
 use crate::clock;
 use crate::content::Selection;
 use crate::model::files::is_in_or_at;
-use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage};
+use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage, overlap};
 use crate::model::text::escape_glob;
 use crate::model::time::{Duration, WallTime};
 
@@ -25,8 +25,8 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Stages {
     known: BTreeMap<String, Option<Known>>,
-    /// Whether another machine has submitted one of the jobs.
-    has_foreign: bool,
+    /// Whether another machine has submitted one of the jobs. Only then are other nodes asked.
+    pub(super) has_foreign: bool,
 }
 
 struct Known {
@@ -35,6 +35,7 @@ struct Known {
     files: EarlierStage,
     /// Whether only a part of its results has arrived.
     is_partial: bool,
+    is_foreign: bool,
     /// The part of its results that is shared.
     shared: Vec<SharedPath>,
 }
@@ -83,7 +84,8 @@ impl Stages {
             shared: Some(shared.clone()),
         };
         let files = EarlierStage::default();
-        let known = Known { stage, after, files, is_partial: false, shared: Vec::new() };
+        let known =
+            Known { stage, after, files, is_partial: false, is_foreign: false, shared: Vec::new() };
         self.known.insert(shared.id.to_string(), Some(known));
     }
 
@@ -105,7 +107,7 @@ impl Stages {
                 self.add_shared(shared, after.clone());
             }
         }
-        self.has_foreign |= is_foreign;
+        self.has_foreign |= is_foreign || pipeline.has_foreign;
         let has_run = job.node.is_some() || job.array.is_some();
         let is_here =
             job.state.is_ended() && (!has_run || !is_foreign && has_arrived(job, client).await);
@@ -130,6 +132,7 @@ impl Stages {
             stage: Stage { id, after: Vec::new(), is_named, ended, shared: None },
             is_partial: files.is_here && matches!(job.results, Some(DeliveryState::Partial(_))),
             shared: pipeline.shared,
+            is_foreign,
             files,
             after,
         };
@@ -141,6 +144,7 @@ impl Stages {
     pub(super) async fn complete(&mut self, client: &Client, root: &Path) -> Result<(), Error> {
         let mut open: Vec<String> =
             self.known.values().flatten().flat_map(|it| it.after.clone()).collect();
+        let mut failures = Vec::new();
         while let Some(id) = open.pop().filter(|_| self.known.len() <= 2 * STAGES_MAX) {
             if self.known.contains_key(&id) {
                 continue;
@@ -156,10 +160,16 @@ impl Stages {
                     self.add_job(&job, home.is_of_other_home(), client, root).await;
                 }
                 Err(ClientError::Api(error)) if error.is(Code::NoSuchJob) => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => failures.push((id, error)),
             }
         }
-        Ok(())
+        // A machine that is off cannot say that the id of a shared path is that of no job.
+        let shared = self.known.values().flatten().flat_map(|known| &known.shared);
+        let shared: BTreeSet<String> = shared.map(|path| path.id.to_string()).collect();
+        failures
+            .into_iter()
+            .find(|(id, _)| !shared.contains(id))
+            .map_or(Ok(()), |it| Err(it.1.into()))
     }
 
     /// These stages and all before them, each after its own.
@@ -219,14 +229,28 @@ impl Stages {
         self.up_to(last).into_iter().filter(move |(_, it)| is_unnamed(it)).map(|(id, _)| id)
     }
 
-    /// The jobs among them that may write their own copy of a path.
+    /// Whether this is a job of another machine that has not ended.
+    pub(super) fn runs_elsewhere(&self, id: &str) -> bool {
+        matches!(self.known.get(id), Some(Some(it)) if it.is_foreign && it.stage.ended.is_none())
+    }
+
+    /// The stages among them that may write another copy of a path than this machine shares.
     pub(super) fn writers(&self, last: &BTreeSet<String>, path: &str) -> BTreeSet<String> {
         let path = path.as_bytes();
         let writes = |(_, it): &(&String, &Known)| {
             !it.files.is_here
                 && Selection::new(&it.files.results).is_ok_and(|results| results.reaches(path))
-                && !it.shared.iter().any(|shared| is_in_or_at(path, shared.path.as_bytes()))
+                && (it.is_foreign
+                    || !it.shared.iter().any(|shared| is_in_or_at(path, shared.path.as_bytes())))
         };
-        self.up_to(last).into_iter().filter(writes).map(|(id, _)| id.clone()).collect()
+        let mut writers = BTreeSet::new();
+        for (id, known) in self.up_to(last).into_iter().filter(writes) {
+            let copies = known
+                .shared
+                .iter()
+                .filter(|it| known.is_foreign && overlap(it.path.as_bytes(), path));
+            writers.extend(copies.map(|it| it.id.to_string()).chain([id.clone()]));
+        }
+        writers
     }
 }

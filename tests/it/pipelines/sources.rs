@@ -220,3 +220,21 @@ async fn a_job_gets_the_results_of_an_attached_job_of_its_users_other_machine() 
     assert_eq!(desk.run("cat y").await, "new\n");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn results_of_the_other_machine_reach_all_later_jobs_and_their_shared_path() {
+    let desk = Desk::with_desktop(&[("code", "")]).await;
+    let first = "gpuvine submit -J a -H --out x --out-shared runs -- sh -c 'echo 1 | tee x runs/y'";
+    desk.run(&desk.on_desktop(first)).await;
+    desk.run(
+        "gpuvine submit -J b --after a --out-shared runs true
+        gpuvine submit -J joins --out-shared runs cat runs/y
+        gpuvine submit -J c --after a true
+        gpuvine submit -J follows --after c cat x
+        gpuvine release a; gpuvine wait joins follows",
+    )
+    .await;
+    assert_eq!(desk.run("gpuvine logs joins; gpuvine logs follows").await, "1\n1\n");
+    desk.mesh.stop().await.unwrap();
+}
