@@ -23,7 +23,9 @@ use crate::content::{Destination, Guard, Receipt, Selection};
 use crate::model::array::Array;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::id::JobId;
+use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
+use crate::model::text::printable;
 use crate::runtime::task_of;
 
 #[derive(Debug, clap::Args)]
@@ -194,7 +196,17 @@ impl Pull<'_> {
                 project: pipeline.root.clone(),
                 ..DiskTask::default()
             };
-            is_all &= self.task(&shared.node.to_string(), &task).await?;
+            match self.task(&shared.node.to_string(), &task).await {
+                Err(failure) if failure.error.is(Code::NoFiles) => {
+                    let SharedPath { path, node_name, .. } = shared;
+                    self.printer.message(&printable(&format!(
+                        "{node_name} has no shared {path} of yours: none of its jobs has started, \
+                         or it was removed there"
+                    )));
+                    is_all = false;
+                }
+                got => is_all &= got?,
+            }
         }
         Ok(Some(is_all))
     }

@@ -214,7 +214,7 @@ impl Arriving {
     pub(crate) fn with_shared(&self, mut own: Received, shared: Option<Received>) -> Received {
         if let Some(shared) = shared {
             own.add(shared);
-            own.summary = format!("{}: {}", received(&own.receipt), self.named());
+            own.summary = summary(&own.receipt, own.is_all, &self.named());
         }
         own
     }
@@ -232,10 +232,7 @@ impl Arriving {
         let is_here = |path: &[u8]| self.results.root.join(OsStr::from_bytes(path)).exists();
         left_out.retain(|(path, _)| !(is_summary(path) && is_here(path)));
         let summary = match has_some {
-            true if receipt.files + receipt.deleted == 0 && !left_out.is_empty() => {
-                format!("no new files have come: {named}")
-            }
-            true => format!("{}: {named}", received(&receipt)),
+            true => summary(&receipt, left_out.is_empty(), &named),
             false => format!("no results: the job has not changed anything in {named}"),
         };
         let suffix = format!(".{}", phase.suffix);
@@ -273,6 +270,14 @@ impl Arriving {
             let root = self.results.root.display();
             Code::NoResults.error(format!("cannot write results to {root}: {error}")).into()
         })
+    }
+}
+
+/// Says how much has arrived of the results with these names.
+fn summary(receipt: &Receipt, is_all: bool, named: &str) -> String {
+    match receipt.files + receipt.deleted {
+        0 if !is_all => format!("no new files have come: {named}"),
+        _ => format!("{}: {named}", received(receipt)),
     }
 }
 

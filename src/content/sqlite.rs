@@ -97,10 +97,12 @@ impl<'a> Database<'a> {
     /// It takes no lock: a file that is the same before and after its log was read is, together
     /// with that log, what a crash at that moment would have left.
     pub(super) fn snapshot(&self) -> io::Result<Option<File>> {
-        let mut copy = unnamed_file(self.top)?;
+        let memory = self.memory_for_copy();
+        let folder = memory.as_ref().unwrap_or(self.top);
+        let mut copy = unnamed_file(folder)?;
         let is_whole = repeat(|| {
             let size = self.file.metadata()?.len();
-            Space::of_open(self.top)?.check_room(size)?;
+            Space::of_open(folder)?.check_room(size)?;
             copy.set_len(0)?;
             io::copy(&mut from_start(&self.file)?.take(size), &mut from_start(&copy)?)?;
             let before = hash_file(from_start(&copy)?)?;
@@ -109,6 +111,19 @@ impl<'a> Database<'a> {
         })?;
         copy.rewind()?;
         Ok(is_whole.then_some(copy))
+    }
+
+    /// A folder in memory, if the disk has no room for a copy. Otherwise a full disk could not
+    /// deliver the database, and so could never remove it. Half of that folder's space stays free.
+    fn memory_for_copy(&self) -> Option<OwnedFd> {
+        let size = |file: &File| file.metadata().map_or(0, |about| about.len());
+        let size = size(&self.file).saturating_add(self.log(WAL).ok()?.as_ref().map_or(0, size));
+        if Space::of_open(self.top).ok()?.has_room_for(size) {
+            return None;
+        }
+        let memory = File::open("/dev/shm").ok()?.into();
+        let space = Space::of_open(&memory).ok()?;
+        (space.free.saturating_sub(size) >= space.size / 2).then_some(memory)
     }
 
     /// The hash that the file has after a checkpoint, if it has a log.

@@ -14,7 +14,6 @@ use crate::api::{Code, JobStatus, JobView, Results};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::results::{Arriving, Received};
-use crate::client::task_files::received;
 use crate::clock;
 use crate::content::Receipt;
 use crate::model::array::Array;
@@ -109,7 +108,7 @@ pub(crate) async fn receive(
     }
     let Progress { files, bytes, notes, is_partial, .. } = progress;
     let receipt = Receipt { files, bytes, ..Receipt::default() };
-    let summary = format!("{}: {}", received(&receipt), printable(&results.named.join(", ")));
+    let summary = super::summary(&receipt, !is_partial, &printable(&results.named.join(", ")));
     failure.map_or(Ok(Received { summary, receipt, notes, is_all: !is_partial }), Err)
 }
 
