@@ -75,7 +75,7 @@ impl Client {
         Ok((found.jobs, found.missing))
     }
 
-    pub(super) async fn ask_for_jobs(&self) -> Result<Found, ClientError> {
+    async fn ask_for_jobs(&self) -> Result<Found, ClientError> {
         let mut found = Found::default();
         let answers = self.ask_homes(async |home| home.jobs(false).await).await?;
         for Answer { result, is_up, .. } in answers.into_iter().flatten() {
@@ -159,10 +159,16 @@ impl Client {
         Ok(self.nodes().await?.iter().any(|node| node.state.has_left()))
     }
 
-    /// Whether any node shows this job, as it was last known. It may have no home now.
-    async fn is_listed(&self, text: &str) -> Result<bool, ClientError> {
+    /// The jobs that the user's nodes show. A job may be there several times.
+    pub(super) async fn listed_anywhere(&self) -> Result<Vec<JobView>, ClientError> {
         let mut jobs = self.jobs(false).await?;
         jobs.extend(self.ask_for_jobs().await?.jobs);
+        Ok(jobs)
+    }
+
+    /// Whether any node shows this job, as it was last known. It may have no home now.
+    async fn is_listed(&self, text: &str) -> Result<bool, ClientError> {
+        let jobs = self.listed_anywhere().await?;
         let array = split_element(text).map(|(array, _)| array);
         Ok(jobs.iter().any(|job| {
             let is_meant = |text: &str| {

@@ -25,8 +25,7 @@ impl Client {
         versions.retain(|version| version.own && version.name == name);
         let Some((newest, older)) = versions.split_last() else { return Err(ambiguous) };
         // A replaced version leaves the list before its job has ended.
-        let mut jobs = self.jobs(false).await.unwrap_or_default();
-        jobs.extend(self.ask_for_jobs().await.into_iter().flat_map(|listed| listed.jobs));
+        let mut jobs = self.listed_anywhere().await.unwrap_or_default();
         jobs.retain(|job| job.name == name && job.owner == newest.owner && !job.state.is_ended());
         if jobs.iter().any(|job| job.details.service.is_none()) {
             return Err(ambiguous);

@@ -5,7 +5,7 @@ use gpuvine::api::{JobStatus, JobView};
 
 use super::{GPU, Gate, project, reaches, submit};
 use crate::support::small_disk::SmallDisk;
-use crate::support::{mesh_of_users, program, root_or_skip};
+use crate::support::{mesh_of_users, on_all_nodes, program, root_or_skip, skipped};
 
 /// The laptops of Ada and Bob, and the server alpha with a disk of 128 MiB.
 async fn with_small_server(gpus: &str) -> (Mesh, SmallDisk) {
@@ -120,5 +120,27 @@ async fn a_flood_in_a_shared_path_costs_no_checkpoint_of_another_job() {
     gate.open();
     bob.output(&["wait", &training]).await.unwrap();
     assert_eq!(folder.join("runs/best.ckpt").metadata().unwrap().len(), 3_000_000);
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_database_with_a_log_can_leave_a_full_disk() {
+    if !root_or_skip("a database on a full disk") {
+        return;
+    }
+    if !on_all_nodes("python3") {
+        return skipped("a test of a database: it needs python3 in /usr/local/bin or /usr/bin");
+    }
+    let (mesh, disk) = with_small_server(GPU).await;
+    let (ada, folder) = (&mesh.nodes[0], project(&mesh, "project"));
+    let write = "import os, sqlite3; study = sqlite3.connect('study.db')
+study.executescript('pragma journal_mode = wal; create table trials(loss)'); os._exit(0)";
+    let job = submit(ada, &folder, "--node alpha", &format!("python3 -c \"{write}\"")).await;
+    ada.output(&["wait", &job]).await.unwrap();
+    disk.fill().unwrap();
+    ada.output(&["pull", &job, "--to", folder.to_str().unwrap()]).await.unwrap();
+    let database = std::fs::read(folder.join("study.db")).unwrap();
+    assert!(String::from_utf8_lossy(&database).contains("trials(loss)"));
     mesh.stop().await.unwrap();
 }
