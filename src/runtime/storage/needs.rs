@@ -19,6 +19,9 @@ use crate::model::time::{Duration, Instant};
 /// How long a list holds. A home that is gone cannot take it back, and those of 0.2 never do.
 const HOLDS_FOR: Duration = Duration::from_hours(3);
 
+/// A longer time between two looks at the lists counts as this: the machine was probably asleep.
+const GAP_MAX: Duration = Duration::from_mins(30);
+
 /// Most ids of one home. They fit into a file that [`load`] reads.
 const IDS_MAX: usize = 50_000;
 
@@ -32,12 +35,20 @@ pub(crate) struct Needs {
 #[derive(Debug)]
 struct List {
     ids: BTreeSet<JobId>,
-    ends: Instant,
+    /// Its age in the time in which this daemon could hear its home, and when that was counted.
+    age: Duration,
+    counted_at: Instant,
 }
 
 impl List {
     fn new(ids: BTreeSet<JobId>) -> Self {
-        Self { ids, ends: clock::now() + HOLDS_FOR }
+        Self { ids, age: Duration::ZERO, counted_at: clock::now() }
+    }
+
+    fn has_expired(&mut self, now: Instant) -> bool {
+        self.age += now.since(self.counted_at).min(GAP_MAX);
+        self.counted_at = now;
+        self.age >= HOLDS_FOR
     }
 }
 
@@ -67,7 +78,8 @@ impl Needs {
 
     /// Drops the lists that their homes have not repeated. Blocks.
     pub(super) fn forget_old(&self, now: Instant) {
-        let old: Vec<_> = self.lists.lock().extract_if(.., |_, list| list.ends <= now).collect();
+        let old: Vec<_> =
+            self.lists.lock().extract_if(.., |_, list| list.has_expired(now)).collect();
         for (home, _) in old {
             // If the file stays, its list holds once more after the next start.
             let _ = fs::remove_file(self.folder.join(home.to_string()));
@@ -80,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_holds_over_a_restart_until_its_own_home_replaces_or_forgets_it() {
+    fn a_list_holds_over_a_restart_and_sleep_until_its_own_home_replaces_or_forgets_it() {
         let root = tempfile::tempdir().unwrap();
         let open = || Needs::open(root.path().join("needed"));
         let (homes, ids) = ([1, 2].map(|it| NodeId([it; 32])), [1, 2].map(JobId::from_bits));
@@ -90,9 +102,10 @@ mod tests {
         let needs = open();
         assert_eq!(ids.map(|id| needs.has(id)), [true, true]);
         needs.set(homes[0], &BTreeSet::new()).unwrap();
-        needs.forget_old(clock::now());
+        let woken = clock::now() + 100 * HOLDS_FOR;
+        needs.forget_old(woken);
         assert_eq!(ids.map(|id| needs.has(id)), [false, true]);
-        needs.forget_old(clock::now() + HOLDS_FOR);
+        (1..=5).for_each(|looks| needs.forget_old(woken + looks * GAP_MAX));
         assert!(!needs.has(ids[1]) && !open().has(ids[1]));
     }
 }
