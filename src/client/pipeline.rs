@@ -8,6 +8,7 @@ mod stages;
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::path::Path;
 
 use self::arrival::Homecoming;
 pub(super) use self::paths::named;
@@ -110,6 +111,7 @@ impl Planner<'_> {
         sent: &Manifest,
     ) -> Result<Vec<File>, Error> {
         let Upload { client, progress, quiet, command, start, .. } = self.upload;
+        self.tell_shared_data()?;
         let mut found = Vec::new();
         if let Some(results) = results {
             found.extend(paths::databases(results, sent, (self.project, command)));
@@ -159,6 +161,27 @@ impl Planner<'_> {
             }));
         }
         Ok(self.others.held)
+    }
+
+    /// Warns of data whose latest files may be in a shared path on a node.
+    fn tell_shared_data(&self) -> Result<(), Error> {
+        let (registry, places) = (&self.others.registry, self.upload.start.places());
+        if places.is_empty() {
+            return Ok(());
+        }
+        for Record { shared, .. } in registry.all()? {
+            let is_meant =
+                |at: &&Path| overlap(at.as_os_str().as_encoded_bytes(), shared.path.as_bytes());
+            if registry.is_away(shared.id) && places.iter().any(is_meant) {
+                self.upload.progress.message(&format!(
+                    "--data sends {} as it is here, but your jobs share it on {}; for their latest \
+                     files, use --out-shared",
+                    paths::shown(&shared),
+                    printable(&shared.node_name)
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// The shared paths that new jobs use.

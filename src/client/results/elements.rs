@@ -50,6 +50,8 @@ pub(crate) async fn receive(
     let mut progress: Progress = before.unwrap_or_default();
     let is_array_intact = job.array.as_ref().is_some_and(|it| it.failed + it.cancelled == 0);
     let arriving = || Arriving::new(results.clone()).map(|it| Arriving { is_array_intact, ..it });
+    // The results of a service are its shared paths, which outlast its old replicas.
+    let is_service = job.details.service.is_some();
     let (mut failed, mut failure) = (BTreeSet::new(), None);
     // For each batch: its node, and whether all its results are here.
     let mut batches = BTreeMap::new();
@@ -67,12 +69,14 @@ pub(crate) async fn receive(
         match (&element.batch, &element.files_removed) {
             _ if failed.contains(&element.node) => continue,
             _ if !element.state.is_ended() && !job.state.is_ended() => continue,
+            (None, _) | (_, Some(_)) if is_service => {}
             (None, _) if matches!(element.state, JobStatus::Cancelled | JobStatus::Rejected) => {}
             (None, _) => progress.lacks(&id, "it is not known any more where it ran"),
             (Some(batch), _) if results.has_project && progress.done.contains(batch) => {}
             (_, Some(why)) => progress.lacks(&id, why),
             (Some(batch), _) => match arriving()?.receive(&element, home, notice).await {
                 Ok(more) => progress.add(batch, more),
+                Err(gone) if gone.error.is(Code::NoFiles) && is_service => {}
                 Err(gone) if gone.error.is(Code::NoFiles) => {
                     progress.lacks(&id, "its node has removed them");
                 }

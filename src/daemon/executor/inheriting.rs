@@ -16,7 +16,7 @@ use crate::core::policy::files::speaks_for;
 use crate::daemon::files::{Inputs, ToStage, Wanted};
 use crate::daemon::inbox::Request;
 use crate::model::compat::sentences::Sentence;
-use crate::model::files::{Kind, Manifest, is_in_or_at};
+use crate::model::files::{Entry, Kind, Manifest, is_in_or_at};
 use crate::model::grant::Refusal;
 use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::{Plan, Ran, Stage, Whereabouts};
@@ -218,6 +218,20 @@ impl<'a> Inheriting<'a> {
         }
     }
 
+    /// Names a result in whose place the job gets its user's file. That may be a fresh checkout of
+    /// an old version.
+    fn note_edited(&mut self, stage: &Stage, results: &Manifest) {
+        let is_replaced = |result: &&Entry| {
+            let own = edited(&self.given, stage, &result.path);
+            own.is_some_and(|own| own.kind.content() != result.kind.content())
+        };
+        if let Some(result) = results.entries.iter().find(is_replaced) {
+            let (path, name) = (printable_bytes(&result.path), name_of(stage));
+            self.notices
+                .push(format!("starting with your {path}, which is newer than that of {name}"));
+        }
+    }
+
     async fn add_stage(&mut self, position: usize, stage: &Stage) -> Result<(), Missing> {
         let tasks = match &stage.shared {
             Some(shared) => vec![Ran { task: shared.task(), node: shared.node, elements: 0..0 }],
@@ -297,11 +311,9 @@ impl<'a> Inheriting<'a> {
         let store = launcher.job_files.store.of_results(self.wanted.user, ran.node).await?;
         let results = self.merge.list(manifest, &store, &mut ends).await?;
         self.note_hidden(stage, &results);
+        self.note_edited(stage, &results);
         let counts = |path: &[u8]| {
-            let own = self.given.find(path).filter(|it| it.kind != Kind::Folder);
-            let edited = own.and_then(|it| u64::try_from(it.modified? / 1_000_000).ok());
-            stage.ended.is_none_or(|ended| edited <= Some(ended.0))
-                && !is_in_data(self.wanted, path)
+            edited(&self.given, stage, path).is_none() && !is_in_data(self.wanted, path)
         };
         let gives_way = |source: usize| {
             let (later, task) = &self.sources[source];
@@ -328,6 +340,12 @@ impl<'a> Inheriting<'a> {
         }
         fetched
     }
+}
+
+/// The submitted file with this path, if its user has changed it after the end of a stage.
+fn edited<'a>(given: &'a Manifest, stage: &Stage, path: &[u8]) -> Option<&'a Entry> {
+    let own = given.find(path).filter(|it| it.kind != Kind::Folder)?;
+    (u64::try_from(own.modified? / 1_000_000).ok()? > stage.ended?.0).then_some(own)
 }
 
 fn is_in_data(wanted: &Wanted<'_>, path: &[u8]) -> bool {

@@ -38,3 +38,15 @@ async fn results_that_would_differ_from_local_ones_are_named_before_the_start() 
     assert_eq!(told("--data set --out '*.pt' --out runs/3").await, "");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn files_that_a_job_will_lack_are_named_before_the_start() {
+    let desk = Desk::new(&[(".gitignore", "work/\n"), ("pg/x", "")]).await;
+    let shared = "gpuvine submit -H --out-shared pg true; gpuvine submit -H --data pg true";
+    has(&desk.run(shared).await, "--data sends pg/ as it is here, but your jobs share it on");
+    let write = "-- sh -c 'mkdir -p work/env; touch work/x work/env/pyvenv.cfg'";
+    desk.run(&format!("gpuvine run -J a --out work {write}")).await;
+    has(&desk.run("gpuvine run --after a cat work/x").await, "work/env/ (virtual environment)");
+    desk.mesh.stop().await.unwrap();
+}

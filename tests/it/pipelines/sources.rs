@@ -203,6 +203,7 @@ async fn results_that_run_could_not_bring_reach_the_next_job_from_their_node() {
     let desk = Desk::new(&[]).await;
     // The link leads to a disk that is not mounted.
     desk.ends(1, &format!("ln -s /unmounted data; gpuvine run -J a --out data {PREPARE}")).await;
+    has(&desk.run("gpuvine wait a").await, "its node keeps what has not arrived");
     assert_eq!(desk.run("rm data; gpuvine run -q --after a cat data/x").await, "new\n");
     let told = desk.ends(2, "mkdir data; gpuvine run --after a --data data true").await;
     desk.run(told.split('`').nth(1).unwrap()).await;

@@ -79,7 +79,8 @@ async fn an_edit_after_the_end_of_a_job_replaces_its_result() {
     let script = "gpuvine wait -q a >/dev/null; echo edit >code; touch -d '1 second' code
         gpuvine run -q --after a -w alpha -- sh -c 'cat code; wc -c <big'
         gpuvine run -q --after a -w beta -- sh -c 'wc -c <big'";
-    assert_eq!(desk.run(script).await, "edit\n5000000\n5000000\n");
+    let notice = "gpuvine: starting with your code, which is newer than that of job";
+    has(&desk.run(script).await, &format!("edit\n5000000\n5000000\n{notice}"));
     desk.mesh.stop().await.unwrap();
 }
 

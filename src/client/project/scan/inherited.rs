@@ -105,6 +105,15 @@ impl Inherited {
         scan.left_out.retain(|it| {
             !it.at.strip_prefix(root).is_ok_and(|path| is_whole(path.as_os_str().as_bytes()))
         });
+        // What no rule sends, such as a virtual environment, is named in the place of its folder.
+        for left_out in all.left_out {
+            let folder = left_out.at.parent().and_then(|it| it.strip_prefix(root).ok());
+            if folder.is_some_and(|it| is_whole(it.as_os_str().as_bytes()))
+                && scan.left_out.iter().all(|it| it.at != left_out.at)
+            {
+                scan.left_out.push(left_out);
+            }
+        }
         scan.results.unsent.retain(|path| !is_whole(path));
         scan.results.inherited.extend(files);
         Ok(())
