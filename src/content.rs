@@ -49,7 +49,7 @@ pub(crate) use self::inherit::{Clash, Inherited, Merge};
 pub(crate) use self::pack::{INDEX_MAX, ITEMS_MAX, Index, Item, PACK, Packed, packed_bytes};
 pub(crate) use self::parallel::{map_each, map_parallel};
 pub(crate) use self::private_folders::PrivateFolders;
-pub(crate) use self::selection::{SIDE_FILES, Selection, literal};
+pub(crate) use self::selection::{DUCKDB_LOG, Selection, literal, side_files};
 pub(crate) use self::serve::{Open, Opened, Request, Serve, opener};
 pub(crate) use self::store::Store;
 pub(crate) use self::user_links::may_follow;

@@ -13,6 +13,9 @@ use crate::model::text::{printable, printable_bytes};
 /// wrong one of these is corrupt.
 pub(crate) const SIDE_FILES: [&str; 3] = ["-journal", "-shm", "-wal"];
 
+/// The same for the log of DuckDB, which has the last transactions after a crash.
+pub(crate) const DUCKDB_LOG: &str = ".wal";
+
 /// Longest pattern, in bytes.
 const PATTERN_MAX: usize = 4_095;
 
@@ -130,6 +133,11 @@ impl Pattern {
     fn matches(&self, path: &[u8]) -> bool {
         self.glob.as_ref().is_none_or(|glob| glob.is_match(OsStr::from_bytes(path)))
     }
+}
+
+/// The pattern for the files that belong to the databases with this pattern.
+pub(crate) fn side_files(database: &str) -> String {
+    format!("{database}{{{},{DUCKDB_LOG}}}", SIDE_FILES.join(","))
 }
 
 /// The number of names in a path.

@@ -18,7 +18,7 @@ use crate::api::{JobView, Results};
 use crate::client::Error;
 use crate::client::results::Arriving;
 use crate::content::sqlite::{Database, database_of};
-use crate::content::{SIDE_FILES, hash};
+use crate::content::{hash, side_files};
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
 use crate::model::files::{Entry, Manifest, is_in_or_at};
@@ -63,7 +63,7 @@ impl Record {
     /// For the first job, which has these results and files.
     pub(super) fn new(shared: SharedPath, results: &Results, sent: &Manifest) -> Self {
         let path = escape_glob(&shared.path);
-        let patterns = vec![format!("{path}{{{}}}", SIDE_FILES.join(",")), path];
+        let patterns = vec![side_files(&path), path];
         let root = File::open(&results.root).ok().map(Into::into);
         let with_log = |entry: &Entry| {
             let path =

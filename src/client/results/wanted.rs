@@ -13,7 +13,7 @@ use crate::client::progress::{Progress, size};
 use crate::client::project::upload::Upload;
 use crate::client::project::{Chosen, Earlier, Project, RESULTS_MAX};
 use crate::client::task_files::files_of;
-use crate::content::{SIDE_FILES, Selection};
+use crate::content::{Selection, side_files};
 use crate::fs::stamp::file_time;
 use crate::model::array::PLACES_MAX;
 use crate::model::folder::resolve;
@@ -22,6 +22,9 @@ use crate::model::text::{escape_glob, printable};
 
 /// How the names of SQLite databases end.
 pub(in crate::client) const DATABASES: [&str; 3] = [".db", ".sqlite", ".sqlite3"];
+
+/// Further endings of DuckDB. Several jobs cannot write to such a database, so it is not shared.
+const OF_DUCKDB: [&str; 2] = [".ddb", ".duckdb"];
 
 /// The results that a user wants, checked before the job is submitted. `None` if there are none.
 pub(in crate::client) fn wanted(
@@ -47,10 +50,10 @@ pub(in crate::client) fn wanted(
     let folder = project.map(|project| project.folder.as_path()).unwrap_or_else(|| Path::new(""));
     let patterns = named.iter().map(|named| pattern(named, &root, folder));
     let mut patterns = patterns.collect::<Result<Vec<String>, Error>>()?;
-    let is_database = |it: &&String| DATABASES.iter().any(|ending| it.ends_with(ending));
-    let side_files = |database: &String| format!("{database}{{{}}}", SIDE_FILES.join(","));
-    let side_files: Vec<String> = patterns.iter().filter(is_database).map(side_files).collect();
-    patterns.extend(side_files);
+    let is_database =
+        |it: &&String| DATABASES.iter().chain(&OF_DUCKDB).any(|end| it.ends_with(end));
+    let logs: Vec<String> = patterns.iter().filter(is_database).map(|it| side_files(it)).collect();
+    patterns.extend(logs);
     Selection::new(&patterns).map_err(|error| Error::usage(format!("--out: {error}")))?;
     if args.detach && root.to_str().is_none() {
         let told =

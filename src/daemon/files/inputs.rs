@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Files, refuse};
 use crate::content::sqlite::database_of;
-use crate::content::{CopyOwner, Inherited, with_results};
+use crate::content::{CopyOwner, DUCKDB_LOG, Inherited, with_results};
 use crate::model::files::{
     Entry, FileHash, JobFiles, Kind, Manifest, ancestors, is_in_or_at, split,
 };
@@ -167,8 +167,10 @@ impl Files {
 /// has only folders, so that no link redirects a mount.
 fn divide(all: &Manifest, shared: &SharedPath, place: Kind) -> [Manifest; 2] {
     let path = shared.path.as_bytes();
-    let is_inside =
-        |it: &[u8]| is_in_or_at(it, path) || !shared.is_folder && database_of(it) == Some(path);
+    let is_log = |it: &[u8]| {
+        database_of(it).or_else(|| it.strip_suffix(DUCKDB_LOG.as_bytes())) == Some(path)
+    };
+    let is_inside = |it: &[u8]| is_in_or_at(it, path) || !shared.is_folder && is_log(it);
     let entries = all.entries.iter().map(|entry| (entry.path.as_slice(), entry.clone()));
     let (mut inside, mut outside): (BTreeMap<_, _>, _) = entries.partition(|it| is_inside(it.0));
     let first = if shared.is_folder { path } else { split(path).0 };

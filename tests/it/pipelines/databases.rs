@@ -212,3 +212,15 @@ async fn a_replaced_shared_file_arrives_only_at_the_end_and_never_silently_over_
     assert_eq!(desk.run("cat n.json").await, "02");
     desk.mesh.stop().await.unwrap();
 }
+
+/// DuckDB follows the link of a shared file before it names its log.
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_log_of_duckdb_travels_with_its_database() {
+    let desk = Desk::new(&[("add.sh", "echo DUCK >$1; echo row >>$(realpath $1).wal")]).await;
+    for (option, file) in [("--out", "a.db"), ("--out", "b.duckdb"), ("--out-shared", "c.duckdb")] {
+        let add = format!("gpuvine run -q {option} {file} sh add.sh {file}");
+        assert_eq!(desk.run(&format!("{add}; {add}; cat {file}.wal")).await, "row\nrow\n");
+    }
+    desk.mesh.stop().await.unwrap();
+}
