@@ -124,7 +124,9 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
         pull.has_more = items.iter().any(|(_, item)| item.kind == DiskKind::Unnamed);
     }
     if pull.has_more {
-        let how = format!("to get that: gpuvine pull {job} --all");
+        let quote = |to: &Path| Some(format!(" --to {}", shlex::try_quote(to.to_str()?).ok()?));
+        let to = pull.to.and_then(quote).unwrap_or_default();
+        let how = format!("to get that: gpuvine pull {job} --all{to}");
         printer.message(&format!("the job has written more than --out names; {how}"));
     }
     Ok(is_all)

@@ -121,6 +121,12 @@ impl Planner<'_> {
         if wishes.is_empty() && self.others.after.is_empty() {
             return Ok(Vec::new());
         }
+        if let Some((saved, own)) = self.others.stages.saved_beside(&self.others.after, sent) {
+            progress.message(&printable(&format!(
+                "a job of --after has left {saved} beside your {own}; if this job needs that \
+                 result, rename it first"
+            )));
+        }
         let nodes = client.until_answered(async |it| it.nodes().await).await?;
         let root = self.project.root.to_str();
         if let Some(why) = obstacle(&nodes, root.is_some() && submit.files.is_some()) {

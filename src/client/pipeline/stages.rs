@@ -13,7 +13,7 @@ use crate::client::results::pattern;
 use crate::client::start_files::EarlierStage;
 use crate::clock;
 use crate::content::Selection;
-use crate::model::files::is_in_or_at;
+use crate::model::files::{Manifest, is_in_or_at};
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage, overlap};
 use crate::model::text::escape_glob;
 use crate::model::time::{Duration, WallTime};
@@ -36,6 +36,8 @@ struct Known {
     /// Whether only a part of its results has arrived.
     is_partial: bool,
     is_foreign: bool,
+    /// What follows `.job-` in the name of a result whose own name was taken.
+    suffixes: Vec<String>,
     /// The part of its results that is shared.
     shared: Vec<SharedPath>,
 }
@@ -84,8 +86,15 @@ impl Stages {
             shared: Some(shared.clone()),
         };
         let files = EarlierStage::default();
-        let known =
-            Known { stage, after, files, is_partial: false, is_foreign: false, shared: Vec::new() };
+        let known = Known {
+            stage,
+            after,
+            files,
+            is_partial: false,
+            is_foreign: false,
+            suffixes: Vec::new(),
+            shared: Vec::new(),
+        };
         self.known.insert(shared.id.to_string(), Some(known));
     }
 
@@ -133,6 +142,7 @@ impl Stages {
             is_partial: files.is_here && matches!(job.results, Some(DeliveryState::Partial(_))),
             shared: pipeline.shared,
             is_foreign,
+            suffixes: ids.iter().cloned().chain([job.number.to_string()]).collect(),
             files,
             after,
         };
@@ -221,6 +231,22 @@ impl Stages {
     /// The jobs among them of whose results the user's folder lacks a part.
     pub(super) fn partial(&self, last: &BTreeSet<String>) -> impl Iterator<Item = &String> {
         self.up_to(last).into_iter().filter(|(_, it)| it.is_partial).map(|(id, _)| id)
+    }
+
+    /// A file of a manifest that one of them has saved beside the user's own, and the path of that.
+    pub(super) fn saved_beside<'a>(
+        &self,
+        last: &BTreeSet<String>,
+        sent: &'a Manifest,
+    ) -> Option<(&'a str, &'a str)> {
+        let here = self.up_to(last).into_iter().filter(|(_, it)| it.files.is_here);
+        let names: BTreeSet<&str> =
+            here.flat_map(|(_, it)| it.suffixes.iter().map(String::as_str)).collect();
+        sent.entries.iter().find_map(|entry| {
+            let path = str::from_utf8(&entry.path).ok()?;
+            let (own, suffix) = path.rsplit_once(".job-")?;
+            names.contains(suffix.split(['.', '-']).next()?).then_some((path, own))
+        })
     }
 
     /// The jobs among them without `--out`. Nobody knows what they write.

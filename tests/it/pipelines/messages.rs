@@ -48,5 +48,7 @@ async fn files_that_a_job_will_lack_are_named_before_the_start() {
     let write = "-- sh -c 'mkdir -p work/env; touch work/x work/env/pyvenv.cfg'";
     desk.run(&format!("gpuvine run -J a --out work {write}")).await;
     has(&desk.run("gpuvine run --after a cat work/x").await, "work/env/ (virtual environment)");
+    desk.run("gpuvine run -J b --fresh --out work -- sh -c 'mkdir -p work; echo 2 >work/x'").await;
+    has(&desk.run("gpuvine run --after b true").await, "beside your work/x; if this job needs");
     desk.mesh.stop().await.unwrap();
 }
