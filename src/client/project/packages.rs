@@ -58,6 +58,12 @@ const GROUPS: [&[&str]; 5] = [
 
 const SHELLS: [&str; 7] = ["bash", "csh", "dash", "fish", "sh", "tcsh", "zsh"];
 
+/// Keywords and built-in commands of shells that are also usual words in a list.
+const OF_SHELLS: [&str; 8] = ["do", "export", "for", "if", "set", "source", "then", "while"];
+
+/// Most programs of a line for a shell that are looked up in the lists.
+const PROGRAMS_MAX: usize = 20;
+
 /// What commands contain that run Python.
 const SIGNS: [&str; 2] = ["python", ".py"];
 
@@ -154,8 +160,9 @@ fn choose(
     let needs_packages = is_python(command)
         || !scripts.is_empty()
         || ends_with_shell(&words)
-        || is_own_program(command, projects)
-        || is_listed(command, sent_lists.clone())
+        || programs(command).chunks(1).any(|program| {
+            is_own_program(program, projects.clone()) || is_listed(program, sent_lists.clone())
+        })
         || has_runner && has_recipe(&start, &sent_lists);
     if !needs_packages {
         return Ok(None);
@@ -234,6 +241,22 @@ pub(in crate::client) fn tell_left_out(
             format!("only {list} is installed, not {skipped}; to choose a list: --deps FILE");
         upload.progress.message(&told);
     }
+}
+
+/// The program of a command, or those that a shell starts for it, as in `bash -lc 'cd x; doit'`.
+fn programs(command: &[OsString]) -> Vec<OsString> {
+    let Some((first, arguments)) = command.split_first() else { return Vec::new() };
+    if !SHELLS.iter().any(|name| Path::new(first).ends_with(name)) {
+        return vec![first.clone()];
+    }
+    let line = arguments.iter().filter_map(|it| it.to_str()).find(|it| !it.starts_with('-'));
+    let is_program = |word: &&str| *word != "exec" && !word.contains('=');
+    let parts = line.unwrap_or_default().split([';', '&', '|', '\n']);
+    let words = parts.filter_map(|part| part.split_whitespace().find(is_program));
+    // Words such as `for` and `2` would match a comment or a version in a list.
+    let words =
+        words.filter(|word| word.starts_with(char::is_alphabetic) && !OF_SHELLS.contains(word));
+    words.take(PROGRAMS_MAX).map(Into::into).collect()
 }
 
 /// Whether a command ends by starting a shell, in which its user may run anything.
@@ -416,6 +439,9 @@ mod tests {
         fs::write(root.path().join("requirements.txt"), "Snakemake==9 # true\n").unwrap();
         assert_eq!(find(None, "", &all[..1], &["snakemake"]).unwrap(), found("requirements.txt"));
         assert_eq!(find(None, "", &all[..1], &["true"]).unwrap(), None);
+        let in_shell = |line| find(None, "", &all[..1], &["bash", "-lc", line]).unwrap();
+        assert_eq!(in_shell("cd a && X=1 snakemake -j2"), found("requirements.txt"));
+        assert_eq!(in_shell("echo snakemake"), None);
         assert_eq!(find(None, "", &["data/uv.lock"], &python).unwrap(), None);
         assert_eq!(find(None, "a", &all, &["python3", "b/y.py"]).unwrap(), found("b/y.py"));
         assert_eq!(find(Some("none"), "", &all, &python).unwrap(), None);
