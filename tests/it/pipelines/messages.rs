@@ -27,7 +27,7 @@ async fn results_that_were_late_count_as_here_once_they_are_pulled() {
 
 #[deadline::test]
 async fn results_that_would_differ_from_local_ones_are_named_before_the_start() {
-    let desk = Desk::new(&[("set/x", ""), ("runs/3/x", "")]).await;
+    let desk = Desk::new(&[("set/x", "1"), ("runs/3/x", "")]).await;
     desk.run("ln -s runs/3 latest").await;
     let told =
         async |options| desk.run(&format!("gpuvine submit -qH {options} true >/dev/null")).await;
@@ -42,7 +42,7 @@ async fn results_that_would_differ_from_local_ones_are_named_before_the_start() 
 #[deadline::test]
 #[ignore = "slow"]
 async fn files_that_a_job_will_lack_are_named_before_the_start() {
-    let desk = Desk::new(&[(".gitignore", "work/\n"), ("pg/x", "")]).await;
+    let desk = Desk::new(&[(".gitignore", "work/\n"), ("pg/x", "1")]).await;
     let shared = "gpuvine submit -H --out-shared pg true; gpuvine submit -H --data pg true";
     has(&desk.run(shared).await, "--data sends pg/ as it is here, but your jobs share it on");
     let write = "-- sh -c 'mkdir -p work/env; touch work/x work/env/pyvenv.cfg'";

@@ -193,7 +193,7 @@ async fn a_link_does_not_hide_that_an_earlier_job_writes_into_data() {
         let told = desk.ends(2, &format!("gpuvine submit --after a --data {path} true")).await;
         has(&told, "of --after writes there");
     }
-    desk.run("gpuvine submit --after a --data ../disk/other true").await;
+    desk.run("cp code ../disk/other; gpuvine submit --after a --data ../disk/other true").await;
     desk.mesh.stop().await.unwrap();
 }
 
