@@ -2,6 +2,7 @@
 //! node for the paths that it shares.
 
 pub(crate) mod arrival;
+mod kept;
 mod paths;
 pub(crate) mod registry;
 mod stages;
@@ -20,7 +21,7 @@ use super::project::Project;
 use super::project::upload::Upload;
 use super::start_files::{Others, Wish};
 use crate::api::client::Client;
-use crate::api::{ExpectedEnd, JobView, NodeView, Results, Submit, SubmitAfter};
+use crate::api::{ExpectedEnd, JobView, NodeView, Results, Submit, SubmitAfter, messages};
 use crate::model::files::Manifest;
 use crate::model::id::JobId;
 use crate::model::pipeline::{Pipeline, SHARED_MAX, STAGES_MAX, SharedPath, overlap};
@@ -82,6 +83,7 @@ impl OtherJobs {
             }
         }
         stages.complete(client, &project.root).await?;
+        tell_removed(&stages.drop_removed(&after, client).await, jobs, progress)?;
         for job in stages.partial(&after) {
             progress.message(&format!(
                 "the job starts without those results of job {job} that have not come here: see \
@@ -142,6 +144,14 @@ impl Planner<'_> {
             None => Vec::new(),
         };
         self.others.stages.complete(client, &self.project.root).await?;
+        if !shared.is_empty() {
+            // A shared path that the job has joined may have brought further stages.
+            tell_removed(
+                &self.others.stages.drop_removed(&self.others.after, client).await,
+                &[],
+                progress,
+            )?;
+        }
         let mut stages = self.others.stages.ordered(&self.others.after, &shared);
         if stages.len() > STAGES_MAX {
             progress.message(&format!(
@@ -369,6 +379,25 @@ impl Planner<'_> {
         }
         Ok(())
     }
+}
+
+/// Refuses a job if the results of one that its `--after` names are gone. For earlier ones it warns,
+/// because their user cannot leave them out.
+fn tell_removed(
+    removed: &BTreeSet<String>,
+    named: &[(JobView, bool)],
+    progress: &dyn Progress,
+) -> Result<(), Error> {
+    let why = "their node has removed them, and they were not delivered to this directory";
+    if let Some((job, _)) = named.iter().find(|(job, _)| removed.contains(&job.id)) {
+        let told = format!("--after {}: cannot get its results: {why}", job.id);
+        return Err(Error::usage(told).hint("when you have them here, leave out this --after"));
+    }
+    if !removed.is_empty() {
+        let jobs = messages::list(removed);
+        progress.message(&format!("the job starts without the results of job {jobs}: {why}"));
+    }
+    Ok(())
 }
 
 /// Why no job of a project can get anything from others.

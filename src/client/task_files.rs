@@ -13,6 +13,7 @@ use crate::content::{
     self, Destination, FetchError, LEFT_OUT_MAX, Receipt, Request, Serve, ask, in_time,
 };
 use crate::fs::lane::Lane;
+use crate::model::compat::sentences::Sentence;
 use crate::model::files::{FileHash, is_in_or_at};
 use crate::model::folder::{FromFolder, Listed, ToFolder, resolve};
 use crate::model::results::Wanted;
@@ -95,6 +96,21 @@ impl<'a> TaskFiles<'a> {
             FromFolder::Written(paths) => Some(paths),
             _ => None,
         }
+    }
+
+    /// Whether their node says that it has removed these files. It asks only once.
+    pub(super) async fn are_removed(&self) -> bool {
+        let is_removal = |why: &str| Sentence::of(why) == Some(Sentence::FilesRemoved);
+        let mut ends = match self.connect().await {
+            Ok(ends) => ends,
+            Err(ClientError::Api(error)) => {
+                return self.kept.is_some() && error.is(Code::NoFiles)
+                    || is_removal(&error.message);
+            }
+            Err(_) => return false,
+        };
+        ends.1.message(&ToFolder::List(ByteBuf::new())).await.is_ok()
+            && matches!(ends.0.message().await, Ok(FromFolder::Refused { why }) if is_removal(&why))
     }
 
     async fn connect(&self) -> Result<Ends, ClientError> {

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use tokio::time::timeout;
+use futures::{StreamExt as _, stream};
 
+use super::kept::{has_arrived, is_removed};
 use crate::api::client::{Client, ClientError};
-use crate::api::disk::DiskKind;
 use crate::api::{Code, DeliveryState, JobView};
 use crate::client::Error;
 use crate::client::results::pattern;
@@ -16,10 +16,10 @@ use crate::content::Selection;
 use crate::model::files::{Manifest, is_in_or_at};
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage, overlap};
 use crate::model::text::escape_glob;
-use crate::model::time::{Duration, WallTime};
+use crate::model::time::WallTime;
 
-/// How long a node may take to say whether it has delivered the results of a job.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+/// Stages about which their nodes are asked at the same time.
+const ASKED_AT_ONCE: usize = 16;
 
 /// By their ids. `None` for a shared path that has come home, or a job that is long forgotten.
 #[derive(Default)]
@@ -27,6 +27,8 @@ pub(super) struct Stages {
     known: BTreeMap<String, Option<Known>>,
     /// Whether another machine has submitted one of the jobs. Only then are other nodes asked.
     pub(super) has_foreign: bool,
+    /// The stages that no node has any more.
+    removed: BTreeSet<String>,
 }
 
 struct Known {
@@ -36,6 +38,8 @@ struct Known {
     /// Whether only a part of its results has arrived.
     is_partial: bool,
     is_foreign: bool,
+    /// Whether it is a job that has started and ended.
+    has_finished: bool,
     /// What follows `.job-` in the name of a result whose own name was taken.
     suffixes: Vec<String>,
     /// The part of its results that is shared.
@@ -53,20 +57,6 @@ fn directory(job: &JobView) -> Option<&Path> {
 
 pub(super) fn has_results(job: &JobView) -> bool {
     job.details.brings_results || job.results.is_some() || option(job, "--out=").next().is_some()
-}
-
-/// Whether the results of an ended job have come to the machine that has submitted it.
-async fn has_arrived(job: &JobView, client: &Client) -> bool {
-    if !job.details.brings_results {
-        return matches!(job.results, Some(DeliveryState::Arrived(_) | DeliveryState::Partial(_)));
-    }
-    // `gpuvine run` may still be fetching them, or may have failed to. Only their node knows that.
-    // If the node is off, the usual case is assumed, so that the next job does not wait for it.
-    if client.is_node_away(job).await {
-        return true;
-    }
-    let items = timeout(ANSWERED_WITHIN, client.items_of(&job.id, job.node.as_deref())).await;
-    items.is_ok_and(|items| items.iter().all(|(_, item)| item.kind != DiskKind::Undelivered))
 }
 
 /// Whether a job seems to have this project. Its node knows for certain.
@@ -92,6 +82,7 @@ impl Stages {
             files,
             is_partial: false,
             is_foreign: false,
+            has_finished: false,
             suffixes: Vec::new(),
             shared: Vec::new(),
         };
@@ -142,6 +133,7 @@ impl Stages {
             is_partial: files.is_here && matches!(job.results, Some(DeliveryState::Partial(_))),
             shared: pipeline.shared,
             is_foreign,
+            has_finished: job.state.is_ended() && job.started.is_some(),
             suffixes: ids.iter().cloned().chain([job.number.to_string()]).collect(),
             files,
             after,
@@ -182,6 +174,30 @@ impl Stages {
             .map_or(Ok(()), |it| Err(it.1.into()))
     }
 
+    /// Leaves out the stages that their nodes have removed. Returns the jobs among these stages and
+    /// before them whose results are then neither here nor on a node.
+    pub(super) async fn drop_removed(
+        &mut self,
+        last: &BTreeSet<String>,
+        client: &Client,
+    ) -> BTreeSet<String> {
+        // For each stage that has run: its job, and whether the user's folder has its results.
+        let mut finished = BTreeMap::new();
+        for (job, known) in self.up_to(last).into_iter().filter(|(_, it)| it.has_finished) {
+            finished.insert(known.stage.id, (job.clone(), known.files.is_here));
+            let foreign = known.shared.iter().filter(|_| known.is_foreign);
+            finished.extend(foreign.map(|shared| (shared.id, (job.clone(), false))));
+        }
+        let mut stages = self.ordered(last, &[]);
+        stages.retain(|stage| stage.is_named && finished.contains_key(&stage.id));
+        let ask =
+            |stage: Stage| async move { is_removed(&stage, client).await.then_some(stage.id) };
+        let removed: Vec<_> = stream::iter(stages).map(ask).buffered(ASKED_AT_ONCE).collect().await;
+        self.removed.extend(removed.iter().flatten().map(ToString::to_string));
+        let jobs = removed.iter().flatten().filter_map(|id| finished.remove(id));
+        jobs.filter(|(_, is_here)| !is_here).map(|(job, _)| job).collect()
+    }
+
     /// These stages and all before them, each after its own.
     fn up_to(&self, last: &BTreeSet<String>) -> Vec<(&String, &Known)> {
         let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
@@ -201,14 +217,18 @@ impl Stages {
     /// Those whose results a job with these shared paths gets from nodes. One that is here counts
     /// if an earlier one does, because it may have replaced its files.
     pub(super) fn ordered(&self, last: &BTreeSet<String>, own: &[SharedPath]) -> Vec<Stage> {
-        let (mut stages, mut positions) = (Vec::new(), BTreeMap::new());
+        let mut stages = Vec::new();
+        // A removed stage has the positions of those before it, so that their order holds.
+        let mut positions = BTreeMap::<&String, Vec<usize>>::new();
         for (id, Known { stage, after, files, .. }) in self.up_to(last) {
-            let after: Vec<usize> =
-                after.iter().filter_map(|it| positions.get(it).copied()).collect();
-            if (!files.is_here || !after.is_empty())
+            let after = after.iter().filter_map(|it| positions.get(it)).flatten().copied();
+            let after = Vec::from_iter(after.collect::<BTreeSet<usize>>());
+            if self.removed.contains(id) {
+                positions.insert(id, after);
+            } else if (!files.is_here || !after.is_empty())
                 && own.iter().all(|shared| shared.id != stage.id)
             {
-                positions.insert(id, stages.len());
+                positions.insert(id, vec![stages.len()]);
                 stages.push(Stage { after, ..stage.clone() });
             }
         }

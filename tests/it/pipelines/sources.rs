@@ -239,3 +239,21 @@ async fn results_of_the_other_machine_reach_all_later_jobs_and_their_shared_path
     assert_eq!(desk.run("gpuvine logs joins; gpuvine logs follows").await, "1\n1\n");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn results_that_a_node_has_removed_come_from_here_or_the_job_is_refused() {
+    let desk = Desk::with_desktop(&[("code", "")]).await;
+    desk.run("gpuvine submit -J first touch unnamed").await;
+    for (job, options) in [("a", "--out"), ("b", "--out-shared"), ("c", "--array 3 --out")] {
+        let submit =
+            format!("rm -rf data; gpuvine submit -J {job} --after first {options} data {PREPARE}");
+        desk.run(&format!("{submit}; gpuvine wait {job}")).await;
+        desk.run("while gpuvine clean 2>&1 | grep -q unfinished; do sleep 0.1; done").await;
+        let next = format!("gpuvine run -q --after {job} cat unnamed data/x");
+        assert_eq!(desk.run(&next).await, "new\n");
+        let told = desk.ends(2, &desk.on_desktop(&next.replace(" run ", " submit "))).await;
+        has(&told, "cannot get its results: their node has removed them");
+    }
+    desk.mesh.stop().await.unwrap();
+}
