@@ -4,6 +4,7 @@
 //! Only this machine decides where the path is meanwhile, so no nodes have to agree on that.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -21,7 +22,7 @@ use crate::content::sqlite::{Database, database_of};
 use crate::content::{hash, side_files};
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
-use crate::model::files::{Entry, Manifest, is_in_or_at};
+use crate::model::files::{Entry, Kind, Manifest, is_in_or_at};
 use crate::model::id::JobId;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
@@ -219,22 +220,31 @@ impl Registry {
         Ok(arriving)
     }
 
-    /// One of these files that was changed here while its path is on a node.
+    /// One of these files or folders that was changed here while its path is on a node.
     pub(super) fn changed_here(
         &self,
         record: &Record,
         sent: &Manifest,
     ) -> Result<Option<String>, Error> {
-        // The results of earlier stages arrive here later, and are no changes of the user.
-        if !record.after.is_empty() {
-            return Ok(None);
-        }
-        let is_inside = |it: &&Entry| {
-            let is_file = it.kind.content().is_some() && database_of(&it.path).is_none();
-            is_file && is_in_or_at(&it.path, record.shared.path.as_bytes())
+        // A result arrives with the time that its job has given it, so its two times differ.
+        let began = Stamp::from(&fs::metadata(self.path(record.shared.id, RECORD))?).changed;
+        let is_edited = |entry: &Entry| {
+            let found = fs::metadata(record.results.root.join(OsStr::from_bytes(&entry.path)));
+            let stamp = found.map(|found| Stamp::from(&found));
+            stamp.is_ok_and(|it| it.modified == it.changed && it.changed > began)
         };
-        let paths = sent.entries.iter().filter(is_inside).map(|entry| entry.path.as_slice());
-        Ok(self.arriving(record)?.first_changed(paths).map(printable_bytes))
+        let path = record.shared.path.as_bytes();
+        let mut inside = sent.entries.iter().filter(|entry| is_in_or_at(&entry.path, path));
+        // The journal lacks the results of earlier stages, which arrive here at any time.
+        let knows_arrivals = record.after.is_empty();
+        let files = inside.clone().filter(|entry| {
+            let is_file = entry.kind.content().is_some() && database_of(&entry.path).is_none();
+            is_file && (knows_arrivals || is_edited(entry))
+        });
+        let file = self.arriving(record)?.first_changed(files.map(|entry| entry.path.as_slice()));
+        // Only its folder shows that a file was deleted.
+        let has_lost = |it: &&Entry| knows_arrivals && it.kind == Kind::Folder && is_edited(it);
+        Ok(file.or_else(|| Some(inside.find(has_lost)?.path.as_slice())).map(printable_bytes))
     }
 }
 

@@ -52,3 +52,17 @@ async fn files_that_a_job_will_lack_are_named_before_the_start() {
     has(&desk.run("gpuvine run --after b true").await, "beside your work/x; if this job needs");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_change_to_a_path_that_is_on_a_node_is_named_and_a_result_is_not() {
+    let desk = Desk::new(&[("runs/old/x", "1"), ("logs/x", "1")]).await;
+    let hold = "gpuvine submit -H --out-shared";
+    let write = "gpuvine run --out runs -- sh -c 'echo 2 | tee runs/old/x runs/y'";
+    let told = desk.run(&format!("{hold} runs true; {write}; {write}; {hold} runs true")).await;
+    assert!(!told.contains("will not see"), "{told}");
+    has(&desk.run(&format!("rm runs/old/x; {hold} runs true")).await, "your change to runs/old:");
+    desk.run(&format!("gpuvine submit -HJa --out logs true; {hold} logs --after a true")).await;
+    has(&desk.run(&format!("echo 2 >logs/x; {hold} logs true")).await, "your change to logs/x:");
+    desk.mesh.stop().await.unwrap();
+}
