@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::start_files::{EarlierStage, Named};
+use super::project::data::Data;
 use crate::content::literal;
 use crate::model::text::escape_glob;
 
@@ -17,21 +17,19 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// Blocks.
-    pub(super) fn find(named: &Named, stages: &[EarlierStage]) -> Self {
+    /// `own` are the job's results, and `awaited` those of earlier jobs that are not here. Blocks.
+    pub(super) fn find(root: &Path, data: &[Data], own: &[String], awaited: &[&String]) -> Self {
         let mut links = Self::default();
-        let Some(root) = named.project.as_ref().map(|project| &project.root) else { return links };
         let top = resolved(root, "");
-        for pattern in named.results.iter().flat_map(|results| &results.wanted.patterns) {
+        for pattern in own {
             if let Ok(target) = resolved(root, pattern).strip_prefix(&top)
                 && target != Path::new(pattern)
             {
                 links.in_project.insert(pattern.clone(), target.to_owned());
             }
         }
-        let awaited = stages.iter().filter(|stage| !stage.is_here).flat_map(|stage| &stage.results);
-        let awaited: BTreeMap<_, _> = awaited.map(|it| (it, resolved(root, it))).collect();
-        for data in named.data.iter().filter(|_| !awaited.is_empty()) {
+        let awaited: BTreeMap<_, _> = awaited.iter().map(|it| (*it, resolved(root, it))).collect();
+        for data in data.iter().filter(|_| !awaited.is_empty()) {
             for source in data.folder().into_iter().flat_map(with_targets) {
                 let overlaps = |real: &Path| real.starts_with(&source) || source.starts_with(real);
                 let written = awaited.iter().filter(|(_, real)| overlaps(real));

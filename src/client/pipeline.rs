@@ -381,8 +381,8 @@ impl Planner<'_> {
     }
 }
 
-/// Refuses a job if the results of one that its `--after` names are gone. For earlier ones it warns,
-/// because their user cannot leave them out.
+/// Refuses a job if the results of one that its `--after` names are gone. For earlier ones it
+/// warns, because their user cannot leave them out.
 fn tell_removed(
     removed: &BTreeSet<String>,
     named: &[(JobView, bool)],

@@ -15,7 +15,7 @@ use super::progress::{Notice, Progress, when_ready};
 use super::project::upload::Upload;
 use super::project::{self, Project, data, hub, image, packages, revision};
 use super::service_data::{left_data, present_version};
-use super::start_files::{Named, StartFiles};
+use super::start_files::{Named, Others, StartFiles};
 use super::{Error, results};
 use crate::api::client::Client;
 use crate::api::{Code, Explained, JobStatus, JobView, Results, Submit};
@@ -152,7 +152,7 @@ impl Sender<'_> {
                 self.progress.message(&format!("this version starts without earlier data: {told}"));
             }
         }
-        let find = spawn::blocking(move || (Links::find(&named, &others.stages), named, others));
+        let find = spawn::blocking(move || (find_links(&named, &others), named, others));
         let found = self.notice().during(|| "looking for links in the data".into(), find).await;
         let (links, named, others) = found.map_err(std::io::Error::other)?;
         let start = StartFiles::of(named, options, others, &links)?;
@@ -363,4 +363,13 @@ async fn find_awaited(submit: &mut Submit, client: &Client) -> Result<Vec<(JobVi
         jobs.push((job, home.is_of_other_home()));
     }
     Ok(jobs)
+}
+
+/// Blocks.
+fn find_links(named: &Named, others: &Others) -> Links {
+    let Some(project) = &named.project else { return Links::default() };
+    let own = named.results.as_ref().map_or(&[][..], |results| &results.wanted.patterns);
+    let away = others.stages.iter().filter(|stage| !stage.is_here);
+    let awaited: Vec<&String> = away.flat_map(|stage| &stage.results).collect();
+    Links::find(&project.root, &named.data, own, &awaited)
 }
