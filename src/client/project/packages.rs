@@ -361,7 +361,8 @@ fn has_metadata(script: &Path) -> bool {
     read(script).lines().any(|line| line.trim_ascii_end() == METADATA)
 }
 
-/// The start of a file without a byte order mark. Empty if it cannot be read.
+/// The start of a file without a byte order mark, in which `\r` ends a line, too. Empty if it
+/// cannot be read.
 pub(in crate::client) fn read(path: &Path) -> String {
     read_up_to(path, READ_MAX)
 }
@@ -371,7 +372,7 @@ fn read_up_to(path: &Path, max: u64) -> String {
     let _ = File::open(path).and_then(|file| file.take(max).read_to_end(&mut text));
     // PowerShell writes UTF-16. Its ASCII is enough to recognize a list.
     text.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
-    String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').to_owned()
+    String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').replace('\r', "\n")
 }
 
 /// Leaves out a list that a node of the mesh would misread.
@@ -459,7 +460,7 @@ mod tests {
         assert_eq!(find(None, "a", &nested, &["true"]).unwrap(), None);
         write("uv.lock", "source = { editable = \"a\" }\n");
         assert_eq!(find(None, "a", &nested, &python).unwrap(), found("../uv.lock"));
-        let wide = "\u{feff}dependencies:\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        let wide = "\u{feff}name: a\rdependencies:\r\n".encode_utf16().flat_map(u16::to_le_bytes);
         fs::write(root.path().join("a/environment.yml"), wide.collect::<Vec<_>>()).unwrap();
         assert_eq!(find(None, "a", &nested, &python).unwrap(), found("environment.yml"));
         for outside in ["other.txt", "../uv.lock", "/uv.lock"] {
