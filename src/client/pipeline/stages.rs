@@ -21,7 +21,7 @@ use crate::model::time::WallTime;
 /// Stages about which their nodes are asked at the same time.
 const ASKED_AT_ONCE: usize = 16;
 
-/// By their ids. `None` for a shared path that has come home, or a job that is long forgotten.
+/// By their ids. `None` for a job that is long forgotten, or a shared path of no known job.
 #[derive(Default)]
 pub(super) struct Stages {
     known: BTreeMap<String, Option<Known>>,
@@ -89,6 +89,32 @@ impl Stages {
         self.known.insert(shared.id.to_string(), Some(known));
     }
 
+    /// Adds a path that an ended job of this machine has shared, unless it is still on its node.
+    /// Like a job whose results are here, it may have deleted the files of an earlier stage.
+    fn add_arrived(
+        &mut self,
+        shared: &SharedPath,
+        after: &BTreeSet<String>,
+        ended: Option<WallTime>,
+    ) {
+        let id = shared.id.to_string();
+        let is_new = !matches!(self.known.get(&id), Some(Some(_)));
+        if is_new {
+            self.add_shared(shared, BTreeSet::new());
+        }
+        if let Some(Some(known)) = self.known.get_mut(&id)
+            && (is_new || known.files.is_here)
+        {
+            known.files.is_here = true;
+            known.after.extend(after.iter().cloned());
+            known.stage.ended = known.stage.ended.max(ended);
+        }
+    }
+
+    fn is_away(&self, shared: &SharedPath) -> bool {
+        matches!(self.known.get(&shared.id.to_string()), Some(Some(it)) if !it.files.is_here)
+    }
+
     /// Returns the ids of the job and of its shared paths.
     pub(super) async fn add_job(
         &mut self,
@@ -128,12 +154,16 @@ impl Stages {
             submitted: time(&job.submitted).map(as_file_time),
         };
         let (is_named, ended) = (has_results(job), time(&job.ended));
+        let has_finished = job.state.is_ended() && job.started.is_some();
+        if has_finished && !is_foreign {
+            pipeline.shared.iter().for_each(|shared| self.add_arrived(shared, &after, ended));
+        }
         let known = Known {
             stage: Stage { id, after: Vec::new(), is_named, ended, shared: None },
             is_partial: files.is_here && matches!(job.results, Some(DeliveryState::Partial(_))),
             shared: pipeline.shared,
             is_foreign,
-            has_finished: job.state.is_ended() && job.started.is_some(),
+            has_finished,
             suffixes: ids.iter().cloned().chain([job.number.to_string()]).collect(),
             files,
             after,
@@ -185,8 +215,8 @@ impl Stages {
         let mut finished = BTreeMap::new();
         for (job, known) in self.up_to(last).into_iter().filter(|(_, it)| it.has_finished) {
             finished.insert(known.stage.id, (job.clone(), known.files.is_here));
-            let foreign = known.shared.iter().filter(|_| known.is_foreign);
-            finished.extend(foreign.map(|shared| (shared.id, (job.clone(), false))));
+            let shared = known.shared.iter().filter(|it| known.is_foreign || !self.is_away(it));
+            finished.extend(shared.map(|shared| (shared.id, (job.clone(), !known.is_foreign))));
         }
         let mut stages = self.ordered(last, &[]);
         stages.retain(|stage| stage.is_named && finished.contains_key(&stage.id));
@@ -238,8 +268,7 @@ impl Stages {
     /// What the jobs among them write. A path that a job has shared may be away, although the rest
     /// of its results is here.
     pub(super) fn files(&self, last: &BTreeSet<String>) -> Vec<EarlierStage> {
-        let is_away =
-            |it: &&SharedPath| self.known.get(&it.id.to_string()).is_some_and(Option::is_some);
+        let is_away = |shared: &&SharedPath| self.is_away(shared);
         let mut all = Vec::new();
         for (_, Known { files, shared, .. }) in self.up_to(last) {
             let results = shared.iter().filter(is_away).map(|it| escape_glob(&it.path)).collect();

@@ -257,3 +257,14 @@ async fn results_that_a_node_has_removed_come_from_here_or_the_job_is_refused() 
     }
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_file_that_was_deleted_in_a_shared_path_stays_deleted_after_that_has_come_home() {
+    let desk = Desk::new(&[]).await;
+    desk.run(&format!("gpuvine submit -J a {PREPARE}")).await;
+    desk.run("gpuvine submit -J b --after a --out-shared data mv data/x data/y; gpuvine wait b")
+        .await;
+    assert_eq!(desk.run("gpuvine run -q --after b ls data").await, "y\n");
+    desk.mesh.stop().await.unwrap();
+}
