@@ -466,8 +466,10 @@ async fn the_results_of_a_job_that_has_succeeded_are_on_the_disk() {
     for write in [few, many] {
         let task =
             printed(&mesh.nodes[0], &root, &[], &format!("{write}; echo $GPUVINE_TASK")).await;
+        // The mount namespace of another test may still hold the last copy, and `mount` would
+        // show that one again if the file were the same.
         let check = format!(
-            "cd {top} && cp disk copy && mount -o loop copy after || exit\n\
+            "cd {top} && rm -f copy && cp disk copy && mount -o loop copy after || exit\n\
              (cd after/tasks/{} && grep -q exited outcome && test -s begun && cd work/project && \
              seq 9999 | cmp - model && cmp model runs/new)\n\
              code=$?; umount after; exit $code",
