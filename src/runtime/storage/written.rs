@@ -54,14 +54,15 @@ impl WorkFolder {
 
 impl Search<'_> {
     /// Whether the task has written a file in this folder. Names what has one, if the task has
-    /// started in the folder or below it.
+    /// started in the folder or below it. A folder that cannot be searched to its end counts as
+    /// written, because its node would otherwise give up files that nobody has seen.
     fn look(&mut self, folder: &OwnedFd, path: &[u8], depth: usize) -> bool {
-        let start = self.task.start.as_slice();
-        for entry in Dir::read_from(folder).into_iter().flatten().flatten() {
+        let Ok(entries) = Dir::read_from(folder) else { return self.add(path, b"./") };
+        for entry in entries.flatten() {
             let name = entry.file_name().to_bytes();
             self.seen += 1;
             if self.seen > SEEN_MAX {
-                break;
+                return self.add(path, b"./");
             }
             let inside = join(path, name);
             let is_host_file = self.task.copies.is_none() && inside == HOST_FILE.as_bytes();
@@ -75,25 +76,31 @@ impl Search<'_> {
             let Ok(about) = statat(folder, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             let is_unchanged = |copies: &Copies| copies.has_unchanged(&inside, &about);
             let (is_written, end) = match FileType::from_raw_mode(about.st_mode) {
-                FileType::Directory if depth < DEPTH_MAX => {
-                    let open = open_below(folder, name);
-                    (open.is_ok_and(|open| self.look(&open, &inside, depth + 1)), "/")
+                FileType::Directory => {
+                    let open = open_below(folder, name).ok().filter(|_| depth < DEPTH_MAX);
+                    (open.is_none_or(|open| self.look(&open, &inside, depth + 1)), "/")
                 }
                 FileType::RegularFile => (!self.task.copies.as_ref().is_some_and(is_unchanged), ""),
                 _ => continue,
             };
-            if is_written && !is_in_or_at(start, path) {
+            if is_written && self.add(path, &[name, end.as_bytes()].concat()) {
                 return true;
             }
-            if is_written {
-                let below = start[path.len()..].split(|byte| *byte == b'/');
-                let up = below.filter(|name| !name.is_empty()).count();
-                let written = ["../".repeat(up).as_bytes(), name, end.as_bytes()].concat();
-                self.found.insert((Reverse(up), written.into()));
-                if self.found.len() > NAMED_MAX + 1 {
-                    self.found.pop_last();
-                }
-            }
+        }
+        false
+    }
+
+    /// Names an entry of a folder. Returns true if a folder above is to be named instead.
+    fn add(&mut self, folder: &[u8], name: &[u8]) -> bool {
+        let start = self.task.start.as_slice();
+        if !is_in_or_at(start, folder) {
+            return true;
+        }
+        let below = start[folder.len()..].split(|byte| *byte == b'/');
+        let up = below.filter(|name| !name.is_empty()).count();
+        self.found.insert((Reverse(up), ["../".repeat(up).as_bytes(), name].concat().into()));
+        if self.found.len() > NAMED_MAX + 1 {
+            self.found.pop_last();
         }
         false
     }

@@ -98,13 +98,13 @@ async fn clean_keeps_delivered_results_while_a_waiting_job_needs_them() {
 async fn files_that_a_mistyped_out_has_missed_are_named_and_can_be_pulled() {
     let desk = Desk::new(&[]).await;
     let write = "-- sh -c 'mkdir -p outputs runs; echo 1 >outputs/x; echo 2 >runs/y'";
-    for out in ["--out output", "--out output --out runs"] {
+    for out in ["--out output", "-q --out output", "--out output --out runs"] {
         let told = desk.run(&format!("rm -rf outputs runs; gpuvine run {out} {write}")).await;
         has(&told, "the job has written outputs/");
         let advice = told.split("to get that: ").nth(1).unwrap().split(" (").next().unwrap();
         let plain = desk.run(&format!("gpuvine clean; {}", advice.replace(" --all", ""))).await;
         assert!(!plain.contains("all files are here"), "{plain}");
-        assert_eq!(desk.folder.join("outputs/x").exists(), out == "--out output");
+        assert_eq!(desk.folder.join("outputs/x").exists(), !out.ends_with("runs"));
         assert_eq!(
             desk.run(&format!("{advice} >/dev/null 2>&1; cat outputs/x runs/y")).await,
             "1\n2\n"
@@ -266,5 +266,16 @@ async fn a_file_that_was_deleted_in_a_shared_path_stays_deleted_after_that_has_c
     desk.run("gpuvine submit -J b --after a --out-shared data mv data/x data/y; gpuvine wait b")
         .await;
     assert_eq!(desk.run("gpuvine run -q --after b ls data").await, "y\n");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_folder_that_is_too_deep_to_search_is_not_delivered() {
+    let desk = Desk::new(&[]).await;
+    let deep = "deep/".repeat(110);
+    let write = format!("mkdir -p {deep}; echo 1 | tee model {deep}x");
+    let told = desk.run(&format!("gpuvine run --out model -- sh -c '{write}'")).await;
+    has(&told, "the job has written deep/ on its node");
+    has(&desk.run("gpuvine clean >/dev/null 2>&1; gpuvine disk").await, "without --out");
     desk.mesh.stop().await.unwrap();
 }

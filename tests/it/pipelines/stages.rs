@@ -80,7 +80,9 @@ async fn an_edit_after_the_end_of_a_job_replaces_its_result() {
         gpuvine run -q --after a -w alpha -- sh -c 'cat code; wc -c <big'
         gpuvine run -q --after a -w beta -- sh -c 'wc -c <big'";
     let notice = "gpuvine: starting with your code, which is newer than that of job";
-    has(&desk.run(script).await, &format!("edit\n5000000\n5000000\n{notice}"));
+    let job = desk.mesh.nodes[0].client().job("a").await.unwrap().id;
+    let notices = format!("{notice} {job}\n").repeat(2);
+    assert_eq!(desk.run(script).await, format!("edit\n5000000\n5000000\n{notices}"));
     desk.mesh.stop().await.unwrap();
 }
 
