@@ -382,6 +382,10 @@ async fn stop_trainers(node: &Node, root: &Path, line: &[&str], trainers: usize,
         false => drop(node.output(&["cancel", "first"]).await.unwrap()),
     }
     expect("saved after 1").await;
+    // As in a terminal, a script continues after a program that has caught SIGINT.
+    if !interrupt {
+        assert_eq!(said.next_line().await.unwrap(), None, "{line:?}");
+    }
     run.wait().await.unwrap();
 }
 

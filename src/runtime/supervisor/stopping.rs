@@ -154,10 +154,12 @@ impl Stopping {
     /// Sends each process its signal, except to those that read the output of one that handles it.
     fn ask(&mut self, mut due: Vec<Pid>) {
         let interrupts = self.interrupts && due.iter().any(|pid| handles_only_interrupts(*pid));
+        let has_handler = due.iter().any(|pid| Dispositions::of(*pid).handles(Signal::TERM));
         let signal_for = |pid: Pid| {
             let set = Dispositions::of(pid);
             // Bash ends only if SIGINT has ended its child, and else starts the next command.
-            let takes_it = !set.handles(Signal::TERM) && !set.ignores(Signal::INT);
+            let would_go_on = has_handler && is_shell(pid);
+            let takes_it = !set.handles(Signal::TERM) && !set.ignores(Signal::INT) && !would_go_on;
             if interrupts && takes_it { Signal::INT } else { Signal::TERM }
         };
         let handles = |pid: &Pid| Dispositions::of(*pid).handles(signal_for(*pid));
