@@ -363,6 +363,21 @@ fn what_a_node_keeps_is_removed_only_with_a_permit() {
     }
 }
 
+fn decides_where_jobs_run(source: &Source) -> Vec<usize> {
+    let is_product = source.path.starts_with("src/") && !source.is_test();
+    if !is_product || source.path.starts_with("src/core/scheduler/") {
+        return Vec::new();
+    }
+    lines_with(source, &["could_fill", "placement::explain", "explain_among"])
+}
+
+#[test]
+fn only_the_scheduler_decides_whether_a_job_may_run_on_a_node() {
+    enforce("ask `JobTerms` of src/core/scheduler/eligibility.rs", decides_where_jobs_run);
+    let bad = Source::new("src/daemon/x.rs", "let fits = could_fill(need, report);\n");
+    assert_eq!(decides_where_jobs_run(&bad), [1]);
+}
+
 fn spells_an_option(source: &Source) -> Vec<usize> {
     let is_product = source.path.starts_with("src/") && !source.is_test();
     if !is_product || source.path == "src/model/compat/variables.rs" {

@@ -71,6 +71,9 @@ pub(crate) struct Banned {
     pub(crate) spared: Vec<String>,
     /// How many acts were undone.
     pub(crate) undone: usize,
+    /// What this means for jobs, services and reservations, for people.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) warnings: Vec<String>,
     /// The nodes that have not got the act yet.
     #[serde(default)]
     pub(crate) unreached: Vec<String>,
@@ -95,6 +98,8 @@ pub(crate) struct LimitChange {
     /// 0 for any time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) max_time_secs: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) max_grace_secs: Option<u32>,
     /// All users of a group, whose name begins with `@`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) members: Option<Vec<String>>,
@@ -107,6 +112,9 @@ pub(crate) struct LimitChange {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Limits {
     pub(crate) users: Vec<LimitView>,
+    /// What this means for jobs, services and reservations, for people.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) warnings: Vec<String>,
     /// The nodes that have not got the act yet.
     #[serde(default)]
     pub(crate) unreached: Vec<String>,
@@ -129,6 +137,8 @@ pub(crate) struct LimitView {
     pub(crate) max_priority: Option<i8>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) max_time_secs: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) max_grace_secs: Option<u32>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) members: Vec<String>,
 }
@@ -220,5 +230,15 @@ pub(crate) struct NewReservation {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Reservations {
     pub(crate) reservations: Vec<ReservationView>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The answer to a drain.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Drained {
+    #[serde(flatten)]
+    pub(crate) node: super::NodeView,
+    /// What the drain means for waiting jobs, services and reservations.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }

@@ -32,6 +32,9 @@ pub(crate) enum LendingChange {
         owner: Option<String>,
         /// The local account that may lend it and take it back, if that is not the caller's.
         account: Option<String>,
+        /// The longest time that jobs of others get to save their work.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        max_grace_secs: Option<u32>,
     },
     /// Takes it back, for a time or until it is lent again. With `now`, jobs get no time to save.
     Reclaim { secs: Option<u32>, now: bool },
@@ -46,11 +49,18 @@ pub(crate) struct LendingView {
     /// `None` if it is a node like others.
     pub(crate) owner: Option<String>,
     pub(crate) schedule: Schedule,
+    /// The longest time that jobs of others get to save their work.
+    pub(crate) max_grace_secs: Option<u32>,
+    /// The account of the daemon, if all jobs run as that account.
+    pub(crate) runs_jobs_as: Option<String>,
     /// Why it is not lent at present.
     pub(crate) closed_because: Option<String>,
     /// The jobs of others that run there: those that give way, and those that have not agreed to.
     pub(crate) preemptible_jobs: Vec<String>,
     pub(crate) other_jobs: Vec<String>,
+    /// What a change means for waiting jobs, services and reservations.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Times of a week, such as `19-8`, `mon-fri 18:30-07:00` or `sat,sun`. A time that passes midnight

@@ -13,7 +13,7 @@ mod queue;
 mod service;
 mod why;
 
-pub(crate) use self::admin::{old_nodes, undone, unreached};
+pub(crate) use self::admin::{EXPELLED_HERE, old_nodes, undone, unreached};
 use self::blocked::{after, at_limit, held};
 pub use self::denied::denied;
 pub use self::gang::no_part;
@@ -23,6 +23,7 @@ pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted
 pub(crate) use self::notify::{failed_notification, notifications};
 use self::queue::{queue_notes, reservation};
 pub(crate) use self::service::{service_denied, service_failure, service_state};
+pub(crate) use self::why::not_predicted;
 pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;
 use super::{DeliveryState, JobView};
@@ -154,10 +155,7 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
     let reason = match job.reason.as_ref()? {
         JobReason::After { job, name } => after(*job, name),
         JobReason::AtOnce { limit } => at_once(*limit),
-        JobReason::Behind { ahead: 0 } => "what is free is not for this job".into(),
-        JobReason::Behind { ahead } => {
-            format!("GPUs are free, but {} ahead in the queue", count(*ahead, "job is"))
-        }
+        JobReason::Behind { ahead } => queue::behind(job, *ahead),
         JobReason::Busy { matching: 0, ahead, .. } => no_such_gpus(job) + &queue(*ahead),
         JobReason::Busy { matching, free, ahead, reserved } => match nodes {
             Some(nodes) => gang::busy(job, nodes, *matching, *free, *ahead),
@@ -215,7 +213,9 @@ fn present_reason(job: &JobSnapshot) -> Option<String> {
         JobReason::Unreachable { node, has_left, restarts_in_secs, cancelled } => {
             unreachable(&node.name, *has_left, *restarts_in_secs, *cancelled)
         }
-        JobReason::UserLimit(limit) => at_limit(*limit, job.need.gpus),
+        JobReason::UserLimit(limit) => {
+            at_limit(*limit, job.need.gpus, job.details().service.is_some())
+        }
     };
     Some(refusals(job).map(|refusal| refusal + "; ").collect::<String>() + &reason)
 }

@@ -45,6 +45,8 @@ pub(crate) struct Decisions {
     pub(super) bans: Bans,
     /// The tickets whose making is on record.
     pub(super) invited: BTreeSet<TicketId>,
+    /// The users whom those tickets name.
+    pub(crate) users: BTreeSet<String>,
     pub(crate) rules: UserRules,
 }
 
@@ -162,7 +164,10 @@ impl Acts {
         let mut limits = Vec::new();
         for act in self.counting() {
             match &act.deed {
-                Deed::Invite { ticket, .. } => _ = decisions.invited.insert(*ticket),
+                Deed::Invite { ticket, user, .. } => {
+                    decisions.invited.insert(*ticket);
+                    decisions.users.extend(user.clone());
+                }
                 Deed::Limit { user, rule } => limits.push((act.at, act.id, user, rule.clone())),
                 _ => {}
             }

@@ -2,7 +2,9 @@
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use crate::api::admin::Drained;
 use crate::api::client::Client;
+use crate::api::messages;
 use crate::api::{Drain, NodeStatus};
 
 #[derive(Debug, clap::Args)]
@@ -41,8 +43,22 @@ pub(crate) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
-    let node = client.drain(&args.into()).await?;
-
+    let Drained { node, warnings } = client.drain_with_warnings(&args.into()).await?;
+    warnings.iter().for_each(|line| printer.message(line));
+    if node.state == NodeStatus::Draining && node.jobs_running > 0 {
+        let mut jobs = client.jobs(true).await.unwrap_or_default();
+        let gpus = client.gpus().await.unwrap_or_default();
+        // An array or a service has no node of its own.
+        let is_there =
+            |id: &String| gpus.iter().any(|it| it.node == node.id && it.job.as_ref() == Some(id));
+        jobs.retain(|it| {
+            !it.state.is_ended() && (it.node.as_ref() == Some(&node.id) || is_there(&it.id))
+        });
+        let names = jobs.iter().map(|it| format!("{} ({}) of {}", it.id, it.name, it.owner));
+        if !jobs.is_empty() {
+            printer.message(&format!("on {}: {}", node.name, messages::list(names)));
+        }
+    }
     printer.value(&node, |node| match (node.state, node.jobs_running) {
         (NodeStatus::Draining, 0) => format!("{} is drained: no job runs there", node.name),
         (NodeStatus::Draining, 1) => format!("{} is draining: 1 job still runs there", node.name),

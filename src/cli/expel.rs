@@ -15,7 +15,7 @@ use crate::model::time::WallTime;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine expel laptop-3\n  gpuvine expel laptop-3 --since yesterday\n\nJobs that it has submitted and that still wait are rejected. Results stay with their user."
+    after_help = "Examples:\n  gpuvine expel laptop-3\n  gpuvine expel laptop-3 --since yesterday\n\nJobs that it has submitted and that still wait are rejected, and its services stop. Results stay with their user."
 )]
 pub(crate) struct Args {
     /// The machine: the name or id of its node
@@ -56,7 +56,7 @@ pub(crate) async fn run(
         (expelled.machines.len() > 1)
             .then(|| format!("not members any more: {}", messages::list(&expelled.machines))),
     ];
-    notes.iter().flatten().for_each(|note| printer.message(note));
+    notes.iter().flatten().chain(&expelled.warnings).for_each(|note| printer.message(note));
     printer.value(&expelled, |_| {
         let name = printable(&node);
         format!("{name} is expelled for good: it can join only as a new node, with a new ticket")

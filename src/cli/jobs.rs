@@ -44,6 +44,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     if args.all {
         missing.extend(add_queue(client, &mut jobs).await?);
     }
+    super::why::warn_if_expelled(&jobs, client, printer).await;
     missing.sort_unstable();
     missing.dedup();
     if !missing.is_empty() {

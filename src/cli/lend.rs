@@ -4,13 +4,13 @@ use humantime::format_duration;
 
 use super::exit::{Exit, Failure};
 use super::invite::user;
-use super::limits::tell_unknown;
+use super::limits::{secs, tell_unknown};
 use super::output::Printer;
 use crate::api::client::Client;
 use crate::api::lending::{Hours, LendingChange, LendingView, Schedule};
 use crate::api::messages;
 use crate::client::progress::Notice;
-use crate::model::time::{Duration, parse_duration};
+use crate::model::time::Duration;
 
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -33,6 +33,9 @@ pub(crate) struct Args {
     /// At all times
     #[arg(long, conflicts_with_all = ["hours", "idle"])]
     always: bool,
+    /// The longest time that jobs of others get to save their work [default: 1m]
+    #[arg(long, value_parser = secs, value_name = "TIME", conflicts_with_all = ["status", "unset"])]
+    max_grace: Option<u32>,
     /// Whose workstation it is [default: the user of its ticket, or your account]
     #[arg(long, value_parser = user, value_name = "USER")]
     owner: Option<String>,
@@ -59,10 +62,6 @@ fn hours(text: &str) -> Result<String, String> {
     text.parse::<Hours>().map(|_| text.to_owned())
 }
 
-fn secs(text: &str) -> Result<u32, String> {
-    parse_duration(text)?.as_secs().try_into().map_err(|_| "that is over a century".into())
-}
-
 pub(crate) async fn lend(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     tell_unknown(&args.owner, client, printer).await?;
     let schedule = Schedule { hours: args.hours, idle_secs: args.idle };
@@ -70,9 +69,21 @@ pub(crate) async fn lend(args: Args, client: &Client, printer: &Printer) -> Resu
     let account = std::env::var("SUDO_USER").ok().filter(|_| rustix::process::geteuid().is_root());
     let change = match args.unset {
         true => LendingChange::Unset,
-        false => LendingChange::Lend { schedule, owner: args.owner, account },
+        false => LendingChange::Lend {
+            schedule,
+            owner: args.owner,
+            account,
+            max_grace_secs: args.max_grace,
+        },
     };
-    show(&client.lending((!args.status).then_some(&change)).await?, printer)
+    let view = client.lending((!args.status).then_some(&change)).await?;
+    if let Some(account) = view.runs_jobs_as.as_ref().filter(|_| view.owner.is_some()) {
+        printer.message(&format!(
+            "jobs of others run as {account} here, and can read all files of that account, also \
+             ~/.ssh; a daemon for all users (`sudo gpuvine start`) gives them ids of their own"
+        ));
+    }
+    show(&view, printer)
 }
 
 /// Returns when the jobs that give way have left the GPUs.
@@ -82,7 +93,12 @@ pub(crate) async fn reclaim(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     let mut view = client.lending(Some(&LendingChange::Reclaim { secs, now })).await?;
-    let mut notice = Notice::new(printer, false);
+    view.warnings.drain(..).for_each(|line| printer.message(&line));
+    if !view.preemptible_jobs.is_empty() {
+        printer
+            .message(&format!("these jobs give way: {}", messages::list(&view.preemptible_jobs)));
+    }
+    let mut notice = Notice::new(printer, now);
     while !view.preemptible_jobs.is_empty() && view.closed_because.is_some() {
         let jobs = messages::list(&view.preemptible_jobs);
         let told = || format!("waiting for {jobs} to save; `gpuvine reclaim --now` does not wait");
@@ -93,6 +109,7 @@ pub(crate) async fn reclaim(
 }
 
 fn show(view: &LendingView, printer: &Printer) -> Result<Exit, Failure> {
+    view.warnings.iter().for_each(|line| printer.message(line));
     if !view.other_jobs.is_empty() {
         let jobs = messages::list(&view.other_jobs);
         printer.message(&format!(

@@ -9,7 +9,7 @@ use crate::api::admin::{LimitChange, LimitSource, LimitView};
 use crate::api::client::Client;
 use crate::api::messages;
 use crate::client::job::time_limit::duration;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, parse_duration};
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -21,7 +21,7 @@ pub(crate) struct Args {
 }
 
 /// The options of `set` besides `--gpus`.
-const OTHERS: [&str; 5] = ["priority", "share", "max_priority", "max_time", "members"];
+const OTHERS: [&str; 6] = ["priority", "share", "max_priority", "max_time", "max_grace", "members"];
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
@@ -50,6 +50,9 @@ enum Action {
         /// The longest --time of jobs, which is also their default; 0 for any
         #[arg(long, value_name = "TIME", value_parser = duration)]
         max_time: Option<u64>,
+        /// The longest --grace that jobs get [default: that of --max-time]
+        #[arg(long, value_name = "TIME", value_parser = secs)]
+        max_grace: Option<u32>,
         /// All users of the group, separated by commas
         #[arg(long, value_name = "USERS", value_delimiter = ',', value_parser = user)]
         members: Option<Vec<String>>,
@@ -70,10 +73,23 @@ fn gpus(text: &str) -> Result<u32, String> {
     }
 }
 
+pub(super) fn secs(text: &str) -> Result<u32, String> {
+    parse_duration(text)?.as_secs().try_into().map_err(|_| "that is over a century".into())
+}
+
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let limits = match args.action {
         None | Some(Action::List) => client.limits().await?,
-        Some(Action::Set { user, gpus, priority, share, max_priority, max_time, members }) => {
+        Some(Action::Set {
+            user,
+            gpus,
+            priority,
+            share,
+            max_priority,
+            max_time,
+            max_grace,
+            members,
+        }) => {
             tell_unknown(members.iter().flatten().chain([&user]), client, printer).await?;
             let change = LimitChange {
                 user,
@@ -82,6 +98,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
                 share,
                 max_priority,
                 max_time_secs: max_time,
+                max_grace_secs: max_grace,
                 members,
                 unset: false,
             };
@@ -93,6 +110,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
                 .await?
         }
     };
+    limits.warnings.iter().for_each(|note| printer.message(note));
     messages::unreached(&limits.unreached).inspect(|note| printer.message(note));
     messages::old_nodes(&limits.old_nodes, "ignored while the controller is one of")
         .inspect(|note| printer.message(note));
@@ -127,10 +145,12 @@ fn row(limit: &LimitView) -> Vec<String> {
     });
     let time =
         limit.max_time_secs.map(|secs| humantime::format_duration(Duration::from_secs(secs)));
+    let grace = limit.max_grace_secs.map(|secs| Duration::from_secs(secs.into()));
     let more = [
         limit.share.map(|share| format!("share {share}")),
         limit.max_priority.map(|cap| format!("--priority up to {cap}")),
         time.map(|time| format!("--time up to {time}")),
+        grace.map(|time| format!("--grace up to {}", humantime::format_duration(time))),
         (!limit.members.is_empty()).then(|| format!("members: {}", limit.members.join(","))),
     ];
     let notes = notes.chain(more.into_iter().flatten());

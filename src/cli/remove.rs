@@ -31,13 +31,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     messages::old_nodes(&banned.old_nodes, "still accepted by")
         .inspect(|note| printer.message(note));
     messages::undone(banned.undone).inspect(|note| printer.message(note));
-    let jobs = client.jobs(true).await.unwrap_or_default();
-    let running = jobs.iter().filter(|job| job.owner == args.user && !job.state.is_ended());
-    let running: Vec<&str> = running.map(|job| job.id.as_str()).collect();
-    if !running.is_empty() {
-        let ids = running.join(" ");
-        printer.message(&format!("running jobs continue; to end them: gpuvine cancel {ids}"));
-    }
+    banned.warnings.iter().for_each(|note| printer.message(note));
     printer.value(&banned, |banned| match &banned.machines[..] {
         [] => format!("{} is removed, with all tickets", args.user),
         machines => format!(

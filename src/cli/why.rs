@@ -3,6 +3,7 @@
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::client::Client;
+use crate::api::{JobReason, JobView, messages};
 use crate::model::text::printable;
 
 #[derive(Debug, clap::Args)]
@@ -15,5 +16,19 @@ pub(crate) struct Args {
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let why = client.at_home(&args.job, async |home, job| home.why(job).await).await?;
+    warn_if_expelled(std::slice::from_ref(&why.job), client, printer).await;
     printer.value(&why, |why| printable(&why.why))
+}
+
+/// On an expelled machine, all other nodes seem to be down.
+pub(super) async fn warn_if_expelled(jobs: &[JobView], client: &Client, printer: &Printer) {
+    let is_cut_off = |job: &JobView| {
+        matches!(job.cause, Some(JobReason::NoMajority { .. } | JobReason::Unreachable { .. }))
+    };
+    if jobs.iter().any(is_cut_off)
+        && let Ok(status) = client.status().await
+        && status.notes.iter().any(|note| note == messages::EXPELLED_HERE)
+    {
+        printer.message(messages::EXPELLED_HERE);
+    }
 }

@@ -12,6 +12,7 @@
 //! notifications; an outcome is acknowledged only after its record is stored.
 
 mod array;
+pub(crate) mod departure;
 mod directory;
 mod gang;
 mod giving_way;

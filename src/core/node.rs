@@ -9,6 +9,7 @@ mod following;
 mod giving_way;
 mod holders;
 mod home;
+mod job_terms;
 mod leading;
 mod mesh_snapshot;
 mod notifying;
@@ -174,6 +175,11 @@ impl Node {
         self.peer_rights.may(node, Action::RunTasks)
     }
 
+    /// What admins have set for users.
+    pub(crate) const fn user_rules(&self) -> &UserRules {
+        &self.user_rules
+    }
+
     /// The election of the controller.
     pub fn election(&self) -> &Election {
         &self.election
@@ -248,6 +254,7 @@ impl Node {
         first: impl FnOnce(&mut Self, &mut Turn<'_>),
     ) {
         self.notice_stall(now);
+        self.controller.set_wall(at);
         let late = self.membership.notice_delay(self.election.ping_at(), now);
         let patience = self.membership.patience();
         self.election.set_patience(patience, late);
@@ -340,7 +347,7 @@ impl Node {
                 self.tell_neighbours(neighbours::Input::Forgotten(node), turn);
             }
             self.look_for_lost(turn);
-            self.move_to_successors(turn);
+            self.settle_departures(turn);
         }
         if due(self.election.deadline()) {
             self.tell_election(election::Input::Deadline, turn);

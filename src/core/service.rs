@@ -19,10 +19,12 @@ pub use self::replica::SESSIONS_END_WITHIN;
 use self::scaler::Scaler;
 use super::jobs;
 use super::node::Node;
+use super::scheduler::eligibility::JobTerms;
 use crate::model::id::{JobId, NodeId};
 use crate::model::service::{GateStatus, Listing, Service, ServiceState};
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
+use crate::model::user_rule::max_time_secs;
 
 /// How often timers and drains are checked. Starts and handovers do not wait for it.
 const TICK: Duration = Duration::from_millis(500);
@@ -112,6 +114,13 @@ struct Facts<'a> {
 }
 
 impl Facts<'_> {
+    /// The terms of its next replica. A cap on the time only makes replicas start anew more often.
+    fn terms(&self) -> JobTerms<'_> {
+        let terms = self.record.spec.job_terms(self.node.id());
+        let cap = max_time_secs(self.node.user_rules(), terms.user);
+        JobTerms { time_limit_secs: terms.time_limit_secs.into_iter().chain(cap).min(), ..terms }
+    }
+
     /// The newer versions that go on, or the older ones.
     fn siblings(&self, are_newer: bool) -> impl Iterator<Item = &Listing> {
         let own = (self.service.spec.generation, self.record.spec.id);

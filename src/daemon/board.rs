@@ -22,7 +22,7 @@ use crate::api::events::{Event, Events, EventsQuery};
 use crate::api::mesh::{GpuJob, MeshGpu, MeshNode, MeshView, SilentNode};
 use crate::api::{ApiError, GpuStatus, JobStatus, messages};
 use crate::core::node::snapshot::{NodeSnapshot, NodeStatus, Snapshot};
-use crate::daemon::views;
+use crate::core::scheduler::eligibility::Bookings;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::{Gpu, LeaseView};
 use crate::model::stream::GpuFigures;
@@ -232,7 +232,7 @@ impl Board {
             at: format!("{at:.3}"),
             mesh: self.mesh.clone(),
             nodes: nodes.into_iter().map(|node| self.node(node, &kept, at)).collect(),
-            jobs_waiting: count(|state| state == JobStatus::Waiting),
+            jobs_waiting: self.jobs.shown().filter(|job| job.waits()).count(),
             jobs_running: count(|state| matches!(state, JobStatus::Starting | JobStatus::Running)),
         }
     }
@@ -246,11 +246,9 @@ impl Board {
         let report = node.report();
         let owner =
             report.loan().filter(|it| !it.is_open).map(|it| format!("its owner {}", it.owner));
+        let bookings = Bookings::new(&self.rules, at);
         let reserved_for = |gpu| {
-            kept.get(gpu)
-                .cloned()
-                .or_else(|| views::booked_for(&self.rules, gpu, at))
-                .or_else(|| owner.clone())
+            kept.get(gpu).cloned().or_else(|| bookings.holder_of(gpu)).or_else(|| owner.clone())
         };
         let contact = self.contacts.get(&report.node);
         let load = contact.map_or(&[][..], |contact| &contact.load);

@@ -7,6 +7,7 @@ mod adoption;
 mod files;
 mod jobs;
 mod network;
+mod preflight;
 mod servers;
 mod services;
 mod submission;
@@ -43,6 +44,7 @@ use crate::auth::Expulsion;
 use crate::clock;
 use crate::core::executor::ledger;
 use crate::core::node::LaterEffect;
+use crate::core::node::snapshot::JobSnapshot;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::node::{Effect, Input, Node};
 use crate::model::id::JobId;
@@ -95,6 +97,7 @@ pub(super) struct EventLoop {
     pub(super) plans_changed: Arc<Notify>,
     /// The nodes that were asked to install the packages of a job. Dropping a sender ends that.
     pub(super) installing: BTreeMap<JobId, BTreeMap<crate::model::id::NodeId, oneshot::Sender<()>>>,
+    pub(super) preflights: preflight::Preflights,
     /// Who presents the grant that the ledger is checking. It answers before the next input.
     pub(super) offer: Option<oneshot::Sender<ledger::Effect>>,
     /// The members as stored on disk, and when to compare them again.
@@ -186,6 +189,10 @@ impl EventLoop {
     pub(super) fn input(&mut self, input: Input) {
         let mut out = Outbox::new();
         tracing::trace!(input = %trace::without_bytes(&input), "in");
+        if matches!(input, Input::Recognized(_, _, Some(_))) && !self.node.user_rules().is_empty() {
+            // No act records the ticket of the founder, or those of 0.1.
+            self.send_rules();
+        }
         self.node.handle(input, clock::now(), clock::wall(), &mut out);
         while let Some(effect) = out.pop() {
             tracing::trace!(effect = %trace::without_bytes(&effect), "out");
@@ -285,8 +292,7 @@ impl EventLoop {
     }
 
     fn send_rules(&mut self) {
-        let decisions = self.member_filter.policy.with(|membership| membership.decisions());
-        self.input(Input::UserRules(decisions.rules.clone()));
+        self.input(Input::UserRules(self.member_filter.policy.rules_in_force()));
     }
 
     /// Ends all relations with machines that are no members any more.
@@ -326,6 +332,16 @@ impl EventLoop {
         report.drained.is_some() && report.gpus.iter().all(|gpu| gpu.lease.is_none())
     }
 
+    /// The jobs of this home. With `all`, also those of other homes that run.
+    fn job_snapshots(&self, all: bool) -> Vec<JobSnapshot> {
+        let now = clock::now();
+        let mut jobs = self.node.job_snapshots(now);
+        if all {
+            jobs.extend(self.node.snapshot_of_nodes(now).jobs_of_others());
+        }
+        jobs
+    }
+
     fn on_request(&mut self, request: Request) {
         let now = clock::now();
         // Sending a reply fails if the caller is gone.
@@ -337,6 +353,10 @@ impl EventLoop {
             Request::Locate(job, reply) => drop(reply.send(self.locate(job))),
             Request::Planned(reply) => drop(reply.send(self.planned())),
             Request::ChangedJobs { all, reply } => drop(reply.send(self.changed_jobs(all))),
+            Request::Predict(job, reply) => {
+                drop(reply.send(self.node.predict(*job, (now, clock::wall())).unwrap_or_default()));
+            }
+            Request::Preflight(answer) => self.on_preflight(*answer),
             Request::Lent => self.send_loan(),
             Request::Decided => self.on_decided(),
             Request::Drain(why) => self.on_drain(why),
@@ -361,13 +381,7 @@ impl EventLoop {
             Request::HomeOf(job, reply) => _ = reply.send(self.node.jobs().other_home(job)),
             Request::IsInvolved(job, by, to) => _ = to.send(self.node.jobs().is_involved(job, by)),
             Request::Named { name, reply } => drop(reply.send(self.named(&name))),
-            Request::Jobs { all, reply } => {
-                let mut jobs = self.node.job_snapshots(now);
-                if all {
-                    jobs.extend(self.node.snapshot_of_nodes(now).jobs_of_others());
-                }
-                drop(reply.send(jobs));
-            }
+            Request::Jobs { all, reply } => drop(reply.send(self.job_snapshots(all))),
             // Handled in `run`.
             Request::Leave => {}
             Request::Looking(reply) => _ = reply.send(self.begin_to_look()),

@@ -11,6 +11,7 @@ pub(super) mod disk_watch;
 mod folder;
 pub(super) mod gate;
 pub(super) mod gpu_watch;
+mod grace;
 mod in_place;
 mod inheriting;
 mod kept;
@@ -45,6 +46,8 @@ use crate::model::id::NodeId;
 use crate::model::limits::ENDED_MAX;
 use crate::model::mandate::Submitter;
 use crate::model::replica::TaskHome;
+use crate::model::service_call::Pass;
+use crate::model::signed::Signed;
 use crate::model::stream::{
     Frame, Latest, Offer, Offsets, Output, Progress, ProtocolError, ToExecutor, ToHome,
 };
@@ -81,6 +84,8 @@ pub(crate) enum ForServices {
     /// With the bytes of its first frame.
     Stream(Caller, bytes::Bytes, Ends),
     Task(Arc<LocalTask>, launch::services::Roles),
+    /// Starts a service that a task will call. The answer says why it has no replica yet.
+    Wake(Signed<Pass>, tokio::sync::oneshot::Sender<Option<String>>),
 }
 
 /// How serving a stream ended.
@@ -211,6 +216,7 @@ impl Executor {
     async fn open(&self, caller: &Caller, mut offer: Offer, mut ends: Ends) -> Served {
         let owner = Owner::of(&offer, caller, |node, proof| self.members.recognize(node, proof));
         offer.owner.clone_from(&owner.name);
+        let notice = self.cap_grace(&mut offer.command, &owner);
         let task = offer.grant.value().attempt_id().task(0);
         let has_others = offer.team.is_some();
         let home = TaskHome { node: caller.node, epoch: offer.epoch, secret: offer.secret };
@@ -223,7 +229,9 @@ impl Executor {
         }
         let mut offered = Box::new(self.for_ledger(&offer, &owner, home));
         if offered.forbidden.is_none() {
-            offered.forbidden = self.launcher.disk_guard.refusal(&owner.cache_user).await;
+            let has_gpus = !offer.grant.value().gpus.is_empty();
+            offered.forbidden =
+                self.launcher.refusal_for_now(&offer, &owner.cache_user, has_gpus).await;
         }
         let follow = offer.follow.then(Offsets::default);
         let answer = self.launcher.inbox.ask(|reply| Request::Offer { offer: offered, reply });
@@ -235,7 +243,8 @@ impl Executor {
                 starting.ask_early(&offer);
                 let user = owner.cache_user;
                 let gpu_facts = self.launcher.gpus.facts(&gpus);
-                let offer = LocalOffer { offer, gpus, gpu_facts, user, executor: self.clone() };
+                let offer =
+                    LocalOffer { offer, gpus, gpu_facts, user, notice, executor: self.clone() };
                 let launch = Arc::clone(&self.launcher).launch(lease, offer, Arc::clone(&starting));
                 match takes_time {
                     // It must go on if this stream is lost.

@@ -5,5 +5,6 @@ pub(super) mod curl;
 pub(super) mod disk;
 pub(super) mod gpus;
 pub(super) mod isolation;
+pub(super) mod look_as;
 pub(super) mod memory;
 pub(super) mod unix_users;

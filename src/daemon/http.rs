@@ -322,7 +322,7 @@ fn router(api: Api) -> Router {
         .route("/v1/drain", post(drain::drain))
         .route("/v1/events", get(board::events))
         .route("/v1/expel", post(mesh::expel))
-        .route("/v1/explain", post(why::explain))
+        .route("/v1/explain", post(submit::explain::explain))
         .route("/v1/files/{manifest}", post(files::receive))
         .route("/v1/gpus", get(gpus::gpus))
         .route("/v1/in-place", post(in_place::nodes))

@@ -17,11 +17,13 @@ use crate::core::jobs::{self, StartOptions};
 use crate::core::node::Input;
 use crate::core::node::snapshot::{ElementsWithOutput, JobSnapshot, OutputSearch, Snapshot};
 use crate::core::policy::Realm;
+use crate::core::scheduler::controller::prediction::{Prediction, Proposal};
 use crate::core::service;
 use crate::model::array::Array;
 use crate::model::command_line::CommandLine;
 use crate::model::files::FileHash;
 use crate::model::gang::Gang;
+use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::notify::Notify;
 use crate::model::pipeline::Whereabouts;
@@ -108,6 +110,10 @@ pub(crate) enum Request {
     Input(Input),
     /// Whether a member has refused this node because it was expelled.
     IsExpelled(oneshot::Sender<bool>),
+    /// A node has said whether it would start a task.
+    Preflight(Box<(Grant, Option<Refusal>)>),
+    /// What a job would get that this node has not submitted yet.
+    Predict(Box<(NodeId, Proposal)>, oneshot::Sender<Prediction>),
     /// One job of this home, by its id or the start of it.
     Job {
         prefix: String,
@@ -191,8 +197,8 @@ pub(crate) struct Found {
 pub(crate) struct Changes {
     /// The jobs that were looked at; `None` for all.
     pub(crate) ids: Option<BTreeSet<JobId>>,
-    /// Those of them that exist, each with its time limit in seconds.
-    pub(crate) jobs: Vec<(JobSnapshot, Option<u64>)>,
+    /// Those of them that exist, each with its time limit in seconds and its origin.
+    pub(crate) jobs: Vec<(JobSnapshot, Option<u64>, Option<NodeId>)>,
 }
 
 /// Which files of a job a node wants.

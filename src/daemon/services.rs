@@ -93,6 +93,7 @@ impl Services {
                     tracing::debug!(peer = ?caller.node, %error, "a stream of a service ended");
                 }
             }
+            ForServices::Wake(pass, reply) => _ = reply.send(Box::pin(self.wake(pass)).await),
             ForServices::Task(task, roles) => {
                 let work =
                     async { tokio::join!(self.probe(&task), self.answer_job(task.task, &roles)) };

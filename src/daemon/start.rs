@@ -161,6 +161,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
         metrics,
         carried: BTreeMap::new(),
         plans_changed: Arc::default(),
+        preflights: BTreeMap::new(),
         installing: BTreeMap::new(),
         offer: None,
         members: Members::new(&member.loaded.peers),

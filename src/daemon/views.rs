@@ -21,7 +21,7 @@ use crate::model::report::{Gpu, LeaseView, NO_SENIORITY};
 use crate::model::request::Need;
 use crate::model::stream::GpuFigures;
 use crate::model::time::{Duration, WallTime};
-use crate::model::user_rule::{Booking, LEAD, UserRules, bookings};
+use crate::model::user_rule::Booking;
 
 /// The current load of the GPUs of each node that has answered. It changes all the time, so it is
 /// not part of the nodes' reports.
@@ -366,16 +366,4 @@ pub(super) fn reservation((user, booking): (&str, &Booking)) -> ReservationView 
         from: utc(*from),
         until: utc(*until),
     }
-}
-
-/// For whom an admin has reserved a GPU, if that keeps other jobs from it at a time.
-pub(super) fn booked_for(rules: &UserRules, gpu: &GpuUuid, at: WallTime) -> Option<String> {
-    let near = bookings(rules)
-        .filter(|(_, it)| it.until > at && it.from.secs() <= at.secs() + LEAD.as_secs());
-    let (user, booking) =
-        near.filter(|(_, it)| it.gpus.contains(gpu)).min_by_key(|it| it.1.from)?;
-    Some(match booking.is_active(at) {
-        true => format!("{user} until {}", booking.until),
-        false => format!("{user} from {}", booking.from),
-    })
 }

@@ -16,7 +16,6 @@ pub const DATA_REPORTED_MAX: usize = 16;
 pub const ADDRESS_MAX: usize = 8 * 1024;
 
 /// How the address of a folder begins that nodes have themselves.
-#[cfg(feature = "daemon")]
 pub(crate) const ON_NODE: &str = "node:";
 
 /// The folder of a project in which a task finds the repositories of `hf://`, as in their cache.
@@ -68,13 +67,11 @@ pub fn name_at(address: &str) -> Option<&str> {
 }
 
 /// The path in an address such as `node:/mnt/imagenet`. `None` if it is another kind of address.
-#[cfg(feature = "daemon")]
 pub(crate) fn node_folder(address: &str) -> Option<&str> {
     let is_plain = address.len() <= ADDRESS_MAX && !address.contains(char::is_control);
     address.strip_prefix(ON_NODE).filter(|path| path.starts_with('/') && is_plain)
 }
 
-#[cfg(feature = "daemon")]
 impl JobData {
     /// The folder of the node that this is. Nothing is sent then: the task gets a link to it.
     pub(crate) fn node_folder(&self) -> Option<&str> {

@@ -303,6 +303,7 @@ pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// A path and the folders that it is in, without the topmost one.
+#[cfg(feature = "daemon")]
 pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(Some(path), |it| Some(split(it).0)).take_while(|it| !it.is_empty())
 }

@@ -31,8 +31,9 @@ impl Submitter {
 
     /// The terms of the job, if this is the submitter of a request.
     pub(crate) const fn request_terms(self) -> RequestTerms {
-        let Terms { grace_secs, ran_secs, waited_mins, is_element, .. } = self.terms;
-        RequestTerms { grace_secs, ran_secs, waited_mins, is_element }
+        let Terms { grace_secs, ran_secs, waited_mins, is_element, is_replica, checked, .. } =
+            self.terms;
+        RequestTerms { grace_secs, ran_secs, waited_mins, is_element, is_replica, checked }
     }
 
     /// The terms of the job, if this is the submitter of a lease.

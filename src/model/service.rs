@@ -155,6 +155,8 @@ pub(crate) struct Steering {
     /// How many replicas wait for GPUs, and with which priority.
     pub(crate) waiting: u32,
     pub(crate) priority: i8,
+    /// The time limit of those replicas.
+    pub(crate) time_limit_secs: Option<u64>,
     /// Whether those that wait already are withdrawn first, which forgets their refusals.
     pub(crate) renews: bool,
 }

@@ -89,7 +89,6 @@ impl TaskSpec {
     }
 
     /// The folders that a node must have to run it: the one to start in, and those with its data.
-    #[cfg(feature = "daemon")]
     pub(crate) fn node_folders(&self) -> impl Iterator<Item = &[u8]> {
         let data = self.data.iter().filter_map(JobData::node_folder).map(str::as_bytes);
         self.chdir.iter().map(|chdir| chdir.as_slice()).chain(data)
@@ -148,12 +147,27 @@ pub struct SharedSpec {
     /// Read once, because the core asks for it with each request.
     #[serde(skip)]
     grace_secs: Option<u32>,
+    #[serde(skip)]
+    pub(crate) is_replica: bool,
+    /// Whether only a node can tell if it would start the task.
+    #[serde(skip)]
+    pub(crate) needs_preflight: bool,
 }
 
 impl SharedSpec {
     /// A spec that was stored under this hash. A newer version may encode it differently.
     pub fn stored(hash: SpecHash, spec: TaskSpec) -> Self {
-        Self { hash, grace_secs: spec.grace_secs(), spec: Arc::new(spec) }
+        let options = spec.options();
+        let is_replica = options.serves.is_some();
+        let needs_preflight =
+            is_replica || options.calls.is_some() || spec.node_folders().next().is_some();
+        Self {
+            hash,
+            grace_secs: spec.grace_secs(),
+            is_replica,
+            needs_preflight,
+            spec: Arc::new(spec),
+        }
     }
 
     /// Set if the task is preemptible: the seconds that it has to save its work.

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::cbor::is_default;
-pub use super::compat::terms::Terms;
+pub use super::compat::terms::{CheckedNodes, Terms};
 pub use super::compat::variables::PREEMPTIBLE;
-use super::id::GpuUuid;
+use super::id::{GpuUuid, NodeId};
 use super::time::{Duration, WallTime};
 
 /// The default and the highest value of `--grace`. Another job waits for so long.
@@ -33,6 +33,10 @@ pub(crate) struct RequestTerms {
     pub(crate) waited_mins: u32,
     /// Whether the request is for elements of a preemptible array.
     pub(crate) is_element: bool,
+    /// Whether the request is for a replica of a service.
+    pub(crate) is_replica: bool,
+    /// Set if a node may refuse the job. Other jobs then give way only on these nodes.
+    pub(crate) checked: Option<CheckedNodes>,
 }
 
 impl RequestTerms {
@@ -69,8 +73,18 @@ impl LeaseTerms {
 }
 
 impl From<RequestTerms> for Terms {
-    fn from(RequestTerms { grace_secs, ran_secs, waited_mins, is_element }: RequestTerms) -> Self {
-        Self { grace_secs, ran_secs, waited_mins, is_element, ..Self::default() }
+    fn from(terms: RequestTerms) -> Self {
+        let RequestTerms { grace_secs, ran_secs, waited_mins, is_element, is_replica, checked } =
+            terms;
+        Self {
+            grace_secs,
+            ran_secs,
+            waited_mins,
+            is_element,
+            is_replica,
+            checked,
+            ..Self::default()
+        }
     }
 }
 
@@ -84,6 +98,10 @@ impl From<LeaseTerms> for Terms {
 pub(crate) const fn fair_share_cost(time: u64, is_preemptible: bool) -> u64 {
     if is_preemptible { time / 2 } else { time }
 }
+
+/// After each hour, one of so many parts of a user's GPU time is forgotten. Half is then left after
+/// seven days, as by Slurm's default.
+pub(crate) const FORGOTTEN_PART: u32 = 243;
 
 /// What a controller says about an attempt, besides its grant and its reason to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -105,6 +123,15 @@ pub struct Standing {
     /// Since when. The home sets this.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) reserved_at: Option<WallTime>,
+    /// The nodes on which jobs will give way to it, as soon as its home has asked those nodes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) to_check: Vec<NodeId>,
+    /// Whether it could not start even if all other jobs ended, because no node is open to it or
+    /// because its time limit is above a cap. The home sets both.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) lacks_nodes: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) exceeds_cap: bool,
     /// For people.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) note: String,

@@ -84,6 +84,9 @@ impl Replay {
         if left_out > 0 {
             tell(&format!("jobs that have not run on GPUs are left out: {left_out}"));
         }
+        if jobs.iter().all(|job| job.user == trace::NO_USER) {
+            tell("all jobs count as those of one user; for the fair share, name a column `user`");
+        }
         let firsts = (0..self.gpus).step_by(self.gpus_per_node as usize);
         let nodes: Vec<u32> =
             firsts.map(|first| self.gpus_per_node.min(self.gpus - first)).collect();

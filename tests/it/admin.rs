@@ -195,7 +195,12 @@ async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
     for line in all {
         fails(eves, &line.split(' ').collect::<Vec<_>>(), "does not have the role `admin`").await;
     }
-    fails(eves, &["cancel", &job], "there is no job").await;
+    for node in [admin, eves] {
+        let seen =
+            node.until("it sees the job", |view| view.gpus.iter().find_map(|it| it.job.clone()));
+        seen.await.unwrap();
+    }
+    fails(eves, &["cancel", &job], "belongs to bob").await;
     fails(eves, &["drain", "bobs"], "name the same user").await;
     for path in ["admin", "nodes"] {
         let answer = as_admin(eves, &format!("POST /v1/{path}/{home}/jobs/{job}/cancel")).await;
@@ -207,7 +212,7 @@ async fn only_an_admin_sees_and_cancels_any_job_and_drains_any_node() {
     assert!(listed.len() == 1 && listed[0].command.is_some(), "{listed:?}");
     assert_eq!(admin.output(&["logs", &job]).await.unwrap(), "loss\n");
     assert!(admin.output(&["show", &job]).await.unwrap().contains("exec sleep 600"));
-    fails(admin, &["cancel", "train"], "there is no job").await;
+    fails(admin, &["cancel", "train"], "belongs to bob").await;
     fails(admin, &["exec", &job, "--", "true"], "an admin can only").await;
     fails(admin, &["ls", &job], "an admin can only").await;
     admin.output(&["drain", "bobs", "--reason", "new driver"]).await.unwrap();
@@ -302,7 +307,7 @@ async fn an_admin_cleans_up_after_a_removed_user_and_an_expelled_server() {
     admin.output(&["cancel", &running]).await.unwrap();
     let output = gpuvine(server, &["wait", &waiting], b"").await;
     let ended = server.client().job(&waiting).await.unwrap();
-    assert!(code(&output) != 0 && ended.reason.unwrap().contains("bob was removed"));
+    assert!(code(&output) != 0 && ended.reason.unwrap().contains("submitted it was expelled"));
     notes(bobs, "expelled").await;
     fails(bobs, &["submit", "true"], "this machine was expelled").await;
 

@@ -9,11 +9,14 @@ use gpuvine::api::{JobStatus, JobView, NodeStatus};
 use crate::support::{call, text};
 
 mod accounts;
+mod departures;
 mod giving_way;
 mod members;
 mod neighbours;
+mod reasons;
 mod results;
 mod servers;
+mod team;
 
 const GPU: &str = "sim:1xA100-80G";
 

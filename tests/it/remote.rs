@@ -69,7 +69,7 @@ async fn a_user_has_the_same_jobs_on_all_of_their_nodes_and_no_others() {
     for command in ["logs", "cancel"] {
         let output = gpuvine(gamma, &[command, &job.id], b"").await;
         let told = text(&output.stderr);
-        assert!(code(&output) == 1 && told.contains("there is no job"), "{told}");
+        assert!(code(&output) == 1 && told.contains(&job.id), "{told}");
         assert!(told.contains("gpuvine invite --user"), "{told}");
     }
     let home = alpha.client().status().await.unwrap().node;

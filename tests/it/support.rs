@@ -36,7 +36,7 @@ pub(crate) async fn mesh(nodes: &[(&str, &str)]) -> Mesh {
 
 /// The arguments of a node with these GPUs. With `none` it is not always on, as by default. `cpu`
 /// is an always-on node without GPUs.
-fn kind(gpus: &str) -> Vec<&str> {
+pub(crate) fn kind(gpus: &str) -> Vec<&str> {
     match gpus {
         "none" => laptop_options().to_vec(),
         "cpu" => vec!["--gpus", without_gpus()],

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::versions::name_old_daemon;
 use super::{Client, ClientError, Method, lost};
 use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limits};
-use crate::api::admin::{Continued, Lost};
+use crate::api::admin::{Continued, Drained, Lost};
 use crate::api::admin::{ReservationChange, Reservations};
 use crate::api::lending::{LendingChange, LendingView};
 use crate::api::{Code, Drain, JobView, NodeView, messages};
@@ -47,6 +47,10 @@ impl Client {
     /// # Errors
     /// See [`Client::status`].
     pub async fn drain(&self, drain: &Drain) -> Result<NodeView, ClientError> {
+        Ok(self.drain_with_warnings(drain).await?.node)
+    }
+
+    pub(crate) async fn drain_with_warnings(&self, drain: &Drain) -> Result<Drained, ClientError> {
         self.post("/v1/drain", drain).await
     }
 

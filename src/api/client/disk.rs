@@ -73,18 +73,38 @@ impl Client {
 
     /// Whether a job has run on a node that is not up, as far as the daemon can say.
     pub(crate) async fn is_node_away(&self, job: &JobView) -> bool {
-        let (Some(id), Ok(nodes)) = (&job.node, self.members().await) else { return false };
+        let Some(node) = &job.node else { return false };
+        matches!(self.presence(node).await, Ok(Some(Presence::Away)))
+    }
 
-        nodes.iter().any(|node| node.id == *id && may_return(node.state))
+    /// `None` if the daemon has not heard of the node with this id.
+    pub(crate) async fn presence(&self, node: &str) -> Result<Option<Presence>, ClientError> {
+        Ok(self.members().await?.iter().find(|it| it.id == node).map(|it| it.state.presence()))
     }
 
     /// Whether a node that may have output of an array is off.
     pub(crate) async fn is_a_server_away(&self) -> bool {
         let nodes = self.nodes().await.unwrap_or_default();
-        nodes.iter().any(|node| node.always_on == Some(true) && may_return(node.state))
+        nodes
+            .iter()
+            .any(|node| node.always_on == Some(true) && node.state.presence() == Presence::Away)
     }
 }
 
-fn may_return(state: NodeStatus) -> bool {
-    !state.is_alive() && state != NodeStatus::Expelled
+/// Whether the files on a node can be had at present, later, or never again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Up,
+    Away,
+    Gone,
+}
+
+impl NodeStatus {
+    fn presence(self) -> Presence {
+        match self {
+            Self::Expelled => Presence::Gone,
+            _ if self.is_alive() => Presence::Up,
+            _ => Presence::Away,
+        }
+    }
 }

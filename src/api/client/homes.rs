@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Client, ClientError};
 use crate::api::{ApiError, Code, JobView, NodeView, messages};
-use crate::model::id::split_element;
+use crate::model::id::{JobId, split_element};
 use crate::model::time::Duration;
 
 /// How often a job may get another home during one request.
@@ -148,10 +148,33 @@ impl Client {
                 (false, false) => Duration::ZERO,
             };
             if asked.elapsed() >= patience {
-                return Err(error.into());
+                return Err(self.with_owner(error, text).await.into());
             }
             tokio::time::sleep(SETTLES_PAUSE).await;
         }
+    }
+
+    /// Says whose job it is, if a job that was not found runs for another user.
+    async fn with_owner(&self, error: ApiError, text: &str) -> ApiError {
+        let is_meant = |job: &JobView| {
+            job.name == text || job.id.parse::<JobId>().is_ok_and(|id| id.is_meant_by(text))
+        };
+        let jobs = if error.is(Code::NoSuchJob) { self.jobs(true).await.ok() } else { None };
+        let Some(JobView { id, owner, home, .. }) = jobs.into_iter().flatten().find(is_meant)
+        else {
+            return error;
+        };
+        let nodes = self.nodes().await.unwrap_or_default();
+        if !nodes.iter().any(|node| node.name == home && node.state.is_alive()) {
+            let message =
+                format!("job {id} of {owner} is kept on {home}, which is off or expelled");
+            let hint = format!("if the job's node is up, an admin can run `gpuvine cancel {id}`");
+            return ApiError { message, ..error }.hint(hint);
+        }
+        let told =
+            format!("job {id} belongs to {owner} on {home}; an admin can show or cancel it by id");
+        ApiError { message: told, ..error }
+            .hint(format!("{owner} can offer a server to others with `gpuvine serve --allow`"))
     }
 
     /// Whether a node has left the mesh. Its jobs may get another home.

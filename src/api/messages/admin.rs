@@ -8,6 +8,10 @@ pub(crate) fn old_nodes(names: &[String], consequence: &str) -> Option<String> {
     Some(format!("{consequence} these nodes, until you update gpuvine there: {names}"))
 }
 
+/// The note in the status of an expelled node.
+pub(crate) const EXPELLED_HERE: &str = "this machine was expelled from the mesh, so it hears \
+                                        nothing of its jobs: ask an admin for a new ticket";
+
 /// Says how many acts a ban has undone, if any.
 pub(crate) fn undone(acts: usize) -> Option<String> {
     (acts > 0).then(|| format!("acts that were undone: {acts}; `gpuvine audit` lists them as void"))

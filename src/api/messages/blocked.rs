@@ -9,8 +9,17 @@ pub(super) fn held(job: &JobSnapshot) -> String {
     format!("held {why}; `gpuvine release {}` lets it start", job.task.job)
 }
 
-pub(super) fn at_limit(UserLimit { used, limit }: UserLimit, needed: u32) -> String {
-    let start = format!("you use {used} of the {} that you may have at once", count(limit, "GPU"));
+pub(super) fn at_limit(
+    UserLimit { used, limit }: UserLimit,
+    needed: u32,
+    is_service: bool,
+) -> String {
+    let gpus = count(limit, "GPU");
+    // Other users read why a service waits.
+    let start = match is_service {
+        true => format!("its owner uses {used} of the {gpus} that this user may have at once"),
+        false => format!("you use {used} of the {gpus} that you may have at once"),
+    };
     if used >= limit { start } else { format!("{start}, and this job needs {needed}") }
 }
 

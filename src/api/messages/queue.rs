@@ -1,7 +1,7 @@
 //! Text about reservations, interruptions and lent workstations.
 
 use super::count;
-use crate::core::node::snapshot::{JobSnapshot, NodeRef};
+use crate::core::node::snapshot::{JobReason, JobSnapshot, NodeRef};
 use crate::model::report::Report;
 use crate::model::terms::Standing;
 
@@ -11,6 +11,22 @@ fn standing(job: &JobSnapshot) -> Option<&Standing> {
 
 pub(super) fn has_note(job: &JobSnapshot) -> bool {
     standing(job).is_some_and(|it| !it.note.is_empty())
+}
+
+/// Whether the note alone says why a job waits: the jobs ahead of it make no difference.
+pub(super) fn lacks_nodes(job: &JobSnapshot) -> bool {
+    has_note(job) && standing(job).is_some_and(|it| it.lacks_nodes)
+}
+
+/// Why a job does not get GPUs that are free.
+pub(super) fn behind(job: &JobSnapshot, ahead: u32) -> String {
+    if lacks_nodes(job) || ahead == 0 && has_note(job) {
+        "it cannot start yet".into()
+    } else if ahead == 0 {
+        "what is free is not for this job".into()
+    } else {
+        format!("GPUs are free, but {} ahead in the queue", count(ahead, "job is"))
+    }
 }
 
 pub(super) fn reservation(job: &JobSnapshot, reserved: Option<&NodeRef>) -> String {
@@ -27,7 +43,9 @@ pub(super) fn reservation(job: &JobSnapshot, reserved: Option<&NodeRef>) -> Stri
 
 /// Which rules of the queue apply to a job, and how often it has given way.
 pub(super) fn queue_notes(job: &JobSnapshot) -> impl Iterator<Item = String> {
-    let note = standing(job).map(|it| it.note.clone()).filter(|it| !it.is_empty());
+    let is_told =
+        matches!(job.reason, Some(JobReason::Drained { .. } | JobReason::DiskFull { .. }));
+    let note = standing(job).map(|it| it.note.clone()).filter(|it| !it.is_empty() && !is_told);
     let all = job.details().interruptions;
     // The last one of a job is told with its attempt.
     let all = all.filter(|it| job.element.is_none() && (it.count > 1 || job.array.is_some()));

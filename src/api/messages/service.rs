@@ -1,6 +1,6 @@
 //! Text about services.
 
-use super::{count, exit_status, list, present_reason};
+use super::{count, exit_status, list, present_reason, queue_notes};
 use crate::api::{ApiError, Code};
 use crate::core::node::snapshot::{JobReason, JobSnapshot};
 use crate::core::service::Version;
@@ -72,5 +72,12 @@ pub(super) fn of_job(job: &JobSnapshot) -> Option<String> {
         (running, None) => format!("a service with {}", count(running, "replica")),
         (_, Some(_)) => present_reason(job)?,
     };
-    Some([state].into_iter().chain(service_failure(service)).collect::<Vec<_>>().join("; "))
+    Some(
+        [state]
+            .into_iter()
+            .chain(queue_notes(job))
+            .chain(service_failure(service))
+            .collect::<Vec<_>>()
+            .join("; "),
+    )
 }

@@ -1,16 +1,19 @@
 //! Text for `gpuvine why`.
 
 use super::{
-    NO_WHOLE_NODE, array, count, drained, earlier, gang, gib, job_reason, need, queue_notes,
-    refusals, reservation,
+    NO_WHOLE_NODE, array, at_limit, count, drained, earlier, gang, gib, job_reason, need,
+    queue_notes, refusals, reservation,
 };
 use crate::core::node::snapshot::{
     Candidate, Candidates, Holder, JobReason, JobSnapshot, JobStatus, NodeStatus,
 };
+use crate::core::scheduler::controller::prediction::Prediction;
 use crate::core::scheduler::placement::{Choice, Closeness};
 use crate::model::machine_need::MachineNeed;
+use crate::model::report::clip;
 use crate::model::request::Need;
 use crate::model::task::Outcome;
+use crate::model::text::printable;
 
 /// Why a job waits, or since when it is in its state. `candidates` are the nodes that could run it.
 pub fn explanation(job: &JobSnapshot, candidates: Option<&Candidates>) -> String {
@@ -46,7 +49,8 @@ pub fn explanation(job: &JobSnapshot, candidates: Option<&Candidates>) -> String
     let is_busy = matches!(job.reason, Some(JobReason::Busy { .. })) && nodes.is_none();
     let mut parts: Vec<String> =
         (job.need.exclusive && is_busy).then(|| NO_WHOLE_NODE.into()).into_iter().collect();
-    parts.extend(nearest.iter().map(candidate));
+    let is_noted = |part: &String| queue_notes(job).any(|note| note.contains(part));
+    parts.extend(nearest.iter().map(candidate).filter(|part| !is_noted(part)));
     if *others > 0 {
         // Nodes that accept jobs come first.
         let but = if is_open(nearest) { "" } else { ", but none of them accepts new jobs" };
@@ -57,7 +61,7 @@ pub fn explanation(job: &JobSnapshot, candidates: Option<&Candidates>) -> String
     parts.extend(earlier(job));
     parts.extend(job.array.as_ref().map(|array| array::progress(array, "cancelled")));
     let is_kept = matches!(job.reason, Some(JobReason::Behind { .. })) && is_open(nearest);
-    if ahead > 0 {
+    if ahead > 0 && !super::queue::lacks_nodes(job) {
         let kept = if is_kept { "what is free is kept for " } else { "" };
         parts.push(format!("{kept}{} ahead in the queue", count(ahead, "job")));
     }
@@ -142,6 +146,17 @@ pub fn choice(choice: Choice, wanted: &Need, mut node: Candidate) -> String {
         Choice::Never => return format!("it does not have {}", need(wanted)),
     }
     .into()
+}
+
+/// Why the controller would not give a new job the free GPUs of a node.
+pub(crate) fn not_predicted(prediction: &Prediction, wanted: &Need) -> String {
+    if !prediction.places.is_empty() {
+        return "reservations or the queue make another node the better choice".into();
+    }
+    let note = Some(printable(&clip(&prediction.note))).filter(|note| !note.is_empty());
+    let limit = prediction.user_limit.map(|limit| at_limit(limit, wanted.gpus, false));
+    let told = limit.into_iter().chain(note).reduce(|limit, note| format!("{limit}; {note}"));
+    told.unwrap_or_else(|| "what is free is kept for jobs ahead in the queue".into())
 }
 
 /// Why a running job has got its GPUs and not others.

@@ -93,7 +93,12 @@ pub(super) fn is_active(job: &JobView) -> bool {
 }
 
 fn reason(job: &JobView) -> &'static str {
+    let standing = job.details.standing.as_deref();
     match (state(job), &job.cause) {
+        (PENDING, _) if standing.is_some_and(|it| it.exceeds_cap) => {
+            "QOSMaxWallDurationPerJobLimit"
+        }
+        (PENDING, _) if standing.is_some_and(|it| it.lacks_nodes) => "ReqNodeNotAvail",
         (PENDING, Some(JobReason::After { .. })) => "Dependency",
         (PENDING, Some(JobReason::AtOnce { .. })) => "JobArrayTaskLimit",
         (PENDING, Some(JobReason::Behind { .. } | JobReason::Busy { ahead: 1.., .. })) => {

@@ -9,9 +9,9 @@ use tokio::sync::watch;
 
 use super::paths::shown;
 use super::registry::{Record, Registry};
-use crate::api::client::Client;
+use crate::api::client::{Client, Presence};
 use crate::api::disk::Delivered;
-use crate::api::{Code, DeliveryState, JobStatus, JobView, NodeStatus, NodeView};
+use crate::api::{Code, DeliveryState, JobStatus, JobView, NodeView};
 use crate::client::Error;
 use crate::client::progress::{Notice, Progress, TRY_AGAIN};
 use crate::client::results::{Arriving, Phase, Received};
@@ -119,9 +119,9 @@ impl Homecoming<'_> {
                 ..Received::nothing()
             })
         };
-        match self.client.members().await?.iter().find(|it| it.id == node).map(|it| it.state) {
-            Some(NodeStatus::Expelled) => return gone("its node was expelled", true).await,
-            Some(state) if state.is_alive() => {}
+        match self.client.presence(&node).await? {
+            Some(Presence::Gone) => return gone("its node was expelled", true).await,
+            Some(Presence::Up) => {}
             _ => return Err(Code::NoAnswer.error("that node is not up").into()),
         }
         let files = TaskFiles::kept(self.client, &node, &task, None);

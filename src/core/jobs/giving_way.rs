@@ -1,10 +1,10 @@
-//! What the record of a preemptible job says about its interruptions.
+//! What the record of a job says about its terms and its interruptions.
 
 use serde::{Deserialize, Serialize};
 
 use super::{JobRecord, JobSpec};
 use crate::model::files::FileHash;
-use crate::model::terms::{Interruptions, RequestTerms};
+use crate::model::terms::{CheckedNodes, Interruptions, RequestTerms};
 use crate::model::time::{Duration, WallTime};
 
 /// A shorter wait hardly changes a job's turn at a new controller, and is left out of requests.
@@ -32,17 +32,19 @@ impl JobSpec {
 
 impl JobRecord {
     /// The terms of its request, so long after its first one.
-    pub(super) fn terms(&self, since_first: Duration) -> RequestTerms {
+    pub(super) fn terms(&self, since_first: Duration, checked: CheckedNodes) -> RequestTerms {
         let spans = self.earlier.iter().filter_map(|it| it.at.0.checked_sub(it.started?.0));
         let ran = Duration::from_millis(spans.fold(0, u64::saturating_add));
         let waited = Some(since_first.saturating_sub(ran)).filter(|it| *it >= WAIT_TOLD_FROM);
-        let grace_secs = self.spec.grace_secs();
+        let (grace_secs, task) = (self.spec.grace_secs(), self.spec.task.as_ref());
         RequestTerms {
             grace_secs,
             ran_secs: grace_secs.map_or(0, |_| u32::try_from(ran.as_secs()).unwrap_or(u32::MAX)),
             waited_mins: waited
                 .map_or(0, |it| u32::try_from(it.as_secs() / 60).unwrap_or(u32::MAX)),
             is_element: grace_secs.is_some() && self.spec.batch.is_some(),
+            is_replica: task.is_some_and(|task| task.is_replica),
+            checked: task.is_some_and(|task| task.needs_preflight).then_some(checked),
         }
     }
 

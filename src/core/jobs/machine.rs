@@ -5,12 +5,15 @@ mod awaited;
 mod blocked;
 mod carried;
 mod copies;
+mod departure;
 mod effect;
 mod end;
 mod event;
 mod follow;
 mod gang;
 mod notified;
+#[cfg(feature = "daemon")]
+mod preflight;
 mod preparing;
 mod recall;
 mod rendezvous;
@@ -41,7 +44,7 @@ use crate::model::outbox::Outbox;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
 use crate::model::task::{AttemptId, TaskId};
-use crate::model::terms::Standing;
+use crate::model::terms::{CheckedNodes, Standing};
 use crate::model::time::{Duration, Instant, WallTime, earliest};
 use crate::model::timers::Timers;
 
@@ -136,6 +139,10 @@ struct Entry {
     first_request: Option<Instant>,
     /// What the controller has last said besides the reason to wait, and when.
     standing: Option<(Box<Standing>, Instant)>,
+    /// The nodes that have yet to agree before jobs give way to it there.
+    to_check: Vec<NodeId>,
+    /// The same with those that have agreed.
+    checked: CheckedNodes,
 }
 
 impl Jobs {
@@ -169,6 +176,10 @@ impl Jobs {
         earliest([self.due.next(), self.round.at])
     }
 
+    pub(crate) const fn expelled(&self) -> &BTreeSet<NodeId> {
+        &self.expelled
+    }
+
     /// The record of a job.
     pub fn find(&self, job: JobId) -> Option<&JobRecord> {
         self.jobs.get(&job).map(|entry| &entry.record)
@@ -187,8 +198,18 @@ impl Jobs {
 
     /// Handles one input; `at` is the wall-clock time.
     pub fn handle(&mut self, input: Input, now: Instant, at: WallTime, out: &mut Outbox<Effect>) {
+        self.change((now, at), out, |this, effects| this.on_input(input, now, at, effects));
+    }
+
+    /// Makes a change, and passes on its effects. [`Input`] is released, and cannot get a variant.
+    fn change(
+        &mut self,
+        (now, at): (Instant, WallTime),
+        out: &mut Outbox<Effect>,
+        change: impl FnOnce(&mut Self, &mut Outbox<Effect>),
+    ) {
         let mut effects = Outbox::new();
-        self.on_input(input, now, at, &mut effects);
+        change(self, &mut effects);
         while let Some(effect) = effects.pop() {
             self.translate(effect, now, at, &mut effects, out);
         }
@@ -356,6 +377,8 @@ impl Entry {
             asked: None,
             first_request: None,
             standing: None,
+            to_check: Vec::new(),
+            checked: CheckedNodes::default(),
         }
     }
 

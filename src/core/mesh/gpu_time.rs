@@ -1,13 +1,13 @@
 //! How much GPU time each user has had on this node. The controller shares the GPUs accordingly.
 //!
-//! Old time counts less: after each hour, a thirty-second of it is forgotten, so about half is left
-//! after a day. The sums are part of this node's report, so every controller knows them at once.
+//! Old time counts less: half of it is left after a week. The sums are part of this node's report,
+//! so every controller knows them at once.
 
 use std::collections::BTreeMap;
 
 use crate::model::id::NodeId;
 use crate::model::report::{GPU_TIME_MAX, Gpu, GpuTime};
-use crate::model::terms::fair_share_cost;
+use crate::model::terms::{FORGOTTEN_PART, fair_share_cost};
 use crate::model::time::{Duration, Instant};
 
 /// When a part of the time is forgotten.
@@ -58,7 +58,9 @@ impl GpuTimes {
         let forgets = self.forget_at <= now;
         if forgets {
             self.forget_at = now + FORGET_EVERY;
-            self.users.values_mut().for_each(|millis| *millis -= millis.div_ceil(32));
+            self.users
+                .values_mut()
+                .for_each(|millis| *millis -= millis.div_ceil(FORGOTTEN_PART.into()));
             self.users.retain(|_, millis| *millis >= 1_000);
         }
         forgets
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gpu_counts_and_half_is_forgotten_after_a_day() {
+    fn each_gpu_counts_and_half_is_forgotten_after_a_week() {
         let mut times = GpuTimes::new(Vec::new(), T0);
         assert_eq!(times.deadline(&[]), None);
         let gpus = leased(&["ada", "ada", "bob"]);
@@ -112,7 +114,7 @@ mod tests {
         }
         assert_eq!(secs(&times), [2_014, 1_007]);
         let mut now = T0;
-        for _ in 0..22 {
+        for _ in 0..7 * 24 {
             now = now + FORGET_EVERY;
             assert!(times.count(&[], now));
         }

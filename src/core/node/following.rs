@@ -49,8 +49,10 @@ impl Node {
             self.tell_replicas(also, turn);
         }
         if let jobs::Input::NodeExpelled(node) = input {
-            self.move_to_successors(turn);
+            self.tell_jobs(input, turn);
+            self.settle_departures(turn);
             self.remembered.forget(node);
+            return;
         }
         let ended = match input {
             jobs::Input::Stored { job, ended: true } => Some(job),
@@ -144,7 +146,7 @@ impl Node {
             None => {
                 let JobSnapshot { state, reason, refusals, .. } =
                     self.job_snapshot(record, turn.now);
-                let standing = self.jobs.standing(job);
+                let standing = self.standing(record);
                 let remark = serde_json::to_vec(&Remark { state, reason, refusals, standing });
                 Message::Remark(remark.unwrap_or_default().into())
             }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Effect, LaterEffect, Node, Turn};
 use crate::core::mesh::reporting;
+use crate::core::scheduler::eligibility::is_taken_back;
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
 use crate::model::report::Loan;
@@ -83,7 +84,7 @@ impl Node {
         let mut changed = Vec::new();
         for (lease, by) in self.ledger.preemptible() {
             let task = lease.task;
-            let cause = || match report.is_closed_to(by.account_on(), &lease.owner) {
+            let cause = || match is_taken_back(report, (by.account_on(), &lease.owner)) {
                 true => Some("the owner"),
                 false => report.is_drained_by_operator().then_some("a drain"),
             };

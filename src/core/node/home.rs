@@ -5,13 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Effect, Node, Turn};
 use crate::core::jobs;
+use crate::core::jobs::departure::Fate;
 use crate::core::jobs::replicas;
 use crate::core::mesh::neighbours;
 use crate::model::compat::features::Feature;
 use crate::model::control::{self, VIA_MAX};
+#[cfg(feature = "daemon")]
+use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::task::TaskId;
+#[cfg(feature = "daemon")]
+use crate::model::time::{Instant, WallTime};
 
 impl Node {
     pub(super) fn tell_jobs(&mut self, input: jobs::Input, turn: &mut Turn<'_>) {
@@ -21,6 +26,25 @@ impl Node {
             controller.is_some_and(|entry| entry.report().supports(Feature::Pages)),
         );
         self.jobs.handle(input, turn.now, turn.at, &mut effects);
+        self.route_jobs(effects, turn);
+    }
+
+    /// See [`jobs::Jobs::on_preflight`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn on_preflight(
+        &mut self,
+        answer: (Grant, Option<Refusal>),
+        (now, at): (Instant, WallTime),
+        out: &mut Outbox<Effect>,
+    ) {
+        self.take_turn(now, at, out, |this, turn| {
+            let mut effects = Outbox::new();
+            this.jobs.on_preflight(answer, (now, at), &mut effects);
+            this.route_jobs(effects, turn);
+        });
+    }
+
+    pub(super) fn route_jobs(&mut self, mut effects: Outbox<jobs::Effect>, turn: &mut Turn<'_>) {
         for effect in effects.drain() {
             match effect {
                 jobs::Effect::AskEnd { job, nodes } => self.ask_end(job, &nodes, turn),
@@ -74,8 +98,9 @@ impl Node {
                     turn.out.push(Effect::StoreRegister(job, register, to, answer));
                 }
                 replicas::Effect::Tell(jobs::Input::Adopt(mut record)) => {
-                    record.spec.need.node =
-                        self.successor(&record, turn.now).or(record.spec.need.node);
+                    if let Fate::Moves(node) = self.fate(&record, turn.now) {
+                        record.spec.need.node = Some(node);
+                    }
                     self.tell_jobs(jobs::Input::Adopt(record), turn);
                 }
                 replicas::Effect::Tell(input) => self.tell_jobs(input, turn),

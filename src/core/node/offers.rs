@@ -5,13 +5,14 @@ use super::{Node, Turn};
 use crate::core::executor::ledger::{self, Offer};
 use crate::core::mesh::election;
 use crate::core::policy::Action;
+use crate::core::scheduler::eligibility::{Bookings, JobTerms, Obstacle};
 use crate::model::control::{Message, ResourceRequest};
 use crate::model::grant::Refusal;
 use crate::model::id::{Leadership, NodeId};
 use crate::model::mandate::Submitter;
 use crate::model::renewal::Renewal;
+use crate::model::request::Need;
 use crate::model::text::printable;
-use crate::model::user_rule::{bookings, includes};
 
 impl Node {
     pub(super) fn on_offer(&mut self, mut offer: Box<Offer>, turn: &mut Turn<'_>) {
@@ -25,36 +26,35 @@ impl Node {
             if offer.home.node != self.me {
                 self.tell_election(election::Input::Compare(offer.home.node), turn);
             }
-        } else if !self.allows(&offer) {
-            let why = format!("its owner does not allow jobs of {}", printable(&offer.owner));
-            offer.forbidden = Some(Refusal::CannotStart { why, elsewhere: true });
         } else if offer.forbidden.is_none() {
-            offer.forbidden = self.claim_of_others(&offer);
+            offer.forbidden = self.refusal(&offer);
         }
         self.tell_ledger(ledger::Input::Offer(offer), turn);
     }
 
-    /// Refuses a job on a workstation or on booked GPUs. An older controller knows neither.
-    fn claim_of_others(&self, offer: &Offer) -> Option<Refusal> {
-        let (report, rules, user) = (self.report(), &self.user_rules, &offer.owner);
+    /// Refuses a job that has an obstacle here. The controller may be older, or may lie.
+    fn refusal(&self, offer: &Offer) -> Option<Refusal> {
         let submitter = offer.submitter.unwrap_or_else(|| Submitter::new(NodeId([0; 32]), false));
-        let (account_on, is_preemptible) = (submitter.account_on(), submitter.is_preemptible());
-        if report.is_closed_to(account_on, user) || !report.admits(account_on, user, is_preemptible)
-        {
-            return Some(Refusal::NotServing);
+        let job = JobTerms {
+            user: (submitter.account_on(), &offer.owner),
+            need: &Need::default(),
+            nodes: 1,
+            // Only a reservation that has begun counts, because the controller has another clock.
+            time_limit_secs: Some(0),
+            is_preemptible: submitter.is_preemptible(),
+        };
+        let (report, bookings) = (self.report(), Bookings::new(&self.user_rules, offer.at));
+        match job.owner_obstacle(report) {
+            Some(Obstacle::NotAllowed(_)) => {
+                let why = format!("its owner does not allow jobs of {}", printable(&offer.owner));
+                Some(Refusal::CannotStart { why, elsewhere: true })
+            }
+            Some(_) => Some(Refusal::NotServing),
+            None => offer.grant.value().gpus.iter().find_map(|(gpu, _)| {
+                let why = job.reservation(report, gpu, &bookings)?.to_string();
+                Some(Refusal::Unusable { gpu: gpu.clone(), why })
+            }),
         }
-        let active = bookings(rules).filter(|(_, it)| !is_preemptible && it.is_active(offer.at));
-        active.filter(|(holder, _)| !includes(rules, holder, user)).find_map(|(holder, booking)| {
-            let (gpu, _) =
-                offer.grant.value().gpus.iter().find(|it| booking.gpus.contains(&it.0))?;
-            Some(Refusal::Unusable { gpu: gpu.clone(), why: format!("reserved for {holder}") })
-        })
-    }
-
-    fn allows(&self, offer: &Offer) -> bool {
-        let report = self.report();
-        let Some(submitter) = offer.submitter else { return report.allow_users.is_none() };
-        report.allows(submitter.account_on(), &offer.owner)
     }
 
     /// Whether a home may ask the controller for these GPUs. Without the role `submit`, it may only

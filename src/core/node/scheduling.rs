@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use super::{Node, Turn};
 use crate::core::mesh::{election, neighbours};
 use crate::core::policy::Action;
-use crate::core::scheduler::controller::{self, Fleet};
+use crate::core::scheduler::controller::{self, Controller, Fleet};
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, WallTime};
 
 impl Node {
     pub(super) fn tell_controller(&mut self, input: controller::Input, turn: &mut Turn<'_>) {
@@ -16,7 +16,33 @@ impl Node {
         // Only the controller reads the list of nodes.
         let reads =
             self.controller.is_leading() || matches!(input, controller::Input::Elected { .. });
-        let limits = if reads { self.gpus_per_user(turn.now).cloned() } else { None };
+        let now = turn.now;
+        self.with_controller(reads, (now, turn.at), |it, fleet| {
+            it.handle(input, fleet, now, &mut effects);
+        });
+        for controller::Send(to, message) in effects.drain() {
+            self.say(to, message, turn);
+        }
+    }
+
+    /// See [`Controller::predict`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn predict(
+        &mut self,
+        job: (NodeId, controller::prediction::Proposal),
+        (now, at): (Instant, WallTime),
+    ) -> Option<controller::prediction::Prediction> {
+        self.with_controller(true, (now, at), |it, fleet| it.predict(job, fleet, now))
+    }
+
+    /// The fleet has no nodes unless the controller `reads` them.
+    fn with_controller<T>(
+        &mut self,
+        reads: bool,
+        (now, at): (Instant, WallTime),
+        work: impl FnOnce(&mut Controller, &Fleet<'_>) -> T,
+    ) -> T {
+        let limits = if reads { self.gpus_per_user(now).cloned() } else { None };
         let mut fleet = Fleet { gpus_per_user: limits.as_ref(), ..Fleet::default() };
         fleet.rules = Some(&self.user_rules);
         if reads {
@@ -31,13 +57,10 @@ impl Node {
                     report => fleet.absent.push(report),
                 }
             }
-            fleet.absent.extend(self.remembered.reports(turn.now));
+            fleet.absent.extend(self.remembered.reports(now));
         }
-        self.controller.set_wall(turn.at);
-        self.controller.handle(input, &fleet, turn.now, &mut effects);
-        for controller::Send(to, message) in effects.drain() {
-            self.say(to, message, turn);
-        }
+        self.controller.set_wall(at);
+        work(&mut self.controller, &fleet)
     }
 
     /// Most GPUs that each user may have at once, from the latest known report of the founder. If

@@ -1,7 +1,8 @@
 //! Servers that stop, are lost, or are replaced by a new node with their name.
 
 use super::{Effect, Node, Turn};
-use crate::core::jobs::{JobRecord, JobState};
+use crate::core::jobs::JobRecord;
+use crate::core::jobs::departure::{Fate, fate};
 use crate::model::id::NodeId;
 use crate::model::outbox::Outbox;
 use crate::model::time::{Duration, Instant, WallTime};
@@ -30,7 +31,7 @@ impl Node {
             let mut effects = Outbox::new();
             this.replicas.on_lost(node, now, &mut effects);
             this.route_replicas(effects, turn);
-            this.move_to_successors(turn);
+            this.settle_departures(turn);
         });
         true
     }
@@ -51,30 +52,34 @@ impl Node {
         }
     }
 
-    /// The only living node with the name and user of the lost one that a waiting job is bound to.
-    pub(super) fn successor(&self, record: &JobRecord, now: Instant) -> Option<NodeId> {
-        let lost = record.spec.need.node.filter(|node| self.replicas.lost().contains(node))?;
-        let name = self.node_ref(lost, now).name;
+    /// The only living node with the name and the user of a lost one.
+    fn successor(&self, lost: NodeId, now: Instant) -> Option<NodeId> {
+        let name = self.replicas.lost().contains(&lost).then(|| self.node_ref(lost, now).name)?;
         let mut named = self.directory.alive().filter(|it| {
             it.name == name
                 && it.node != lost
                 && self.peer_rights.user(it.node) == self.peer_rights.user(lost)
         });
-        let waits = matches!(record.state, JobState::Waiting { .. });
-        named.next().filter(|_| waits && named.next().is_none()).map(|report| report.node)
+        named.next().filter(|_| named.next().is_none()).map(|report| report.node)
     }
 
-    /// Lets reinstalled machines run the jobs that have waited for them.
-    pub(super) fn move_to_successors(&mut self, turn: &mut Turn<'_>) {
-        if self.replicas.lost().is_empty() {
+    pub(super) fn fate(&self, record: &JobRecord, now: Instant) -> Fate {
+        fate(record, self.jobs.expelled(), |lost| self.successor(lost, now))
+    }
+
+    /// Moves or ends the jobs of this home that depend on a machine which is gone. This is repeated
+    /// every few seconds, for the jobs that were loaded, taken over or interrupted since.
+    pub(super) fn settle_departures(&mut self, turn: &mut Turn<'_>) {
+        if self.replicas.lost().is_empty() && self.jobs.expelled().is_empty() {
             return;
         }
-        let moves =
-            self.jobs.iter().filter_map(|it| Some((it.spec.id, self.successor(it, turn.now)?)));
-        for (job, node) in moves.collect::<Vec<_>>() {
-            if let Some(again) = self.jobs.rebind(job, node) {
-                self.tell_jobs(again, turn);
-            }
+        let affected = self.jobs.iter().filter(|it| self.fate(it, turn.now) != Fate::Continues);
+        for job in affected.map(|record| record.spec.id).collect::<Vec<_>>() {
+            // The end of one job may have ended another.
+            let Some(record) = self.jobs.find(job) else { continue };
+            let (fate, mut effects) = (self.fate(record, turn.now), Outbox::new());
+            self.jobs.apply_fate((job, fate), (turn.now, turn.at), &mut effects);
+            self.route_jobs(effects, turn);
         }
     }
 }

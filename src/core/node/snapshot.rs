@@ -11,6 +11,7 @@ mod others;
 #[cfg(feature = "daemon")]
 mod own;
 mod reason;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,6 @@
 
 use super::Node;
 use crate::core::policy::Action;
-use crate::core::scheduler::placement::could_fill;
 use crate::model::control::Message;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
@@ -48,7 +47,8 @@ impl Node {
         let is_wanted = |grant: &Grant| {
             let report = self.directory.get(grant.node).map(|entry| entry.report());
             need.node.is_none_or(|node| node == grant.node)
-                && (need.filter.is_none() || report.is_some_and(|it| could_fill(need, it)))
+                && (need.filter.is_none()
+                    || report.is_some_and(|it| record.spec.job_terms(self.me).fits(it)))
                 && is_printable(&grant.node_name)
                 && fits(&grant.node_name)
         };
@@ -68,12 +68,11 @@ impl Node {
     /// Whether there are enough nodes now that could run a job if they were free.
     fn could_run(&self, job: JobId, excluded: &[NodeId]) -> bool {
         let Some(record) = self.jobs.find(job) else { return false };
-        let account_on = record.spec.account_on(self.me);
+        let terms = record.spec.job_terms(self.me);
         let could = self.directory.alive().filter(|report| {
             !excluded.contains(&report.node)
                 && self.peer_rights.may(report.node, Action::RunTasks)
-                && report.admits(account_on, &record.spec.owner, record.spec.is_preemptible())
-                && could_fill(&record.spec.need, report)
+                && terms.could_run_on(report)
         });
         could.count() > record.spec.other_tasks().count()
     }

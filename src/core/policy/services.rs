@@ -28,8 +28,9 @@ impl ServiceUser {
     pub(crate) fn may_call(&self, owner: &str, allow: &[String], rules: &UserRules) -> bool {
         let is_neighbour = || owner.ends_with(&format!("@{}", self.node));
         let proven = self.user.as_ref().or_else(|| is_neighbour().then_some(&self.account));
-        let is_meant =
-            |name: &String| name == ALL || proven.is_some_and(|user| includes(rules, name, user));
+        let is_meant = |name: &String| {
+            name == ALL || proven.is_some_and(|user| includes(rules, name, (None, user)))
+        };
         self.rights.submit && (self.identity() == owner || allow.iter().any(is_meant))
     }
 }

@@ -18,7 +18,6 @@
 //! priorities, every request that can be served is served eventually.
 
 mod backfill_reservations;
-mod bookings;
 mod current;
 mod eligible_nodes;
 mod fleet;
@@ -26,6 +25,8 @@ mod gpus_left;
 mod machines;
 mod notes;
 mod overdue;
+#[cfg(feature = "daemon")]
+pub(crate) mod prediction;
 mod preemption;
 mod requests;
 mod running;
@@ -143,6 +144,8 @@ struct Current {
     running: Running,
     /// What homes were last told besides the reason to wait, and when.
     standings: BTreeMap<AttemptId, (Standing, Instant)>,
+    /// Whether each request is told only once why it waits.
+    is_terse: bool,
     /// How many requests the last search has gone through.
     walked: usize,
     /// When the queue was last searched, and when to do that for requests that arrived since.
@@ -180,6 +183,11 @@ impl Controller {
         self.wall = at;
     }
 
+    /// The time of this node's last input.
+    pub(crate) const fn wall(&self) -> WallTime {
+        self.wall
+    }
+
     /// The rights or the user of a home have changed. Its next pages have to bring its requests
     /// whole, so that they are judged again.
     pub(crate) fn review_requests(&mut self, home: NodeId) {
@@ -196,6 +204,13 @@ impl Controller {
     #[doc(hidden)]
     pub fn last_search(&self) -> Option<(Instant, usize)> {
         self.leadership.as_ref().map(|it| (it.searched, it.walked))
+    }
+
+    /// For this term, tells each request only once why it waits. No decision changes, and a replay
+    /// saves most of its time.
+    #[doc(hidden)]
+    pub fn be_terse(&mut self) {
+        self.leadership.iter_mut().for_each(|it| it.is_terse = true);
     }
 
     /// When it next needs [`Input::Deadline`].
@@ -258,7 +273,7 @@ impl Controller {
             Input::Deposed => self.leadership = None,
             Input::FleetChanged(node) => self.on_fleet_changed(node, fleet, now, out),
             Input::Linked(node) => _ = self.lost.remove(&node),
-            Input::MemberDown(node) => self.on_member_down(node),
+            Input::MemberDown(node) => self.on_member_down(node, now),
             Input::Received(from, message) => {
                 self.on_received(from, message, true, fleet, now, out);
             }
@@ -283,6 +298,7 @@ impl Controller {
             overdue: Overdue::default(),
             running: Running::default(),
             standings: BTreeMap::new(),
+            is_terse: false,
             walked: 0,
             searched: now,
             search_at: None,
@@ -328,16 +344,16 @@ impl Controller {
             leadership.granted.contains_key(&attempt)
                 || report.leases().any(|it| it.attempt_id() == attempt)
         };
-        leadership.running.retain_on(node, is_alive);
+        leadership.running.retain_on(node, is_alive, now);
         for task in preemption::partners(report, fleet) {
             out.extend(leadership.running.ask(task, String::new(), now));
         }
     }
 
-    fn on_member_down(&mut self, node: NodeId) {
+    fn on_member_down(&mut self, node: NodeId, now: Instant) {
         self.lost.remove(&node);
         let Some(leadership) = &mut self.leadership else { return };
-        leadership.running.retain_on(node, |_| false);
+        leadership.running.retain_on(node, |_| false, now);
         leadership.queue.remove_if(|waiting| waiting.home == node);
         leadership.granted.retain(|_, granted| {
             granted.grant.value().node != node && granted.grant.value().home != node

@@ -38,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::closeness::{Closeness, closeness};
 use self::closeness::{choose, misses_nvlink};
+pub(super) use self::explain::explain_among;
 pub use self::explain::{Choice, explain};
 use self::filter::{is_true, names};
 pub use self::gang::{count_able_nodes, count_nodes, feasible_on, place_on_each};
@@ -271,7 +272,7 @@ pub fn could_fill(need: &Need, report: &Report) -> bool {
 
 /// Whether so many nodes that stay on could fill a need. Other nodes then do not get the job: it
 /// would stop when they are closed.
-pub(crate) fn fits_always_on<'a>(
+pub(super) fn fits_always_on<'a>(
     need: &Need,
     nodes: usize,
     known: impl Iterator<Item = &'a Report>,

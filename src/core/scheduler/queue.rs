@@ -18,6 +18,7 @@ use std::ops::RangeBounds;
 
 use self::order::Tier;
 pub(super) use self::order::{Favoured, InOrder};
+use crate::core::scheduler::eligibility::JobTerms;
 use crate::model::control::ResourceRequest;
 use crate::model::id::{NodeId, OrderKey, Term};
 use crate::model::renewal::Fingerprint;
@@ -65,6 +66,16 @@ impl Waiting {
         (self.user.0, &self.user.1)
     }
 
+    pub(super) fn job_terms(&self) -> JobTerms<'_> {
+        JobTerms {
+            user: self.user(),
+            need: &self.request.need,
+            nodes: 1 + self.request.others.len(),
+            time_limit_secs: self.request.time_limit_secs,
+            is_preemptible: self.request.terms().is_preemptible(),
+        }
+    }
+
     /// Whether no node has refused it, so that it waits for the same reason as its equals.
     pub(super) fn is_usual(&self) -> bool {
         self.request.refused.is_empty() && self.request.excluded.is_empty()
@@ -78,6 +89,8 @@ impl Waiting {
             other_nodes: self.request.others.len(),
             time_limit_secs: self.request.time_limit_secs,
             is_usual: self.is_usual(),
+            is_replica: self.request.terms().is_replica,
+            has_run: self.request.terms().ran_secs > 0,
             is_preemptible: self.request.terms().is_preemptible(),
         })
     }
@@ -91,6 +104,9 @@ pub(super) struct Class {
     other_nodes: usize,
     time_limit_secs: Option<u64>,
     is_usual: bool,
+    is_replica: bool,
+    /// A job that has given way can interrupt other jobs than a new one can.
+    has_run: bool,
     is_preemptible: bool,
 }
 
@@ -160,11 +176,11 @@ impl Queue {
     }
 
     fn line(&self, waiting: &Waiting) -> Line {
-        let priority = self.priority(&waiting.user.1, waiting.request.priority);
+        let priority = self.priority(waiting.user(), waiting.request.priority);
         (Reverse(priority), Tier::of(&waiting.request), waiting.user.clone())
     }
 
-    pub(super) fn priority(&self, user: &str, of_job: i8) -> Priority {
+    pub(super) fn priority(&self, user: User<&str>, of_job: i8) -> Priority {
         let of_user = value_for(&self.rules, user, |rule| rule.priority);
         let cap = value_for(&self.rules, user, |rule| rule.max_priority);
         (of_user.unwrap_or(0), of_job.min(cap.unwrap_or(i8::MAX)))
@@ -174,15 +190,19 @@ impl Queue {
     /// group with a share, unless the user has an own one.
     pub(super) fn account<'a>(&'a self, user: User<&'a str>) -> (User<&'a str>, u64) {
         let has_own = self.rules.get(user.1).is_some_and(|rule| rule.share.is_some());
-        let group =
-            groups_of(&self.rules, user.1).find(|(_, rule)| !has_own && rule.share.is_some());
-        let share = value_for(&self.rules, user.1, |rule| rule.share).unwrap_or(1).max(1);
+        let group = groups_of(&self.rules, user).find(|(_, rule)| !has_own && rule.share.is_some());
+        let share = value_for(&self.rules, user, |rule| rule.share).unwrap_or(1).max(1);
         (group.map_or(user, |(name, _)| (None, name.as_str())), share.into())
     }
 
     pub(super) fn waited(&self, waiting: &Waiting, now: Instant) -> Duration {
         let arrival = self.arrivals.get(&waiting.request.attempt);
         arrival.map(|(at, before)| now.since(*at) + *before).unwrap_or_default()
+    }
+
+    /// When a request has reached this controller.
+    pub(super) fn arrived(&self, waiting: &Waiting) -> Instant {
+        self.arrivals.get(&waiting.request.attempt).map_or(waiting.asked, |(at, _)| *at)
     }
 
     pub(super) fn has_only_short(&self) -> bool {

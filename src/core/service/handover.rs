@@ -5,7 +5,7 @@
 
 use super::Facts;
 use super::replica::Replica;
-use crate::core::scheduler::placement::{Choice, explain};
+use crate::core::scheduler::eligibility::{Bookings, JobTerms};
 use crate::model::backoff::Backoff;
 use crate::model::id::JobId;
 use crate::model::request::Need;
@@ -67,7 +67,10 @@ fn would_fit(need: &Need, replica: &Replica, facts: &Facts<'_>) -> bool {
     let usable = report.gpus.iter().filter(|gpu| {
         gpu.leases().next().is_none() || gpu.leases().any(|lease| lease.shown_job() == job)
     });
-    report.drained.is_none()
-        && usable.count() >= need.gpus as usize
-        && explain(need, 1, &[report]).iter().any(|(.., choice)| *choice != Choice::Never)
+    // A listing names only the need of a version.
+    let newer = JobTerms { need, ..facts.terms() };
+    let bookings = Bookings::new(facts.node.user_rules(), facts.node.controller().wall());
+    usable.count() >= need.gpus as usize
+        && newer.fits(report)
+        && newer.obstacle(report, &bookings, |_| true).is_none()
 }

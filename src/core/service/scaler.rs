@@ -232,10 +232,12 @@ impl Scaler {
         };
         let may_be_outdated =
             now.since(self.running.1) < OUTDATED_FOR && now.since(self.renewed_at) >= RENEW_EVERY;
+        let time_limit_secs = facts.terms().time_limit_secs;
         let queued = facts.queued().count() as u32;
         let renews = queued > waiting
             || facts.queued().any(|batch| {
                 batch.spec.priority != priority
+                    || batch.spec.job_terms(facts.node.id()).time_limit_secs != time_limit_secs
                     || may_be_outdated && facts.node.jobs().refusals(batch.spec.id).next().is_some()
             });
         if renews {
@@ -243,7 +245,8 @@ impl Scaler {
         } else if queued == waiting && service == *facts.service {
             return None;
         }
-        let steering = Some(Box::new(Steering { service, waiting, priority, renews }));
+        let steering =
+            Some(Box::new(Steering { service, waiting, priority, time_limit_secs, renews }));
         let change = JobChange { steering, ..JobChange::default() };
         Some(Input::Update(facts.record.spec.id, Box::new(change)))
     }

@@ -8,7 +8,7 @@ use crate::api::{JobReason, JobStatus, JobView};
 use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::Realm;
 use crate::daemon::views;
-use crate::model::id::JobId;
+use crate::model::id::{JobId, NodeId};
 use crate::model::report::TEXT_MAX;
 use crate::model::request::Need;
 use crate::model::task::Outcome;
@@ -33,6 +33,9 @@ pub struct ListedJob {
     pub(crate) need: Need,
     #[serde(default)]
     pub(crate) time_limit_secs: Option<u64>,
+    /// The node that has submitted it, if it is detached.
+    #[serde(default)]
+    pub(crate) origin: Option<NodeId>,
     /// Whether another node is its home, and knows better.
     #[serde(default)]
     pub(crate) is_copy: bool,
@@ -66,6 +69,14 @@ impl std::fmt::Debug for Access<'_> {
 impl ListedJob {
     /// A job of the node that lists it.
     pub fn of(job: &JobSnapshot, time_limit_secs: Option<u64>) -> Arc<Self> {
+        Self::with_origin(job, time_limit_secs, None)
+    }
+
+    pub(crate) fn with_origin(
+        job: &JobSnapshot,
+        time_limit_secs: Option<u64>,
+        origin: Option<NodeId>,
+    ) -> Arc<Self> {
         let mut view = JobView { notify: job.notify.clone(), ..views::job(job) };
         views::add_private(job, &mut view);
         Arc::new(Self {
@@ -73,6 +84,7 @@ impl ListedJob {
             view,
             need: Need { data: Vec::new(), ..job.need.clone() },
             time_limit_secs,
+            origin,
             is_copy: job.is_copy,
             has_private_fields: true,
             realm: Some(job.realm),
@@ -105,6 +117,13 @@ impl ListedJob {
             (JobStatus::Waiting, Some(_), None) => JobStatus::Running,
             (state, ..) => state,
         }
+    }
+
+    /// Whether it waits, or elements of it do while others run.
+    pub(crate) fn waits(&self) -> bool {
+        let array = self.view.array.as_ref().filter(|_| self.view.details.service.is_none());
+        self.listed_state() == JobStatus::Waiting
+            || self.view.state == JobStatus::Running && array.is_some_and(|it| it.waiting > 0)
     }
 
     /// Whether it has not ended, or not before this time.

@@ -45,7 +45,6 @@ fn ahead(job: &JobView) -> Option<u32> {
         Some(JobReason::Behind { ahead } | JobReason::Busy { ahead, .. }) => Some(ahead),
         _ => None,
     }
-    .filter(|_| job.state == JobStatus::Waiting)
 }
 
 /// How often a job in the queue will start. The last element of a service never does.
@@ -107,7 +106,9 @@ impl<'a> Filter<'a> {
             let text = text.to_lowercase();
             self.words.iter().all(|word| text.contains(word))
         };
-        (self.states.is_empty() || self.states.contains(&listed.listed_state()))
+        (self.states.is_empty()
+            || self.states.contains(&listed.listed_state())
+            || self.states.contains(&JobStatus::Waiting) && listed.waits())
             && self.query.owner.as_ref().is_none_or(|owner| *owner == job.owner)
             && self.query.node.as_ref().is_none_or(|name| node_names(job).any(|node| node == name))
             && (self.since.is_none() || listed.lasts_until(self.since))
@@ -221,6 +222,11 @@ impl Board {
         own
     }
 
+    /// The jobs of all homes that have not ended.
+    pub(crate) fn unended(&self) -> Vec<Arc<ListedJob>> {
+        self.jobs.shown().filter(|job| !job.view.state.is_ended()).cloned().collect()
+    }
+
     /// The wanted jobs whose home is another node, in the order of pages.
     pub(crate) fn of_other_homes<'a>(
         &'a mut self,
@@ -278,7 +284,10 @@ impl Board {
         // The controller drops the requests of a home that is gone.
         let is_queued =
             |row: &Row| ahead(&row.job.view).is_some() && !self.jobs.is_stale(row.job.id);
-        let queue = rows.iter().filter(|row| is_queued(row)).map(|row| Queued {
+        let mut queued: Vec<&mut Row> = rows.iter_mut().filter(|row| is_queued(row)).collect();
+        // The rows of running arrays come before all waiting jobs.
+        queued.sort_by_key(|row| ahead(&row.job.view));
+        let queue = queued.iter().map(|row| Queued {
             need: &row.job.need,
             nodes: row.job.view.gang.as_ref().map_or(1, |gang| gang.nodes),
             runs: waiting_runs(&row.job.view),
@@ -289,8 +298,7 @@ impl Board {
             },
         });
         let mut starts = expected_starts(nodes.map(|node| node.report()), queue, at).into_iter();
-        let queue = rows.iter_mut().filter(|row| is_queued(row));
-        for (position, row) in (1..).zip(queue) {
+        for (position, row) in (1..).zip(queued) {
             row.position = Some(position);
             // The controller keeps free GPUs from it, for a reason that the estimate does not know.
             row.expected_start = starts.next().flatten().filter(|start| *start > at);

@@ -14,8 +14,7 @@ use crate::daemon::home::carrying::{carry, carry_once};
 use crate::daemon::inbox::{Carrying, Which};
 use crate::model::compat::features::Feature;
 use crate::model::files::FileHash;
-use crate::model::grant::Grant;
-use crate::model::id::{Incarnation, JobId, NodeId, Term};
+use crate::model::id::{JobId, NodeId};
 use crate::model::pipeline::Whereabouts;
 use crate::model::replica::Holders;
 use crate::model::request::WaitReason;
@@ -142,21 +141,8 @@ impl EventLoop {
         };
         let (wanted, unwanted) = oneshot::channel();
         place.insert(wanted);
-        let (streams, TaskId { attempt, .. }) = (self.streams.clone(), record.task());
-        // It only names the task: no ledger would accept it.
-        let grant = streams.executor.launcher.job_files.key.sign(Grant {
-            term: Term(0),
-            job,
-            attempt,
-            home: self.node.id(),
-            node,
-            node_name: String::new(),
-            incarnation: Incarnation(0),
-            gpus: Vec::new(),
-            share_bytes: None,
-            key: Default::default(),
-            ttl_ms: 0,
-        });
+        let (streams, grant) =
+            (self.streams.clone(), self.unreal_grant(record.task(), node, Vec::new()));
         let asked = ToStage::Install(Box::new(self.offer_of(record, command, grant)));
         spawn::task(async move {
             let Ok(stream) = streams.open_files(node).await else { return };

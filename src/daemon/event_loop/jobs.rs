@@ -178,7 +178,7 @@ impl EventLoop {
             // Its home is gone, and this node only stores its record.
             job.is_copy |= record.is_none();
             let limit = record.and_then(|record| record.spec.task.as_ref()?.time_limit);
-            (job, limit.map(|limit| limit.secs))
+            (job, limit.map(|limit| limit.secs), record.and_then(|record| record.spec.origin))
         };
         Changes { jobs: jobs.into_iter().map(with_limit).collect(), ids }
     }
@@ -224,6 +224,7 @@ impl EventLoop {
         self.carry(job);
         self.announce_data(job);
         self.announce_packages(job);
+        self.follow_preflights(job);
         self.notifier.on_changed(job, &self.node);
         let record = self.node.jobs().find(job);
         if record.is_none_or(|record| record.spec.details().pipeline.is_some()) {

@@ -4,7 +4,6 @@ use super::EventLoop;
 use crate::api::messages;
 use crate::clock;
 use crate::core::jobs::{JobRecord, JobSpec, replicas};
-use crate::core::scheduler::placement::{could_fill, fits_always_on};
 use crate::model::id::NodeId;
 
 impl EventLoop {
@@ -18,18 +17,12 @@ impl EventLoop {
             warnings
                 .extend(self.why_here(spec, holders).map(|why| format!("keep this machine {why}")));
         }
-        let account_on = spec.account_on(me);
+        let terms = spec.job_terms(me);
         let known = self.node.directory().iter().map(|(_, entry)| entry.report());
         let known = known.filter(|report| self.node.may_run_tasks(report.node));
-        let able =
-            known.filter(|it| it.allows(account_on, &spec.owner) && could_fill(&spec.need, it));
-        let able: Vec<_> = able.collect();
-        let nodes = spec.gang.as_ref().map_or(1, |gang| gang.nodes as usize);
+        let able: Vec<_> = known.filter(|it| terms.could_run_on(it)).collect();
         let has_servers = self.node.directory().alive().any(|report| report.stays_on());
-        if has_servers
-            && able.len() >= nodes
-            && !fits_always_on(&spec.need, nodes, able.iter().copied())
-        {
+        if has_servers && able.len() >= terms.nodes && !terms.has_servers(able.iter().copied()) {
             let names = messages::list(able.iter().filter(|it| it.sleeps()).map(|it| &it.name));
             warnings.push(format!("the job needs a machine that is not always on: {names}"));
         }

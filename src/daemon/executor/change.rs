@@ -1,7 +1,10 @@
 //! Changes the time limit of a running task, or ends it so that its job starts again.
 
 use super::{Caller, Executor};
+use crate::clock;
 use crate::core::executor::ledger::Input;
+use crate::core::scheduler::eligibility::Bookings;
+use crate::daemon::inbox::Request;
 use crate::model::access::NoAccess;
 use crate::model::change::{SECS_MAX, TaskChange};
 use crate::model::stream::ToHome;
@@ -26,14 +29,35 @@ impl Executor {
             TaskChange::TimeLimit(secs) => TaskChange::TimeLimit(secs.map(|it| it.min(SECS_MAX))),
             TaskChange::Requeue(_) => change,
         };
+        let grace = self.launcher.grace_of(found.as_ref().and_then(|it| it.grace_secs));
+        let with_grace = |secs: Option<u64>| secs.map(|secs| secs + grace.as_secs());
+        if let TaskChange::TimeLimit(secs) = change
+            && let Some(why) = self.obstacle_to_extension(caller, task, with_grace(secs)).await
+        {
+            return ToHome::NoAccess(NoAccess::Other(why));
+        }
         if let Err(error) = control.change(change).await {
             return ToHome::NoAccess(NoAccess::Other(error.to_string()));
         }
         if let TaskChange::TimeLimit(secs) = change {
-            let grace = self.launcher.grace_of(found.and_then(|it| it.grace_secs));
-            let max_secs = secs.map(|secs| secs + grace.as_secs());
-            self.launcher.inbox.ledger(Input::MaxSecs(task, max_secs)).await;
+            self.launcher.inbox.ledger(Input::MaxSecs(task, with_grace(secs))).await;
         }
         ToHome::Changed
+    }
+
+    /// The home checks this, too, unless it is older or lies.
+    async fn obstacle_to_extension(
+        &self,
+        home: &Caller,
+        task: TaskId,
+        secs: Option<u64>,
+    ) -> Option<String> {
+        let mesh = self.launcher.inbox.ask(Request::Snapshot).await?;
+        let (report, rules) = (mesh.nodes.get(&mesh.me)?.report(), self.members.rules_in_force());
+        let lease = report.leases().find(|lease| lease.attempt_id() == task.attempt_id())?;
+        let on_home = home.user.is_none().then_some(home.node);
+        let user = (lease.submitter.map_or(on_home, |it| it.account_on()), lease.owner.as_str());
+        let bookings = Bookings::new(&rules, clock::wall());
+        bookings.obstacle_to_extension((report, lease), user, secs).map(|it| it.to_string())
     }
 }

@@ -5,14 +5,13 @@ mod adoption;
 mod ahead;
 mod files;
 mod keys;
+mod preflight;
 mod recovery;
 pub(crate) mod services;
 mod spec;
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::io::ErrorKind::{NotADirectory, NotFound};
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -47,7 +46,7 @@ use crate::model::gang::Rendezvous;
 use crate::model::grant::Refusal;
 use crate::model::id::{GpuUuid, NodeId};
 use crate::model::stream::{Offer, Progress};
-use crate::model::task::{Outcome, TaskId, TaskSpec};
+use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::runtime::environment::gpus::GpuFacts;
 use crate::runtime::environment::team::TeamContext;
@@ -59,7 +58,7 @@ use crate::wire::codec;
 /// The answer if a start hangs, and not because of its directory.
 const LATE: &str = "the command did not start in time: is its file system available?";
 
-/// How long to look for the directory of a job over several nodes, and for how many at once.
+/// How long to look for a job's directory, and for how many at once.
 const DIRECTORY_FOUND_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) const DIRECTORY_THREADS: u32 = 4;
 
@@ -108,6 +107,8 @@ pub(crate) struct LocalOffer {
     pub(crate) gpu_facts: GpuFacts,
     /// Whose cache the task uses, if it needs one.
     pub(crate) user: String,
+    /// For the task's user.
+    pub(crate) notice: Option<String>,
     pub(crate) executor: super::Executor,
 }
 
@@ -202,14 +203,22 @@ impl Launcher {
     pub(crate) async fn give_way(self: Arc<Self>, task: TaskId, why: String) {
         let Some(local) = self.table.wait(task).await else { return };
         let Some(control) = &local.control else { return };
+        // The task may have started before this node was lent, or before the cap was lowered.
+        let lending = self.lender.get().filter(|lending| lending.owner != local.owner);
+        let cap = lending.map(|it| it.max_grace_secs()).filter(|it| local.grace_secs > Some(*it));
+        let grace = self.grace_of(cap.or(local.grace_secs));
         // A replica gets half of its grace for its requests, and the other half to end.
-        let half = self.grace_of(local.grace_secs) / 2;
+        let half = grace / 2;
         if let Some(gate) = local.gate.as_ref().filter(|_| !self.lender.is_urgent()) {
             let _ = timeout(half, gate.drain()).await;
         }
-        if control.give_way(why).await.is_ok() && (self.lender.is_urgent() || local.gate.is_some())
-        {
-            local.stop(if self.lender.is_urgent() { Duration::ZERO } else { half }).await;
+        let kills_after = match local.gate {
+            _ if self.lender.is_urgent() => Some(Duration::ZERO),
+            Some(_) => Some(half),
+            None => cap.map(|_| grace),
+        };
+        if let (Ok(()), Some(time)) = (control.give_way(why).await, kills_after) {
+            local.stop(time).await;
         }
     }
 
@@ -219,7 +228,7 @@ impl Launcher {
         accepted: LocalOffer,
         starting: &Starting,
     ) -> Result<Task, StartError> {
-        let LocalOffer { mut offer, gpus, mut gpu_facts, user, executor } = accepted;
+        let LocalOffer { mut offer, gpus, mut gpu_facts, user, notice, executor } = accepted;
         let (user, cache_user) = self.runs_as(record, user).await.map_err(StartError::Refused)?;
         let wanted = Wanted {
             task: record.task,
@@ -232,7 +241,9 @@ impl Launcher {
             variables: &user.variables,
         };
         let given = self.give_files(&wanted, &executor, starting).await;
-        let files::Given { project, data, live, notices } = given.map_err(StartError::Refused)?;
+        let files::Given { project, data, live, mut notices } =
+            given.map_err(StartError::Refused)?;
+        notices.extend(notice);
         let cache = match offer.command.needs_installation() {
             true => {
                 let cache = self.files.cache(&cache_user, user.account.clone()).await;
@@ -290,7 +301,7 @@ impl Launcher {
         let team = offer.team.take();
         let Reached { mut addresses, first, interface } = match &team {
             // Once the home has agreed, the others run.
-            Some(_) if self.lacks(&offer.command).await => {
+            Some(_) if preflight::lacks(&offer.command, None, &self.directories).await => {
                 return Err(Refusal::NoDirectory);
             }
             Some(team) => team::reach_all(team).await?,
@@ -308,22 +319,6 @@ impl Launcher {
         }
         let context = |(team, port)| TeamContext { team, addresses, interface, nccl_chooses, port };
         Ok((Some(at), team.zip(agreed.port).map(context)))
-    }
-
-    /// Whether a folder that a task needs is certainly missing. If its file system does not answer,
-    /// or others may not see it, the start of the task finds out.
-    async fn lacks(&self, command: &TaskSpec) -> bool {
-        let paths: Vec<PathBuf> =
-            command.node_folders().map(|path| OsStr::from_bytes(path).into()).collect();
-        if paths.is_empty() {
-            return false;
-        }
-        let is_missing = |path: &PathBuf| match path.metadata() {
-            Ok(found) => !found.is_dir(),
-            Err(error) => matches!(error.kind(), NotFound | NotADirectory),
-        };
-        let look = self.directories.run(move || Ok(paths.iter().any(is_missing)));
-        matches!(timeout(DIRECTORY_FOUND_WITHIN, look).await, Ok(Ok(true)))
     }
 
     /// Follows a running task: feeds its input and reports its end.

@@ -17,6 +17,7 @@ use crate::daemon::host::gpus::Gpus;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::model::cbor;
 use crate::model::report::Loan;
+use crate::model::terms::GRACE_SECS;
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::spawn;
 use crate::store::atomic_file;
@@ -36,6 +37,14 @@ pub(crate) struct Lending {
     pub(crate) account: String,
     pub(crate) schedule: Schedule,
     pub(crate) taken_back_until: WallTime,
+    pub(crate) max_grace_secs: Option<u32>,
+}
+
+impl Lending {
+    /// The longest time that jobs of others get to save their work, while the owner waits.
+    pub(crate) fn max_grace_secs(&self) -> u32 {
+        self.max_grace_secs.unwrap_or(GRACE_SECS)
+    }
 }
 
 pub(crate) const FOR_EVER: WallTime = WallTime(u64::MAX);

@@ -4,6 +4,7 @@ use super::Caller;
 use crate::auth::AuthError;
 use crate::core::policy::files::user_of_files;
 use crate::core::policy::{Action, Principal, Rights};
+use crate::core::scheduler::queue::User;
 use crate::model::grant::Refusal;
 use crate::model::id::NodeId;
 use crate::model::mandate::Submitter;
@@ -53,6 +54,11 @@ impl Owner {
                 Self { may_submit: true, refusal, ..unproven }
             }
         }
+    }
+
+    /// Without a submitter, the name is that of an account on an unknown node.
+    pub(super) fn user(&self) -> User<&str> {
+        (self.submitter.map_or(Some(NodeId([0; 32])), Submitter::account_on), &self.name)
     }
 
     /// A job that was submitted on this node. Without a user in its membership, the name of an

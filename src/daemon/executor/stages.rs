@@ -58,6 +58,9 @@ impl Executor {
                 Box::pin(self.install_ahead(caller, *offer, ends)).await;
                 Ok(())
             }
+            ToStage::Preflight(offer) => {
+                ends.1.message(&Box::pin(self.preflight(caller, *offer)).await).await
+            }
             ToStage::Renew(stages) => Ok(self.note_needs(caller.node, stages).await?),
             // The nodes that hold a job have its plan, too.
             ToStage::Results(..) if !caller.may(Action::RunTasks) => {

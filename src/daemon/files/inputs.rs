@@ -48,6 +48,8 @@ pub(crate) enum ToStage {
     Renew(BTreeSet<JobId>),
     /// The node is reserved for this task, and may install its packages until the stream is closed.
     Install(Box<Offer>),
+    /// Answered by the `Refusal` that this offer would get, if any. Nothing is started.
+    Preflight(Box<Offer>),
 }
 
 /// The shared paths of one task.

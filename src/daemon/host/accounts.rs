@@ -273,6 +273,14 @@ impl Accounts {
     pub(crate) fn default(&self) -> Option<&Account> {
         self.default.account.as_ref()
     }
+
+    /// The name of the daemon's own account, if tasks run as that.
+    pub(crate) fn of_daemon(&self) -> Option<String> {
+        let name = self.default.variables.iter().find(|(name, _)| name == b"USER");
+        let name =
+            name.map_or_else(|| "the daemon's account".into(), |it| String::from_utf8_lossy(&it.1));
+        self.default.account.is_none().then(|| name.into_owned())
+    }
 }
 
 impl TaskUser {

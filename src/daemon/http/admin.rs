@@ -1,9 +1,10 @@
 //! Requests of admins, the record of what they did, and the exchange of acts with other nodes.
 
+pub(super) mod affected;
 pub(super) mod members;
 pub(super) mod rules;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Query, State};
@@ -207,10 +208,18 @@ pub(super) async fn ban(
         }
     };
     let since = since.map(|since| since.parse()).transpose().map_err(invalid)?;
+    // The homes end some of these as soon as they hear of the ban.
+    let jobs = api.unended_jobs(&peer).await?;
+    let mut users: BTreeMap<NodeId, String> = api.administration.policy.with(|membership| {
+        membership.members().filter_map(|(node, it)| Some((node, it.user()?.into()))).collect()
+    });
     let done = admin.ban(subject, name, since).await?;
     api.stored().await?;
     let names = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| snapshot.name(node)).collect();
     answer.old_nodes = if done.reaches_earlier { Vec::new() } else { api.old_nodes(&snapshot) };
+    let gone = (&done.machines[..], answer.removed.as_deref());
+    let users: Vec<_> = done.machines.iter().filter_map(|node| users.remove(node)).collect();
+    answer.warnings = affected::by_ban(gone, &users, &jobs, &snapshot, &api.rules());
     answer.undone = done.undone;
     answer.unreached = api.unreached().await?;
     Ok(Json(Banned { machines: names(done.machines), spared: names(done.spared), ..answer }))

@@ -64,6 +64,12 @@ impl Api {
         answer.await.ok_or_else(stopping)?
     }
 
+    /// The jobs of all homes that have not ended.
+    pub(super) async fn unended_jobs(&self, peer: &Peer) -> Result<Vec<Arc<ListedJob>>, ApiError> {
+        let watched = self.board(false, LIST_WITHIN).await?;
+        self.ask_board(&watched, peer, |board, _| Ok(board.unended())).await
+    }
+
     /// Checks that another node may see the jobs of this one. The place limits its requests.
     pub(super) fn admit_member(&self, peer: &Peer, route: &str) -> Result<Permit, ApiError> {
         self.admit_requests(peer, route, OF_MEMBER_MAX)

@@ -5,6 +5,7 @@ use axum::routing::{get, post};
 
 use super::admin::{self, members};
 use super::node::{disk, drain, maintenance, tasks};
+use super::submit::explain;
 use super::{Api, board, history, jobs, with_layers};
 use crate::daemon::watch::members_api;
 
@@ -22,6 +23,7 @@ pub(super) fn router(api: Api) -> Router {
         .route(members_api::DISK, post(disk::for_member))
         .route(members_api::HISTORY, get(history::history_for_member))
         .route(members_api::JOBS, get(board::jobs_for_member))
+        .route(members_api::PREDICTION, post(explain::for_member))
         .route(members_api::USAGE, get(history::usage_for_member))
         .with_state(api.clone())
         .merge(admin::exchange_router(api.clone()))

@@ -1,6 +1,7 @@
 //! Decides who may connect, for the handshake in `net/admission.rs`: checks credentials, tickets
 //! and endorsements, and stores what it learns about them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use crate::core::mesh::duplicate::{Duplicates, Presence, Verdict};
 use crate::core::policy::Rights;
 use crate::model::id::NodeId;
 use crate::model::signed::Signed;
+use crate::model::user_rule::UserRules;
 use crate::net::{Admission, Admitted};
 use crate::store::{Store, StoreWrite};
 
@@ -39,14 +41,35 @@ impl AdmissionPolicy {
         store: Arc<Store>,
         user: Option<String>,
     ) -> Self {
+        // The core also has to hear of those from before this start.
+        let expelled =
+            Mutex::new(membership.expulsions().iter().map(|it| it.value().node).collect());
         let (membership, duplicates) = (Mutex::new(membership), Mutex::new(duplicates));
         let new_expulsion = Notify::new();
-        Self { membership, duplicates, expelled: Mutex::default(), new_expulsion, store, user }
+        Self { membership, duplicates, expelled, new_expulsion, store, user }
     }
 
     /// Uses the membership for something that checks no credential.
     pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Membership) -> T) -> T {
         work(&mut self.membership.lock())
+    }
+
+    /// The rules of admins, with the users whom a ticket names.
+    pub(crate) fn rules_in_force(&self) -> UserRules {
+        let membership = self.membership.lock();
+        let decisions = membership.decisions();
+        let mut rules = decisions.rules.clone();
+        if rules.is_empty() {
+            return rules;
+        }
+        let recorded = decisions.users.iter().chain(&self.user).map(String::as_str);
+        let members = membership.members().filter_map(|(_, known)| known.user());
+        let named: BTreeSet<&str> = recorded.chain(members).collect();
+        for (name, rule) in &mut rules {
+            let users = rule.members.iter().chain([name]);
+            rule.with_ticket = users.filter(|it| named.contains(it.as_str())).cloned().collect();
+        }
+        rules
     }
 
     /// The other members of which something is true.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use libp2p::Multiaddr;
 
 use crate::api::messages;
+use crate::api::messages::EXPELLED_HERE;
 use crate::auth::AuthError;
 use crate::model::id::{MeshId, NodeId};
 use crate::net::Limit;
@@ -131,7 +132,14 @@ impl Diagnostics {
                 _ => format!("{who} {limit} (at least {count} times)"),
             }
         });
-        self.start.iter().cloned().chain(self.not_admitted()).chain(refusals).chain(limits)
+        let expelled = self.is_expelled.then(|| EXPELLED_HERE.to_owned());
+        self.start
+            .iter()
+            .cloned()
+            .chain(expelled)
+            .chain(self.not_admitted())
+            .chain(refusals)
+            .chain(limits)
     }
 }
 

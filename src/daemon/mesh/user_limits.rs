@@ -91,7 +91,7 @@ pub(crate) fn views(rules: &UserRules, founders: &BTreeMap<String, u32>) -> Vec<
         let is_open = user.starts_with('@') && own.gpus.is_none();
         let (gpus, gpus_from) =
             if is_open { (None, LimitSource::Default) } else { (gpus, gpus_from) };
-        let priority = value_for(rules, user, |rule| rule.priority).unwrap_or(priority);
+        let priority = value_for(rules, (None, user), |rule| rule.priority).unwrap_or(priority);
         LimitView {
             user: user.to_owned(),
             gpus,
@@ -99,8 +99,9 @@ pub(crate) fn views(rules: &UserRules, founders: &BTreeMap<String, u32>) -> Vec<
             priority,
             priority_from,
             share: own.share,
-            max_priority: value_for(rules, user, |rule| rule.max_priority),
-            max_time_secs: max_time_secs(rules, user),
+            max_priority: value_for(rules, (None, user), |rule| rule.max_priority),
+            max_time_secs: max_time_secs(rules, (None, user)),
+            max_grace_secs: value_for(rules, (None, user), |rule| rule.max_grace_secs),
             members: own.members.into_iter().collect(),
         }
     };

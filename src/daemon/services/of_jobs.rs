@@ -10,8 +10,12 @@ use tokio::net::TcpListener;
 
 use super::Services;
 use crate::api::ApiError;
+use crate::clock;
+use crate::core::service::Version;
 use crate::daemon::executor::launch::services::Roles;
-use crate::model::service_call::{Claim, Purpose};
+use crate::model::service::ServiceState;
+use crate::model::service_call::{Ask, Claim, Pass, Purpose};
+use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::proxy::{self, Audience, Upstream};
@@ -20,6 +24,10 @@ use crate::wire::stream::{TaskStream, pipe};
 
 /// An outgoing connection may have got the port while the daemon was restarted.
 const BIND_AGAIN: Duration = Duration::from_secs(1);
+
+/// How long a task waits with its GPUs for a service to get others, and how often it looks.
+const PLACED_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 struct OfJob {
     services: Services,
@@ -38,6 +46,35 @@ impl Upstream for OfJob {
 }
 
 impl Services {
+    /// Has a replica of a service started, unless one runs. Returns why a caller has to wait. If
+    /// the service fails or is gone, the caller may start, and hears that with its first request.
+    pub(super) async fn wake(&self, pass: Signed<Pass>) -> Option<String> {
+        let (owner, name) = pass.value().service.clone();
+        let current = || self.catalog.borrow().current(&owner, &name).cloned();
+        let is_unplaced = |Version { listing, .. }: &Version| {
+            matches!(listing.state, ServiceState::Idle | ServiceState::Waiting)
+                && listing.service.failure.is_none()
+        };
+        if current().is_none_or(|it| !it.is_fresh(clock::now())) {
+            self.refresh().await;
+        }
+        let by = Claim::Job(pass);
+        let version = current().filter(|it| is_unplaced(it) && self.may_call(&by, it))?;
+        let placed = async {
+            // The home counts this stream as a connection that waits.
+            let asked = Ask::Await { job: version.listing.job, by };
+            let waiting = self.ask(version.home, &asked).await;
+            while waiting.is_ok() && current().as_ref().is_some_and(is_unplaced) {
+                tokio::time::sleep(LOOK_AGAIN).await;
+                let _ = self.exchange(version.home).await;
+            }
+        };
+        tokio::time::timeout(PLACED_WITHIN, placed).await.err()?;
+        Some(format!(
+            "the job calls {name}, which gets its GPUs first: see `gpuvine services`, or use -G0"
+        ))
+    }
+
     /// Passes on the connections of a task. Runs until it is dropped.
     pub(super) async fn answer_job(&self, task: TaskId, roles: &Roles) {
         let serve = async |number: usize| loop {

@@ -165,7 +165,11 @@ impl JobFeed {
         let (now, count) = (clock::now(), *self.changes.borrow());
         let changes = self.inbox.ask(|reply| Request::ChangedJobs { all, reply }).await?;
         let Changes { ids, jobs } = changes;
-        let listed = move || jobs.iter().map(|(job, secs)| ListedJob::of(job, *secs)).collect();
+        let listed = move || {
+            jobs.iter()
+                .map(|(job, secs, origin)| ListedJob::with_origin(job, *secs, *origin))
+                .collect()
+        };
         let is_whole = ids.is_none();
         list.apply(ids, spawn::blocking(listed).await.ok()?);
         list.seen = count;

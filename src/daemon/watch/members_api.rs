@@ -29,6 +29,9 @@ pub(crate) const USAGE: &str = "/v1/member/usage";
 /// The route for what jobs have left on the disk of a node.
 pub(crate) const DISK: &str = "/v1/member/disk";
 
+/// The route at which the controller says what a new job would get.
+pub(crate) const PREDICTION: &str = "/v1/member/prediction";
+
 /// The routes for the members that are long gone, and for copies of the usage of other nodes.
 pub(crate) const ABSENT: &str = "/v1/member/absent";
 pub(crate) const USAGE_COPY: &str = "/v1/member/usage-copy";

@@ -33,6 +33,12 @@ pub(crate) enum Feature {
     Pairs,
     /// It lets preemptible tasks give way.
     Preemption,
+    /// As a home, it ends the services and the waiting jobs of an expelled machine.
+    Departures,
+    /// It shortens the grace of a task to the cap of an admin.
+    GraceCaps,
+    /// It says whether it would start a task, without starting it.
+    Preflight,
     /// It knows all rules of the queue, not only the limit and the priority of a user.
     QueueRules,
     /// It runs replicas of services, and tasks that call services.
@@ -64,6 +70,9 @@ impl Report {
             Feature::SharedGpus => self.shares_gpus,
             Feature::Steps => self.runs_steps,
             Feature::Terminals => self.gives_terminals,
+            Feature::Departures | Feature::GraceCaps | Feature::Preflight => {
+                Release::of(&self.software) > Release::V0_2
+            }
             Feature::Pages
             | Feature::Pairs
             | Feature::Preemption

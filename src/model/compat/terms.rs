@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::model::cbor::is_default;
+use crate::model::id::NodeId;
 
 /// The encoding of the terms of a request, or of a lease.
 #[derive(
@@ -20,7 +21,24 @@ pub struct Terms {
     #[serde(skip_serializing_if = "is_default")]
     pub is_element: bool,
     #[serde(skip_serializing_if = "is_default")]
+    pub is_replica: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub checked: Option<CheckedNodes>,
+    #[serde(skip_serializing_if = "is_default")]
     pub protected_secs: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub gives_way: bool,
+}
+
+/// A checksum of the nodes that would start a job. The default stands for no node.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct CheckedNodes(u16);
+
+impl CheckedNodes {
+    pub(crate) fn of(nodes: impl Iterator<Item = NodeId>) -> Self {
+        let parts = nodes.map(|node| u16::from_le_bytes([node.0[0], node.0[1]]));
+        Self(parts.fold(0, u16::wrapping_add).max(1))
+    }
 }

@@ -172,8 +172,13 @@ fn drains_and_loans_are_written_and_read_as_ever() {
 
 #[test]
 fn terms_are_written_as_ever() {
-    let request =
-        RequestTerms { grace_secs: Some(1), ran_secs: 2, waited_mins: 3, is_element: true };
+    let request = RequestTerms {
+        grace_secs: Some(1),
+        ran_secs: 2,
+        waited_mins: 3,
+        is_element: true,
+        ..RequestTerms::default()
+    };
     let bytes = b"\xa4\x6agrace_secs\x01\x68ran_secs\x02\x6bwaited_mins\x03\x6ais_element\xf5";
     assert_eq!(encode(&Terms::from(request)), bytes);
     let lease = LeaseTerms { grace_secs: Some(1), protected_secs: 2, gives_way: true };

@@ -31,19 +31,4 @@ impl Report {
         let is_proven = account_on.is_none_or(|node| node == self.node);
         self.loan().is_some_and(|loan| !is_proven || loan.owner != user)
     }
-
-    /// Whether its owner has taken it back from this user.
-    pub(crate) fn is_closed_to(&self, account_on: Option<NodeId>, user: &str) -> bool {
-        self.loan().is_some_and(|loan| !loan.is_open) && self.is_borrowed_by(account_on, user)
-    }
-
-    /// Whether a job of this user may run there at some time.
-    pub(crate) fn admits(
-        &self,
-        account_on: Option<NodeId>,
-        user: &str,
-        is_preemptible: bool,
-    ) -> bool {
-        self.allows(account_on, user) && (is_preemptible || !self.is_borrowed_by(account_on, user))
-    }
 }

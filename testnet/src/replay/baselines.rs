@@ -2,11 +2,15 @@
 //! the fullest nodes that have room.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::f64::consts::LN_2;
 
 use gpuvine::core::scheduler::queue::GPU_SECS;
 use gpuvine::model::time::Duration;
 
 use super::trace::Job;
+
+/// The default of Slurm's `PriorityDecayHalfLife`.
+const HALF_LIFE_SECS: f64 = 7.0 * 86_400.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
@@ -35,8 +39,9 @@ pub(super) fn replay(jobs: &[Job], nodes: &[u32], order: Order) -> Vec<Duration>
         let next = [coming.peek().map(|it| it.1.submitted), running.first().map(|it| it.0)];
         let Some(now) = next.into_iter().flatten().min() else { return waits };
         let secs = (now - std::mem::replace(&mut before, now)).as_secs_f64();
-        let kept = (31.0_f64 / 32.0).powf(secs / 3_600.0);
-        users.values_mut().for_each(|it| it.secs = it.secs * kept + secs * f64::from(it.gpus));
+        let kept = 0.5_f64.powf(secs / HALF_LIFE_SECS);
+        let added = (1.0 - kept) * HALF_LIFE_SECS / LN_2;
+        users.values_mut().for_each(|it| it.secs = it.secs * kept + added * f64::from(it.gpus));
         for (_, index, nodes) in running.extract_if(..(now, usize::MAX, Vec::new()), |_| true) {
             nodes.into_iter().for_each(|node| free[node] += jobs[index].gpus_per_node());
             users.entry(&jobs[index].user).or_default().gpus -= jobs[index].gpus;

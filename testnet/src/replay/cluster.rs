@@ -71,6 +71,8 @@ pub(super) fn replay(
     bar: &ProgressBar,
 ) -> Result<(Vec<Duration>, u32), String> {
     let mut cluster = Cluster::new(jobs, nodes);
+    cluster.run_controller();
+    cluster.controller.be_terse();
     while let Some((at, event)) = cluster.agenda.first().copied() {
         cluster.now = at.min(cluster.now + LOOK_EVERY);
         let now = Instant::ZERO + cluster.now;
@@ -143,6 +145,8 @@ impl<'a> Cluster<'a> {
             Event::End(index) => {
                 self.change_leases(index, |lease| *lease = None);
                 let progress = &mut self.progress[index];
+                let nodes = progress.nodes.iter().map(|node| self.reports[*node].node);
+                self.inputs.extend(nodes.map(Input::FleetChanged));
                 if !std::mem::take(&mut progress.gives_way) {
                     return bar.inc(1);
                 }
@@ -257,6 +261,8 @@ impl<'a> Cluster<'a> {
         self.change_leases(index, |lease| {
             lease.iter_mut().flat_map(|it| &mut it.submitter).for_each(|it| change(&mut it.terms));
         });
+        let first = self.progress[index].nodes.first();
+        self.inputs.extend(first.map(|node| Input::FleetChanged(self.reports[*node].node)));
     }
 
     fn change_leases(&mut self, index: usize, change: impl Fn(&mut Option<LeaseView>)) {
@@ -266,9 +272,6 @@ impl<'a> Cluster<'a> {
                 .filter(|it| it.as_ref().is_some_and(|it| index_of(it.job) == index))
                 .for_each(&change);
         }
-        // The controller sees all reports each time.
-        let first = self.progress[index].nodes.first();
-        self.inputs.extend(first.map(|node| Input::FleetChanged(self.reports[*node].node)));
     }
 
     /// Begins the next report of a node.

@@ -37,7 +37,9 @@ fn spreadsheets_save_the_same_jobs() {
     let wide = wide.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let latin = CLEAN.replace("7200", "\"7,200\"").chars().map(|it| it as u8).collect();
     let titled = format!("Jobs of September,,,\n\n{CLEAN}").into_bytes();
-    for bytes in [german.as_bytes().to_vec(), wide, latin, titled] {
+    let renamed = CLEAN.replace("user", "UserName").into_bytes();
+    let commented = format!("{CLEAN}# Left out, for now\n#5,5,1,ada\n").into_bytes();
+    for bytes in [german.as_bytes().to_vec(), wide, latin, titled, renamed, commented] {
         assert_eq!(jobs(&bytes), jobs(CLEAN.as_bytes()));
     }
 }
@@ -47,6 +49,20 @@ fn a_bad_row_is_named_by_its_line() {
     for row in ["1,-5,1,a", "1,NaN,1,a", "1,5,1.5,a", "1,,1,a", "1,5", "1,5,5,1,a", "1,1e12,1,a"] {
         let why = trace::parse(format!("{CLEAN}\n{row}\n").as_bytes()).unwrap_err();
         assert!(why.starts_with("line 6: "), "{row}: {why}");
+    }
+}
+
+#[test]
+fn what_a_spreadsheet_has_changed_is_refused_with_the_cause() {
+    for (rows, cause) in [
+        ("46266.25,60,1,a\n46267.5,60,1,a", "line 2: 46266.25 looks like a spreadsheet's day"),
+        ("0,0.0417,1,a", "line 2: elapsed is `0.0417`, which looks like days"),
+        ("0,60,1,a\n#DIV/0!,60,1,a", "line 3: submit is `#DIV/0!`"),
+        ("#####,60,1,a", "line 2: submit is `#####`"),
+        ("0,60,1,#N/A", "line 2: user is `#N/A`"),
+    ] {
+        let why = trace::parse(format!("Submit,Elapsed,GPUs,User\n{rows}").as_bytes()).unwrap_err();
+        assert!(why.starts_with(cause), "{why}");
     }
 }
 
@@ -64,4 +80,42 @@ fn sacct_counts_jobs_with_gpus_but_not_their_steps() {
     let [job] = &jobs[..] else { panic!("{jobs:?}") };
     assert_eq!((job.gpus, left_out), (2, 2));
     assert_eq!(secs(&[job.runs, job.limit.unwrap(), job.waited.unwrap()]), [86_405, 172_800, 600]);
+}
+
+/// The waits on one node with 8 GPUs.
+fn waits_of(rows: &str, are_preemptible: bool) -> Vec<u64> {
+    let mut jobs =
+        trace::parse(format!("submit_s,duration_s,gpus,user {rows}").replace(' ', "\n").as_bytes())
+            .unwrap()
+            .0;
+    jobs.iter_mut().for_each(|job| (job.nodes, job.is_preemptible) = (1, are_preemptible));
+    secs(&cluster::replay(&jobs, &[8], &ProgressBar::hidden()).unwrap().0)
+}
+
+#[test]
+fn an_old_backlog_does_not_end_the_fair_share() {
+    for (backlog, submitted) in [(4, 140_400), (12, 8 * 144_000 - 3_600)] {
+        let rows = format!("{}{submitted},600,1,bob", "0,144000,8,ada ".repeat(backlog));
+        assert_eq!(waits_of(&rows, false)[backlog], 3_600);
+    }
+}
+
+#[test]
+fn no_gpu_stays_empty_beside_a_task_that_has_run_for_days() {
+    for submitted in [133_200, 8 * 86_400] {
+        let rows = format!("0,864000,1,ada 60,3600,8,bob {submitted},600,1,cyd");
+        assert_eq!(waits_of(&rows, false), [0, 863_940, 0]);
+    }
+}
+
+#[test]
+fn a_young_task_does_not_make_a_large_job_go_first() {
+    let rows = "0,72000,1,ada 60,172800,8,ada 71000,3000,1,bob 72060,600,1,cyd";
+    assert_eq!(waits_of(rows, false), [0, 73_940, 0, 0]);
+}
+
+#[test]
+fn a_job_that_has_given_way_does_not_wait_for_the_end_of_a_long_one() {
+    let waits = waits_of("0,86400,8,ada 82800,108000,1,bob", true);
+    assert!(waits[0] < 25 * 60 && waits[1] < 65 * 60, "{waits:?}");
 }

@@ -1,6 +1,7 @@
 //! Reads the jobs of a cluster from CSV, as spreadsheets save it, or from `sacct --parsable2`.
 
 use std::io::Read as _;
+use std::ops::Range;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -18,6 +19,14 @@ const SPAN_MAX: Duration = Duration::from_hours(10 * 366 * 24);
 const SUBMITTED: &[&str] = &["submit_s", "eligible", "submit"];
 const RUNS: &[&str] = &["duration_s", "elapsedraw", "elapsed"];
 const GPUS: &[&str] = &["gpus", "alloctres", "reqtres", "allocgres", "reqgres"];
+const USER: &[&str] =
+    &["user", "username", "user_name", "user name", "owner", "login", "uid", "userid", "user_id"];
+
+/// The user of all jobs in a file without users.
+pub(super) const NO_USER: &str = "all";
+
+/// The numbers with which spreadsheets store the days of this century.
+const DAY_NUMBERS: Range<u64> = 36_526..73_051;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Job {
@@ -77,7 +86,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Vec<Job>, usize), String> {
         let empty = |at: u64| text.bytes().skip(at as usize).take_while(|it| *it == b'\n').count();
         let line = cells.position().map_or(0, |at| at.line() + empty(at.byte()) as u64);
         let at_line = |why: String| format!("line {line}: {why}");
-        if line < first || !is_row(cells.as_slice()) {
+        let has_error = cells.len() > 1 && is_formula_error(&cells[0]);
+        if line < first || !has_error && !is_row(cells.as_slice()) {
             continue;
         }
         if names.is_empty() {
@@ -94,10 +104,29 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Vec<Job>, usize), String> {
     Ok((from_zero(jobs)?, left_out))
 }
 
+/// Whether a spreadsheet has saved `#DIV/0!`, `#N/A`, `###` or the like in place of a value.
+fn is_formula_error(cell: &str) -> bool {
+    let Some(name) = cell.strip_prefix('#') else { return false };
+    let is_plain = |letter: char| letter.is_lowercase() || letter == ' ';
+    name.starts_with(|first: char| first.is_uppercase() || "#¡¿".contains(first))
+        && !name.contains(is_plain)
+}
+
 fn from_zero(mut jobs: Vec<Job>) -> Result<Vec<Job>, String> {
     jobs.sort_by_key(|job| job.submitted);
     let Job { submitted: zero, line, .. } =
         *jobs.first().ok_or("it has no job that ran on GPUs")?;
+    let is_day = |job: &Job| {
+        DAY_NUMBERS.contains(&job.submitted.as_secs())
+            && (job.submitted - zero).as_secs() <= SPAN_MAX.as_secs() / 86_400
+    };
+    if jobs.len() > 1 && jobs.iter().all(is_day) {
+        return Err(format!(
+            "line {line}: {} looks like a spreadsheet's day number; format the column as \
+             2026-09-01 08:00:00, or as seconds from 0",
+            zero.as_secs_f64()
+        ));
+    }
     for job in &mut jobs {
         job.submitted -= zero;
         if job.submitted.max(job.runs) > SPAN_MAX {
@@ -167,7 +196,7 @@ impl Row<'_> {
         if cells < named || self.cells.iter().skip(self.names.len()).any(|it| !it.is_empty()) {
             return Err(format!("it has {cells} cells, but there are {named} columns"));
         }
-        if self.cell(&["user"]).is_some_and(|(_, user)| user.contains('\n')) {
+        if self.cell(USER).is_some_and(|(_, user)| user.contains('\n')) {
             return Err("a quote is not closed".into());
         }
         let mut needed = [SUBMITTED[0], RUNS[0], GPUS[0]].into_iter();
@@ -186,11 +215,20 @@ impl Row<'_> {
         let runs = self.value(RUNS, "seconds, or a duration such as 1-02:30:00", |it| {
             self.seconds(it).or_else(|| elapsed(it))
         })?;
+        if let Some(("elapsed", cell)) = self.cell(RUNS)
+            && runs.is_some_and(|runs| !runs.is_zero() && runs.as_secs() == 0)
+        {
+            return Err(format!(
+                "elapsed is `{cell}`, which looks like days; format it as [h]:mm:ss"
+            ));
+        }
         let runs = runs.or_else(|| end?.checked_sub(start?)).unwrap_or_default();
         let gpus = self.value(GPUS, "a whole number", |it| self.gpus(it))?.unwrap_or(0);
         let in_minutes = || self.seconds(self.cell(&["timelimitraw"])?.1)?.checked_mul(60);
+        let user =
+            self.value(USER, "a name", |it| (!is_formula_error(it)).then(|| printable(it)))?;
         let job = Job {
-            user: shorten(printable(self.cell(&["user", "uid"]).map_or("all", |it| it.1)), 64),
+            user: shorten(user.unwrap_or_else(|| NO_USER.into()), 64),
             limit: self.cell(&["timelimit"]).and_then(|it| elapsed(it.1)).or_else(in_minutes),
             waited: start.map(|start| start.saturating_sub(submitted)),
             submitted,

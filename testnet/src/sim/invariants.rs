@@ -7,6 +7,7 @@ mod directory_only_newer;
 mod elements_run_once;
 mod gangs_run_together;
 mod grant_used_once;
+mod grants_have_no_obstacle;
 mod jobs_survive;
 mod no_belief_kills;
 mod no_second_run;
@@ -30,7 +31,7 @@ use gpuvine::core::jobs::JobRecord;
 use gpuvine::core::node::Node;
 use gpuvine::model::array::Batch;
 use gpuvine::model::grant::Grant;
-use gpuvine::model::id::{JobId, NodeId};
+use gpuvine::model::id::{GpuUuid, JobId, NodeId};
 use gpuvine::model::notify::NotifyEvent;
 use gpuvine::model::report::Gpu;
 use gpuvine::model::request::Need;
@@ -58,6 +59,8 @@ pub(crate) enum Fact<'a> {
     CutOff { task: TaskId },
     /// A machine's disk, including its identity, is copied to another machine.
     Copied { original: usize, copy: usize },
+    /// An admin has expelled a machine that has vanished.
+    Expelled { node: NodeId },
     /// A job's record was deleted from a disk because its home no longer needs it.
     Forgotten { machine: usize, job: JobId },
     /// A home ends a replica of the version `job`, which has so many open connections.
@@ -92,6 +95,8 @@ pub(crate) enum Fact<'a> {
     Recalled { machine: usize, node: &'a Node },
     /// A user releases a held job.
     Released { job: JobId },
+    /// An admin has reserved a GPU for a user without jobs.
+    Reserved { gpu: &'a GpuUuid, until: Instant },
     /// A task's process has started.
     Started { machine: usize, task: TaskId, gpus: &'a [&'a Gpu], share_bytes: Option<u64> },
     /// A task is told to give way.
@@ -139,6 +144,7 @@ impl Checks {
             ("elements_run_once", Box::new(elements_run_once::Rule::default())),
             ("gangs_run_together", Box::new(gangs_run_together::Rule::default())),
             ("grant_used_once", Box::new(grant_used_once::Rule::default())),
+            ("grants_have_no_obstacle", Box::new(grants_have_no_obstacle::Rule::default())),
             ("jobs_survive", Box::new(jobs_survive::Rule::default())),
             ("no_belief_kills", Box::new(no_belief_kills::Rule::default())),
             // If both are broken, report this one.

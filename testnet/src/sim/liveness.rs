@@ -184,13 +184,15 @@ impl World {
 
     /// Whether a job is held, waits for a stranded job, or depends on machines that were removed:
     /// it was placed there and its home keeps trying to reach it, only they have the GPUs that it
-    /// needs, or most of its holders were removed before they could be replaced.
+    /// needs, or most of its holders were removed before they could be replaced. An expulsion ends
+    /// the jobs that were placed on a machine, or were submitted there and still wait.
     pub(super) fn is_stranded(&self, job: &JobRecord) -> bool {
         let nodes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
         let mut batches = nodes.flat_map(|node| node.jobs().batches(job.spec.id));
         if batches.any(|batch| self.is_stranded(batch)) {
             return true;
         }
+        let is_expelled = |node| self.decisions.expelled.contains(&node);
         let gone = |node| !self.present().any(|(_, machine)| machine.id == node);
         if job.copy_of.is_some() {
             let nodes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
@@ -210,8 +212,11 @@ impl World {
         match &job.state {
             // They start again or end when their task has ended itself.
             JobState::Starting { .. } | JobState::Running { .. } if leaves_lost_nodes(job) => false,
-            JobState::Starting { grant } => gone(grant.node),
-            JobState::Running { place, connected: false, .. } => gone(place.node),
+            JobState::Starting { grant } => gone(grant.node) && !is_expelled(grant.node),
+            JobState::Running { place, connected: false, .. } => {
+                gone(place.node) && !is_expelled(place.node)
+            }
+            JobState::Waiting { .. } if job.spec.origin.is_some_and(is_expelled) => false,
             JobState::Waiting { .. } => {
                 let mut homes = self.present().filter_map(|(_, machine)| machine.node.as_ref());
                 let home = homes.find(|node| {

@@ -77,6 +77,10 @@ pub(crate) enum Fault {
     Preempt,
     /// One daemon or all get so little processor time that their work piles up.
     Overload,
+    /// An admin expels the machines that vanish.
+    Expel,
+    /// An admin has reserved a GPU for somebody else until the faults end.
+    Reserve,
 }
 
 impl Fault {
@@ -94,6 +98,8 @@ impl Fault {
                 | Self::Torn
                 | Self::Prune
                 | Self::Notify
+                | Self::Expel
+                | Self::Reserve
         )
     }
 
@@ -241,6 +247,8 @@ impl Options {
         drawn.extend((!seed.is_multiple_of(4)).then_some(Fault::Notify));
         drawn.extend((seed % 3 == 2).then_some(Fault::Preempt));
         drawn.extend((seed % 7 < 2).then_some(Fault::Overload));
+        drawn.extend((seed % 11 < 7).then_some(Fault::Expel));
+        drawn.extend((seed % 13 < 3).then_some(Fault::Reserve));
         let mut faults = wishes.faults.clone().unwrap_or(Faults(drawn));
         let is_open = faults.has(Fault::Sleep) && wishes.nodes.is_none() && wishes.gpus.is_none();
         let fits = |mesh: &Mesh| !wishes.services || !matches!(mesh, Mesh::Lab | Mesh::Slurm);

@@ -72,6 +72,8 @@ pub(crate) enum Sabotage {
     HideSessions,
     /// Homes are not told that connections wait.
     IgnoreCallers,
+    /// Daemons hear of no reservation and no expulsion.
+    IgnoreAdmins,
 }
 
 #[cfg(test)]
@@ -200,6 +202,17 @@ mod tests {
     #[test]
     fn priorities_that_are_ignored_are_seen() {
         caught_from(31, Sabotage::ForgetPriorities, "queue_keeps_order", "none");
+    }
+
+    #[test]
+    fn a_grant_of_a_reserved_gpu_is_seen() {
+        caught(Sabotage::IgnoreAdmins, "grants_have_no_obstacle", "reserve");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_job_that_outlasts_an_expulsion_is_seen() {
+        caught(Sabotage::IgnoreAdmins, "comes_to_rest", "vanish,expel");
     }
 
     #[test]

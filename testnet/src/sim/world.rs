@@ -3,6 +3,7 @@
 //! It runs the same core as the daemon. What the daemon does around the core (streams, supervisors,
 //! the disk) is simulated here. An event is a function that is called later, by [`World::step`].
 
+mod admins;
 mod contact;
 mod doubles;
 mod effects;
@@ -98,6 +99,7 @@ pub(crate) struct World {
     /// The jobs of which a notification has arrived, and whether it was that of the start.
     pub(crate) notified: BTreeSet<(JobId, bool)>,
     pub(crate) checks: Checks,
+    pub(crate) decisions: admins::Decisions,
     pub(crate) trace: Trace,
     pub(crate) sabotage: Option<Sabotage>,
     pub(crate) striking: bool,
@@ -136,6 +138,7 @@ impl World {
             receiver_is_down: false,
             notified: BTreeSet::new(),
             checks: Checks::new(),
+            decisions: admins::Decisions::default(),
             trace: Trace::new(keep_trace),
             sabotage: None,
             striking: false,

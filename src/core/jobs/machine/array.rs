@@ -269,7 +269,7 @@ impl Jobs {
     }
 
     /// Ends an array if none of its elements is left.
-    fn finish_array(&mut self, array: JobId, at: WallTime, out: &mut Outbox<Effect>) {
+    pub(super) fn finish_array(&mut self, array: JobId, at: WallTime, out: &mut Outbox<Effect>) {
         let has_live = self.batches.live(array).next().is_some();
         let Some(entry) = self.jobs.get_mut(&array).filter(|entry| !entry.record.state.is_ended())
         else {

@@ -269,13 +269,15 @@ impl Entry {
     /// Forgets what was known of the task of the attempt before.
     pub(super) fn forget_attempt(&mut self) {
         (self.asked, self.preparing, self.standing) = (None, None, None);
+        (self.checked, self.to_check) = Default::default();
         (self.offer_unanswered, self.awaits_question, self.node_is_down) = (false, false, false);
     }
 
     /// What the controller has to know about the job.
     pub(super) fn request(&self, me: NodeId, now: Instant) -> ResourceRequest {
         let spec = &self.record.spec;
-        let terms = self.record.terms(now.since(self.first_request.unwrap_or(now))).into();
+        let checked = if self.to_check.is_empty() { self.checked } else { Default::default() };
+        let terms = self.record.terms(now.since(self.first_request.unwrap_or(now)), checked).into();
         let submitter = spec.submitter().unwrap_or_else(|| Submitter::new(me, spec.in_mesh));
         let limit = spec.task.as_ref().and_then(|task| task.time_limit);
         ResourceRequest {

@@ -1,5 +1,6 @@
 //! Adds replicas to the array of a service. `core/service` decides how many.
 
+use super::update::set_time_limit;
 use super::{Effect, Entry, Input, Jobs};
 use crate::core::jobs::{JobRecord, JobState};
 use crate::model::array::{ELEMENTS_MAX, Indexes, Tries};
@@ -13,7 +14,13 @@ use crate::model::time::Instant;
 impl Input {
     /// Allows a version no further replica, also under a later home.
     pub(crate) fn seal(job: JobId, service: &Service) -> Self {
-        let steering = Steering { service: service.clone(), waiting: 0, priority: 0, renews: true };
+        let steering = Steering {
+            service: service.clone(),
+            waiting: 0,
+            priority: 0,
+            time_limit_secs: None,
+            renews: true,
+        };
         let steering = Some(Box::new(steering));
         Self::Update(job, JobChange { steering, at_once: Some(0), ..JobChange::default() }.into())
     }
@@ -37,7 +44,7 @@ impl Jobs {
         now: Instant,
         out: &mut Outbox<Effect>,
     ) {
-        let Steering { service, waiting, priority, renews } = steering;
+        let Steering { service, waiting, priority, time_limit_secs, renews } = steering;
         let Some(entry) = self.jobs.get_mut(&job) else { return };
         if let Some(known) = entry.record.spec.service_mut().filter(|known| **known != service) {
             *known = service;
@@ -54,6 +61,7 @@ impl Jobs {
             let Some(mut replica) = self.next_replica(job) else { return };
             let id = replica.spec.id;
             replica.spec.priority = priority;
+            set_time_limit(&mut replica.spec, time_limit_secs);
             replica.state = JobState::Waiting { reason: WaitReason::NoController };
             self.insert(Entry::new(replica));
             self.request(id, now, out);

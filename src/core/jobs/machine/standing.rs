@@ -1,11 +1,12 @@
 //! Keeps what the controller says about a waiting job besides its reason, for users.
 
 use super::{Effect, Entry, Jobs};
+use crate::model::gang::NODES_MAX;
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
 use crate::model::report::{clip, fits};
 use crate::model::task::AttemptId;
-use crate::model::terms::Standing;
+use crate::model::terms::{CheckedNodes, Standing};
 use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, WallTime};
 
@@ -39,8 +40,17 @@ impl Jobs {
             reserved: reserved.cloned().collect(),
             reserved_at: told.reserved.first().map(|_| before.reserved_at.unwrap_or(at)),
             note: printable(&clip(&told.note)),
+            ..Standing::default()
         };
-        out.extend((standing != before).then_some(Effect::Changed(attempt.job)));
+        let has_check = !told.to_check.is_empty();
+        if has_check {
+            entry.checked = CheckedNodes::of(told.to_check.iter().copied());
+        } else if told.reserved.is_empty() || !entry.to_check.is_empty() {
+            // The answers are incomplete, or would be old when jobs give way the next time.
+            entry.checked = CheckedNodes::default();
+        }
+        entry.to_check = told.to_check.iter().copied().take(NODES_MAX as usize).collect();
+        out.extend((standing != before || has_check).then_some(Effect::Changed(attempt.job)));
         entry.standing = (standing != Standing::default()).then(|| (Box::new(standing), now));
     }
 }

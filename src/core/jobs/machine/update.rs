@@ -1,6 +1,5 @@
 //! Changes the time limit, the priority and the name of a job that has not ended.
 
-use super::Input;
 use super::{Effect, Jobs};
 use crate::core::jobs::{JobSpec, JobState};
 use crate::model::change::JobChange;
@@ -29,14 +28,6 @@ impl Jobs {
     #[doc(hidden)]
     pub fn other_home(&self, job: JobId) -> Option<NodeId> {
         Some(self.find(job)?.copy_of?.node)
-    }
-
-    /// Binds a waiting job to another node. The returned input stores that, and asks again.
-    pub(crate) fn rebind(&mut self, job: JobId, node: NodeId) -> Option<Input> {
-        let spec = &mut self.jobs.get_mut(&job).filter(|it| !it.unconfirmed)?.record.spec;
-        spec.need.node = Some(node);
-        let change = JobChange { priority: Some(spec.priority), ..JobChange::default() };
-        Some(Input::Update(job, Box::new(change)))
     }
 
     /// Changes a job. One that waits keeps its place in the queue. Tasks that run are not told.
@@ -88,10 +79,8 @@ fn apply(change: JobChange, spec: &mut JobSpec) {
         array.at_once = Some(at_once).filter(|at_once| *at_once > 0);
     }
     let limit = time_limit_secs.map(|secs| Some(secs).filter(|secs| *secs > 0));
-    if let (Some(task), Some(limit)) = (&mut spec.task, limit) {
-        let warning = task.time_limit.and_then(|before| before.warning);
-        let time_limit = limit.map(|secs| TimeLimit { secs, warning });
-        *task = TaskSpec { time_limit, ..TaskSpec::clone(task) }.into();
+    if let Some(secs) = limit {
+        set_time_limit(spec, secs);
     }
     let details = spec.details_mut();
     details.time_limit_secs = limit.unwrap_or(details.time_limit_secs);
@@ -99,5 +88,13 @@ fn apply(change: JobChange, spec: &mut JobSpec) {
     details.max_rss_bytes = max_rss_bytes.or(details.max_rss_bytes);
     if let Some(steps) = steps {
         details.steps = steps;
+    }
+}
+
+pub(super) fn set_time_limit(spec: &mut JobSpec, secs: Option<u64>) {
+    if let Some(task) = spec.task.as_mut().filter(|it| it.time_limit.map(|it| it.secs) != secs) {
+        let warning = task.time_limit.and_then(|before| before.warning);
+        let time_limit = secs.map(|secs| TimeLimit { secs, warning });
+        *task = TaskSpec { time_limit, ..TaskSpec::clone(task) }.into();
     }
 }

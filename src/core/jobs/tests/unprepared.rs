@@ -86,3 +86,25 @@ fn a_restarted_home_lets_a_job_go_on() {
     home.end(1, problem());
     assert_eq!(requests(&home.pass(Duration::from_secs(1))), [attempt(2)]);
 }
+
+#[test]
+#[cfg(feature = "daemon")]
+fn a_node_is_avoided_exactly_as_long_as_it_would_refuse() {
+    let command = TaskSpec { chdir: Some(b"/data".to_vec().into()), ..TaskSpec::default() };
+    let mut home = Home::with(JobSpec { task: Some(command.into()), ..super::spec() });
+    let refusal = Refusal::CannotStart { why: "port 8000 is in use".into(), elsewhere: true };
+    home.hear(Message::Granted(grant(1)));
+    home.handle(Input::Refused { task: task(1), refusal: refusal.clone() });
+    let answer = |home: &mut Home, refusal| {
+        let mut out = Outbox::new();
+        home.jobs.on_preflight((grant(2).value().clone(), refusal), (home.now, AT), &mut out);
+        out.drain().collect::<Vec<_>>()
+    };
+    for _ in 0..60 {
+        home.pass(Duration::from_secs(2));
+        assert_eq!(home.jobs.preflights(attempt(1).job), [(node(NODE), true)]);
+        assert!(answer(&mut home, Some(refusal.clone())).is_empty());
+    }
+    let effects = answer(&mut home, None);
+    assert_eq!((requests(&effects), avoided(&effects)), (vec![attempt(2)], Vec::new()));
+}

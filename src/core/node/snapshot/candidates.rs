@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{GpuStatus, JobSnapshot, NodeRef, NodeSnapshot, NodeStatus, Snapshot, as_text};
-use crate::core::policy::Realm;
-use crate::core::scheduler::placement::{
-    Closeness, closeness, could_fill, fits_always_on, matching,
-};
+use crate::core::scheduler::eligibility::is_spared;
+use crate::core::scheduler::placement::{Closeness, closeness, matching};
 use crate::model::cbor::is_default;
 use crate::model::id::JobId;
 use crate::model::machine_need::MachineNeed;
@@ -99,7 +97,7 @@ impl Snapshot {
     /// The nodes that could run a job with all their GPUs free and working, unless they refused it.
     /// Those come first that accept jobs and on which the fewest GPUs have to become free.
     pub fn candidates(&self, job: &JobSnapshot) -> Candidates {
-        let need = &job.need;
+        let (need, terms) = (&job.need, job.terms(self.me));
         let refused = |id| {
             let mut refusals = job.refusals.iter();
             refusals.any(|it| it.node.id == id && it.refusal.is_about_node())
@@ -108,13 +106,10 @@ impl Snapshot {
             let is_member = node.state != NodeStatus::Joining && !node.state.has_left();
             let report = node.report();
             let may = is_member && node.may_run_tasks && !refused(report.node);
-            let account_on = Some(self.me).filter(|_| job.realm != Realm::Mesh);
-            let is_preemptible = job.details().grace_secs.is_some();
-            may && report.admits(account_on, &job.owner, is_preemptible) && could_fill(need, report)
+            may && terms.could_run_on(report)
         });
-        let tasks = job.gang.as_ref().map_or(1, |gang| gang.tasks.len().max(1));
-        let is_enough = fits_always_on(need, tasks, could.clone().map(NodeSnapshot::report));
-        let could = could.filter(|node| !is_enough || !node.report().sleeps());
+        let has_servers = terms.has_servers(could.clone().map(NodeSnapshot::report));
+        let could = could.filter(|node| !has_servers || !is_spared(node.report()));
         let mut nearest: Vec<Candidate> = could.map(|node| node.candidate(need)).collect();
         nearest.sort_by_key(|it| {
             let missing = (need.gpus as usize).saturating_sub(it.free);

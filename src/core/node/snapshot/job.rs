@@ -3,15 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ArraySnapshot, ElementSnapshot, GangSnapshot, JobReason, NodeRef, NodeRefusal};
-use crate::core::jobs::{Blocked, EarlierAttempt, JobRecord, JobSpec, JobState, Place, Rejection};
+use crate::core::jobs::{EarlierAttempt, JobRecord, JobSpec, JobState, Place, Rejection};
 use crate::core::node::Node;
 use crate::core::policy::Realm;
+use crate::core::scheduler::eligibility::JobTerms;
 use crate::model::command_line::{CommandLine, Details};
-use crate::model::grant::Refusal;
 use crate::model::id::{Attempt, GpuUuid, JobId, NodeId};
 use crate::model::notify::Notifications;
 use crate::model::report::{Gpu, LeaseView, NodeState};
-use crate::model::request::{Need, WaitReason};
+use crate::model::request::Need;
 use crate::model::task::{Outcome, TaskId};
 use crate::model::time::{Instant, WallTime};
 
@@ -84,6 +84,17 @@ impl JobSnapshot {
     /// The options and the state that have no field here.
     pub(crate) fn details(&self) -> &Details {
         Details::of(self.command_line.as_ref())
+    }
+
+    /// Its terms, as the node `me` knows them.
+    pub(crate) fn terms(&self, me: NodeId) -> JobTerms<'_> {
+        JobTerms {
+            user: (Some(me).filter(|_| self.realm != Realm::Mesh), &self.owner),
+            need: &self.need,
+            nodes: self.gang.as_ref().map_or(1, |gang| gang.nodes as usize),
+            time_limit_secs: self.details().time_limit_secs,
+            is_preemptible: self.details().grace_secs.is_some(),
+        }
     }
 
     /// The job as it was at the end of an earlier attempt.
@@ -188,7 +199,9 @@ impl Node {
                 job.reason = self.reason_to_wait(record, job.only_on.clone(), now);
                 job.refusals = self.refusals(waiting.spec.id, now);
                 if job.array.as_ref().is_some_and(|array| array.running > 0) {
-                    job.reason = record.cancelled.then_some(JobReason::Cancelling);
+                    let of_next = job.reason.take().filter(JobReason::is_of_queue);
+                    let of_next = of_next.filter(|_| record.spec.service().is_none());
+                    job.reason = record.cancelled.then_some(JobReason::Cancelling).or(of_next);
                     job.state = JobStatus::Running;
                     job.started = record.progress.as_ref().and_then(|progress| progress.started);
                 }
@@ -286,6 +299,10 @@ impl Node {
         let installs = spec.task.as_ref().is_some_and(|task| task.needs_installation());
         // The tasks of a job over several nodes start again if one of them was refused too late.
         let may_restart = spec.detached || spec.may_restart() || installs || spec.gang.is_some();
+        let standing = self.standing(record);
+        // A batch has no command line of its own.
+        let line = spec.command_line.as_deref().cloned();
+        let line = line.or_else(|| standing.as_ref().map(|_| CommandLine::default()));
         JobSnapshot {
             task: record.task(),
             earlier: record.earlier.clone(),
@@ -302,9 +319,9 @@ impl Node {
             priority: spec.priority,
             only_on: spec.need.node.map(|node| self.node_ref(node, now)),
             directory: directory(spec),
-            command_line: spec.command_line.as_deref().cloned().map(|mut line| {
+            command_line: line.map(|mut line| {
                 line.details.held = record.held;
-                line.details.standing = self.jobs.standing(spec.id);
+                line.details.standing = standing;
                 line
             }),
             state: JobStatus::Waiting,
@@ -347,111 +364,6 @@ impl Node {
                 JobReason::TooManyAttempts { attempts, why }
             }
         }
-    }
-
-    fn blocked_reason(&self, blocked: &Blocked) -> JobReason {
-        match *blocked {
-            Blocked::After(job) => {
-                let name = self.jobs.find(job).map(|other| other.spec.name.clone());
-                JobReason::After { job, name: name.unwrap_or_default() }
-            }
-            Blocked::Held => JobReason::Held,
-            Blocked::NotBefore(at) => JobReason::NotBefore { at },
-            Blocked::NotStored => JobReason::NotStored,
-        }
-    }
-
-    /// Why a job or the next element of an array waits. `None` if it is about to be requested.
-    pub(super) fn reason_to_wait(
-        &self,
-        record: &JobRecord,
-        only_on: Option<NodeRef>,
-        now: Instant,
-    ) -> Option<JobReason> {
-        let array = record.spec.id;
-        let waiting = match self.waiting_batch(array) {
-            None if self.has_running_batch(array) => {
-                let limit = record.spec.array.as_ref()?.at_once?;
-                return Some(JobReason::AtOnce { limit });
-            }
-            batch => batch.unwrap_or(record),
-        };
-        let JobState::Waiting { reason } = &waiting.state else { return None };
-        let reason = self.wait_reason(waiting.spec.id, reason, only_on, now);
-        // The controller has answered for the batches before.
-        let has_started = record.progress.as_ref().is_some_and(|it| it.started.is_some());
-        let is_next = has_started && !self.election.is_vacant();
-        Some(reason).filter(|reason| !is_next || *reason != JobReason::NoController)
-    }
-
-    fn wait_reason(
-        &self,
-        job: JobId,
-        why: &WaitReason,
-        only_on: Option<NodeRef>,
-        now: Instant,
-    ) -> JobReason {
-        let missing = self.missing_majority(job);
-        if !missing.is_empty() {
-            let nodes = missing.into_iter().map(|node| self.node_ref(node, now)).collect();
-            return JobReason::NoMajority { nodes };
-        }
-        if let Some(blocked) = self.jobs.blocked(job) {
-            return self.blocked_reason(blocked);
-        }
-        if let Some(node) = only_on
-            && let Some(entry) = self.directory.get(node.id)
-        {
-            let report = entry.report();
-            if !entry.is_alive() {
-                return JobReason::NodeDown { node };
-            }
-            if let Some(why) = report.drained.clone() {
-                return JobReason::Drained { node, why };
-            }
-            if let Some(why) = report.disk_full.clone() {
-                return JobReason::DiskFull { node, why };
-            }
-        }
-        match *why {
-            WaitReason::Behind { user_limit: Some(limit), .. } => JobReason::UserLimit(limit),
-            WaitReason::Behind { ahead, user_limit: None } => JobReason::Behind { ahead },
-            WaitReason::Busy { matching, free, ahead, reserved } => {
-                let reserved = reserved.map(|node| self.node_ref(node, now));
-                JobReason::Busy { matching, free, ahead, reserved }
-            }
-            WaitReason::Full => JobReason::QueueFull,
-            WaitReason::NoController => JobReason::NoController,
-        }
-    }
-
-    /// The nodes that store a job's record and are gone, if the others cannot decide without them.
-    fn missing_majority(&self, job: JobId) -> Vec<NodeId> {
-        let Some(holders) = self.replicas.holders(self.jobs.stored_with(job)) else {
-            return Vec::new();
-        };
-        let is_alive =
-            |node: &NodeId| self.directory.get(*node).is_some_and(|entry| entry.is_alive());
-        let is_alone =
-            holders.nodes.len() == 2 && self.replicas.is_home(self.jobs.stored_with(job));
-        if is_alone || holders.agree(is_alive) {
-            return Vec::new();
-        }
-        holders.all().filter(|node| !is_alive(node)).collect()
-    }
-
-    fn refusals(&self, job: JobId, now: Instant) -> Vec<NodeRefusal> {
-        let refusals = self.jobs.refusals(job).map(|(node, refusal)| {
-            let full = self.disk_full(node).filter(|_| refusal == Refusal::NotServing);
-            let full = full.map(|why| Refusal::CannotStart { why, elsewhere: true });
-            NodeRefusal { node: self.node_ref(node, now), refusal: full.unwrap_or(refusal) }
-        });
-        refusals.collect()
-    }
-
-    /// Set if the node's disk is full.
-    fn disk_full(&self, node: NodeId) -> Option<String> {
-        self.directory.get(node)?.report().disk_full.clone()
     }
 
     fn unreachable(&self, record: &JobRecord, node: NodeRef, now: Instant) -> JobReason {

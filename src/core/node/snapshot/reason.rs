@@ -169,6 +169,11 @@ impl JobReason {
         has_failed || matches!(self, Self::TimeLimit { .. })
     }
 
+    /// Whether the controller has said this of a job in its queue.
+    pub(super) const fn is_of_queue(&self) -> bool {
+        matches!(self, Self::Behind { .. } | Self::Busy { .. } | Self::UserLimit(_))
+    }
+
     /// Set if a task uses more of a GPU than its share.
     pub(super) fn excess(lease: &LeaseView) -> Option<Self> {
         let (used_bytes, share_bytes) = (lease.excess_bytes?, lease.share_bytes?);

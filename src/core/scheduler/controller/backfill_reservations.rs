@@ -1,9 +1,9 @@
 //! Keeps GPUs for a waiting request, so that smaller ones cannot pass it for ever.
 //!
 //! That leaves GPUs empty, so a request gets them only if it can start soon: by the time limits of
-//! the tasks in its way, or compared with how long it has waited. A task is expected to run for as
-//! long again as it has, because the durations of jobs have a heavy tail (Harchol-Balter and
-//! Downey, 1997). Each need and each user has at most one such reservation.
+//! the tasks in its way or, if it is overdue, compared with how long it has waited. A task is
+//! expected to run for as long again as it has, because the durations of jobs have a heavy tail
+//! (Harchol-Balter and Downey, 1997). Each need and each user has at most one such reservation.
 //!
 //! Tasks with a time limit may use reserved GPUs if they end before the last of the others becomes
 //! free (EASY backfilling, Lifka 1995). If nobody knows when that is, short tasks may.
@@ -22,7 +22,9 @@ use crate::model::time::Duration;
 /// GPUs are kept for a request that is certain to start within this time.
 const SOON: Duration = Duration::from_hours(1).saturating_add(BACKFILL_MARGIN);
 
-/// They are also kept if it has waited so many times as long as it is expected to wait for them.
+/// They are also kept for an overdue request that has waited so many times as long as it is
+/// expected to wait for them. Its wait keeps growing, so this becomes true unless a task
+/// never ends.
 const PATIENCE: u32 = 16;
 
 /// How long it takes until tasks are out of the way.
@@ -52,9 +54,8 @@ impl Remaining {
     }
 
     fn is_soon_for(self, job: &Applicant<'_>) -> bool {
-        job.is_overdue
-            || !self.is_unlimited && self.at_most <= SOON
-            || job.waited / PATIENCE >= self.expected
+        !self.is_unlimited && self.at_most <= SOON
+            || job.is_overdue && (job.is_protected || job.waited / PATIENCE >= self.expected)
     }
 }
 
@@ -141,7 +142,7 @@ impl GpusLeft<'_> {
         };
         let taken = |node, gpu: &_| {
             self.reservations.keep(node, gpu, None)
-                || self.bookings.in_the_way(gpu, job.waiting).is_some()
+                || !job.terms(false).may_use(gpu, &self.bookings)
         };
         // A reservation would keep a workstation from its owner.
         let nodes =

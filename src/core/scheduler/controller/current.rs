@@ -66,6 +66,9 @@ impl Current {
                 Some(_) => *in_a_row = 0,
                 None => {}
             }
+            if let Some(waiting) = self.queue.find(grant.attempt_id()) {
+                self.overdue.note_start(waiting, now);
+            }
             self.running.insert((grant.node, grant.attempt_id()), started);
             self.granted.insert(grant.attempt_id(), granted);
         }

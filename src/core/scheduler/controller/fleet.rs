@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use super::eligible_nodes::is_excluded;
 use super::{GRANT_MARGIN, GRANT_TTL, Granted};
-use crate::core::scheduler::placement::{Placed, could_fill, feasible_on, fits_always_on};
+use crate::core::scheduler::eligibility::is_spared;
+use crate::core::scheduler::placement::{Placed, could_fill, feasible_on};
 use crate::core::scheduler::queue::{GPU_SECS, GpuTime, User, Waiting};
 use crate::model::compat::features::Feature;
 use crate::model::control::Message;
@@ -68,15 +69,11 @@ impl<'a> Fleet<'a> {
     /// Those of `nodes` whose owners allow the user of a request. Nodes that are not always on are
     /// left out if the others could run it.
     pub(super) fn open_to<'b>(&self, waiting: &Waiting, nodes: &[&'b Report]) -> Vec<&'b Report> {
-        let (request, (account_on, user)) = (&waiting.request, waiting.user());
-        let admits = |it: &&Report| it.admits(account_on, user, request.terms().is_preemptible());
-        let known = self.known().filter(admits);
-        let known = known.filter(|report| !is_excluded(request, report));
-        let is_enough = fits_always_on(&request.need, 1 + request.others.len(), known);
-        let is_open = |it: &&Report| {
-            let is_spared = is_enough && it.sleeps() && it.loan().is_none();
-            admits(it) && !is_spared && !it.is_closed_to(account_on, user)
-        };
+        let job = waiting.job_terms();
+        let known = self.known().filter(|report| !is_excluded(&waiting.request, report));
+        let has_servers = job.has_servers(known);
+        let is_open =
+            |it: &&Report| job.owner_obstacle(it).is_none() && !(has_servers && is_spared(it));
         nodes.iter().copied().filter(is_open).collect()
     }
 
@@ -177,10 +174,8 @@ impl<'a> Fleet<'a> {
         limit: Option<u32>,
         is_new: bool,
     ) -> Result<(), Option<Box<Message>>> {
-        let (request, (account_on, user)) = (&waiting.request, waiting.user());
-        let allowed = self
-            .known()
-            .filter(|report| report.admits(account_on, user, request.terms().is_preemptible()));
+        let (request, job) = (&waiting.request, waiting.job_terms());
+        let allowed = self.known().filter(|report| job.is_admitted_to(report));
         let (attempt, need, nodes) = (request.attempt, &request.need, 1 + request.others.len());
         let fewest = u64::from(self.fewest_gpus(need)) * nodes as u64;
         if is_new && let Some(limit) = limit.filter(|limit| fewest > u64::from(*limit)) {

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bookings::Bookings;
 use super::eligible_nodes::EligibleNodes;
 use super::fleet::any_left;
 use super::machines::Machines;
+use crate::core::scheduler::eligibility::{Bookings, JobTerms};
 use crate::core::scheduler::placement::{ALL, GpuMap, Placed, TakenGpus};
 use crate::core::scheduler::queue::{Priority, User, Waiting};
 use crate::model::control::ResourceRequest;
@@ -70,10 +70,18 @@ pub(super) struct Applicant<'a> {
     pub(super) nodes: EligibleNodes<'a>,
     pub(super) priority: Priority,
     pub(super) waited: Duration,
+    pub(super) expected_run: Duration,
     pub(super) is_preemptible: bool,
     /// See [`Favoured`](crate::core::scheduler::queue::Favoured).
     pub(super) is_protected: bool,
     pub(super) is_overdue: bool,
+}
+
+impl Applicant<'_> {
+    /// Its terms, if it would really give way or not.
+    pub(super) fn terms(&self, is_preemptible: bool) -> JobTerms<'_> {
+        JobTerms { is_preemptible, ..self.waiting.job_terms() }
+    }
 }
 
 pub(super) struct GpusLeft<'a> {
@@ -92,7 +100,7 @@ impl GpusLeft<'_> {
     /// Places all tasks of a request: on GPUs that are booked for its user, or else on those that
     /// nobody has a claim to, or else on any that it may use.
     pub(super) fn place(&mut self, job: &Applicant<'_>) -> Option<Vec<Placed>> {
-        let (request, user, bookings) = (&job.request, &job.waiting.user.1, &self.bookings);
+        let (request, user, bookings) = (&job.request, job.waiting.user(), &self.bookings);
         let place = |is_wanted: &dyn Fn(NodeId, &GpuUuid) -> bool| {
             let taken =
                 |node, gpu: &_| if is_wanted(node, gpu) { self.taken(job, node, gpu) } else { ALL };
@@ -121,7 +129,7 @@ impl GpusLeft<'_> {
         let end = |secs| self.now + Duration::from_secs(secs) + BACKFILL_MARGIN;
         let is_kept =
             self.reservations.keep(node, gpu, grace.or(job.request.time_limit_secs).map(end))
-                || !gives_way && self.bookings.in_the_way(gpu, job.waiting).is_some();
+                || !self.bookings.is_empty() && !job.terms(gives_way).may_use(gpu, &self.bookings);
         if is_kept { ALL } else { self.held.taken(node, gpu) }
     }
 

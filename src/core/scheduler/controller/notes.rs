@@ -3,25 +3,27 @@
 
 use std::collections::BTreeSet;
 
-use humantime::format_duration;
-
 use super::gpus_left::{Applicant, GpusLeft};
 use super::overdue::OVERDUE_AFTER;
-use crate::core::scheduler::placement::{could_fill, matching};
+use crate::core::scheduler::eligibility::has_room;
 use crate::core::scheduler::queue::{Queue, Waiting};
 use crate::model::id::JobId;
 use crate::model::report::Report;
-use crate::model::time::Duration;
+
+/// So many sentences about nodes fit into one note.
+const OBSTACLES_MAX: usize = 3;
 
 pub(super) const TOO_EARLY: &str =
     "no GPUs are kept empty for it yet, because the jobs in its way may run for long";
 pub(super) const LEAST_RUN: &str =
     "preemptible jobs give way to it when they have had their least run time";
+pub(super) const NOT_WORTH: &str = "no preemptible job gives way to it yet, because it may run \
+                                    for long; with a --time of up to 15 minutes, they do";
 pub(super) const BORROWS: &str =
     "it is beyond a limit on GPUs, so it gets only those that are free";
 
 pub(super) fn overdue() -> String {
-    format!("it has waited for over {} hours, so it goes first", OVERDUE_AFTER.as_secs() / 3_600)
+    format!("it has waited for over {} days, so it goes first", OVERDUE_AFTER.as_secs() / 86_400)
 }
 
 pub(super) fn giving_way(jobs: &BTreeSet<JobId>) -> String {
@@ -31,14 +33,9 @@ pub(super) fn giving_way(jobs: &BTreeSet<JobId>) -> String {
     }
 }
 
-pub(super) fn too_long(secs: u64) -> String {
-    let time = format_duration(Duration::from_secs(secs));
-    format!("an admin has capped --time at {time}: shorten it with `gpuvine update --time`")
-}
-
 /// Why the first job of the queue is ahead of another, unless the fair share decides that.
 pub(super) fn behind(first: &Waiting, waiting: &Waiting, queue: &Queue) -> Option<String> {
-    let [theirs, own] = [first, waiting].map(|it| queue.priority(&it.user.1, it.request.priority));
+    let [theirs, own] = [first, waiting].map(|it| queue.priority(it.user(), it.request.priority));
     let user = &first.user.1;
     if theirs.0 > own.0 {
         Some(format!("jobs of {user} go first: an admin has given them priority {}", theirs.0))
@@ -53,29 +50,17 @@ pub(super) fn behind(first: &Waiting, waiting: &Waiting, queue: &Queue) -> Optio
     }
 }
 
-/// Why a request does not get a node that could run it, if an admin or an owner is the cause.
-pub(super) fn kept_out(
+/// What keeps a request from nodes that could run it, first from those with free GPUs.
+pub(super) fn obstacles(
     job: &Applicant<'_>,
-    report: &Report,
+    fleet: &[&Report],
     left: &GpusLeft<'_>,
 ) -> Option<String> {
-    let (need, name, (account_on, user)) = (&job.request.need, &report.name, job.waiting.user());
-    if report.is_borrowed_by(account_on, user) && could_fill(need, report) {
-        return match job.is_preemptible {
-            true => report
-                .is_closed_to(account_on, user)
-                .then(|| format!("the owner of {name} does not lend it at present")),
-            false => Some(format!("{name} is a workstation, and takes only --preemptible jobs")),
-        };
-    }
-    if job.is_preemptible || left.bookings.is_empty() || !could_fill(need, report) {
-        return None;
-    }
-    let (holder, booking) =
-        matching(need, report).find_map(|gpu| left.bookings.in_the_way(&gpu.uuid, job.waiting))?;
-    Some(format!(
-        "GPUs of {name} are reserved for {holder} from {} until {}, except for jobs that end \
-         before or are --preemptible",
-        booking.from, booking.until
-    ))
+    let terms = job.terms(job.is_preemptible);
+    let found =
+        fleet.iter().filter_map(|it| Some((it, terms.obstacle(it, &left.bookings, has_room)?)));
+    let mut found: Vec<_> = found.collect();
+    found.sort_by_cached_key(|(report, _)| (!report.gpus.iter().any(has_room), &report.name));
+    let told = found.iter().take(OBSTACLES_MAX).map(|(_, obstacle)| obstacle.to_string());
+    told.reduce(|all, next| format!("{all}; {next}"))
 }

@@ -12,17 +12,20 @@ use super::gpus_left::{Applicant, GpusLeft};
 use super::running::{Started, Task};
 use super::user_limits::UserLimits;
 use super::{Current, Fleet};
-use crate::core::scheduler::placement::{Placed, place};
+use crate::core::scheduler::placement::{Placed, could_fill, place};
 use crate::core::scheduler::queue::{GPU_SECS, GpuTime, Priority, Queue, User};
 use crate::model::id::{JobId, NodeId};
 use crate::model::report::{Gpu, LeaseState, LeaseView, Report};
-use crate::model::terms::SHORT;
+use crate::model::terms::{CheckedNodes, SHORT};
 use crate::model::time::{Duration, Instant, WallTime};
 
-/// Of two preemptible jobs, one gives way if it has run so many times as long as the other, and for
-/// [`SHORT`] more. This is least attained service, as in Tiresias (Gu and others, 2019); the factor
-/// keeps the two from taking turns.
-const SENIORITY: u32 = 4;
+/// An interruption that cannot be undone has to promise so many times as much as it costs, because
+/// both are rough estimates.
+const MARGIN: u32 = 4;
+
+/// A job that has given way asks for GPUs again when its results have left its node. The jobs that
+/// have started within this time before count as having passed it.
+const ASKS_AGAIN_WITHIN: Duration = SHORT;
 
 /// A job that was overdue runs for so long before it gives way to its equals again.
 const SPARED_FOR: Duration = Duration::from_hours(4);
@@ -55,6 +58,18 @@ impl Victim<'_> {
         self.age + Duration::from_secs(self.started.map_or(0, |it| it.terms.ran_secs).into())
     }
 
+    /// Whether its interruption would probably save a job more waiting than it causes. That job is
+    /// not preemptible, so this one waits for all of its run, with all GPUs. Without the
+    /// interruption, that job waits for about as long as this one has run.
+    fn is_worth_interrupting(&self, job: &Applicant<'_>) -> bool {
+        let gpus = job.request.gpus().max(1);
+        let caused = job.expected_run.saturating_mul(gpus.max(self.gpus().count() as u32));
+        // The callers of a service wait, too.
+        job.request.terms().is_replica
+            || job.expected_run <= SHORT
+            || self.ran().saturating_mul(gpus) / MARGIN >= caused
+    }
+
     fn is_protected(&self) -> bool {
         !self.is_leaving && self.tasks.iter().any(|(_, it)| it.terms().protected_secs > 0)
     }
@@ -63,7 +78,7 @@ impl Victim<'_> {
     fn is_on_gpus_of(&self, (account_on, user): User<&str>, left: &GpusLeft<'_>) -> bool {
         self.tasks.iter().any(|(it, _)| it.loan().is_some() && !it.is_borrowed_by(account_on, user))
             || !left.bookings.is_empty()
-                && self.gpus().any(|(gpu, _)| left.bookings.is_for(&gpu.uuid, user))
+                && self.gpus().any(|(gpu, _)| left.bookings.is_for(&gpu.uuid, (account_on, user)))
     }
 
     /// The lowest gives way first. A job that has run long, on few GPUs, loses the least by it.
@@ -79,6 +94,8 @@ pub(super) struct Room {
     /// Their tasks that have not been told yet, as far as reports show.
     pub(super) tasks: Vec<Task>,
     pub(super) jobs: BTreeSet<JobId>,
+    /// Whether the jobs stay until the home of the request has asked these nodes.
+    pub(super) needs_preflight: bool,
 }
 
 /// The preemptible jobs that run, for one walk through the queue.
@@ -142,7 +159,7 @@ impl<'a> Victims<'a> {
             this.all.push(Victim {
                 tasks,
                 user,
-                priority: queue.priority(user.1, started.map_or(0, |it| it.priority)),
+                priority: queue.priority(user, started.map_or(0, |it| it.priority)),
                 started,
                 age: running.age(node, first, clocks),
                 is_leaving: false,
@@ -202,7 +219,7 @@ impl<'a> Victims<'a> {
 
     /// Whether a job gives way to a waiting one once it has had its least run time.
     fn gives_way(&self, victim: &Victim<'_>, job: &Applicant<'_>, left: &GpusLeft<'_>) -> bool {
-        let (user, terms) = (job.waiting.user(), job.request.terms());
+        let user = job.waiting.user();
         let has_claim = victim.is_on_gpus_of(user, left);
         if victim.is_leaving || has_claim != victim.is_on_gpus_of(victim.user, left) {
             return victim.is_leaving || has_claim;
@@ -213,7 +230,7 @@ impl<'a> Victims<'a> {
         // A task from before this controller may have as high a `--priority` as the request.
         let priority = match victim.started {
             Some(_) => victim.priority,
-            None => self.queue.priority(victim.user.1, job.request.priority.max(0)),
+            None => self.queue.priority(victim.user, job.request.priority.max(0)),
         };
         if priority != job.priority
             || job.is_protected && victim.started.is_some_and(|it| it.is_guest)
@@ -223,13 +240,46 @@ impl<'a> Victims<'a> {
         if victim.started.is_some_and(|it| it.was_overdue) && victim.age < SPARED_FOR {
             return false;
         }
-        let ran = Duration::from_secs(terms.ran_secs.into());
-        let is_newer = !terms.is_element && victim.ran() >= ran * SENIORITY + SHORT;
-        let gpus = u64::from(job.request.gpus()) * GPU_SECS;
-        !job.is_preemptible || job.is_overdue
-            || is_newer && self.compare(victim.user, user, 0).is_ge()
-            // A job that has given way must not do the same to another at once.
-|| ran.is_zero() && self.compare(victim.user, user, gpus).is_gt()
+        match job.is_preemptible {
+            _ if job.is_overdue => true,
+            true => self.gives_way_to_equal(victim, job),
+            false => victim.is_worth_interrupting(job),
+        }
+    }
+
+    /// Between two preemptible jobs. Most jobs are short, so a new job may show that it is. After
+    /// that, the earlier job gets its GPUs back: long jobs gain nothing by taking turns. These are
+    /// the two queues of Tiresias (Gu and others, 2019).
+    fn gives_way_to_equal(&self, victim: &Victim<'_>, job: &Applicant<'_>) -> bool {
+        let (user, terms) = (job.waiting.user(), job.request.terms());
+        let is_long = victim.ran() >= SHORT;
+        if terms.ran_secs == 0 {
+            let gpus = u64::from(job.request.gpus()) * GPU_SECS;
+            return is_long && !terms.is_element && self.compare(victim.user, user, 0).is_ge()
+                || self.compare(victim.user, user, gpus).is_gt();
+        }
+        let has_passed = |it: &Started| {
+            it.key > job.waiting.key && it.at + ASKS_AGAIN_WITHIN >= self.queue.arrived(job.waiting)
+        };
+        victim.started.is_some_and(has_passed)
+            && match victim.user == user {
+                true => is_long || u64::from(terms.ran_secs) < SHORT.as_secs(),
+                false => is_long && self.compare(victim.user, user, 0).is_gt(),
+            }
+    }
+
+    /// Whether a job would give way to a waiting one if that were expected to be short.
+    pub(super) fn spares_some(&self, job: &Applicant<'_>, left: &GpusLeft<'_>) -> bool {
+        let is_in_the_way = |(on, _): &(&Report, _)| {
+            job.nodes.fleet.iter().any(|it| it.node == on.node) && could_fill(&job.request.need, on)
+        };
+        !job.is_preemptible
+            && self.all.iter().any(|it| {
+                it.priority == job.priority
+                    && !it.is_worth_interrupting(job)
+                    && !self.gives_way(it, job, left)
+                    && it.tasks.iter().any(is_in_the_way)
+            })
     }
 
     /// The tasks of all such jobs.
@@ -297,11 +347,19 @@ impl<'a> Victims<'a> {
                 fits_if(*index, true);
             }
         }
-        gone.iter().for_each(|index| self.mark_leaving(*index));
+        let places: Vec<_> =
+            places.into_values().flatten().take(1 + job.request.others.len()).collect();
+        let nodes = CheckedNodes::of(places.iter().map(|(node, ..)| *node));
+        let needs_preflight = job.request.terms().checked.is_some_and(|it| it != nodes)
+            && gone.iter().any(|it| !self.all[*it].is_leaving);
+        if !needs_preflight {
+            gone.iter().for_each(|index| self.mark_leaving(*index));
+        }
         let tasks = || gone.iter().flat_map(|index| &self.all[*index].tasks);
-        let untold = tasks().filter(|(_, it)| !it.terms().gives_way);
+        let untold = tasks().filter(|(_, it)| !needs_preflight && !it.terms().gives_way);
         Some(Room {
-            places: places.into_values().flatten().take(1 + job.request.others.len()).collect(),
+            needs_preflight,
+            places,
             tasks: untold.map(|(on, it)| (on.node, it.attempt_id())).collect(),
             jobs: tasks().map(|(_, it)| it.shown_job()).collect(),
         })

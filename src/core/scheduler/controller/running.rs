@@ -1,10 +1,12 @@
 //! What the controller remembers of the tasks that it has placed. A new controller takes the age of
-//! a task from the clock of its node, and does not know its priority.
+//! a task from the clock of its node, and knows neither its priority nor how long earlier tasks
+//! have run.
 
 use std::collections::BTreeMap;
 
 use super::Send;
-use crate::model::id::NodeId;
+use crate::core::scheduler::queue::{User, Waiting};
+use crate::model::id::{NodeId, OrderKey};
 use crate::model::report::{LeaseState, LeaseView};
 use crate::model::task::AttemptId;
 use crate::model::terms::{Notice, RequestTerms};
@@ -19,12 +21,22 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 /// Or if its task is still there so long after its grace. A silent node is then asked afresh.
 const LEAVES_WITHIN: Duration = Duration::from_mins(2);
 
+/// About so many of a user's last tasks count in their mean duration.
+const RECENT_TASKS: u32 = 8;
+
+/// Most users whose tasks are measured.
+const USERS_MAX: usize = 1_024;
+
 pub(super) type Task = (NodeId, AttemptId);
 
 /// The grant of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Started {
     pub(super) at: Instant,
+    pub(super) user: User,
+    /// Its place in the queue.
+    pub(super) key: OrderKey,
+    pub(super) has_gpus: bool,
     pub(super) priority: i8,
     pub(super) terms: RequestTerms,
     /// Whether it has got GPUs that are reserved for another job.
@@ -37,6 +49,8 @@ pub(super) struct Running {
     started: BTreeMap<NodeId, BTreeMap<AttemptId, Started>>,
     /// When tasks were first and last asked to give way.
     asked: BTreeMap<Task, (Instant, Instant)>,
+    /// The mean duration of each user's last tasks with GPUs, and how many tasks it includes.
+    durations: BTreeMap<User, (Duration, u32)>,
 }
 
 impl Running {
@@ -44,11 +58,40 @@ impl Running {
         self.started.entry(node).or_default().insert(attempt, started);
     }
 
-    pub(super) fn retain_on(&mut self, node: NodeId, is_alive: impl Fn(AttemptId) -> bool) {
+    /// Forgets the tasks of a node that have ended.
+    pub(super) fn retain_on(
+        &mut self,
+        node: NodeId,
+        is_alive: impl Fn(AttemptId) -> bool,
+        now: Instant,
+    ) {
         let mut tasks = self.started.remove(&node).unwrap_or_default();
-        tasks.retain(|attempt, _| is_alive(*attempt));
+        for (attempt, started) in tasks.extract_if(.., |attempt, _| !is_alive(*attempt)) {
+            if started.has_gpus
+                && !started.terms.is_replica
+                && !self.asked.contains_key(&(node, attempt))
+            {
+                self.measure(started, now);
+            }
+        }
         self.started.extend((!tasks.is_empty()).then_some((node, tasks)));
         self.asked.retain(|(on, attempt), _| *on != node || is_alive(*attempt));
+    }
+
+    fn measure(&mut self, Started { at, user, terms, .. }: Started, now: Instant) {
+        if self.durations.len() < USERS_MAX || self.durations.contains_key(&user) {
+            let ran = now.since(at) + Duration::from_secs(terms.ran_secs.into());
+            let (mean, count) = self.durations.entry(user).or_default();
+            *count = RECENT_TASKS.min(*count + 1);
+            *mean = (*mean * (*count - 1) + ran) / *count;
+        }
+    }
+
+    /// How long a job will probably run: as long as the last ones of its user, within its time
+    /// limit. Most jobs are short, so that is assumed of a user's first job.
+    pub(super) fn expected_run(&self, waiting: &Waiting) -> Duration {
+        let usual = self.durations.get(&waiting.user).map_or(Duration::ZERO, |(mean, _)| *mean);
+        waiting.request.time_limit_secs.map_or(usual, |secs| usual.min(Duration::from_secs(secs)))
     }
 
     pub(super) fn get(&self, node: NodeId, lease: &LeaseView) -> Option<&Started> {

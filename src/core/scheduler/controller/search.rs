@@ -6,7 +6,6 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use super::backfill_reservations::{Outlook, Remaining};
-use super::bookings::Bookings;
 use super::eligible_nodes::EligibleNodes;
 use super::gpus_left::{Applicant, BackfillReservations, GpusLeft};
 use super::preemption::{Room, Victims};
@@ -14,6 +13,7 @@ use super::running::{Started, Task};
 use super::user_limits::UserLimits;
 use super::wait_reasons::{Known, Wait, WaitReasonCache};
 use super::{Current, Fleet, Granted, Send, TOLD_MAX, notes};
+use crate::core::scheduler::eligibility::Bookings;
 use crate::core::scheduler::placement::Placed;
 use crate::core::scheduler::queue::{GPU_SECS, Waiting};
 use crate::model::compat::features::Feature;
@@ -25,7 +25,6 @@ use crate::model::signed::Key;
 use crate::model::task::AttemptId;
 use crate::model::terms::Standing;
 use crate::model::time::{Instant, WallTime};
-use crate::model::user_rule::max_time_secs;
 
 /// What a search has found.
 #[derive(Default)]
@@ -125,15 +124,12 @@ impl<'a> Search<'a> {
 
     /// Why a request waits, if that is known without examining it.
     fn known(&self, waiting: &'a Waiting) -> Option<(Wait, Option<String>)> {
-        let Current { queue, favoured, .. } = self.current;
-        if favoured.iter().any(|it| it == waiting.request.attempt) {
+        if self.current.favoured.iter().any(|it| it == waiting.request.attempt) {
             return None;
         }
         let is_no_better = |it: &&Known| {
             it.served == self.decisions.done.len()
-                && it.ran_secs <= waiting.request.terms().ran_secs
-                && !(self.left.reservations.is_open_to(waiting)
-                    && Some(queue.waited(waiting, self.left.now)) > it.waited)
+                && (it.could_reserve || !self.left.reservations.is_open_to(waiting))
         };
         let known =
             self.waits.get(waiting).filter(is_no_better).map(|it| (it.wait, it.note.clone()));
@@ -144,9 +140,9 @@ impl<'a> Search<'a> {
         let (Current { queue, favoured, .. }, request, user) =
             (self.current, &waiting.request, waiting.user());
         // A job that has given way continues on the terms on which it has started.
-        let cap = max_time_secs(queue.rules(), user.1).filter(|_| request.terms().ran_secs == 0);
-        if let Some(cap) = cap.filter(|cap| request.time_limit_secs.is_none_or(|it| it > *cap)) {
-            return self.hold_back(waiting, None, Some(notes::too_long(cap)));
+        let cap = waiting.job_terms().time_cap(queue.rules());
+        if let Some(cap) = cap.filter(|_| request.terms().ran_secs == 0) {
+            return self.hold_back(waiting, None, Some(cap.to_string()));
         }
         // Only new requests can be infeasible: for those that already wait, a node existed.
         let is_new = waiting.told.is_none() && request.key.is_none();
@@ -169,8 +165,9 @@ impl<'a> Search<'a> {
             waiting,
             request: tightest.map_or(Cow::Borrowed(request), |it| it.narrow(request)),
             nodes: EligibleNodes::new(request, &nodes, self.lost),
-            priority: queue.priority(user.1, request.priority),
+            priority: queue.priority(user, request.priority),
             waited: queue.waited(waiting, self.left.now),
+            expected_run: self.current.running.expected_run(waiting),
             is_preemptible,
             is_protected: favoured.protected.contains(&request.attempt),
             is_overdue: favoured.overdue == Some(request.attempt),
@@ -196,13 +193,10 @@ impl<'a> Search<'a> {
         }
         let wait = job.nodes.why(request, &self.left.held, &self.left.machines);
         if reached.is_some() {
-            self.remember(waiting, wait, Some(notes::BORROWS.into()));
-            return self.tell(
-                waiting,
-                wait.reason(ahead, None),
-                Vec::new(),
-                Some(notes::BORROWS.into()),
-            );
+            let note = notes::obstacles(&job, &self.fleet.alive, &self.left);
+            let note = note.or_else(|| Some(notes::BORROWS.into()));
+            self.remember(waiting, wait, note.clone());
+            return self.tell(waiting, wait.reason(ahead, None), Vec::new(), note);
         }
         self.wait_for_gpus(waiting, &job, wait, ahead);
     }
@@ -210,6 +204,9 @@ impl<'a> Search<'a> {
     fn wait_for_gpus(&mut self, waiting: &'a Waiting, job: &Applicant<'_>, wait: Wait, ahead: u32) {
         let request = &waiting.request;
         let (outlook, note) = match self.victims.make_room(job, &self.left) {
+            Some(room) if room.needs_preflight => {
+                return self.await_preflight(waiting, job, room, wait.reason(ahead, None));
+            }
             Some(room) => self.clear(waiting, room),
             None => self.reserve(waiting, job, wait),
         };
@@ -225,6 +222,24 @@ impl<'a> Search<'a> {
         );
         self.is_exhausted = self.is_exhausted
             || self.victims.is_empty() && self.left.is_exhausted(&self.fleet.alive);
+    }
+
+    /// Keeps the place and the turn of a request while its home asks the nodes of that place.
+    fn await_preflight(
+        &mut self,
+        waiting: &'a Waiting,
+        job: &Applicant<'_>,
+        room: Room,
+        reason: WaitReason,
+    ) {
+        let attempt = waiting.request.attempt;
+        let to_check = room.places.iter().map(|(node, ..)| *node).collect();
+        let reserved = self.clear(waiting, room).0.kept.unwrap_or_default();
+        self.decisions.serves_overdue |= job.is_overdue;
+        self.decisions.protected.push(attempt);
+        let standing = Standing { reserved, to_check, ..Standing::default() };
+        self.decisions.standings.push((attempt, standing));
+        self.decisions.reasons.push((attempt, reason));
     }
 
     /// Counts GPUs for the user of a request.
@@ -245,6 +260,9 @@ impl<'a> Search<'a> {
         for granted in grants {
             let started = Started {
                 at,
+                user: waiting.user.clone(),
+                key: waiting.key,
+                has_gpus: request.need.gpus > 0,
                 priority: request.priority,
                 terms: granted.terms,
                 is_guest,
@@ -258,7 +276,7 @@ impl<'a> Search<'a> {
     fn clear(
         &mut self,
         waiting: &'a Waiting,
-        Room { places, tasks, jobs }: Room,
+        Room { places, tasks, jobs, .. }: Room,
     ) -> (Outlook, Option<String>) {
         self.charge(waiting, &places);
         self.decisions.cleared.push(waiting.request.attempt);
@@ -286,7 +304,9 @@ impl<'a> Search<'a> {
         job: &Applicant<'_>,
         wait: Wait,
     ) -> (Outlook, Option<String>) {
-        let kept_out = self.fleet.alive.iter().find_map(|it| notes::kept_out(job, it, &self.left));
+        let kept_out = notes::obstacles(job, &self.fleet.alive, &self.left);
+        let is_not_worth = || self.victims.spares_some(job, &self.left);
+        let kept_out = kept_out.or_else(|| is_not_worth().then(|| notes::NOT_WORTH.into()));
         self.remember(waiting, wait, kept_out.clone());
         if !job.is_overdue && !self.left.reservations.is_open_to(waiting) {
             return (Outlook::default(), kept_out);
@@ -312,10 +332,9 @@ impl<'a> Search<'a> {
     }
 
     fn remember(&mut self, waiting: &'a Waiting, wait: Wait, note: Option<String>) {
-        let is_open = self.left.reservations.is_open_to(waiting);
-        let waited = is_open.then(|| self.current.queue.waited(waiting, self.left.now));
-        let (served, ran_secs) = (self.decisions.done.len(), waiting.request.terms().ran_secs);
-        self.waits.note(waiting, Known { wait, note, served, waited, ran_secs });
+        let could_reserve = self.left.reservations.is_open_to(waiting);
+        let served = self.decisions.done.len();
+        self.waits.note(waiting, Known { wait, note, served, could_reserve });
     }
 
     /// A request waits because of a limit, and not for GPUs.
@@ -336,6 +355,9 @@ impl<'a> Search<'a> {
         reserved: Vec<GpuUuid>,
         note: Option<String>,
     ) {
+        if self.current.is_terse && waiting.told.is_some() {
+            return;
+        }
         let behind = notes::behind(self.first.get_or_insert(waiting), waiting, &self.current.queue);
         let note = behind.into_iter().chain(note).reduce(|one, other| format!("{one}; {other}"));
         self.record(waiting, reason, reserved, note);
@@ -350,7 +372,7 @@ impl<'a> Search<'a> {
     ) {
         let (Decisions { reasons, standings, .. }, attempt) =
             (&mut self.decisions, waiting.request.attempt);
-        let standing = Standing { reserved, reserved_at: None, note: note.unwrap_or_default() };
+        let standing = Standing { reserved, note: note.unwrap_or_default(), ..Standing::default() };
         if standing != Standing::default() && reasons.len() < TOLD_MAX {
             standings.push((attempt, standing));
         }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 use super::Granted;
 use crate::core::scheduler::queue::User;
+use crate::model::terms::FORGOTTEN_PART;
 use crate::model::time::{Duration, Instant};
 
 /// Most users that are counted. The one with the least time makes room.
 const USERS_MAX: usize = 1_024;
 
-/// When a thirty-second of the time is forgotten, as for the time of tasks.
+/// When a part of the time is forgotten, as for the time of tasks.
 const FORGET_EVERY: Duration = Duration::from_hours(1);
 
 /// The time of open grants, by user.
@@ -43,7 +44,7 @@ impl Unused {
         }
         if now.since(self.forgotten) >= FORGET_EVERY {
             self.forgotten = now;
-            self.users.values_mut().for_each(|time| *time -= *time / 32);
+            self.users.values_mut().for_each(|time| *time -= *time / FORGOTTEN_PART);
         }
     }
 

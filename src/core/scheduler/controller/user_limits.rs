@@ -15,11 +15,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{Fleet, Granted};
+use crate::core::scheduler::eligibility::gpu_limits;
 use crate::core::scheduler::queue::{GPU_SECS, User, Waiting};
 use crate::model::control::ResourceRequest;
-use crate::model::report::{ALL_USERS, Report};
+use crate::model::report::Report;
 use crate::model::request::{Need, UserLimit};
-use crate::model::user_rule::{UserRules, groups_of};
+use crate::model::user_rule::UserRules;
 
 /// The limits, and how many GPUs users have, for one walk through the queue.
 pub(super) struct UserLimits<'a> {
@@ -53,13 +54,7 @@ impl<'a> UserLimits<'a> {
         &self,
         user: User<&'a str>,
     ) -> impl Iterator<Item = (User<&'a str>, u32)> + use<'a> {
-        let names = [user.1, ALL_USERS];
-        let of_admins = names.iter().find_map(|name| self.rules?.get(*name)?.gpus);
-        let own =
-            of_admins.or_else(|| names.iter().find_map(|name| self.limits?.get(*name).copied()));
-        let groups = self.rules.into_iter().flat_map(move |rules| groups_of(rules, user.1));
-        let groups = groups.filter_map(|(name, rule)| Some(((None, name.as_str()), rule.gpus?)));
-        own.map(|limit| (user, limit)).into_iter().chain(groups).filter(|it| it.1 != u32::MAX)
+        gpu_limits(self.rules, self.limits, user)
     }
 
     /// Most GPUs that a user may have at once.

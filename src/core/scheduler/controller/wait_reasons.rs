@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::core::scheduler::queue::{User, Waiting};
 use crate::model::id::NodeId;
 use crate::model::request::{Need, WaitReason};
-use crate::model::time::Duration;
 
 /// Why a need has to wait, regardless of its place in the queue.
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +37,19 @@ impl Wait {
 /// them. This way a home with thousands of different needs cannot slow down the controller.
 pub(super) const LOOKED_AT_MAX: usize = 128;
 
-/// A need, on how many nodes besides the first, a time limit, whether the job is preemptible, and
-/// its user if that matters.
-type Asked<'a> = (&'a Need, usize, Option<u64>, bool, Option<User<&'a str>>);
+/// What equal requests have in common.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Asked<'a> {
+    need: &'a Need,
+    other_nodes: usize,
+    time_limit_secs: Option<u64>,
+    is_preemptible: bool,
+    is_replica: bool,
+    /// A job that has given way can interrupt other jobs than a new one can.
+    has_run: bool,
+    /// Only set if it matters.
+    user: Option<User<&'a str>>,
+}
 
 /// The result of examining a request.
 #[derive(Clone, Debug)]
@@ -50,10 +59,8 @@ pub(super) struct Known {
     pub(super) note: Option<String>,
     /// How many requests had been served before. Each one leaves fewer free GPUs.
     pub(super) served: usize,
-    /// An equal request may get a reservation if it has waited for longer than this.
-    pub(super) waited: Option<Duration>,
-    /// It may make others give way if it has run for less than this.
-    pub(super) ran_secs: u32,
+    /// Whether it could have got a reservation. Otherwise an equal request of another user may.
+    pub(super) could_reserve: bool,
 }
 
 /// The node that has submitted a job. One server is the home of the jobs of many laptops.
@@ -80,13 +87,15 @@ impl<'a> WaitReasonCache<'a> {
 
     fn asked(&self, waiting: &'a Waiting) -> Asked<'a> {
         let (request, user) = (&waiting.request, self.is_by_user.then(|| waiting.user()));
-        (
-            &request.need,
-            request.others.len(),
-            request.time_limit_secs,
-            request.terms().is_preemptible(),
+        Asked {
+            need: &request.need,
+            other_nodes: request.others.len(),
+            time_limit_secs: request.time_limit_secs,
+            is_preemptible: request.terms().is_preemptible(),
+            is_replica: request.terms().is_replica,
+            has_run: request.terms().ran_secs > 0,
             user,
-        )
+        }
     }
 
     /// Stores why a request and its equals have to wait.

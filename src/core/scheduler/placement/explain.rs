@@ -1,6 +1,7 @@
 //! Says which nodes a need would get now, and why not the others.
 
 use super::{Rank, could_fill, fit, fits_always_on};
+use crate::model::id::{GpuUuid, NodeId};
 use crate::model::report::{Gpu, Report};
 use crate::model::request::Need;
 
@@ -38,14 +39,25 @@ pub fn explain<'a>(
     nodes: usize,
     fleet: &[&'a Report],
 ) -> Vec<(&'a Report, Vec<&'a Gpu>, Choice)> {
-    let (mut fits, mut others) = (Vec::new(), Vec::new());
     let is_enough = fits_always_on(need, nodes, fleet.iter().copied());
+    let (spared, open): (Vec<_>, Vec<_>) =
+        fleet.iter().copied().partition(|it| is_enough && it.sleeps() && could_fill(need, it));
+    let mut all = explain_among(need, nodes, &open, |_, _| 0);
+    all.extend(spared.into_iter().map(|report| (report, Vec::new(), Choice::NotAlwaysOn)));
+    all.sort_by_key(|(.., choice)| Choice::NotNow.max(*choice));
+    all
+}
+
+/// The same for nodes that are all open to the job. Memory that is `taken` is not free.
+pub(in crate::core::scheduler) fn explain_among<'a>(
+    need: &Need,
+    nodes: usize,
+    fleet: &[&'a Report],
+    taken: impl Fn(NodeId, &GpuUuid) -> u64,
+) -> Vec<(&'a Report, Vec<&'a Gpu>, Choice)> {
+    let (mut fits, mut others) = (Vec::new(), Vec::new());
     for report in fleet {
-        if is_enough && report.sleeps() && could_fill(need, report) {
-            others.push((*report, Vec::new(), Choice::NotAlwaysOn));
-            continue;
-        }
-        match fit(need, report, |_, _| 0).filter(|_| need.machine.fits(report.machine_left())) {
+        match fit(need, report, &taken).filter(|_| need.machine.fits(report.machine_left())) {
             Some(found) => fits.push(found),
             None if could_fill(need, report) => others.push((*report, Vec::new(), Choice::NotNow)),
             None => others.push((*report, Vec::new(), Choice::Never)),

@@ -24,17 +24,11 @@ pub(super) enum Tier {
     Short,
     Overdue,
     Usual,
-    /// A job that has given way. Ahead of the others, it would start only to give way to them.
-    Interrupted,
 }
 
 impl Tier {
     pub(super) fn of(request: &ResourceRequest) -> Self {
-        match request.terms().ran_secs {
-            1.. => Self::Interrupted,
-            0 if request.is_short() => Self::Short,
-            0 => Self::Usual,
-        }
+        if request.is_short() { Self::Short } else { Self::Usual }
     }
 }
 
@@ -141,7 +135,7 @@ impl<'a> InOrder<'a> {
         let (queue, favoured) = (self.queue, self.favoured);
         let uncleared = favoured.iter().filter(|it| !favoured.cleared.contains(it));
         for waiting in uncleared.filter_map(|attempt| queue.find(attempt)) {
-            if queue.priority(&waiting.user.1, waiting.request.priority) == priority.0 {
+            if queue.priority(waiting.user(), waiting.request.priority) == priority.0 {
                 self.first.insert(self.place(waiting), (waiting, Rest::default()));
             }
         }

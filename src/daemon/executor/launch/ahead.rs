@@ -72,6 +72,7 @@ impl Executor {
             gpus: Vec::new(),
             gpu_facts: self.launcher.gpus.facts(&[]),
             user: owner.cache_user,
+            notice: None,
             executor: self.clone(),
         };
         let starting = Arc::new(Starting::default());

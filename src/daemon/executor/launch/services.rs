@@ -13,6 +13,7 @@ use crate::daemon::executor::ForServices;
 use crate::daemon::executor::gate::Serves;
 use crate::daemon::executor::local_tasks::LocalTask;
 use crate::model::grant::Refusal;
+use crate::model::id::JobId;
 use crate::model::service::ServiceSpec;
 use crate::model::service_call::{CALLED_MAX, Pass, address_variable};
 use crate::model::signed::Signed;
@@ -91,23 +92,37 @@ impl Launcher {
         let has_moved = move_port(&mut command.args, spec.port, free);
         let port = spec.port.filter(|_| !has_moved).unwrap_or(free);
         set(command, "PORT", port.to_string());
-        // The gate would otherwise lead to a program of the node.
-        let is_taken = port != free && !matches!(self.backend.listens(task, port).await, Ok(false));
-        let mut replicas = self.replicas.lock();
-        let has_data = |other: &Serves| {
-            other.owner == owner && other.spec.name == spec.name && other.spec.is_single
-        };
-        if spec.is_single && replicas.values().any(has_data) {
-            return Err(refuse("another replica still works in its --out-shared".into()));
-        }
-        if is_taken || replicas.values().any(|other| other.port == port) {
-            return Err(refuse(format!(
-                "port {port} is in use: write {{port}} in the command for a free one"
-            )));
-        }
-        let serves = Serves { spec, owner: owner.into(), port };
+        let is_taken = port != free && self.is_port_taken(task, port).await;
+        let (mut replicas, serves) =
+            (self.replicas.lock(), Serves { spec, owner: owner.into(), port });
+        check_beside(&serves, is_taken, &replicas)?;
         replicas.insert(task, serves.clone());
         Ok(serves)
+    }
+
+    /// The checks of [`Self::admit_replica`], if the task is a replica, once the jobs `leaving`
+    /// have given way.
+    pub(super) async fn would_admit(
+        &self,
+        task: TaskId,
+        command: &TaskSpec,
+        owner: &str,
+        leaving: &[JobId],
+    ) -> Result<(), Refusal> {
+        let Some(spec) = command.options().serves else { return Ok(()) };
+        // No replica has port 0, so it stands for a free one.
+        let port = spec.port.filter(|_| !move_port(&mut command.args.clone(), spec.port, 0));
+        let port = port.unwrap_or(0);
+        let mut replicas = self.replicas.lock().clone();
+        let is_of_replica = replicas.values().any(|other| other.port == port);
+        replicas.retain(|other, _| !leaving.contains(&other.job));
+        let is_taken = port != 0 && !is_of_replica && self.is_port_taken(task, port).await;
+        check_beside(&Serves { spec, owner: owner.into(), port }, is_taken, &replicas)
+    }
+
+    /// The gate would lead to a program of the node if that had the port.
+    async fn is_port_taken(&self, task: TaskId, port: u16) -> bool {
+        !matches!(self.backend.listens(task, port).await, Ok(false))
     }
 
     /// Has the replica of a running task probed, and its calls answered.
@@ -125,6 +140,26 @@ impl Launcher {
         self.ports.release(port_key(task));
         self.replicas.lock().remove(&task);
     }
+}
+
+/// Refuses a replica whose data or port another one has, or whose port `is_taken` by a program.
+fn check_beside(
+    Serves { spec, owner, port }: &Serves,
+    is_taken: bool,
+    replicas: &BTreeMap<TaskId, Serves>,
+) -> Result<(), Refusal> {
+    let has_data = |other: &Serves| {
+        other.owner == *owner && other.spec.name == spec.name && other.spec.is_single
+    };
+    if spec.is_single && replicas.values().any(has_data) {
+        return Err(refuse("another replica still works in its --out-shared".into()));
+    }
+    if is_taken || replicas.values().any(|other| other.port == *port) {
+        return Err(refuse(format!(
+            "port {port} is in use: write {{port}} in the command for a free one"
+        )));
+    }
+    Ok(())
 }
 
 fn set(command: &mut TaskSpec, name: &str, value: String) {

@@ -8,13 +8,14 @@ use axum::body::Bytes;
 use axum::extract::{ConnectInfo, State};
 use humantime::format_duration;
 
-use super::{check_user, invalid, parse};
+use super::{affected, check_user, invalid, parse};
 use crate::api::admin::{LimitChange, Limits, NewReservation, ReservationChange, Reservations};
 use crate::api::history::ReservationView;
 use crate::api::{ApiError, Code, Submit, messages};
 use crate::clock;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::scheduler::placement::matching;
+use crate::core::scheduler::queue::User;
 use crate::daemon::http::submit::draft::check_priority;
 use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::Request;
@@ -46,6 +47,16 @@ impl Api {
         self.administration.policy.with(|membership| membership.decisions()).rules.clone()
     }
 
+    /// The same, with the users whom a ticket names.
+    pub(in crate::daemon::http) fn rules_in_force(&self) -> UserRules {
+        self.administration.policy.rules_in_force()
+    }
+
+    /// The user who submits jobs on this machine under this name.
+    pub(in crate::daemon::http) fn local_user<'a>(&self, name: &'a str) -> User<&'a str> {
+        (self.streams.own.user().is_none().then_some(self.streams.me), name)
+    }
+
     /// Those that overlap a period, the earliest first.
     pub(in crate::daemon::http) fn reservations(
         &self,
@@ -65,8 +76,8 @@ impl Api {
         submit: &mut Submit,
         user: &str,
     ) -> Result<(), ApiError> {
-        let longest =
-            max_time_secs(&self.rules(), user).map(|secs| TimeLimit { secs, warning: None });
+        let (user, rules) = (self.local_user(user), self.rules_in_force());
+        let longest = max_time_secs(&rules, user).map(|secs| TimeLimit { secs, warning: None });
         submit.time_limit = submit.time_limit.or(longest);
         let priority = Some(submit.priority).filter(|it| *it != 0);
         self.check_caps(user, priority, submit.time_limit.map(|limit| limit.secs))
@@ -75,13 +86,13 @@ impl Api {
     /// The controller enforces the caps; this tells the user at once. A time of 0 is no limit.
     pub(in crate::daemon::http) fn check_caps(
         &self,
-        user: &str,
+        user: User<&str>,
         priority: Option<i8>,
         secs: Option<u64>,
     ) -> Result<(), ApiError> {
-        let rules = self.rules();
+        let rules = self.rules_in_force();
         let capped = |option, cap: String| {
-            format!("an admin has capped {option} at {cap} for {user}: ask for that or less")
+            format!("an admin has capped {option} at {cap} for {}: ask for that or less", user.1)
         };
         if let Some(cap) =
             value_for(&rules, user, |it| it.max_priority).filter(|cap| priority > Some(*cap))
@@ -97,11 +108,10 @@ impl Api {
     }
 }
 
-/// The nodes that know only the limit and the priority of a user.
-fn older_nodes(mesh: &Snapshot) -> Vec<String> {
+/// The nodes that run tasks, and lack a feature.
+fn older_nodes(mesh: &Snapshot, feature: Feature) -> Vec<String> {
     let members = mesh.nodes.values().filter(|it| it.may_run_tasks && !it.state.has_left());
-    let older =
-        members.map(|node| node.report()).filter(|report| !report.supports(Feature::QueueRules));
+    let older = members.map(|node| node.report()).filter(|report| !report.supports(feature));
     older.map(|report| report.name.clone()).collect()
 }
 
@@ -114,12 +124,21 @@ pub(in crate::daemon::http) async fn limits(
     let is_plain = |it: &UserRule| {
         *it == UserRule { gpus: it.gpus, priority: it.priority, ..UserRule::default() }
     };
-    let old_nodes =
-        if rules.values().all(is_plain) { api.old_nodes(&mesh) } else { older_nodes(&mesh) };
+    let old_nodes = if rules.values().all(is_plain) {
+        api.old_nodes(&mesh)
+    } else {
+        older_nodes(&mesh, Feature::QueueRules)
+    };
+    let mut warnings = affected::beyond_limits(&rules, &founders);
+    if rules.values().any(|rule| rule.max_grace_secs.is_some()) {
+        let older = older_nodes(&mesh, Feature::GraceCaps);
+        warnings.extend(messages::old_nodes(&older, "--max-grace does not apply on"));
+    }
     Ok(Json(Limits {
         users: user_limits::views(&rules, &founders),
         old_nodes,
         unreached: Vec::new(),
+        warnings,
     }))
 }
 
@@ -133,11 +152,19 @@ pub(in crate::daemon::http) async fn change_limit(
     let user = change.user.clone();
     check_user(&user)?;
     let only_one = api.changing.lock().await;
-    let rule = changed(api.rules().remove(&user).unwrap_or_default(), change)?;
+    let before = api.rules();
+    let rule = changed(before.get(&user).cloned().unwrap_or_default(), change)?;
+    let ended = bookings(&before).filter(|(holder, it)| {
+        *holder == user && it.until > clock::wall() && !rule.bookings.contains(it)
+    });
+    let ended: Vec<_> = ended.map(|(_, it)| format!("reservation {} is removed", it.id)).collect();
     admin.limit(user, rule).await?;
     drop(only_one);
     let unreached = api.unreached().await?;
-    Ok(Json(Limits { unreached, ..limits(State(api)).await?.0 }))
+    let jobs = affected::by_rules(&api, &peer, &before).await?;
+    let mut answer = Limits { unreached, ..limits(State(api)).await?.0 };
+    answer.warnings.extend(ended.into_iter().chain(jobs));
+    Ok(Json(answer))
 }
 
 fn changed(mut old: UserRule, change: LimitChange) -> Result<UserRule, ApiError> {
@@ -155,7 +182,8 @@ fn changed(mut old: UserRule, change: LimitChange) -> Result<UserRule, ApiError>
         max_priority: change.max_priority.or(old.max_priority),
         max_time_secs: change.max_time_secs.or(old.max_time_secs),
         members: change.members.map_or(old.members, BTreeSet::from_iter),
-        bookings: old.bookings,
+        max_grace_secs: change.max_grace_secs.or(old.max_grace_secs),
+        ..old
     };
     Err(refuse(if is_group && !name.starts_with('@') {
         format!("only a group has members: name it @{name}")
@@ -179,10 +207,13 @@ pub(in crate::daemon::http) async fn reservations(
 ) -> Result<Json<Reservations>, ApiError> {
     let (mesh, rules, now) = (api.ask(Request::Snapshot).await?, api.rules(), clock::wall());
     let reservations = api.reservations(now..WallTime(u64::MAX));
-    let older =
-        messages::old_nodes(&older_nodes(&mesh), "not certain while the controller is one of");
+    let older = messages::old_nodes(
+        &older_nodes(&mesh, Feature::QueueRules),
+        "not certain while the controller is one of",
+    );
     let mut warnings: Vec<String> =
         older.filter(|_| !reservations.is_empty()).into_iter().collect();
+    warnings.extend(affected::beyond_limits(&rules, &api.ask(Request::FoundersLimits).await?));
     for (holder, booking) in bookings(&rules).filter(|(_, it)| it.until > now) {
         let alive =
             mesh.nodes.values().filter(|node| node.state.is_alive()).flat_map(|node| node.gpus());
@@ -192,7 +223,7 @@ pub(in crate::daemon::http) async fn reservations(
         let others = gpus
             .iter()
             .flat_map(|gpu| gpu.leases())
-            .filter(|it| !includes(&rules, holder, &it.owner));
+            .filter(|it| !includes(&rules, holder, (None, &it.owner)));
         let jobs: BTreeSet<String> = others
             .filter(|it| may_stay(it, booking.from))
             .map(|it| it.shown_job().to_string())
@@ -222,6 +253,7 @@ pub(in crate::daemon::http) async fn change_reservation(
     let admin = api.admin(&peer).await?;
     let only_one = api.changing.lock().await;
     let (mut rules, now) = (api.rules(), clock::wall());
+    let before = rules.clone();
     let (user, mut rule) = match parse(&body)? {
         ReservationChange::Add(new) => {
             let booking = book(&api, &new, &rules).await?;
@@ -259,8 +291,9 @@ pub(in crate::daemon::http) async fn change_reservation(
     admin.limit(user, rule).await?;
     drop(only_one);
     let unreached = messages::unreached(&api.unreached().await?);
+    let jobs = affected::by_rules(&api, &peer, &before).await?;
     let mut answer = reservations(State(api)).await?;
-    answer.warnings.extend(unreached);
+    answer.warnings.extend(jobs.into_iter().chain(unreached));
     Ok(answer)
 }
 

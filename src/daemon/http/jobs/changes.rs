@@ -9,8 +9,10 @@ use tokio::time::timeout;
 
 use super::{change_job, find, find_whole};
 use crate::api::{ApiError, Code, JobView, messages};
+use crate::clock;
 use crate::core::jobs::Input;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
+use crate::core::scheduler::eligibility::Bookings;
 use crate::daemon::http::submit::draft::{check_name, check_priority};
 use crate::daemon::http::{Api, Peer, of_job};
 use crate::daemon::inbox::{self, Found};
@@ -35,7 +37,10 @@ pub(in crate::daemon::http) async fn update(
         .map_err(|error| Code::BadRequest.error(format!("invalid change: {error}")))?;
     let job = find_whole(&api, &peer, job).await?.job;
     check(&change, &job)?;
-    api.check_caps(&job.owner, change.priority, change.time_limit_secs)?;
+    api.check_caps(job.terms(api.streams.me).user, change.priority, change.time_limit_secs)?;
+    if let Some(secs) = change.time_limit_secs.filter(|_| job.array.is_none()) {
+        check_extension(&api, &job, Some(secs).filter(|secs| *secs > 0)).await?;
+    }
     let id = job.task.job;
     if let Some(home) = api.ask(|reply| inbox::Request::HomeOf(id, reply)).await? {
         let request = Request::post(format!("/v1/jobs/{id}/update")).header("host", "gpuvine");
@@ -84,6 +89,18 @@ fn check(change: &JobChange, job: &JobSnapshot) -> Result<(), ApiError> {
         return Ok(());
     };
     Err(Code::BadRequest.error(wrong))
+}
+
+/// Refuses a time limit with which a running job would stay on GPUs that are reserved for others.
+async fn check_extension(api: &Api, job: &JobSnapshot, secs: Option<u64>) -> Result<(), ApiError> {
+    let (mesh, rules) = (api.ask(inbox::Request::Snapshot).await?, api.rules_in_force());
+    let (bookings, user) = (Bookings::new(&rules, clock::wall()), job.terms(mesh.me).user);
+    let reports = mesh.nodes.values().map(|node| node.report());
+    let tasks = reports.flat_map(|report| report.tasks().map(move |lease| (report, lease)));
+    let mut own = tasks.filter(|(_, lease)| lease.shown_job() == job.task.job);
+    own.find_map(|task| bookings.obstacle_to_extension(task, user, secs)).map_or(Ok(()), |it| {
+        Err(Code::BadTimeLimit.error(format!("job {} cannot run so long: {it}", job.task.job)))
+    })
 }
 
 /// A node that is not sure to be the home ignores a change.

@@ -7,9 +7,11 @@ use axum::http::Request;
 use axum::http::header::{CONTENT_TYPE, HOST};
 use axum::response::{IntoResponse as _, Response};
 
+use crate::api::admin::Drained;
 use crate::api::{ApiError, Code, Drain, NodeView};
 use crate::auth::Deed;
 use crate::core::policy::Action;
+use crate::daemon::http::admin::affected;
 use crate::daemon::http::{Api, Peer, remote, stopping};
 use crate::daemon::{inbox, views};
 use crate::model::report::fits;
@@ -36,7 +38,14 @@ pub(in crate::daemon::http) async fn drain(
     let is_change = drained != was_drained || reason.is_some();
     let why = drained.then(|| reason.clone().unwrap_or_default());
     let response = match node == api.streams.me {
-        true => drain_here(&api, why.clone()).await?,
+        true => {
+            let node = drain_here(&api, why.clone()).await?;
+            let warnings = match drained && !was_drained {
+                true => affected::by_closing(&api, &peer, &before).await?,
+                false => Vec::new(),
+            };
+            Json(Drained { node, warnings }).into_response()
+        }
         false => {
             let body = serde_json::to_vec(&Drain { node: None, drained, reason });
             let request = Request::post("/v1/drain")
@@ -54,7 +63,7 @@ pub(in crate::daemon::http) async fn drain(
     Ok(response)
 }
 
-async fn drain_here(api: &Api, why: Option<String>) -> Result<Response, ApiError> {
+async fn drain_here(api: &Api, why: Option<String>) -> Result<NodeView, ApiError> {
     let gpus = &api.streams.executor.launcher.gpus;
     if why.is_none() {
         // The driver may be another one by now, and jobs are waiting.
@@ -71,6 +80,5 @@ async fn drain_here(api: &Api, why: Option<String>) -> Result<Response, ApiError
     gpus.look_again().await;
     let snapshot = api.ask(inbox::Request::Snapshot).await?;
     let views: Vec<NodeView> = views::nodes(&snapshot, &Default::default(), &api.admins());
-    let view = views.into_iter().find(|view| view.me).ok_or_else(stopping)?;
-    Ok(Json(view).into_response())
+    views.into_iter().find(|view| view.me).ok_or_else(stopping)
 }

@@ -4,12 +4,14 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{ConnectInfo, Query, State};
 use parking_lot::Mutex;
 
 use crate::api::{ApiError, GpuView};
 use crate::clock;
-use crate::daemon::http::{Api, Parameters};
+use crate::core::node::snapshot::GpuStatus;
+use crate::core::scheduler::eligibility::{Bookings, Obstacle, loan_obstacle};
+use crate::daemon::http::{Api, Parameters, Peer, services};
 use crate::daemon::inbox::Request;
 use crate::daemon::views::{self, GpuLoad};
 use crate::model::id::GpuUuid;
@@ -35,6 +37,7 @@ struct Answers {
 
 pub(in crate::daemon::http) async fn gpus(
     State(api): State<Api>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
     Query(Parameters { live, .. }): Query<Parameters>,
 ) -> Result<Json<Vec<GpuView>>, ApiError> {
     let is_old = || api.last_load.0.lock().asked.is_none_or(|at| at + RECENT <= clock::now());
@@ -54,6 +57,9 @@ pub(in crate::daemon::http) async fn gpus(
         last.load.extend(load.clone());
     }
     let snapshot = api.ask(Request::Snapshot).await?;
+    let reports = snapshot.nodes.values().map(|node| node.report());
+    let lent: Vec<_> = reports.filter(|report| report.loan().is_some()).collect();
+    let name = if lent.is_empty() { String::new() } else { services::account(&api, &peer).await };
     let mut last = api.last_load.0.lock();
     last.load.retain(|node, _| snapshot.nodes.contains_key(node));
     let mut gpus = match live {
@@ -61,9 +67,17 @@ pub(in crate::daemon::http) async fn gpus(
         _ => views::gpus_as_last_known(&snapshot, &last.load),
     };
     let rules = api.rules();
+    let bookings = Bookings::new(&rules, clock::wall());
     for gpu in gpus.iter_mut().filter(|gpu| gpu.why.is_none()) {
-        let booked = views::booked_for(&rules, &GpuUuid(gpu.uuid.clone()), clock::wall());
-        gpu.why = booked.map(|whom| format!("reserved for {whom}"));
+        let uuid = GpuUuid(gpu.uuid.clone());
+        gpu.why = bookings.holder_of(&uuid).map(|whom| format!("reserved for {whom}"));
+        let node = lent.iter().find(|it| gpu.state == GpuStatus::Free && it.gpu(&uuid).is_some());
+        if let Some(obstacle) = node.and_then(|it| loan_obstacle(it, api.local_user(&name))) {
+            gpu.why = Some(obstacle.to_string());
+            if matches!(obstacle, Obstacle::TakenBack(_)) {
+                gpu.state = GpuStatus::Closed;
+            }
+        }
     }
     Ok(Json(gpus))
 }

@@ -9,7 +9,7 @@ use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::policy::Action;
 use crate::daemon::executor::lending::{FOR_EVER, Lending};
-use crate::daemon::http::admin::{check_user, invalid, parse};
+use crate::daemon::http::admin::{affected, check_user, invalid, parse};
 use crate::daemon::http::{Api, Peer, stopping};
 use crate::daemon::inbox::Request;
 use crate::model::mandate::Submitter;
@@ -29,6 +29,8 @@ pub(in crate::daemon::http) async fn show(
     let (lender, report) = (&api.streams.executor.launcher.lender, own_report(&api).await?);
     let mut view = LendingView { node: report.name.clone(), ..LendingView::default() };
     if let Some(lending) = lender.get() {
+        view.max_grace_secs = Some(lending.max_grace_secs());
+        view.runs_jobs_as = api.streams.executor.launcher.accounts.of_daemon();
         view.closed_because = lender.closed_because(&lending);
         (view.owner, view.schedule) = (Some(lending.owner), lending.schedule);
     }
@@ -51,7 +53,7 @@ pub(in crate::daemon::http) async fn change(
     body: Bytes,
 ) -> Result<Json<LendingView>, ApiError> {
     let (change, caller): (LendingChange, _) = (parse(&body)?, peer.account().await);
-    let _only_one = api.changing.lock().await;
+    let only_one = api.changing.lock().await;
     let lender = &api.streams.executor.launcher.lender;
     let before = lender.get();
     let is_by_owner = before.as_ref().is_some_and(|it| Some(&it.account) == caller.as_ref());
@@ -69,12 +71,18 @@ pub(in crate::daemon::http) async fn change(
     }
     let is_urgent = matches!(change, LendingChange::Reclaim { now: true, .. });
     let lending = changed(before, change, caller.unwrap_or_default(), api.streams.own.user())?;
+    let mesh = api.ask(Request::Snapshot).await?;
     let stored = lender.set(lending, is_urgent).await;
     api.inbox.tell(Request::Lent).await;
     stored.map_err(|error| {
         Code::NotStored.error(format!("this holds only until the daemon restarts: {error}"))
     })?;
-    show(State(api.clone())).await
+    let mut view = show(State(api.clone())).await?;
+    drop(only_one);
+    if view.owner.is_some() {
+        view.warnings = affected::by_closing(&api, &peer, &mesh).await?;
+    }
+    Ok(view)
 }
 
 /// `member` is the user that the membership of this node names.
@@ -96,8 +104,9 @@ fn changed(
                 secs.map_or(FOR_EVER, |secs| WallTime(clock::wall().0 + u64::from(secs) * 1_000));
             Ok(Some(Lending { taken_back_until, ..before.ok_or_else(not_lent)? }))
         }
-        LendingChange::Lend { schedule, owner, account } => {
+        LendingChange::Lend { schedule, owner, account, max_grace_secs } => {
             let before = before.filter(|it| !it.owner.is_empty());
+            let max_grace_secs = max_grace_secs.or_else(|| before.as_ref()?.max_grace_secs);
             let schedule =
                 schedule.or_else(|| Some(before.as_ref()?.schedule.clone())).unwrap_or_default();
             if schedule.hours.len() > HOURS_MAX {
@@ -117,7 +126,13 @@ fn changed(
                 }
             };
             [&owner, &account].into_iter().try_for_each(|name| check_user(name))?;
-            Ok(Some(Lending { owner, account, schedule, taken_back_until: WallTime(0) }))
+            Ok(Some(Lending {
+                owner,
+                account,
+                schedule,
+                max_grace_secs,
+                taken_back_until: WallTime(0),
+            }))
         }
     }
 }

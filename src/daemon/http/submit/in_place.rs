@@ -13,7 +13,7 @@ use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::api::{ApiError, Code};
 use crate::clock;
 use crate::core::policy::Action;
-use crate::core::scheduler::placement::{could_fill, fits_always_on};
+use crate::core::scheduler::eligibility::{JobTerms, is_spared};
 use crate::daemon::http::{Api, Peer};
 use crate::daemon::inbox::Request;
 use crate::model::id::{Incarnation, NodeId};
@@ -94,6 +94,7 @@ pub(in crate::daemon::http) async fn nodes(
     let InPlace { job, token, inode } = serde_json::from_slice(&body)
         .map_err(|error| Code::BadRequest.error(format!("invalid request: {error}")))?;
     let draft = draft(job, Vec::new(), String::new(), None)?;
+    let is_preemptible = draft.command.grace_secs().is_some();
     let folder = draft.command.chdir;
     let folder = folder.ok_or_else(|| Code::BadRequest.error("the job has no `chdir`"))?;
     let (need, node) = (draft.need, draft.node);
@@ -103,17 +104,20 @@ pub(in crate::daemon::http) async fn nodes(
     let known: Vec<_> = known.map(|node| node.report()).collect();
     // A laptop always sees its own directory, but gets only jobs that no server can run.
     let count = draft.gang.map_or(1, |gang| gang.nodes as usize);
-    let needs_server = fits_always_on(&need, count, known.iter().copied());
+    let owner = peer.account().await.unwrap_or_default();
+    let name = api.streams.own.user().unwrap_or_else(|| owner.clone());
+    let user = api.local_user(&name);
+    let job = JobTerms { user, need: &need, nodes: count, time_limit_secs: None, is_preemptible };
+    let needs_server = job.has_servers(known.iter().copied());
     // A node whose driver does not answer may have GPUs, but most such nodes are desktops without.
-    let are_enough = known.iter().filter(|report| could_fill(&need, report)).count() >= count;
+    let are_enough = known.iter().filter(|report| job.could_run_on(report)).count() >= count;
     let fitting = known
         .iter()
-        .filter(|report| could_fill(&need, report) || !are_enough && report.may_have_more());
-    let fitting = fitting.filter(|report| !(needs_server && report.sleeps()));
+        .filter(|report| job.could_run_on(report) || !are_enough && report.may_have_more());
+    let fitting = fitting.filter(|report| !(needs_server && is_spared(report)));
     let fitting: Starts = fitting.map(|report| (report.node, report.incarnation)).collect();
     let mut alive = fitting.clone();
     alive.retain(|node, _| mesh.nodes.get(node).is_some_and(|node| node.state.is_alive()));
-    let owner = peer.account().await.unwrap_or_default();
     let directory =
         inode.map(|inode| Directory { owner: owner.clone(), path: folder.to_vec(), inode });
     let now = clock::now();

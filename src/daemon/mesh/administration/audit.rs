@@ -86,6 +86,7 @@ fn rule_text(rule: &UserRule) -> String {
     let share = rule.share.map(|share| format!("share {share}"));
     let max_priority = rule.max_priority.map(|cap| format!("max-priority {cap}"));
     let max_time = rule.max_time_secs.map(|secs| format!("max-time {secs}s"));
+    let max_grace = rule.max_grace_secs.map(|secs| format!("max-grace {secs}s"));
     let members = rule.members.iter().map(|user| format!("member {user}"));
     let bookings = rule.bookings.iter().map(|it| {
         format!(
@@ -96,7 +97,7 @@ fn rule_text(rule: &UserRule) -> String {
             it.until
         )
     });
-    let parts = [gpus, priority, share, max_priority, max_time]
+    let parts = [gpus, priority, share, max_priority, max_time, max_grace]
         .into_iter()
         .flatten()
         .chain(members)

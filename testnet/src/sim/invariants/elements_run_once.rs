@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use gpuvine::core::jobs::JobState;
 use gpuvine::model::array::Batch;
 use gpuvine::model::exit_status::ExitStatus;
-use gpuvine::model::id::{Attempt, JobId};
+use gpuvine::model::id::{Attempt, JobId, NodeId};
+use gpuvine::model::replica::Ballot;
 use gpuvine::model::task::{AttemptId, Outcome, TaskId};
 
 use super::stale_machines::StaleMachines;
@@ -22,6 +23,7 @@ pub(super) struct Rule {
     ran: BTreeMap<(JobId, u32), (JobId, ExitStatus)>,
     tasks: BTreeMap<JobId, Ran>,
     stale: StaleMachines,
+    expelled: Vec<NodeId>,
 }
 
 /// Where the task of a batch ran, and when. Time is the number of tasks that have started.
@@ -97,6 +99,7 @@ impl Invariant for Rule {
                 self.tasks.entry(task.job).or_insert(ran);
             }
             Fact::CutOff { task } | Fact::Lost { task } => self.on_over(*task),
+            Fact::Expelled { node } => self.expelled.push(*node),
             Fact::PowerLost { machine } => {
                 let there = self.tasks.values_mut().filter(|ran| ran.machine == *machine);
                 there.for_each(|ran| ran.is_torn = true);
@@ -114,8 +117,9 @@ impl Invariant for Rule {
                     return Ok(());
                 };
                 let id = record.spec.id;
-                if record.copy_of.is_some() && self.stale.include_home(id) {
-                    // A home with an old disk has lost it, and the submitter cannot count.
+                let is_expelled = |home: Ballot| self.expelled.contains(&home.node);
+                if record.copy_of.is_some_and(|it| is_expelled(it) || self.stale.include_home(id)) {
+                    // Its home is expelled or has an old disk, and the submitter cannot count.
                     return Ok(());
                 }
                 let counted = progress.succeeded + progress.failed + progress.cancelled;

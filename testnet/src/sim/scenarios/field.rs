@@ -349,13 +349,14 @@ fn stop_offline(story: &mut Story) {
 }
 
 fn big_job(story: &mut Story) {
+    // GPUs are kept for it because the time limits of the small ones end soon.
+    let small = Temper { runs: secs(2), limit_secs: Some(1_800), ..Temper::default() };
     for _ in 0..4 {
-        story.run(1, 1, secs(2));
+        story.submit(1, need(1), small);
     }
     let big = story.run(1, 4, secs(1));
-    // GPUs are kept for it when it has waited 16 times as long as the small ones have run.
     for _ in 0..100 {
-        story.run(0, 1, secs(2));
+        story.submit(0, need(1), small);
         story.world.run(Duration::from_millis(400));
     }
     story.expect("the big job has run", |world| has_ended(world, 1, big));

@@ -134,6 +134,7 @@ impl World {
             && self.would_meet_without(machine)
         {
             self.remove(machine);
+            self.expel(machine);
         }
     }
 

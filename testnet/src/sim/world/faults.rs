@@ -20,6 +20,7 @@ impl World {
         if has(Fault::GossipLoss) {
             self.network.gossip_loss = self.chance.random_range(0.05..0.9);
         }
+        self.reserve();
         self.next_strike();
         self.schedule(self.options.chaos, Scope::World, Self::on_calm);
     }

@@ -84,6 +84,7 @@ impl World {
         if let Some(node) = &self.machines[machine].node {
             self.checks.see(&Fact::Recalled { machine, node });
         }
+        self.tell_decisions(machine);
         self.input(machine, Input::Addresses(vec![format!("m{machine}")]));
         self.look(machine);
         self.set_timer(machine);

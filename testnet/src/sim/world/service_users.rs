@@ -41,6 +41,7 @@ pub(crate) enum Program {
 #[derive(Debug)]
 pub(crate) struct Version {
     spec: ServiceSpec,
+    submitter: usize,
     /// How long a replica takes to get ready.
     pub(super) loads: Duration,
     /// The machines that have had its record.
@@ -127,7 +128,8 @@ impl World {
         let spec =
             ServiceSpec { name: NAME.into(), generation, concurrency: 2, start_secs: 15, ..scale };
         self.say(at, "serves", format_args!("{job} {program:?} {}-{}", spec.least, spec.most));
-        self.service.versions.insert(job, Version { spec, loads, holders: [at].into() });
+        let version = Version { spec, submitter: at, loads, holders: [at].into() };
+        self.service.versions.insert(job, version);
         let gives_way = self.options.faults.has(Fault::Preempt) && self.rng.random_bool(0.5);
         let temper = Temper {
             runs,
@@ -192,6 +194,15 @@ impl World {
         running.filter(|process| process.temper.is_service).count()
     }
 
+    /// Whether a replica runs whose submitter is expelled.
+    fn serves_expelled(&self) -> bool {
+        let running = self.present().flat_map(|(_, machine)| machine.running());
+        running.filter_map(|process| self.version_of(process.lease.task.job)).any(|job| {
+            let submitter = &self.machines[self.service.versions[&job].submitter];
+            self.decisions.expelled.contains(&submitter.id)
+        })
+    }
+
     /// Whether a version was lost with a machine that vanished, or has had a stale holder.
     fn is_service_excused(&self) -> bool {
         self.service.versions.iter().any(|(job, version)| {
@@ -239,6 +250,7 @@ impl World {
     /// Uses the service after the faults, and stops it. `None` if the run cannot go on.
     pub(crate) fn settle_service(&mut self) -> Option<()> {
         self.expect_soon("the nodes agree", |world| world.agreement().is_ok())?;
+        self.expect_soon("no expelled machine has a replica", |it| !it.serves_expelled())?;
         // A version has no home for a moment while it moves.
         let mut quiet_secs = 0;
         self.expect_soon("at most one version is left", |world| {

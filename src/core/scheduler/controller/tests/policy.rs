@@ -4,9 +4,12 @@ use super::*;
 use crate::model::mandate::Submitter;
 use crate::model::report::testing::lease;
 use crate::model::report::{LeaseView, Loan};
-use crate::model::terms::Notice;
 use crate::model::terms::Terms;
+use crate::model::terms::{CheckedNodes, Notice};
 use crate::model::user_rule::{Booking, UserRule};
+
+/// In minutes.
+const WEEK: u64 = 7 * 24 * 60;
 
 /// Starts what is granted.
 struct Lab {
@@ -56,6 +59,7 @@ impl Lab {
         for grant in grants(&sent) {
             let ResourceRequest { owner, submitter, time_limit_secs: max_secs, .. } =
                 self.requests[&grant.job].clone();
+            self.requests.get_mut(&grant.job).unwrap().key = Some(grant.key);
             let lease = LeaseView { job: grant.job, owner, submitter, max_secs, ..lease() };
             let gpus = self.scheduler.fleet.iter_mut().flat_map(|it| &mut it.gpus);
             for gpu in gpus.filter(|gpu| grant.gpus.iter().any(|it| it.0 == gpu.uuid)) {
@@ -71,6 +75,16 @@ impl Lab {
         let id = request.attempt.job;
         self.requests.insert(id, request.clone());
         self.input(Input::Received(node(1), Message::Request(request))).contains(&id.bits())
+    }
+
+    /// Ends a job that was asked to give way, and lets it ask again under the id `again`.
+    fn gives_way(&mut self, job: u64, again: u64, ran_mins: u32) -> Vec<u64> {
+        assert!(self.asked.remove(&job), "{:?}", self.asked);
+        let started = self.end(job);
+        let mut request = self.requests[&JobId::from_bits(job)].clone();
+        request.submitter.as_mut().unwrap().terms.ran_secs = ran_mins * 60;
+        self.starts(ResourceRequest { attempt: attempt(again), ..request });
+        started
     }
 
     fn pass(&mut self, minutes: u64) -> Vec<u64> {
@@ -115,7 +129,7 @@ fn a_reservation_holds_against_a_user_with_less_gpu_time() {
 
 #[test]
 fn a_large_job_starts_although_small_ones_keep_coming() {
-    for (length, within) in [(2, 60), (12 * 60, 60 * 60)] {
+    for (length, within) in [(60, WEEK + 3 * 60), (12 * 60, 3 * WEEK)] {
         let mut lab = Lab::new(&[2]);
         assert!(lab.starts(job(1, "ada", 1)));
         lab.pass(length);
@@ -184,12 +198,37 @@ fn two_preemptible_jobs_do_not_take_turns() {
     lab.pass(14);
     assert!(lab.asked.is_empty());
     lab.pass(1);
-    assert!(lab.asked.remove(&1) && lab.end(1) == [2]);
-    let mut again = preemptible(job(3, "ada", 1));
-    again.submitter.as_mut().unwrap().terms.ran_secs = 15 * 60;
-    lab.starts(again);
-    lab.pass(74);
+    assert_eq!(lab.gives_way(1, 11, 15), [2]);
+    lab.pass(14);
     assert!(lab.asked.is_empty());
+    lab.pass(1);
+    assert_eq!(lab.gives_way(2, 12, 15), [11], "the later job is not short either");
+    lab.pass(WEEK - 1);
+    assert!(lab.asked.is_empty());
+}
+
+#[test]
+fn a_job_that_has_given_way_continues_before_later_jobs_of_its_user() {
+    let mut lab = Lab::new(&[2]);
+    assert!(lab.starts(preemptible(job(1, "ada", 2))));
+    (2..6).for_each(|id| assert!(!lab.starts(preemptible(job(id, "ada", 1)))));
+    lab.pass(2);
+    lab.starts(job(6, "bob", 1));
+    assert_eq!(lab.gives_way(1, 11, 2), [6, 2], "no GPU stays empty");
+    lab.pass(2);
+    assert!(lab.asked.is_empty() && lab.end(6).is_empty());
+    assert_eq!(lab.gives_way(2, 12, 2), [11]);
+}
+
+#[test]
+fn a_job_gives_way_to_a_long_one_only_if_that_saves_waiting() {
+    let mut lab = Lab::new(&[1]);
+    assert!(lab.starts(job(1, "bob", 1)) && lab.pass(600).is_empty() && lab.end(1).is_empty());
+    assert!(lab.starts(preemptible(job(2, "ada", 1))) && lab.pass(60).is_empty());
+    assert!(!lab.starts(job(3, "bob", 1)) && lab.asked.is_empty());
+    assert_eq!(lab.notes[&3], notes::NOT_WORTH);
+    lab.starts(minutes(15, job(4, "bob", 1)));
+    assert_eq!(lab.gives_way(2, 12, 60), [4]);
 }
 
 #[test]
@@ -270,11 +309,10 @@ fn only_the_jobs_beyond_a_limit_give_way_because_of_it() {
 #[test]
 fn a_task_that_never_ends_does_not_keep_the_other_gpus_empty_for_good() {
     let mut lab = Lab::new(&[2]);
-    assert!(lab.starts(job(1, "ada", 1)));
-    lab.pass(60);
-    lab.starts(job(2, "bob", 2));
-    lab.pass(36 * 60);
-    assert!(!lab.starts(job(3, "eve", 1)) && lab.pass(71 * 60).is_empty());
+    assert!(lab.starts(job(1, "ada", 1)) && !lab.starts(job(2, "bob", 2)));
+    lab.pass(WEEK - 60);
+    assert!(lab.starts(job(4, "ada", 1)) && lab.end(1).is_empty() && lab.pass(60).is_empty());
+    assert!(!lab.starts(job(3, "eve", 1)) && lab.pass(2 * WEEK - 60).is_empty());
     assert_eq!(lab.pass(60), [3]);
 }
 
@@ -289,4 +327,52 @@ fn all_tasks_of_a_job_give_way_if_one_does() {
     lease.submitter.as_mut().unwrap().terms.gives_way = true;
     lab.input(Input::FleetChanged(node));
     assert_eq!(lab.asked, [1].into());
+}
+
+fn with_terms(mut request: ResourceRequest, change: impl FnOnce(&mut Terms)) -> ResourceRequest {
+    change(&mut request.submitter.as_mut().unwrap().terms);
+    request
+}
+
+fn checked_on(number: u8, request: ResourceRequest) -> ResourceRequest {
+    with_terms(request, |it| it.checked = Some(CheckedNodes::of([node(number)].into_iter())))
+}
+
+/// A job of bob has run for ten days on one of two GPUs. Then a preemptible job of ada has started.
+fn after_a_long_run(is_replica: bool, gpus_of_ada: u32) -> Lab {
+    let mut lab = Lab::new(&[2]);
+    assert!(lab.starts(with_terms(job(1, "bob", 1), |it| it.is_replica = is_replica)));
+    lab.pass(10 * 24 * 60);
+    lab.end(1);
+    assert!(lab.starts(preemptible(job(2, "ada", gpus_of_ada))));
+    lab
+}
+
+#[test]
+fn an_overdue_job_keeps_its_turn_and_its_gpus_until_the_right_node_is_checked() {
+    let mut lab = after_a_long_run(false, 1);
+    lab.starts(checked_on(2, job(3, "bob", 2)));
+    lab.pass(WEEK);
+    assert!(!lab.starts(preemptible(job(4, "ada", 1))) && lab.asked.is_empty());
+    lab.starts(checked_on(1, job(3, "bob", 2)));
+    assert_eq!(lab.gives_way(2, 12, 60), [3]);
+}
+
+#[test]
+fn a_replica_does_not_wait_with_an_equal_job_of_its_owner() {
+    let mut lab = after_a_long_run(false, 2);
+    let replica = with_terms(job(4, "bob", 1), |it| it.is_replica = true);
+    lab.starts(job(3, "bob", 1));
+    assert!(lab.asked.is_empty());
+    // A request without a key would be examined in any case.
+    let key = lab.scheduler.controller.queue().map(|waiting| waiting.key).max();
+    lab.starts(ResourceRequest { key, ..replica });
+    assert_eq!(lab.asked, [2].into());
+}
+
+#[test]
+fn a_service_does_not_make_the_jobs_of_its_owner_count_as_long() {
+    let mut lab = after_a_long_run(true, 2);
+    lab.starts(job(3, "bob", 1));
+    assert_eq!(lab.asked, [2].into());
 }

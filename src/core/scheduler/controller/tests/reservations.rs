@@ -55,9 +55,12 @@ impl Busy {
         self.jobs += 1;
         let time_limit_secs = self.limit_secs(self.jobs);
         // Large requests are overdue.
-        let terms = Terms { waited_mins: if gpus > 1 { 36 * 60 } else { 0 }, ..Terms::default() };
+        let terms =
+            Terms { waited_mins: if gpus > 1 { 7 * 24 * 60 } else { 0 }, ..Terms::default() };
         let submitter = Some(Submitter { terms, ..Submitter::new(node(200), false) });
-        let request = ResourceRequest { time_limit_secs, submitter, ..request(self.jobs, gpus) };
+        let owner = if gpus > 1 { format!("user{}", self.jobs) } else { "o".into() };
+        let request =
+            ResourceRequest { time_limit_secs, submitter, owner, ..request(self.jobs, gpus) };
         let sent = self.scheduler.request(200, request);
         self.start(&sent);
     }
@@ -87,7 +90,7 @@ impl Busy {
 
     fn set(&mut self, node: NodeId, uuid: &GpuUuid, taken: bool) {
         let gpu = self.gpu(node, uuid);
-        gpu.lease = taken.then(lease);
+        gpu.lease = taken.then(|| LeaseView { max_secs: Some(STEP_SECS), ..lease() });
         gpu.seq = if taken { gpu.seq.next() } else { gpu.seq };
     }
 

@@ -1,0 +1,140 @@
+//! Why a job of this home waits.
+
+use super::{JobReason, NodeRef, NodeRefusal};
+use crate::core::jobs::{Blocked, JobRecord, JobState};
+use crate::core::node::Node;
+use crate::core::scheduler::eligibility::{Bookings, Obstacle};
+use crate::model::grant::Refusal;
+use crate::model::id::{JobId, NodeId};
+use crate::model::request::WaitReason;
+use crate::model::terms::Standing;
+use crate::model::time::Instant;
+
+const AWAITS_SUCCESSOR: &str = "its node was expelled, so the job starts only when a new node has \
+                                that name; otherwise cancel it";
+
+impl Node {
+    /// What applies to a waiting job besides its reason.
+    pub(in crate::core::node) fn standing(&self, record: &JobRecord) -> Option<Box<Standing>> {
+        let waits = matches!(record.state, JobState::Waiting { .. });
+        if waits && record.spec.need.node.is_some_and(|node| self.jobs.expelled().contains(&node)) {
+            return Some(Standing { note: AWAITS_SUCCESSOR.into(), ..Standing::default() }.into());
+        }
+        let mut standing = self.jobs.standing(record.spec.id)?;
+        let next = self.waiting_batch(record.spec.id).unwrap_or(record);
+        let fleet: Vec<_> =
+            self.directory.alive().filter(|it| self.may_run_tasks(it.node)).collect();
+        let bookings = Bookings::new(self.user_rules(), self.controller.wall());
+        match next.spec.job_terms(self.me).obstacle_in_mesh(&fleet, &bookings) {
+            None | Some(Obstacle::GpuLimit(_)) => {}
+            Some(Obstacle::TimeCap(_)) => standing.exceeds_cap = next.earlier.is_empty(),
+            Some(_) => standing.lacks_nodes = true,
+        }
+        Some(standing)
+    }
+
+    fn blocked_reason(&self, blocked: &Blocked) -> JobReason {
+        match *blocked {
+            Blocked::After(job) => {
+                let name = self.jobs.find(job).map(|other| other.spec.name.clone());
+                JobReason::After { job, name: name.unwrap_or_default() }
+            }
+            Blocked::Held => JobReason::Held,
+            Blocked::NotBefore(at) => JobReason::NotBefore { at },
+            Blocked::NotStored => JobReason::NotStored,
+        }
+    }
+
+    /// Why a job or the next element of an array waits. `None` if it is about to be requested.
+    pub(super) fn reason_to_wait(
+        &self,
+        record: &JobRecord,
+        only_on: Option<NodeRef>,
+        now: Instant,
+    ) -> Option<JobReason> {
+        let array = record.spec.id;
+        let waiting = match self.waiting_batch(array) {
+            None if self.has_running_batch(array) => {
+                let limit = record.spec.array.as_ref()?.at_once?;
+                return Some(JobReason::AtOnce { limit });
+            }
+            batch => batch.unwrap_or(record),
+        };
+        let JobState::Waiting { reason } = &waiting.state else { return None };
+        let reason = self.wait_reason(waiting.spec.id, reason, only_on, now);
+        // The controller has answered for the batches before.
+        let has_started = record.progress.as_ref().is_some_and(|it| it.started.is_some());
+        let is_next = has_started && !self.election.is_vacant();
+        Some(reason).filter(|reason| !is_next || *reason != JobReason::NoController)
+    }
+
+    fn wait_reason(
+        &self,
+        job: JobId,
+        why: &WaitReason,
+        only_on: Option<NodeRef>,
+        now: Instant,
+    ) -> JobReason {
+        let missing = self.missing_majority(job);
+        if !missing.is_empty() {
+            let nodes = missing.into_iter().map(|node| self.node_ref(node, now)).collect();
+            return JobReason::NoMajority { nodes };
+        }
+        if let Some(blocked) = self.jobs.blocked(job) {
+            return self.blocked_reason(blocked);
+        }
+        if let Some(node) = only_on
+            && let Some(entry) = self.directory.get(node.id)
+        {
+            let report = entry.report();
+            if !entry.is_alive() {
+                return JobReason::NodeDown { node };
+            }
+            if let Some(why) = report.drained.clone() {
+                return JobReason::Drained { node, why };
+            }
+            if let Some(why) = report.disk_full.clone() {
+                return JobReason::DiskFull { node, why };
+            }
+        }
+        match *why {
+            WaitReason::Behind { user_limit: Some(limit), .. } => JobReason::UserLimit(limit),
+            WaitReason::Behind { ahead, user_limit: None } => JobReason::Behind { ahead },
+            WaitReason::Busy { matching, free, ahead, reserved } => {
+                let reserved = reserved.map(|node| self.node_ref(node, now));
+                JobReason::Busy { matching, free, ahead, reserved }
+            }
+            WaitReason::Full => JobReason::QueueFull,
+            WaitReason::NoController => JobReason::NoController,
+        }
+    }
+
+    /// The nodes that store a job's record and are gone, if the others cannot decide without them.
+    fn missing_majority(&self, job: JobId) -> Vec<NodeId> {
+        let Some(holders) = self.replicas.holders(self.jobs.stored_with(job)) else {
+            return Vec::new();
+        };
+        let is_alive =
+            |node: &NodeId| self.directory.get(*node).is_some_and(|entry| entry.is_alive());
+        let is_alone =
+            holders.nodes.len() == 2 && self.replicas.is_home(self.jobs.stored_with(job));
+        if is_alone || holders.agree(is_alive) {
+            return Vec::new();
+        }
+        holders.all().filter(|node| !is_alive(node)).collect()
+    }
+
+    pub(super) fn refusals(&self, job: JobId, now: Instant) -> Vec<NodeRefusal> {
+        let refusals = self.jobs.refusals(job).map(|(node, refusal)| {
+            let full = self.disk_full(node).filter(|_| refusal == Refusal::NotServing);
+            let full = full.map(|why| Refusal::CannotStart { why, elsewhere: true });
+            NodeRefusal { node: self.node_ref(node, now), refusal: full.unwrap_or(refusal) }
+        });
+        refusals.collect()
+    }
+
+    /// Set if the node's disk is full.
+    fn disk_full(&self, node: NodeId) -> Option<String> {
+        self.directory.get(node)?.report().disk_full.clone()
+    }
+}

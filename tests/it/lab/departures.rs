@@ -1,0 +1,56 @@
+//! What becomes of jobs and services when a machine or a user is gone.
+
+use super::team::{ADA, ALPHA, BOB, ENDLESS, SERVER, Team, has};
+
+#[deadline::test]
+async fn the_service_of_an_expelled_laptop_stops_and_keeps_its_data() {
+    is_settled_by("expel ada1").await;
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_same_holds_for_a_removed_user() {
+    is_settled_by("remove ada").await;
+}
+
+async fn is_settled_by(ban: &str) {
+    let Some(team) = Team::with_python().await else { return };
+    let server = format!("-- sh -c 'echo row >pg/rows; exec {} $PORT'", &SERVER[3..]);
+    team.run(ADA, &format!("serve --name db --replicas 1 --out-shared pg {server}")).await;
+    team.starts(ADA, "sweep", &format!("--array 1-3 {ENDLESS}")).await;
+    team.run(ADA, "submit -H -J later true").await;
+    let told = team.run(ALPHA, ban).await;
+    for part in
+        ["service db of ada will stop", "(later) of ada will be rejected", "no further element"]
+    {
+        has(&told, part);
+    }
+    team.shows(ALPHA, "why later", "the machine that submitted it was expelled").await;
+    team.shows(ADA, "why sweep", "this machine was expelled").await;
+    team.run(BOB, "run true").await;
+    has(&team.run(ALPHA, "disk --json").await, "undelivered");
+    has(&team.run(ALPHA, "why sweep").await, "1 running");
+    let cancel = told.split_once("to end them: gpuvine ").unwrap().1.lines().next().unwrap();
+    team.run(ALPHA, cancel).await;
+    team.run(BOB, "run -G2 true").await;
+    team.stop().await;
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_does_not_wait_for_a_shared_path_on_an_expelled_node() {
+    let mut team = Team::new().await;
+    let beta = team.join("beta", "", super::GPU).await;
+    team.shows(ADA, "gpus", "beta").await;
+    team.run(ADA, "submit -H -J shares -w beta --out-shared runs true").await;
+    team.run(ADA, "submit -H -J bound -w beta true").await;
+    team.run(ALPHA, "reserve ada -G 1 --node beta --until +1d").await;
+    team.0.nodes[beta].leave().await.unwrap();
+    let told = team.run(ALPHA, "expel beta").await;
+    for part in ["can run only on an expelled machine", "the reservation for ada has lost GPUs"] {
+        has(&told, part);
+    }
+    team.shows(ADA, "why shares", "beta has the shared runs, and was expelled").await;
+    team.shows(ADA, "why bound", "only when a new node has that name").await;
+    team.stop().await;
+}
