@@ -7,13 +7,12 @@ import plan
 from commands import COMMANDS
 
 # Enough seeds to draw each option.
-SEEDS = range(500)
+SEEDS = [*range(500), *range(plan.FIRST_CROWDED, plan.FIRST_CROWDED + 100)]
 
 NOT_GENERATED = {
     "only the setup of each mesh types it": "init invite up",
     "it changes the machine, or the daemon's installation": "service slurm ssh-config start upgrade",
-    "it changes who is a member; the suite `years` has such events": "expel leave lost remove revoke",
-    "it decides who may run where, and no rule here judges that": "lend limits reclaim reserve",
+    "it changes who is a member; the suite `years` has such events": "leave revoke",
     "it needs a terminal or a browser": "shell top web --tty",
     "it reaches into a running task, and moves no files": "exec forward hostnames",
     "it concerns no job's files": "completions doctor help secret --help --color --json --verbose",
@@ -21,7 +20,7 @@ NOT_GENERATED = {
     "only gpuvine and its packages start it": "deliver manual ssh-proxy",
     "each command gets it from the generator": "--dir --socket --name",
     "it needs a registry of packages or images": "--deps --refresh --image --shm-size",
-    "the job gets no project, so there is nothing to compare": "--chdir --no-upload --explain",
+    "only crowded plans type it, whose jobs have no project": "--chdir --no-upload --explain",
     "only the first of several processes has results": (
         "--nodes --ntasks-per-node --keep-going --label"
     ),

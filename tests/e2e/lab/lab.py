@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from crowd import Crowd
 from files import FLOOD
 from machines import PATIENCE, Machines, soon
 from plan import HURRY, USERS
@@ -27,12 +28,13 @@ def is_running(view):
 class Lab:
     """gpuvine's own view of a job only sets the pace, and says which promises it has made."""
 
-    def __init__(self, root, servers, days):
+    def __init__(self, root, servers, days, is_crowded=False):
         self.root = root
         shutil.copytree(Path(__file__).with_name("program"), root / "program")
         self.witnesses = Witnesses(root / "witnesses")
         self.references = {user: Reference(root / "local" / user) for user in USERS}
-        self.machines = Machines(root, servers, days)
+        self.machines = Machines(root, servers, days, is_crowded)
+        self.crowd = Crowd(servers) if is_crowded else None
         for user in USERS:
             for machine in (f"{user}1", f"{user}2"):
                 make_project(self.machines.project(machine))

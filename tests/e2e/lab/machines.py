@@ -13,7 +13,8 @@ from mesh import LAPTOP
 from plan import SERVERS, user_of
 
 DISK = 20 << 20
-SERVER = ("--gpus", "sim:8xA100-80G")
+# The GPUs of each server.
+GPUS, CROWDED_GPUS = 8, 2
 # Seconds for anything that must happen.
 PATIENCE = 60
 
@@ -31,7 +32,7 @@ def soon(find, patience=PATIENCE, pause=0.01):
 class Machines(AgingMesh):
     """All machines of a user have the project at the same path, in mount namespaces of their own."""
 
-    def __init__(self, root, servers, days):
+    def __init__(self, root, servers, days, is_crowded):
         """The clock of the mesh is right once so many days have been skipped."""
         super().__init__(root)
         self.skip(max(0, DAYS_BEHIND - days))
@@ -42,7 +43,10 @@ class Machines(AgingMesh):
             self.mount(root / server, DISK, "700")
             # The daemon keeps a copy of the program here, which would be most of the disk.
             self.mount(root / server / "bin", 2 * self.program.stat().st_size, "755")
-            self.join(server, SERVER, "ops" if server == SERVERS[0] else None)
+            if is_crowded:
+                (root / server / "config.toml").write_text('least_run_time = "1s"\n')
+            gpus = ("--gpus", f"sim:{CROWDED_GPUS if is_crowded else GPUS}xA100-80G")
+            self.join(server, gpus, "ops" if server == SERVERS[0] else None)
 
     def home(self, machine):
         """The home folder of a laptop, as the generator sees it."""

@@ -11,6 +11,8 @@ SERVERS = ("alpha", "beta")
 LENGTHS = (12, 24)
 # With this word, the next step does not wait for the effect of a step.
 HURRY = "&"
+# From this seed on, plans are crowded: jobs compete for few GPUs, under changing rules.
+FIRST_CROWDED = 100_000
 
 
 def user_of(machine):
@@ -109,6 +111,9 @@ def draw_step(drawing, commands, weights):
 
 def draw(seed, commands):
     drawing = Drawing(seed)
+    if is_crowded := seed >= FIRST_CROWDED:
+        drawing.features["second user"] = True
+    commands = [it for it in commands if it.is_crowded == is_crowded]
     used = [it for it in commands if drawing.chance(it.share)]
     weights = [it.weight * drawing.choice([0.5, 1, 2]) for it in used]
     for _ in range(drawing.random.randint(*LENGTHS)):

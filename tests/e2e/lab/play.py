@@ -52,7 +52,8 @@ def main(root):
     plan = (root / "plan").read_text()
     steps = [Step.parse(line) for line in plan.splitlines()]
     days = sum(int(step.target) for step in steps if step.command == "days")
-    lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days)
+    is_crowded = any(COMMANDS[step.command].is_crowded for step in steps)
+    lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days, is_crowded)
     try:
         for step in steps:
             lab.step_number += 1

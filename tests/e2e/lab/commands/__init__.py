@@ -20,12 +20,14 @@ class Command:
     share: float
     # The commands of gpuvine that it types.
     types: tuple
+    # Whether it belongs to the plans in which jobs compete for GPUs.
+    is_crowded: bool
 
 
-def command(name, draw, weight=1, share=0.5, types=None):
+def command(name, draw, weight=1, share=0.5, types=None, is_crowded=False):
     def add(play):
         COMMANDS[name] = Command(
-            name, draw, play, weight, share, (name,) if types is None else types
+            name, draw, play, weight, share, (name,) if types is None else types, is_crowded
         )
         return play
 
