@@ -144,8 +144,6 @@ struct Current {
     running: Running,
     /// What homes were last told besides the reason to wait, and when.
     standings: BTreeMap<AttemptId, (Standing, Instant)>,
-    /// Whether each request is told only once why it waits.
-    is_terse: bool,
     /// How many requests the last search has gone through.
     walked: usize,
     /// When the queue was last searched, and when to do that for requests that arrived since.
@@ -204,13 +202,6 @@ impl Controller {
     #[doc(hidden)]
     pub fn last_search(&self) -> Option<(Instant, usize)> {
         self.leadership.as_ref().map(|it| (it.searched, it.walked))
-    }
-
-    /// For this term, tells each request only once why it waits. No decision changes, and a replay
-    /// saves most of its time.
-    #[doc(hidden)]
-    pub fn be_terse(&mut self) {
-        self.leadership.iter_mut().for_each(|it| it.is_terse = true);
     }
 
     /// When it next needs [`Input::Deadline`].
@@ -298,7 +289,6 @@ impl Controller {
             overdue: Overdue::default(),
             running: Running::default(),
             standings: BTreeMap::new(),
-            is_terse: false,
             walked: 0,
             searched: now,
             search_at: None,

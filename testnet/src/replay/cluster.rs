@@ -71,8 +71,6 @@ pub(super) fn replay(
     bar: &ProgressBar,
 ) -> Result<(Vec<Duration>, u32), String> {
     let mut cluster = Cluster::new(jobs, nodes);
-    cluster.run_controller();
-    cluster.controller.be_terse();
     while let Some((at, event)) = cluster.agenda.first().copied() {
         cluster.now = at.min(cluster.now + LOOK_EVERY);
         let now = Instant::ZERO + cluster.now;

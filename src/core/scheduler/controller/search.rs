@@ -355,9 +355,6 @@ impl<'a> Search<'a> {
         reserved: Vec<GpuUuid>,
         note: Option<String>,
     ) {
-        if self.current.is_terse && waiting.told.is_some() {
-            return;
-        }
         let behind = notes::behind(self.first.get_or_insert(waiting), waiting, &self.current.queue);
         let note = behind.into_iter().chain(note).reduce(|one, other| format!("{one}; {other}"));
         self.record(waiting, reason, reserved, note);
