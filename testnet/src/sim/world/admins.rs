@@ -50,6 +50,10 @@ impl World {
         self.say(machine, "EXPELLED", format_args!(""));
         self.decisions.expelled.push(id);
         self.checks.see(&Fact::Expelled { node: id });
+        // This stops its services, as their owner could.
+        for (job, _) in self.service.versions.iter().filter(|(_, it)| it.submitter == machine) {
+            self.checks.see(&Fact::Cancelled { job: *job });
+        }
         for other in 0..self.machines.len() {
             let delay = Duration::from_secs(1 + other as u64 % 5);
             self.later(other, delay, move |world| world.tell_decisions(other));

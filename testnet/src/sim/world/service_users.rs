@@ -41,7 +41,7 @@ pub(crate) enum Program {
 #[derive(Debug)]
 pub(crate) struct Version {
     spec: ServiceSpec,
-    submitter: usize,
+    pub(super) submitter: usize,
     /// How long a replica takes to get ready.
     pub(super) loads: Duration,
     /// The machines that have had its record.
