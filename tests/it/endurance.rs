@@ -11,8 +11,8 @@ use test_support::leftovers::belonging;
 
 use crate::support::{all_free, code, gpuvine, mesh, open_files, rounds, text};
 
-/// The first node frees one GPU after the other for it. Prints how long that took, and how many
-/// small jobs ran meanwhile.
+/// The first node frees one GPU after the other for it, because the time limits end soon. Prints
+/// how long that took, and how many small jobs ran meanwhile.
 #[deadline::test]
 #[ignore = "slow"]
 async fn a_large_job_starts_although_small_ones_never_stop_arriving() {
@@ -21,7 +21,7 @@ async fn a_large_job_starts_although_small_ones_never_stop_arriving() {
     let (is_over, done) = (AtomicBool::new(false), || ended.load(Ordering::Relaxed));
     let stream = join_all((0..12).map(|_| async {
         while !is_over.load(Ordering::Relaxed) {
-            let small = gpuvine(alpha, &["run", "--gpus", "1", "--", "sleep", "0.1"], b"").await;
+            let small = gpuvine(alpha, &["run", "--time", "30m", "--", "sleep", "0.1"], b"").await;
             assert_eq!(code(&small), 0, "{}", text(&small.stderr));
             ended.fetch_add(1, Ordering::Relaxed);
         }

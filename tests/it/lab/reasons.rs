@@ -33,7 +33,7 @@ async fn all_views_name_the_same_obstacle() {
     }
     team.run(BOB, "release kept").await;
     agree("kept", "--preemptible", "alpha is taken back by its owner").await;
-    has(&team.run(BOB, "gpus").await, "alpha is taken back by its owner");
+    team.shows(BOB, "gpus", "alpha is taken back by its owner").await;
     has(&team.run(BOB, "gpus --free").await, "no GPUs");
     has(&team.run(ALPHA, "gpus --free").await, "A100");
     for line in ["drain --reason driver", "lend --unset"] {
@@ -45,8 +45,9 @@ async fn all_views_name_the_same_obstacle() {
         team.run(ALPHA, line).await;
     }
     agree("plain", "", "alpha is a workstation, and takes only --preemptible jobs").await;
-    has(&team.run(BOB, "gpus").await, "alpha is a workstation");
+    team.shows(BOB, "gpus", "alpha is a workstation").await;
     team.run(BOB, "hold plain").await;
+    team.shows(ALPHA, "why plain", "held").await;
     team.run(ALPHA, "lend --unset").await;
     for (line, back) in [("lend", "lend --unset"), ("drain", "undrain")] {
         has(&team.run(ALPHA, line).await, "(plain) of bob");
@@ -60,7 +61,7 @@ async fn all_views_name_the_same_obstacle() {
     let told = team.shows(BOB, "why next", "are reserved for ada").await;
     assert!(!told.contains("ahead"), "{told}");
     let mut squeue = crate::support::program().command();
-    squeue.arg0("squeue").args(["-n", "next"]).env("GPUVINE_DIR", &team.0.nodes[BOB].dir);
+    squeue.arg0("squeue").args(["-n", "plain"]).env("GPUVINE_DIR", &team.0.nodes[BOB].dir);
     has(&crate::support::text(&squeue.output().await.unwrap().stdout), "ReqNodeNotAvail");
     has(&team.run(ALPHA, "limits set ada --gpus 1").await, "2 GPUs, but ada may have only 1");
     has(&team.run(ALPHA, "reserve").await, "2 GPUs, but ada may have only 1");
@@ -81,6 +82,7 @@ async fn explain_names_the_gpu_that_a_job_gets_beside_a_reservation_and_a_limit(
     team.run(ALPHA, "limits set ada --gpus 1").await;
     team.starts(ADA, "first", ENDLESS).await;
     team.shows(ADA, "run --explain true", "you use 1 of the 1 GPU").await;
+    team.shows(BOB, "gpus", "first").await;
     has(&team.fails(BOB, "forward first 80").await, "belongs to ada");
     has(&team.fails(BOB, "forward first 80").await, "gpuvine serve");
     team.stop().await;
