@@ -143,3 +143,28 @@ def test_a_service_answers_callers_on_both_versions(pair):
             response = connection.getresponse()
             assert response.status == 200
             assert response.read().decode() == f"{pair.token} {pair.executor}\n"
+
+
+def test_a_job_with_a_directory_gets_the_gpu_that_explain_names(pair):
+    """An older node cannot be asked about a directory, nor an older controller about a job."""
+    gpu = ("--gpus", "h100:1")
+    told = pair.run("--json", "run", "--explain", "--node", pair.executor, *gpu, "true")
+    assert [it["name"] for it in json.loads(told)["nodes"] if it["chosen"]] == [pair.executor]
+    pair.submit('touch "$0/ready"; exec tail -f /dev/null', *gpu, "--preemptible")
+    until("the job runs", (pair.lab.witness / "ready").exists, PATIENCE)
+    assert pair.output(pair.submit("pwd", *gpu, "--chdir", "/usr")) == "/usr\n"
+
+
+def test_an_admin_hears_what_an_older_daemon_does_not_enforce(lab):
+    lab.updated.add("laptop-admin")
+    for node, user in [("laptop-admin", "ops"), (OLD, None), ("laptop", "ada")]:
+        lab.add(node, user=user)
+
+    def told(*arguments):
+        process = lab.on("laptop-admin", *arguments)
+        return process.output() + process.stderr
+
+    assert "--max-grace does not apply" in told("limits", "set", "ada", "--max-grace=1m")
+    job = lab.run("laptop", "submit", "--no-upload", "--hold", "true").strip()
+    until("the server has it", lambda: lab.view("laptop", "show", job)["home"] == OLD, PATIENCE)
+    assert f"gpuvine cancel {job}" in told("expel", "laptop")
