@@ -75,12 +75,13 @@ async fn a_job_waits_for_the_node_that_has_the_results() {
 #[deadline::test]
 async fn an_edit_after_the_end_of_a_job_replaces_its_result() {
     let desk = Desk::new(&[]).await;
-    desk.run("gpuvine submit -J a -- sh -c 'echo job >code; head -c 5000000 /dev/zero >big'").await;
+    let submit = "gpuvine submit -J a -- sh -c 'echo job >code; head -c 5000000 /dev/zero >big'";
+    let submitted = desk.run(submit).await;
     let script = "gpuvine wait -q a >/dev/null; echo edit >code; touch -d '1 second' code
         gpuvine run -q --after a -w alpha -- sh -c 'cat code; wc -c <big'
         gpuvine run -q --after a -w beta -- sh -c 'wc -c <big'";
     let notice = "gpuvine: starting with your code, which is newer than that of job";
-    let job = desk.mesh.nodes[0].client().job("a").await.unwrap().id;
+    let job = submitted.lines().next().unwrap();
     let notices = format!("{notice} {job}\n").repeat(2);
     assert_eq!(desk.run(script).await, format!("edit\n5000000\n5000000\n{notices}"));
     desk.mesh.stop().await.unwrap();
