@@ -4,10 +4,15 @@
 //! come and go. Any other protocol is passed on as it is. Neither is buffered.
 
 mod guard;
+mod hosts;
 pub(crate) mod keys;
 pub(crate) mod local_peer;
 pub(crate) mod models;
+pub(crate) mod named;
+pub(crate) mod owners;
+pub(crate) mod shield;
 pub(crate) mod site;
+mod strangers;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,15 +34,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-pub(crate) use self::guard::Audience;
-use crate::api::client::{Client, ClientError};
-use crate::api::services::ServiceView;
+use self::guard::UsedKey;
+pub(crate) use self::guard::{Audience, Guard};
+use self::keys::Scope;
+use self::strangers::Strangers;
+use crate::api::client::ClientError;
 use crate::api::{ApiError, Code};
-use crate::model::service_call::Purpose;
+use crate::model::service_call::{Intent, Purpose};
 use crate::model::time::Duration;
 use crate::spawn;
 use crate::warnings;
-use crate::wire::stream::{TaskStream, join};
+use crate::wire::stream::{Duplex, TaskStream, join};
 
 /// Time between two attempts after a failure of this machine, such as a lack of open files.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
@@ -56,35 +63,29 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// What a port leads to.
 pub(crate) trait Upstream: Send + Sync + 'static {
-    fn open(&self, purpose: Purpose) -> impl Future<Output = Result<TaskStream, ApiError>> + Send;
+    fn open(&self, intent: Intent) -> impl Future<Output = Result<TaskStream, ApiError>> + Send;
 
-    /// Answers a request that was admitted.
-    fn answer(&self, request: Request) -> impl Future<Output = Result<Response, ApiError>> + Send {
-        async move {
-            let upgrades = request.headers().contains_key(UPGRADE);
-            let stream =
-                self.open(if upgrades { Purpose::Session } else { Purpose::Request }).await?;
-            exchange(request, stream).await.map_err(|error| {
-                Code::NoAnswer.error(format!("the service has not answered: {error}"))
-            })
-        }
+    /// Answers a request that was admitted. If it had a key, its extensions have the key's scope.
+    fn answer(&self, request: Request) -> impl Future<Output = Result<Response, ApiError>> + Send;
+
+    /// A name below `localhost` under which the port answers, too.
+    fn own_host(&self) -> Option<&str> {
+        None
     }
 }
 
-/// One service, through the daemon of this machine.
-pub(crate) struct Named(pub(crate) Client, pub(crate) ServiceView);
-
-impl Upstream for Named {
-    async fn open(&self, purpose: Purpose) -> Result<TaskStream, ApiError> {
-        let Self(client, service) = self;
-        let mut opened = client.call(service, purpose).await;
-        if matches!(opened, Err(ClientError::ConnectionFailed(_))) {
-            // The daemon was restarted while the connection waited.
-            sleep(TRY_AGAIN).await;
-            opened = client.call(service, purpose).await;
-        }
-        Ok(Box::new(opened.map_err(of_daemon)?))
+/// What the connection for a request is opened for.
+pub(crate) fn intent_of(request: &Request) -> Intent {
+    let upgrades = request.headers().contains_key(UPGRADE);
+    Intent {
+        purpose: if upgrades { Purpose::Session } else { Purpose::Request },
+        is_guest: request.extensions().get::<Scope>().is_some(),
     }
+}
+
+/// The value of a header. It is empty if it is not text.
+fn header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
 fn of_daemon(error: ClientError) -> ApiError {
@@ -106,31 +107,43 @@ pub(crate) async fn accept(listeners: &[TcpListener]) -> TcpStream {
 }
 
 /// Passes on connections until it is dropped, which ends them.
-pub(crate) async fn serve(
-    listeners: Vec<TcpListener>,
-    audience: Audience,
-    upstream: Arc<impl Upstream>,
-) {
-    let mut connections = JoinSet::new();
+pub(crate) async fn serve(listeners: Vec<TcpListener>, guard: Guard, upstream: Arc<impl Upstream>) {
+    let (mut connections, mut strangers) = (JoinSet::new(), Strangers::default());
+    let guard = Arc::new(guard);
     loop {
         let stream = accept(&listeners).await;
         while connections.try_join_next().is_some() {}
-        if connections.len() < CONNECTIONS_MAX && stream.set_nodelay(true).is_ok() {
-            connections.spawn(pass_on(stream, audience.clone(), Arc::clone(&upstream)));
+        let (Ok(peer), Ok(())) = (stream.peer_addr(), stream.set_nodelay(true)) else { continue };
+        let is_full = connections.len() >= CONNECTIONS_MAX;
+        let has_closed_one = strangers.make_room(peer.ip(), is_full);
+        if is_full && !has_closed_one {
+            continue;
+        }
+        let key = UsedKey::default();
+        let served = pass_on(stream, Arc::clone(&guard), Arc::clone(&key), Arc::clone(&upstream));
+        let connection = connections.spawn(served);
+        if matches!(guard.audience, Audience::Keys(_)) {
+            strangers.add(peer.ip(), key, connection);
         }
     }
 }
 
-async fn pass_on(stream: TcpStream, audience: Audience, upstream: Arc<impl Upstream>) {
-    let Audience::Account(uid) = audience else {
-        return serve_http(stream, &audience, &*upstream).await;
+/// Answers the HTTP requests of a client that needs no check.
+pub(crate) async fn serve_admitted(stream: impl Duplex, upstream: &impl Upstream) {
+    serve_http(stream, &Guard::of(Audience::Everybody), &UsedKey::default(), upstream).await;
+}
+
+async fn pass_on(stream: TcpStream, guard: Arc<Guard>, key: UsedKey, upstream: Arc<impl Upstream>) {
+    let Audience::Account(uid) = guard.audience else {
+        return serve_http(stream, &guard, &key, &*upstream).await;
     };
     if !local_peer::is_of(uid, &stream).await {
-        return drop(timeout(LINGER, serve_http(stream, &Audience::Nobody, &*upstream)).await);
+        let closed = Guard::of(Audience::Nobody);
+        return drop(timeout(LINGER, serve_http(stream, &closed, &key, &*upstream)).await);
     }
     let greeting = async {
         sleep(SPEAKS_WITHIN).await;
-        match upstream.open(Purpose::Greeting).await.map(BufReader::new) {
+        match upstream.open(Purpose::Greeting.into()).await.map(BufReader::new) {
             Ok(mut server) => server.fill_buf().await.is_ok().then_some(server),
             // The service speaks HTTP, so the client has to begin.
             Err(error) if error.is(Code::BadRequest) => std::future::pending().await,
@@ -152,9 +165,9 @@ async fn pass_on(stream: TcpStream, audience: Audience, upstream: Arc<impl Upstr
         }
     };
     if guard::is_http(&start[..len]) {
-        serve_http(stream, &audience, &*upstream).await;
+        serve_http(stream, &guard, &key, &*upstream).await;
     } else if len > 0 {
-        match upstream.open(Purpose::Session).await {
+        match upstream.open(Purpose::Session.into()).await {
             Ok(server) => join(stream, server).await,
             Err(error) => warn(&error),
         }
@@ -166,11 +179,18 @@ fn warn(error: &ApiError) {
     warnings::warn(&error.message);
 }
 
-async fn serve_http(mut stream: TcpStream, audience: &Audience, upstream: &impl Upstream) {
-    let used_key = Mutex::new(None);
+async fn serve_http(
+    mut stream: impl Duplex,
+    guard: &Guard,
+    used_key: &UsedKey,
+    upstream: &impl Upstream,
+) {
     let upgrade = Mutex::new(None);
     let answer = async |mut request: Request| {
-        *used_key.lock() = audience.admit(&mut request)?;
+        if let Some(response) = guard.preflight(&request) {
+            return Ok(response);
+        }
+        *used_key.lock() = guard.admit(&mut request, upstream.own_host())?;
         let mut response = upstream.answer(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             *upgrade.lock() = Some(hyper::upgrade::on(&mut response));
@@ -178,15 +198,19 @@ async fn serve_http(mut stream: TcpStream, audience: &Audience, upstream: &impl 
         Ok(response)
     };
     let service = service_fn(|request: Request<Incoming>| {
-        let answered = answer(request.map(Body::new));
+        let request = request.map(Body::new);
+        let origin = guard.allowed_origin(&request);
+        let answered = answer(request);
         Box::pin(async {
-            Ok::<_, Infallible>(answered.await.unwrap_or_else(|error| refusal(&error)))
+            let response = answered.await.unwrap_or_else(|error| refusal(&error));
+            Ok::<_, Infallible>(guard::readable_for(origin, response))
         })
     });
     let served = async {
         let mut http = hyper::server::conn::http1::Builder::new();
         http.preserve_header_case(true).timer(TokioTimer::new());
-        http.header_read_timeout(matches!(audience, Audience::Keys(_)).then_some(HEAD_WITHIN));
+        let needs_key = matches!(guard.audience, Audience::Keys(_));
+        http.header_read_timeout(needs_key.then_some(HEAD_WITHIN));
         // The client sees a broken answer as a broken connection.
         let connection = http.serve_connection(TokioIo::new(&mut stream), service);
         let read_ahead = connection.without_shutdown().await.ok()?.read_buf;
@@ -202,18 +226,22 @@ async fn serve_http(mut stream: TcpStream, audience: &Audience, upstream: &impl 
     };
     tokio::select! {
         _ = served => {}
-        () = audience.revoked(&used_key) => {}
+        () = guard.revoked(used_key) => {}
     }
 }
 
 /// Sends a request on a connection of its own, which closes when the answer is read or dropped.
-async fn exchange(mut request: Request, server: TaskStream) -> hyper::Result<Response> {
+pub(crate) async fn exchange(
+    mut request: Request,
+    server: TaskStream,
+) -> Result<Response, ApiError> {
+    let silent = |error| Code::NoAnswer.error(format!("the service has not answered: {error}"));
     let mut http = hyper::client::conn::http1::Builder::new();
     let (mut sender, connection) =
-        http.preserve_header_case(true).handshake(TokioIo::new(server)).await?;
+        http.preserve_header_case(true).handshake(TokioIo::new(server)).await.map_err(silent)?;
     spawn::task(connection.with_upgrades());
     request.headers_mut().remove(EXPECT);
-    let mut response = sender.send_request(request).await?;
+    let mut response = sender.send_request(request).await.map_err(silent)?;
     *response.version_mut() = Version::HTTP_11;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let headers = response.headers_mut();

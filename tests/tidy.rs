@@ -94,7 +94,7 @@ const IMPORTS: [(&str, &[&str]); 23] = [
     ("api", &["core", "model"]),
     ("auth", &["core::mesh", "model", "wire"]),
     ("client", &["api", "clock", "config", "content", "fs", "model", "runtime", "slurm", "wire"]),
-    ("proxy", &["api", "clock", "model", "wire"]),
+    ("proxy", &["api", "clock", "core::policy", "model", "wire"]),
     ("fs", &["model"]),
     ("content", &["clock", "fs", "model", "runtime", "wire"]),
     ("gpu", &["clock", "model"]),

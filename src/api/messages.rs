@@ -22,7 +22,9 @@ use self::mesh::not_allowed;
 pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted, not_enforced};
 pub(crate) use self::notify::{failed_notification, notifications};
 use self::queue::{queue_notes, reservation};
-pub(crate) use self::service::{service_denied, service_failure, service_state};
+pub(crate) use self::service::{
+    SERVICE_IS_EXPOSED, service_denied, service_failure, service_state,
+};
 pub(crate) use self::why::not_predicted;
 pub use self::why::{choice, closeness, explanation};
 use super::attach::Gap;

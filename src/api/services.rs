@@ -39,6 +39,14 @@ pub(crate) struct ServiceView {
     /// Whether its program listens on all addresses of its node.
     pub(crate) exposed: bool,
     pub(crate) models: Vec<String>,
+    /// The values of `--paths`.
+    pub(crate) paths: Vec<String>,
+    /// Whether it is a server for models. Without `--paths`, others may then use only inference.
+    pub(crate) serves_models: bool,
+    /// Whether its server answers `/v1/models` only with a key.
+    pub(crate) needs_key: bool,
+    /// Whether its server also answers under other names than `localhost`.
+    pub(crate) takes_any_host: bool,
     /// The id of the last replica, if it has failed.
     pub(crate) failed_replica: Option<String>,
 }

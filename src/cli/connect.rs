@@ -1,25 +1,28 @@
 //! `gpuvine connect`
 
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Seek as _, Write as _};
+mod running;
+
+use std::io::{self, BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::sync::Arc;
 
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use hyper::Uri;
+use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
+use self::running::{describe, lock, stop};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::{forward, services};
 use crate::api::Code;
 use crate::api::client::{Client, RESTARTS_WITHIN};
-use crate::api::services::{ServiceView, choose};
-use crate::client::progress::TRY_AGAIN;
+use crate::api::services::ServiceView;
 use crate::proxy::models::Models;
-use crate::proxy::{self, Audience, Named};
+use crate::proxy::named::Named;
+use crate::proxy::{self, Audience, Guard};
 
 /// The ports from which a service gets one. Neither tasks nor outgoing connections get these.
 const PORTS: std::ops::Range<u16> = 12_000..18_000;
@@ -40,10 +43,17 @@ pub(crate) struct Args {
     /// Accept HTTP requests of other machines, with a key of `gpuvine services add-key`
     #[arg(long, value_parser = address, value_name = "[IP:]PORT", conflicts_with = "port")]
     listen: Option<SocketAddr>,
+    /// Let the owner of the service get the API key in your requests
+    #[arg(long, requires = "name")]
+    pass_key: bool,
+    /// Let this web page call the address, e.g. http://localhost:3000; can be repeated
+    #[arg(long, value_parser = origin, value_name = "URL")]
+    #[allow(rustdoc::bare_urls, reason = "clap prints this comment as it is")]
+    origin: Vec<String>,
     /// Return at once; the address works until --stop, or until this machine is shut down
     #[arg(short, long)]
     detach: bool,
-    /// End what -d has started with the same arguments
+    /// End what -d has started for this name; with --port or --listen, only that address
     #[arg(long, conflicts_with = "detach")]
     stop: bool,
     /// This is the process that -d starts
@@ -57,8 +67,19 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     any.or_else(named).map_err(|_| "examples: 8000, 192.168.1.5:8000".into())
 }
 
+/// An origin as browsers send it: without a path, and without the usual port of its scheme.
+fn origin(text: &str) -> Result<String, String> {
+    let url = text.trim().parse::<Uri>().ok();
+    let parts = url.as_ref().and_then(|url| url.scheme_str().zip(url.authority()));
+    let (scheme, host) = parts.ok_or("example: http://localhost:3000")?;
+    Ok(match (scheme, host.port_u16()) {
+        ("http", Some(80)) | ("https", Some(443)) => format!("{scheme}://{}", host.host()),
+        _ => format!("{scheme}://{host}"),
+    })
+}
+
 /// What `--json` prints.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Connected {
     /// A URL, or `HOST:PORT` for another protocol than HTTP.
     address: String,
@@ -76,14 +97,10 @@ impl Args {
         port.into_iter().chain(listen).chain(self.name.clone()).collect()
     }
 
-    /// The file that the process for these arguments locks, and in which it describes itself.
-    fn file(&self, client: &Client) -> Result<File, Failure> {
-        let folder = services::keys()?.0.with_file_name("connections");
-        // A home directory may be shared by several machines.
-        let what = format!("{:?} {:?} {:?}", hostname::get()?, client.socket(), self.words());
-        fs::create_dir_all(&folder)?;
-        let path = folder.join(&blake3::hash(what.as_bytes()).to_hex()[..16]);
-        Ok(File::options().create(true).truncate(false).read(true).write(true).open(path)?)
+    /// The arguments that say what passes.
+    fn options(&self) -> Vec<String> {
+        let origins = self.origin.iter().map(|origin| format!("--origin={origin}"));
+        origins.chain(self.pass_key.then(|| "--pass-key".into())).collect()
     }
 }
 
@@ -98,24 +115,27 @@ pub(super) async fn run(
         false => printer.value(connected, |connected| connected.address.clone()),
     };
     if args.stop {
-        return stop(&args.file(client)?, printer).await;
+        return stop(&args, client, printer).await;
     }
-    let all = services::all(client, printer).await?;
-    let service = args
-        .name
-        .as_ref()
-        .map(|name| choose(&all, name, |service| service.is_named(name)))
-        .transpose()?;
+    let service = services::find(args.name.as_slice(), client, printer).await?.pop();
+    let service = service.as_ref();
+    let owners = services::owners(client).await?;
     let audience = audience(&args, service, printer)?;
     // Each command with a free port is on its own, and one in the foreground needs no home.
     let is_kept = args.detach || args.background;
     let mut file = match is_kept {
-        true => Some(args.file(client)?),
-        false => args.file(client).ok().filter(|_| args.port != Some(0)),
+        true => Some(running::file(&args, client)?),
+        false => running::file(&args, client).ok().filter(|_| args.port != Some(0)),
     };
     if let Some(file) = &file
-        && let Some(connected) = lock(file).await?
+        && let Some(running) = lock(file).await?
     {
+        let connected = running.connected;
+        if running.options != args.options() {
+            let told = format!("{} is open with another --origin or --pass-key", connected.address);
+            let hint = format!("end it first: gpuvine connect --stop {}", args.words().join(" "));
+            return Err(Failure::usage(told).hint(hint));
+        }
         if args.detach && !connected.detached {
             printer.message("the address ends with the `gpuvine connect` in another terminal");
         }
@@ -127,6 +147,7 @@ pub(super) async fn run(
         drop((listeners, file));
         let child = globals
             .in_background(client, "connect")?
+            .args(args.options())
             .args(args.words())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -138,45 +159,20 @@ pub(super) async fn run(
         return print(&serde_json::from_str(&line.unwrap_or_default()).map_err(failed)?);
     }
     if let Some(file) = &mut file {
-        file.write_all(&serde_json::to_vec(&connected).map_err(io::Error::other)?)?;
+        describe(file, &args, client, &connected)?;
     }
     print(&connected)?;
     crate::runtime::raise_open_files();
     let client = client.clone().retry_for(RESTARTS_WITHIN);
+    let guard = Guard { audience, origins: args.origin.clone() };
     match service {
         Some(service) => {
-            proxy::serve(listeners, audience, Arc::new(Named(client, service.clone()))).await;
+            let named = Named::new(client, service.clone(), args.pass_key);
+            proxy::serve(listeners, guard, Arc::new(named)).await;
         }
-        None => proxy::serve(listeners, audience, Arc::new(Models::new(client))).await,
+        None => proxy::serve(listeners, guard, Arc::new(Models::new(client, owners))).await,
     }
     Ok(Exit::Done)
-}
-
-/// Locks and empties the file of a connection, or returns the process that has it.
-async fn lock(mut file: &File) -> io::Result<Option<Connected>> {
-    loop {
-        file.rewind()?;
-        match file.try_lock() {
-            Ok(()) => return file.set_len(0).map(|()| None),
-            Err(fs::TryLockError::Error(error)) => return Err(error),
-            Err(fs::TryLockError::WouldBlock) => match serde_json::from_reader(file) {
-                Ok(connected) => return Ok(Some(connected)),
-                // That process is just starting.
-                Err(_) => tokio::time::sleep(TRY_AGAIN).await,
-            },
-        }
-    }
-}
-
-async fn stop(file: &File, printer: &Printer) -> Result<Exit, Failure> {
-    let connected = lock(file)
-        .await?
-        .ok_or_else(|| Code::NotRunning.error("no `gpuvine connect` runs with these arguments"))?;
-    if let Some(pid) = i32::try_from(connected.pid).ok().and_then(Pid::from_raw) {
-        kill_process(pid, Signal::KILL).map_err(io::Error::from)?;
-        file.lock()?;
-    }
-    printer.value(&connected, |connected| format!("{} is closed", connected.address))
 }
 
 fn audience(
@@ -196,6 +192,12 @@ fn audience(
     if keys.names().is_empty() {
         return Err(Failure::usage(
             "--listen needs a key: create one with `gpuvine services add-key NAME`",
+        ));
+    }
+    if let Some(name) = service.filter(|service| !keys.open(service)).map(ServiceView::full_name) {
+        printer.message(&format!(
+            "none of your keys opens {name}: create one with `gpuvine services add-key NAME \
+             --service {name}`"
         ));
     }
     if !address.ip().is_loopback() {

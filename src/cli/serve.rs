@@ -1,10 +1,12 @@
 //! `gpuvine serve`
 
-use std::ffi::OsString;
+mod warnings;
+
 use std::path::PathBuf;
 
 use humantime::format_duration;
 
+use self::warnings::{tell_what_was_found, warn};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
@@ -19,7 +21,7 @@ use crate::client::sources::job_file;
 use crate::client::submit::Sender;
 use crate::clock;
 use crate::model::array::{Array, Indexes};
-use crate::model::service::{ALL, Service, ServiceSpec};
+use crate::model::service::{Service, ServiceSpec};
 use crate::model::time::{Duration, parse_duration};
 
 pub(super) const EXAMPLES: &str = "\
@@ -60,6 +62,13 @@ pub(crate) struct Args {
     /// Who may call it besides you: users, @groups, or all; can be repeated
     #[arg(long, value_delimiter = ',', value_name = "USER|@GROUP|all")]
     allow: Vec<String>,
+    /// The HTTP paths that others may call, with those below them; / for all [default: those for
+    /// inference if the server lists models, and otherwise all]
+    #[arg(long, value_delimiter = ',', value_name = "PATH")]
+    paths: Vec<String>,
+    /// A model of the service, if its server lists none without a key; can be repeated
+    #[arg(long, value_name = "NAME")]
+    model: Vec<String>,
     /// A replica has failed if it is not ready after this time [default: 20m]
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     start_timeout: Option<Duration>,
@@ -80,7 +89,8 @@ pub(crate) struct Args {
 }
 
 merge_fields!(Args:
-    port ready idle replicas concurrency allow start_timeout max_wait file explain quiet job
+    port ready idle replicas concurrency allow paths model start_timeout max_wait file explain
+    quiet job
 );
 
 fn hide_unfit(option: clap::Arg) -> clap::Arg {
@@ -130,6 +140,8 @@ impl Args {
             start_secs: self.start_timeout.unwrap_or(START_TIMEOUT).as_secs(),
             wait_secs: self.max_wait.unwrap_or(MAX_WAIT).as_secs(),
             allow: allowed.map(str::to_owned).collect(),
+            paths: self.paths.iter().map(|path| path.trim().to_owned()).collect(),
+            models: self.model.clone(),
             is_single: most == 1 && !job.out_shared.is_empty(),
         };
         spec.check().map(|()| spec).map_err(Failure::usage)
@@ -188,12 +200,7 @@ pub(super) async fn run(
         ));
     }
     let service = Box::pin(listed(&job, waits, sender, printer)).await?;
-    if service.exposed {
-        printer.message(
-            "the program listens on all addresses, so the network can call it whatever --allow \
-             says: let it listen on 127.0.0.1",
-        );
-    }
+    tell_what_was_found(&spec, &service, quiet, printer);
     if waits && !quiet {
         let idle = format_duration(Duration::from_secs(spec.idle_secs));
         let ends = if spec.least == 0 {
@@ -204,52 +211,6 @@ pub(super) async fn run(
         printer.message(&format!("{0} is ready{ends}; to call it: gpuvine connect {0}", spec.name));
     }
     printer.value(&service, |service| service.job.clone())
-}
-
-/// Says what is probably a mistake.
-async fn warn(
-    spec: &ServiceSpec,
-    job: &JobOptions,
-    client: &Client,
-    printer: &Printer,
-) -> Result<(), Failure> {
-    let names_port = |word: &OsString| {
-        let is_script =
-            std::fs::metadata(word).is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
-        let script = is_script.then(|| std::fs::read_to_string(word).ok()).flatten();
-        let text = script.unwrap_or_else(|| word.to_string_lossy().into_owned());
-        text.contains("{port}") && !text.contains('\n') || text.contains("PORT")
-    };
-    if spec.port.is_none() && !job.command.iter().any(names_port) {
-        printer.message("without --port, the command has to listen on the port in $PORT");
-    }
-    let gpus = client.gpus().await.unwrap_or_default().into_iter();
-    let mut gpus = gpus.filter(|gpu| job.node.as_ref().is_none_or(|name| *name == gpu.node_name));
-    if let Some(gpu) = gpus.find(|gpu| gpu.unified_memory && job.gpu_count() > 0) {
-        printer.message(&format!(
-            "{} shares its memory with its GPU, and ends a replica that takes all of it; for vLLM, \
-             add --gpu-memory-utilization 0.7",
-            crate::model::text::printable(&gpu.node_name)
-        ));
-    }
-    let before = client.services(false).await.unwrap_or_default().into_iter();
-    let before =
-        before.filter(|service| service.own && service.current && service.name == spec.name);
-    for name in before.flat_map(|service| service.allow) {
-        if !spec.allow.iter().any(|kept| *kept == name || kept == ALL) {
-            printer.message(&format!("unlike the present version, this one has no --allow {name}"));
-        }
-    }
-    let nodes = client.members().await?;
-    let is_user = |name: &String| nodes.iter().any(|node| node.user.as_ref() == Some(name));
-    for name in
-        spec.allow.iter().filter(|name| *name != ALL && !name.starts_with('@') && !is_user(name))
-    {
-        printer.message(&format!(
-            "--allow {name}: no machine was invited with --user {name}; a group is @{name}"
-        ));
-    }
-    Ok(())
 }
 
 /// Waits until a new version is listed, and with `waits` until it alone gets new connections.

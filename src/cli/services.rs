@@ -11,7 +11,7 @@ use super::output::Printer;
 use super::secret;
 use crate::api::attach::Frame;
 use crate::api::client::{Client, OutputReader, Wanted};
-use crate::api::services::ServiceView;
+use crate::api::services::{ServiceView, choose};
 use crate::api::{Code, JobView, messages};
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::client::service_data::left_data;
@@ -19,7 +19,8 @@ use crate::model::results::DeliveryState;
 use crate::model::stream::Latest;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
-use crate::proxy::keys::Keys;
+use crate::proxy::keys::{Keys, Scope};
+use crate::proxy::owners::Owners;
 
 /// The lines of each output that are shown of a failed replica, and how long they are awaited.
 const LAST_LINES: u64 = 10;
@@ -40,14 +41,25 @@ enum Action {
         /// Your service; OWNER/NAME for admins
         name: String,
     },
+    /// Let the name of a model or of a service mean that of this user from now on
+    #[command(after_help = "Example:\n  gpuvine services choose llama ada")]
+    Choose {
+        /// The name, as you call it
+        name: String,
+        /// The user who gets your requests
+        owner: String,
+    },
     /// List your keys for `gpuvine connect --listen` on this machine
     #[command(after_help = "Example:\n  gpuvine services keys")]
     Keys,
     /// Create such a key, and print it this one time
-    #[command(after_help = "Example:\n  gpuvine services add-key robot")]
+    #[command(after_help = "Example:\n  gpuvine services add-key robot --service ada/chat")]
     AddKey {
         /// Who or what gets it
         name: String,
+        /// A service that the key opens; can be repeated [default: all of your own]
+        #[arg(long, value_delimiter = ',', value_name = "[OWNER/]NAME")]
+        service: Vec<String>,
     },
     /// Revoke a key, and end its connections
     #[command(after_help = "Example:\n  gpuvine services revoke-key robot")]
@@ -60,6 +72,50 @@ enum Action {
 pub(super) fn keys() -> Result<Keys, Failure> {
     let secrets = secret::folder().ok_or_else(|| Failure::usage("no place for keys: set HOME"))?;
     Ok(Keys(secrets.with_file_name("keys")))
+}
+
+/// Whose services the user's names have meant. A home directory may be shared by several meshes.
+pub(super) async fn owners(client: &Client) -> Result<Owners, Failure> {
+    let node = client.until_answered(async |client| client.status().await).await?.node;
+    Ok(Owners::new(secret::folder().map(|secrets| secrets.with_file_name("owners").join(node))))
+}
+
+/// The services that the user means by these names, and is about to call.
+pub(super) async fn find(
+    names: &[String],
+    client: &Client,
+    printer: &Printer,
+) -> Result<Vec<ServiceView>, Failure> {
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (all, owners) = (all(client, printer).await?, owners(client).await?);
+    let mut found = Vec::new();
+    for name in names {
+        let find = |all: &[ServiceView]| choose(all, name, |it| it.is_named(name)).cloned();
+        let service = owners.resolve(name, &all, find)?;
+        owners.note_use(name, &service);
+        found.push(service);
+    }
+    Ok(found)
+}
+
+async fn choose_owner(
+    name: &str,
+    owner: &str,
+    client: &Client,
+    printer: &Printer,
+) -> Result<Exit, Failure> {
+    let all = all(client, printer).await?;
+    let Some(service) = all.iter().find(|service| service.owner == owner) else {
+        let told = format!("{} has no service", printable(owner));
+        return Err(Code::NoSuchService.error(told).hint("see `gpuvine services`").into());
+    };
+    let chosen = owners(client).await?.choose(name, &service.owner_id);
+    chosen.map_err(|error| Failure::usage(format!("cannot remember your choice: {error}")))?;
+    printer.value(&json!({ "name": name, "owner": owner }), |_| {
+        format!("your requests for {} go to {owner}", printable(name))
+    })
 }
 
 pub(super) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
@@ -75,9 +131,11 @@ pub(super) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     match args.action {
         None => list(client, printer).await,
         Some(Action::Stop { name }) => stop(&name, client, printer).await,
+        Some(Action::Choose { name, owner }) => choose_owner(&name, &owner, client, printer).await,
         Some(Action::Keys) => printer.value(&keys()?.names(), |names| names.join("\n")),
-        Some(Action::AddKey { name }) => {
-            let key = keys()?.add(&name).map_err(|error| failed(&name, error))?;
+        Some(Action::AddKey { name, service }) => {
+            let scope = Scope::of(&find(&service, client, printer).await?);
+            let key = keys()?.add(&name, &scope).map_err(|error| failed(&name, error))?;
             printer.value(&json!({ "name": name, "key": key }), |_| key)
         }
         Some(Action::RevokeKey { name }) => {

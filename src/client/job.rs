@@ -8,6 +8,7 @@ pub(crate) mod processes;
 mod request;
 pub(crate) mod steps;
 pub(crate) mod time_limit;
+mod versions;
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -216,6 +217,9 @@ pub(crate) struct JobOptions {
     /// Let the job call this service, at the address in GPUVINE_SERVICE_NAME; can be repeated
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub(crate) service: Vec<String>,
+    /// Let other users' services get the API keys in the job's requests
+    #[arg(long)]
+    pub(crate) pass_key: bool,
     /// Set an environment variable; without a value, copy it from here; can be repeated
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<OsString>,
@@ -245,7 +249,7 @@ merge_fields!(JobOptions:
     name chdir project no_upload data out out_shared named_by_project variables_of_project
     is_explained
     fresh upload_max deps refresh image shm_size env files
-    notifications detach tty service only_in_slurm; command
+    notifications detach tty service pass_key only_in_slurm; command
 );
 
 impl JobOptions {

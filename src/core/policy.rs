@@ -8,6 +8,8 @@
 
 #[cfg(feature = "daemon")]
 pub(crate) mod files;
+#[cfg(feature = "daemon")]
+pub(crate) mod offer;
 mod peers;
 #[cfg(feature = "daemon")]
 pub(crate) mod services;

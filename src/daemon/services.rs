@@ -11,6 +11,7 @@
 mod answering;
 mod calling;
 mod following;
+mod guest;
 mod listing;
 mod of_jobs;
 mod probe;

@@ -119,6 +119,9 @@ pub struct Details {
     /// The services that it calls.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) calls: Vec<String>,
+    /// Whether it has `--pass-key`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) passes_key: bool,
     /// Set if it is preemptible: the seconds that it has to save its work. All users see this field
     /// and the following ones.
     #[serde(skip_serializing_if = "is_default")]

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::cbor::encode;
+use super::cbor::{encode, is_default};
 use super::exit_status::ExitStatus;
 use super::id::{JobId, NodeId};
 use super::mandate::Presented;
@@ -27,6 +27,11 @@ pub const VERSIONS_MAX: usize = 256;
 /// Most models of a version, and most bytes in the name of one.
 pub const MODELS_MAX: usize = 64;
 pub const MODEL_NAME_MAX: usize = 200;
+
+/// Most values of `--model` and of `--paths`, and most bytes in one such path.
+const NAMED_MODELS_MAX: usize = 8;
+const PATHS_MAX: usize = 16;
+const PATH_MAX: usize = 100;
 
 /// The longest of the times in a [`ServiceSpec`]: a year.
 const SECS_MAX: u64 = 365 * 24 * 3_600;
@@ -53,12 +58,28 @@ pub struct ServiceSpec {
     pub allow: Vec<String>,
     /// Whether two replicas would damage its data, also those of different versions.
     pub is_single: bool,
+    /// The HTTP paths that others than the owner may call. Empty for the default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub paths: Vec<String>,
+    /// Its models, if its server does not list them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub models: Vec<String>,
 }
 
 impl ServiceSpec {
     /// What a mandate says of it. It names each field, so that further ones do not change it.
     pub(crate) fn digest(&self) -> [u8; 32] {
         Sha256::digest(encode(&(&self.name, self.generation, &self.allow))).into()
+    }
+
+    /// Whether `--paths` has `/`.
+    pub fn offers_all_paths(&self) -> bool {
+        self.paths.iter().any(|path| path.trim_end_matches(['/', '*']).is_empty())
+    }
+
+    /// Whether it limits its paths or names its models. The gates of 0.2 would ignore both.
+    pub fn names_offer(&self) -> bool {
+        !self.models.is_empty() || !self.paths.is_empty() && !self.offers_all_paths()
     }
 
     /// # Errors
@@ -70,6 +91,13 @@ impl ServiceSpec {
             path.starts_with('/')
                 && path.len() <= 256
                 && path.bytes().all(|it| it.is_ascii_graphic())
+        };
+        let is_offered = |path: &String| {
+            let is_plain = !path.trim_end_matches('*').contains(['*', '?', '#']);
+            is_path(path) && path.len() <= PATH_MAX && is_plain
+        };
+        let is_model = |model: &String| {
+            (1..=MODEL_NAME_MAX).contains(&model.len()) && !model.contains(char::is_control)
         };
         let times = [self.idle_secs, self.start_secs, self.wait_secs];
         Err(if !is_name(name) || !name.chars().all(is_plain) || name.starts_with(['-', '.']) {
@@ -83,6 +111,13 @@ impl ServiceSpec {
             "--ready takes a path of up to 256 characters without spaces; example: /health".into()
         } else if self.allow.len() > ALLOWED_MAX || !self.allow.iter().all(|name| is_name(name)) {
             format!("--allow takes up to {ALLOWED_MAX} users or groups; example: bob,@vision")
+        } else if self.paths.len() > PATHS_MAX || !self.paths.iter().all(is_offered) {
+            format!(
+                "--paths takes up to {PATHS_MAX} beginnings of paths, of up to {PATH_MAX} \
+                 characters; example: /v1/chat,/docs"
+            )
+        } else if self.models.len() > NAMED_MODELS_MAX || !self.models.iter().all(is_model) {
+            format!("--model takes up to {NAMED_MODELS_MAX} names of up to {MODEL_NAME_MAX} bytes")
         } else if !times.iter().all(|secs| (1..=SECS_MAX).contains(secs)) {
             "--idle, --start-timeout and --max-wait take a time from 1s to 365d".into()
         } else if self.concurrency == 0 {
@@ -127,8 +162,17 @@ pub struct Server {
     pub is_http: bool,
     /// Whether it listens on all addresses, so that the network can bypass the gate.
     pub is_exposed: bool,
-    /// Its answer to `/v1/models`.
+    /// Its answer to `/v1/models`, or the values of `--model`.
     pub models: Vec<String>,
+    /// Whether it is a server for models, even if it has none yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub serves_models: bool,
+    /// Whether it answers `/v1/models` only with a key.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_key: bool,
+    /// Whether it also answers under other names than `localhost`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub takes_any_host: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::cbor::is_default;
 use super::id::{JobId, NodeId};
 use super::service::Listing;
 use super::signed::{Signable, Signed};
@@ -19,7 +20,15 @@ pub(crate) enum Ask {
     /// To a home: start a replica. Answered with the ready ones, which are none after a while.
     Await { job: JobId, by: Claim },
     /// To a gate. After its answer, the stream carries the bytes of the connection.
-    Connect { task: TaskId, owner: String, by: Claim, purpose: Purpose },
+    Connect {
+        task: TaskId,
+        owner: String,
+        by: Claim,
+        purpose: Purpose,
+        /// See [`Intent::is_guest`].
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_guest: bool,
+    },
     /// Both nodes send their [`Listings`].
     Exchange,
     /// From a home to a gate, which sends each `GateStatus`. A message of the home closes it.
@@ -45,10 +54,30 @@ pub(crate) struct Pass {
     pub(crate) proof: ByteBuf,
     /// Its owner and its name. Its nodes see the pass, so that must not open any other.
     pub(crate) service: (String, String),
+    /// Whether the service is that of another user, and the job has no `--pass-key`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) withholds_key: bool,
 }
 
 impl Signable for Pass {
     const CONTEXT: &'static [u8] = b"gpuvine/pass/1\0";
+}
+
+/// What a connection is opened for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Intent {
+    pub(crate) purpose: Purpose,
+    /// Whether the caller passes on the request of somebody with a key. Such a connection never has
+    /// the rights of the owner.
+    #[serde(rename = "guest")]
+    pub(crate) is_guest: bool,
+}
+
+impl From<Purpose> for Intent {
+    fn from(purpose: Purpose) -> Self {
+        Self { purpose, is_guest: false }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +114,10 @@ pub(crate) struct Listings {
     pub(crate) homes: Vec<NodeId>,
 }
 
+/// Begins the names of the variables that [`address_variable`] gives.
+pub(crate) const ADDRESS_PREFIX: &str = "GPUVINE_SERVICE_";
+
 /// The variable in which a job finds the address of a service.
 pub(crate) fn address_variable(service: &str) -> String {
-    format!("GPUVINE_SERVICE_{}", service.to_uppercase().replace(['-', '.'], "_"))
+    format!("{ADDRESS_PREFIX}{}", service.to_uppercase().replace(['-', '.'], "_"))
 }

@@ -1,4 +1,7 @@
-//! The keys for `gpuvine connect --listen`. Each has a file with its name, which contains its hash.
+//! The keys for `gpuvine connect --listen`. Each has a file with its name.
+//!
+//! The first line of the file is the hash of the key. Each further line is `own`, or a service as
+//! `OWNER_ID/NAME`. The keys of 0.2 have no such line.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -9,7 +12,45 @@ use data_encoding::HEXLOWER;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
+use crate::api::services::ServiceView;
+use crate::api::{ApiError, Code};
+
 const PREFIX: &str = "gv-";
+
+/// Stands for all services of the user who has made the key.
+const OWN: &str = "own";
+
+/// The services that a key opens. A key that names none opens all.
+#[derive(Clone)]
+pub(crate) struct Scope(Vec<String>);
+
+impl Scope {
+    /// The user's own services if `services` is empty.
+    pub(crate) fn of(services: &[ServiceView]) -> Self {
+        Self(if services.is_empty() { vec![OWN.into()] } else { services.iter().map(id).collect() })
+    }
+
+    pub(crate) fn includes(&self, service: &ServiceView) -> bool {
+        let names_it = |named: &String| *named == id(service) || named == OWN && service.own;
+        self.0.is_empty() || self.0.iter().any(names_it)
+    }
+}
+
+fn id(service: &ServiceView) -> String {
+    format!("{}/{}", service.owner_id, service.name)
+}
+
+/// Refuses a request whose key does not open a service.
+pub(super) fn check_scope(scope: Option<&Scope>, service: &ServiceView) -> Result<(), ApiError> {
+    if scope.is_none_or(|scope| scope.includes(service)) {
+        return Ok(());
+    }
+    let name = service.full_name();
+    Err(Code::NotAllowed.error(format!(
+        "this key does not open {name}: its maker can create another with \
+         `gpuvine services add-key NAME --service {name}`"
+    )))
+}
 
 #[derive(Clone)]
 pub(crate) struct Keys(pub(crate) PathBuf);
@@ -36,15 +77,16 @@ impl Keys {
     }
 
     /// Returns the new key, which is stored nowhere.
-    pub(crate) fn add(&self, name: &str) -> io::Result<String> {
+    pub(crate) fn add(&self, name: &str, Scope(opened): &Scope) -> io::Result<String> {
         let path = self.path(name)?;
         let mut secret = [0; 20];
         SysRng.try_fill_bytes(&mut secret).map_err(io::Error::other)?;
         let key = format!("{PREFIX}{name}-{}", HEXLOWER.encode(&secret));
         DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
         let mut file = File::create_new(&path)?;
-        let written =
-            writeln!(file, "{}", blake3::hash(key.as_bytes())).and_then(|()| file.sync_all());
+        // One write, so that no reader finds the hash without its scope.
+        let text = format!("{}\n{}\n", blake3::hash(key.as_bytes()), opened.join("\n"));
+        let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
         written.inspect_err(|_| drop(fs::remove_file(&path)))?;
         File::open(&self.0)?.sync_all().map(|()| key)
     }
@@ -54,12 +96,24 @@ impl Keys {
         File::open(&self.0)?.sync_all()
     }
 
-    pub(super) fn has(&self, key: &str) -> bool {
-        let stored = || {
-            let (name, _) = key.strip_prefix(PREFIX)?.rsplit_once('-')?;
-            blake3::Hash::from_hex(fs::read_to_string(self.path(name).ok()?).ok()?.trim()).ok()
-        };
+    /// Whether any key opens a service.
+    pub(crate) fn open(&self, service: &ServiceView) -> bool {
+        let mut keys = self.names().into_iter().filter_map(|name| self.read(&name));
+        keys.any(|(_, scope)| scope.includes(service))
+    }
+
+    /// `None` if the key is wrong or revoked.
+    pub(super) fn scope_of(&self, key: &str) -> Option<Scope> {
+        let (name, _) = key.strip_prefix(PREFIX)?.rsplit_once('-')?;
+        let (hash, scope) = self.read(name)?;
         // Hashes are compared in constant time.
-        stored() == Some(blake3::hash(key.as_bytes()))
+        (hash == blake3::hash(key.as_bytes())).then_some(scope)
+    }
+
+    fn read(&self, name: &str) -> Option<(blake3::Hash, Scope)> {
+        let text = fs::read_to_string(self.path(name).ok()?).ok()?;
+        let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+        let hash = blake3::Hash::from_hex(lines.next()?).ok()?;
+        Some((hash, Scope(lines.map(str::to_owned).collect())))
     }
 }

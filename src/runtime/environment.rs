@@ -20,6 +20,7 @@ use crate::model::compat::task::TaskOptions;
 use crate::model::compat::variables::is_for_node;
 use crate::model::id::{GpuUuid, JobId, NodeId};
 use crate::model::machine_need::MachineNeed;
+use crate::model::service_call::ADDRESS_PREFIX;
 use crate::model::task::TaskId;
 
 use self::gpus::GpuFacts;
@@ -109,6 +110,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
         variables.push(pair("TF_FORCE_GPU_ALLOW_GROWTH", "true"));
     }
     variables.extend(network::inherited(user));
+    let calls_services = user.iter().any(|(name, _)| name.starts_with(ADDRESS_PREFIX.as_bytes()));
     // They would choose other GPUs. CUDA_VISIBLE_DEVICES works for AMD, too.
     let chooses = |name: &[u8]| AMD_CHOICES.iter().any(|choice| choice.as_bytes() == name);
     let user = user.iter().filter(|(name, _)| !chooses(name) && !is_for_node(name));
@@ -117,6 +119,9 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     let of_node = context.node_variables.iter().filter(|(name, _)| *name != "PATH");
     variables.extend(of_node.map(|(name, value)| pair(name, value)));
     variables.extend(user.cloned().chain(ours(context)).chain(name));
+    if calls_services {
+        network::reach_loopback_directly(&mut variables);
+    }
     // The last value of a variable counts. Users may set hundreds of thousands.
     let mut seen = HashSet::new();
     let is_last: Vec<bool> = variables.iter().rev().map(|(name, _)| seen.insert(name)).collect();

@@ -323,8 +323,13 @@ mod tests {
         let job = JobId::from_bits(7);
         let task = crate::model::task::TaskId { job, attempt: Attempt(1), rank: 0 };
         let by = Claim::Account("ada".into());
-        let connect =
-            Ask::Connect { task, owner: "bob".into(), by: by.clone(), purpose: Purpose::Request };
+        let connect = Ask::Connect {
+            task,
+            owner: "bob".into(),
+            by: by.clone(),
+            purpose: Purpose::Request,
+            is_guest: false,
+        };
         let asks =
             [connect, Ask::Await { job, by }, Ask::Exchange, Ask::Follow { task, secret: 9 }];
         let mut service = Service { server: Some(Server::default()), ..Service::default() };

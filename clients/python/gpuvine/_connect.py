@@ -10,14 +10,17 @@ from ._daemon import Daemon, answer_of
 
 
 @contextmanager
-def connect(name: str | None = None) -> Iterator[str]:
+def connect(name: str | None = None, *, pass_key: bool = False) -> Iterator[str]:
     """Gives the address of the service `NAME` or `OWNER/NAME`. It works until the block ends.
 
     The address is a URL, or `HOST:PORT` for another protocol than HTTP. Without a name, it is the
     `base_url` of an OpenAI-compatible server with all models that you may call.
+
+    With `pass_key`, the owner of the named service gets the API key in your requests.
     """
     named = [] if name is None else ["--", name]
-    with Daemon.find().start(["connect", "--port=0", *named]) as process:
+    options = ["--pass-key"] if pass_key else []
+    with Daemon.find().start(["connect", "--port=0", *options, *named]) as process:
         try:
             printed, answer = "", {}
             for line in process.stdout or ():

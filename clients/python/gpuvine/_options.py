@@ -41,6 +41,7 @@ class Options(TypedDict, total=False):
     ntasks_per_node: int | str
     out: Path | Sequence[Path]
     out_shared: Path | Sequence[Path]
+    pass_key: bool
     preemptible: bool
     priority: int
     project: Path

@@ -7,7 +7,7 @@ use super::versions::name_old_daemon;
 use super::{Attached, Client, ClientError, escape, lost};
 use crate::api::ApiError;
 use crate::api::services::ServiceView;
-use crate::model::service_call::Purpose;
+use crate::model::service_call::Intent;
 
 impl Client {
     /// All versions of all services. With `live`, the daemon asks their homes first.
@@ -44,9 +44,9 @@ impl Client {
     pub(crate) async fn call(
         &self,
         service: &ServiceView,
-        purpose: Purpose,
+        intent: Intent,
     ) -> Result<Attached, ClientError> {
-        let query = serde_urlencoded::to_string([("purpose", purpose)]).map_err(lost)?;
+        let query = serde_urlencoded::to_string(intent).map_err(lost)?;
         let path =
             format!("/v1/services/{}/{}?{query}", escape(&service.owner_id), escape(&service.name));
         self.upgrade(Method::POST, &path, Bytes::new()).await

@@ -10,6 +10,13 @@ use crate::model::time::Duration;
 
 const IDLE: &str = "the next request starts it";
 
+pub(crate) const SERVICE_IS_EXPOSED: &str = "the program listens on all addresses, so the network \
+    can call it whatever --allow says: let it listen on 127.0.0.1";
+
+fn exposure(service: &Service) -> Option<String> {
+    service.server.as_ref().filter(|server| server.is_exposed).map(|_| SERVICE_IS_EXPOSED.into())
+}
+
 pub(crate) fn service_denied(owner: &str, name: &str) -> ApiError {
     Code::NotAllowed
         .error(format!("you may not call {name}: ask {owner} to add you to its --allow"))
@@ -57,7 +64,8 @@ pub(crate) fn service_state(version: &Version, is_heard: bool) -> String {
         )),
         _ => None,
     };
-    state.into_iter().chain(service_failure(&listing.service)).collect::<Vec<_>>().join("; ")
+    let notes = [state, service_failure(&listing.service), exposure(&listing.service)];
+    notes.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// The reason of a job that is a version of a service.
@@ -77,6 +85,7 @@ pub(super) fn of_job(job: &JobSnapshot) -> Option<String> {
             .into_iter()
             .chain(queue_notes(job))
             .chain(service_failure(service))
+            .chain(exposure(service).filter(|_| !job.state.is_ended()))
             .collect::<Vec<_>>()
             .join("; "),
     )

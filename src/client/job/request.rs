@@ -23,8 +23,8 @@ impl Job {
         let Self { options: mut args, script_name, typed, is_for_slurm, starts_steps, .. } = self;
         let grace_secs = args.preemptible.then(|| args.grace.unwrap_or(GRACE_SECS));
         let calls = std::mem::take(&mut args.service);
-        let details =
-            Details { grace_secs, calls, in_place: self.setup.is_in_place, ..self.details };
+        let (passes_key, in_place) = (args.pass_key, self.setup.is_in_place);
+        let details = Details { grace_secs, calls, passes_key, in_place, ..self.details };
         processes::add_up(&mut args, starts_steps)?;
         let typed = if typed.is_empty() { args.command.clone() } else { typed };
         let program = typed.first().map(|program| program.to_string_lossy().into_owned());

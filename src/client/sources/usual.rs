@@ -24,7 +24,7 @@ const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Keys of job files that reach beyond the project, would end a question to the user, or are about
 /// one submission.
-const REFUSED: [&str; 16] = [
+const REFUSED: [&str; 17] = [
     "chdir",
     "command",
     "detach",
@@ -34,6 +34,7 @@ const REFUSED: [&str; 16] = [
     "no-upload",
     "notify",
     "notify-on",
+    "pass-key",
     "port",
     "project",
     "pty",

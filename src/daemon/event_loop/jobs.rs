@@ -25,6 +25,7 @@ use crate::model::id::{JobId, NodeId};
 use crate::model::mandate::Presented;
 use crate::model::replica::Holders;
 use crate::model::report::Report;
+use crate::model::service::ServiceSpec;
 use crate::model::signed::Signed;
 use crate::model::stream::Offer;
 use crate::model::task::{TaskId, TaskSpec};
@@ -411,6 +412,7 @@ impl EventLoop {
 fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<&'static str> {
     let options = command.options();
     let data = || command.data.iter();
+    let names_offer = options.serves.as_ref().is_some_and(ServiceSpec::names_offer);
     let needs = [
         (is_batch, Feature::Arrays, "arrays"),
         (command.files.is_some(), Feature::Files, "the files of jobs"),
@@ -418,6 +420,7 @@ fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<
         (data().any(|data| data.packed), Feature::PackedData, "data with many files"),
         (data().any(|data| data.node_folder().is_some()), Feature::PackedData, "data of its own"),
         (options.serves.is_some() || options.calls.is_some(), Feature::Services, "services"),
+        (names_offer, Feature::OfferedPaths, "--paths and --model of services"),
         (command.terminal, Feature::Terminals, "terminals for commands"),
         (
             command.contact_limit.is_some(),

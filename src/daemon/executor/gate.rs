@@ -9,6 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::core::policy::offer::Offer;
 use crate::model::service::{GateStatus, ServiceSpec};
 use crate::model::service_call::{Purpose, Refused};
 use crate::model::task::TaskId;
@@ -59,6 +60,11 @@ impl Gate {
         let folder =
             self.folder.get_or_try_init(|| files.disk.run(move || work.symlink_metadata()));
         connect_as(folder.await?, self.serves.port).await
+    }
+
+    /// What others than the owner may ask. `None` unless the server is ready.
+    pub(crate) fn offer(&self) -> Option<Offer> {
+        self.status.borrow().server.as_ref().map(|server| Offer::of(&self.serves.spec, server))
     }
 
     pub(crate) fn enter(self: &Arc<Self>, purpose: Purpose) -> Result<Entered, Refused> {

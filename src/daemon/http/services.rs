@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{ConnectInfo, Path, Query, State};
 use axum::response::Response;
-use serde::Deserialize;
 use serde_bytes::ByteBuf;
 
 use super::attach::Upgrade;
@@ -21,7 +20,7 @@ use crate::model::compat::task::{Encoded, TaskOptions};
 use crate::model::contact::ContactLimit;
 use crate::model::id::NodeId;
 use crate::model::service::{ServiceSpec, ServiceState, VERSIONS_MAX};
-use crate::model::service_call::{CALLED_MAX, Claim, Pass, Purpose, address_variable};
+use crate::model::service_call::{CALLED_MAX, Claim, Intent, Pass, address_variable};
 
 /// Most services of one user.
 const OF_USER_MAX: usize = 64;
@@ -46,22 +45,29 @@ pub(super) async fn list(
     if live != Some(false) {
         api.services.refresh().await;
     }
-    Json(views(&api, &account(&api, &peer).await))
+    Json(views(&api, &account(&api, &peer).await, api.check_admin(&peer).is_ok()))
 }
 
-fn views(api: &Api, account: &str) -> Vec<ServiceView> {
+fn views(api: &Api, account: &str, is_admin: bool) -> Vec<ServiceView> {
     let catalog = api.services.catalog.borrow();
     let mut versions: Vec<_> = catalog.iter().collect();
     versions.sort_by_key(|version| (version.name(), &version.owner, version.listing.rank()));
-    versions.into_iter().map(|version| view(api, account, &catalog, version)).collect()
+    versions.into_iter().map(|version| view(api, (account, is_admin), &catalog, version)).collect()
 }
 
-fn view(api: &Api, account: &str, catalog: &Catalog, version: &Version) -> ServiceView {
+fn view(
+    api: &Api,
+    (account, is_admin): (&str, bool),
+    catalog: &Catalog,
+    version: &Version,
+) -> ServiceView {
     let Version { owner, listing, .. } = version;
     let spec = &listing.service.spec;
     let failure = listing.service.failure.as_ref();
     let allowed = api.services.may_call(&Claim::Account(account.into()), version);
-    let server = listing.service.server.clone().filter(|_| allowed).unwrap_or_default();
+    let server = listing.service.server.as_ref();
+    let exposed = server.is_some_and(|server| server.is_exposed) && (allowed || is_admin);
+    let server = server.filter(|_| allowed).cloned().unwrap_or_default();
     let machine = owner
         .strip_prefix(&format!("{}@", listing.account))
         .and_then(|id| id.parse::<NodeId>().ok());
@@ -83,6 +89,8 @@ fn view(api: &Api, account: &str, catalog: &Catalog, version: &Version) -> Servi
         state: state.into(),
         reason: if allowed {
             messages::service_state(version, api.services.hears(version))
+        } else if exposed {
+            format!("you may not call it; {}", messages::SERVICE_IS_EXPOSED)
         } else {
             "you may not call it".into()
         },
@@ -99,16 +107,14 @@ fn view(api: &Api, account: &str, catalog: &Catalog, version: &Version) -> Servi
         nodes: listing.nodes.clone(),
         connections: listing.load,
         http: server.is_http,
-        exposed: server.is_exposed,
+        exposed,
         models: server.models,
+        paths: spec.paths.clone(),
+        serves_models: server.serves_models,
+        needs_key: server.needs_key,
+        takes_any_host: server.takes_any_host,
         failed_replica: failure.map(|failure| format!("{}.{}", listing.job, failure.index)),
     }
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct For {
-    purpose: Purpose,
 }
 
 /// Upgrades the connection to one with a replica.
@@ -116,11 +122,11 @@ pub(super) async fn call(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path((owner, name)): Path<(String, String)>,
-    Query(For { purpose }): Query<For>,
+    Query(intent): Query<Intent>,
     upgrade: Upgrade,
 ) -> Result<Response, ApiError> {
     let claim = Claim::Account(account(&api, &peer).await);
-    let call = api.services.call((&owner, &name), &claim, purpose).await?;
+    let call = api.services.call((&owner, &name), &claim, intent).await?;
     Ok(upgrade.accept(async move |stream| {
         if let Some(stream) = stream {
             call.join(stream).await;
@@ -149,13 +155,15 @@ pub(super) async fn prepare(
         submit.contact_limit = Some(ContactLimit::MAX);
     }
     if !submit.details.calls.is_empty() {
-        let services = called(&views(api, account), &submit.details.calls)?;
+        let services = called(&views(api, account, false), &submit.details.calls)?;
         let mesh = api.ask(Request::Snapshot).await?;
         let proof: ByteBuf =
             mesh.nodes.get(&mesh.me).ok_or_else(stopping)?.report().proof.clone().into();
         let key = &api.streams.executor.launcher.job_files.key;
-        let sign =
-            |service| key.sign(Pass { account: account.into(), proof: proof.clone(), service });
+        let sign = |service: (String, String)| {
+            let withholds_key = service.0 != identity(api, account) && !submit.details.passes_key;
+            key.sign(Pass { account: account.into(), proof: proof.clone(), service, withholds_key })
+        };
         options.calls = Some(Encoded::new(&services.into_iter().map(sign).collect()));
     }
     Ok(options)

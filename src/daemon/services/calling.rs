@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use tokio::time::{sleep, timeout};
 
 use super::Services;
-use super::answering::{ANSWERED_WITHIN, WAITING_MAX};
+use super::answering::{ANSWERED_WITHIN, WAITING_MAX, WAITING_OF_GUEST_MAX};
 use crate::api::{ApiError, Code, messages};
 use crate::clock;
 use crate::core::service::{Catalog, Version};
@@ -16,7 +16,7 @@ use crate::daemon::executor::gate::CONNECTIONS_MAX;
 use crate::fs::permits::Permit;
 use crate::model::backoff::Backoff;
 use crate::model::id::NodeId;
-use crate::model::service_call::{Ask, Awaited, Claim, Purpose, Refused};
+use crate::model::service_call::{Ask, Awaited, Claim, Intent, Purpose, Refused};
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
 use crate::spawn;
@@ -69,13 +69,13 @@ impl Services {
         &self,
         (owner, name): (&str, &str),
         claim: &Claim,
-        purpose: Purpose,
+        intent: Intent,
     ) -> Result<Call, ApiError> {
         let version = self.current(owner, name).await?;
         let service = &version.listing.service;
         let user = self.admitted(&self.me(), claim, owner, &service.spec);
         let user = user.ok_or_else(|| refusal(Refused::NotAllowed, &version))?;
-        if purpose == Purpose::Greeting
+        if intent.purpose == Purpose::Greeting
             && service.server.as_ref().is_some_and(|server| server.is_http)
         {
             return Err(Code::BadRequest.error(format!("{name} speaks HTTP: send a request")));
@@ -86,7 +86,7 @@ impl Services {
             ))
         })?;
         let limit = Duration::from_secs(service.spec.wait_secs);
-        if let Ok(reached) = timeout(limit, self.reach(version, claim, purpose)).await {
+        if let Ok(reached) = timeout(limit, self.reach(version, claim, intent)).await {
             return reached.map(|(stream, in_use)| Call { stream, _counts: (place, in_use) });
         }
         let version = self.current(owner, name).await?;
@@ -118,7 +118,7 @@ impl Services {
         &self,
         mut version: Version,
         claim: &Claim,
-        purpose: Purpose,
+        intent: Intent,
     ) -> Result<(TaskStream, Arc<()>), ApiError> {
         let mut catalog = self.catalog.subscribe();
         let mut round = 0;
@@ -132,7 +132,7 @@ impl Services {
             // The dropped branch has sent nothing to a replica.
             let reached = tokio::select! {
                 biased;
-                reached = self.try_version(&version, claim, purpose, round) => reached,
+                reached = self.try_version(&version, claim, intent, round) => reached,
                 _ = catalog.wait_for(is_outdated) => Err(Refused::NotHere),
             };
             match reached {
@@ -154,14 +154,14 @@ impl Services {
         &self,
         version: &Version,
         claim: &Claim,
-        purpose: Purpose,
+        intent: Intent,
         round: u32,
     ) -> Result<(TaskStream, Arc<()>), Refused> {
         let Version { home, listing, .. } = version;
         if !version.is_fresh(clock::now()) {
             self.renew(*home);
         }
-        match self.try_gates((&version.owner, listing.ready.clone()), claim, purpose, round).await {
+        match self.try_gates((&version.owner, listing.ready.clone()), claim, intent, round).await {
             Err(Refused::NotHere) => {}
             answer => return answer,
         }
@@ -173,7 +173,7 @@ impl Services {
         let answer = match timeout(2 * ANSWERED_WITHIN, awaited).await {
             Ok(Ok(Ok(ready))) if ready.is_empty() => return Err(Refused::NotHere),
             Ok(Ok(Ok(ready))) => {
-                self.try_gates((&version.owner, ready), claim, purpose, round).await
+                self.try_gates((&version.owner, ready), claim, intent, round).await
             }
             Ok(Ok(Err(refused))) => Err(refused),
             _ => Err(Refused::NotHere),
@@ -200,7 +200,7 @@ impl Services {
         &self,
         (owner, mut ready): (&str, Vec<(NodeId, TaskId)>),
         claim: &Claim,
-        purpose: Purpose,
+        intent: Intent,
         round: u32,
     ) -> Result<(TaskStream, Arc<()>), Refused> {
         self.failed_at.lock().retain(|_, at| clock::now().since(*at) < AVOIDED_FOR);
@@ -216,12 +216,10 @@ impl Services {
         for (node, task) in ready {
             let in_use = self.count_use(task);
             let connect = async {
-                let mut ends = self
-                    .ask(
-                        node,
-                        &Ask::Connect { task, owner: owner.into(), by: claim.clone(), purpose },
-                    )
-                    .await?;
+                let Intent { purpose, is_guest } = intent;
+                let (owner, by) = (owner.into(), claim.clone());
+                let asked = Ask::Connect { task, owner, by, purpose, is_guest };
+                let mut ends = self.ask(node, &asked).await?;
                 let answer = ends.0.message::<Result<(), Refused>>().await?;
                 Ok::<_, StreamError>(answer.map(|()| unframed(ends)))
             };
@@ -249,7 +247,8 @@ fn refusal(refused: Refused, version: &Version) -> ApiError {
     match refused {
         Refused::NotAllowed => messages::service_denied(&version.listing.account, name),
         Refused::TooMany => Code::ServiceBusy.error(format!(
-            "{name} is full: {WAITING_MAX} connections may wait, and a replica takes {CONNECTIONS_MAX}"
+            "{name} is full: {WAITING_MAX} connections may wait, {WAITING_OF_GUEST_MAX} of them for \
+             each other user than its owner, and a replica takes {CONNECTIONS_MAX}"
         )),
         Refused::Failing | Refused::NotHere => {
             let state = messages::service_state(version, true);

@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
+use axum::extract::Request;
+use axum::response::Response;
 use futures::future::join_all;
 use tokio::net::TcpListener;
 
@@ -14,11 +16,12 @@ use crate::clock;
 use crate::core::service::Version;
 use crate::daemon::executor::launch::services::Roles;
 use crate::model::service::ServiceState;
-use crate::model::service_call::{Ask, Claim, Pass, Purpose};
+use crate::model::service_call::{Ask, Claim, Intent, Pass};
 use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::proxy::{self, Audience, Upstream};
+use crate::proxy::shield::Shield;
+use crate::proxy::{self, Audience, Guard, Upstream};
 use crate::spawn;
 use crate::wire::stream::{TaskStream, pipe};
 
@@ -33,15 +36,25 @@ struct OfJob {
     services: Services,
     service: (String, String),
     claim: Claim,
+    /// `None` if the service may get the keys of the job.
+    shield: Option<Shield>,
 }
 
 impl Upstream for OfJob {
-    async fn open(&self, purpose: Purpose) -> Result<TaskStream, ApiError> {
+    async fn open(&self, intent: Intent) -> Result<TaskStream, ApiError> {
         let (owner, name) = &self.service;
-        let call = self.services.call((owner, name), &self.claim, purpose).await?;
+        let call = self.services.call((owner, name), &self.claim, intent).await?;
         let (near, far) = pipe();
         spawn::task(call.join(far));
         Ok(near)
+    }
+
+    async fn answer(&self, request: Request) -> Result<Response, ApiError> {
+        let server = self.open(proxy::intent_of(&request)).await?;
+        match &self.shield {
+            Some(shield) => shield.exchange(request, server).await,
+            None => proxy::exchange(request, server).await,
+        }
     }
 }
 
@@ -86,8 +99,10 @@ impl Services {
                         services: self.clone(),
                         service: pass.value().service.clone(),
                         claim,
+                        shield: pass.value().withholds_key.then(Shield::default),
                     };
-                    proxy::serve(vec![listener], Audience::Account(uid), Arc::new(upstream)).await;
+                    let guard = Guard::of(Audience::Account(uid));
+                    proxy::serve(vec![listener], guard, Arc::new(upstream)).await;
                 }
                 Err(error) => tracing::warn!(%task, %error, "cannot listen for --service"),
             }

@@ -56,9 +56,16 @@ impl Services {
                 sleep((clock::now().since(began) / 50).clamp(PAUSES.0, PAUSES.1)).await;
                 continue;
             };
-            let models = if server.is_http { probe.models(SPEAKS_WITHIN).await } else { Ok(None) };
-            let has_models = !matches!(models, Ok(None));
-            server.models = models.ok().flatten().unwrap_or_default();
+            let mut has_models = false;
+            if server.is_http {
+                let list = probe.models(SPEAKS_WITHIN).await;
+                has_models = !matches!(list, Ok(ModelList::Missing | ModelList::NeedsKey));
+                // Until a slow server has answered, others get only what any server may offer.
+                server.serves_models = matches!(list, Err(NoHttp::Silent));
+                list.into_iter().for_each(|list| probe.note_models(&list, &mut server));
+                server.takes_any_host = probe.takes_any_host().await;
+            }
+            probe.note_named_models(&mut server);
             gate.status.send_modify(|status| status.server = Some(server));
             probe.watch(has_models).await;
         }
@@ -90,8 +97,34 @@ impl Probe<'_> {
         Some(Server {
             is_http,
             is_exposed: matches!(elsewhere.await, Ok(Ok(_))),
-            models: Vec::new(),
+            ..Server::default()
         })
+    }
+
+    fn note_models(&self, list: &ModelList, server: &mut Server) {
+        if let ModelList::Listed(models) = list {
+            server.models.clone_from(models);
+        }
+        server.serves_models = matches!(list, ModelList::Listed(_)) || !server.models.is_empty();
+        server.needs_key = matches!(list, ModelList::NeedsKey);
+        self.note_named_models(server);
+    }
+
+    fn note_named_models(&self, server: &mut Server) {
+        let named = &self.gate.serves.spec.models;
+        if !named.is_empty() {
+            server.models.clone_from(named);
+            server.serves_models = true;
+        }
+    }
+
+    /// Ollama, MLflow and Jupyter refuse other names than those of loopback. Jupyter checks the
+    /// name only for paths that it has, such as this one.
+    async fn takes_any_host(&self) -> bool {
+        let other = Request::get("/api").header(HOST, "gpuvine.invalid");
+        let answers =
+            tokio::join!(self.get("/api", SPEAKS_WITHIN), self.send(other, SPEAKS_WITHIN));
+        matches!(answers, (Ok((local, _)), Ok((other, _))) if local == other)
     }
 
     async fn succeeds(&self, path: &str) -> bool {
@@ -109,9 +142,9 @@ impl Probe<'_> {
                 && !self.succeeds(path).await
             {
                 status.send_modify(|status| status.server = None);
-            } else if has_models && let Ok(Some(models)) = self.models(ANSWERS_WITHIN).await {
+            } else if has_models && let Ok(list) = self.models(ANSWERS_WITHIN).await {
                 status.send_modify(|status| {
-                    status.server.iter_mut().for_each(|server| server.models.clone_from(&models));
+                    status.server.iter_mut().for_each(|server| self.note_models(&list, server));
                 });
             }
         }
@@ -131,10 +164,12 @@ impl Probe<'_> {
         if matches!(first, Err(NoHttp::Other)) {
             return Some(false);
         }
-        // It may need `Host`, or may have begun to accept connections in between.
-        match self.get("/health", SPEAKS_WITHIN).await {
+        // It may need `Host`, or may have begun to accept connections in between. SGLang generates
+        // a token for `/health`, which can take 20 s.
+        let is_http = first.is_ok() || self.get("/v1/models", SPEAKS_WITHIN).await.is_ok();
+        match self.get("/health", if is_http { ANSWERS_WITHIN } else { SPEAKS_WITHIN }).await {
             Ok((StatusCode::SERVICE_UNAVAILABLE, _)) | Err(NoHttp::Closed) => None,
-            health => Some(health.is_ok() || first.is_ok()),
+            health => Some(health.is_ok() || is_http),
         }
     }
 
@@ -152,17 +187,21 @@ impl Probe<'_> {
         Some(!answer.windows(POSTGRES_STARTS.len()).any(|part| part == POSTGRES_STARTS))
     }
 
-    /// `Ok(None)` if it has no such list.
-    async fn models(&self, within: Duration) -> Result<Option<Vec<String>>, NoHttp> {
+    async fn models(&self, within: Duration) -> Result<ModelList, NoHttp> {
         let (status, body) = self.get("/v1/models", within).await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         let name = |model: &Value| Some(model.get("id")?.as_str()?.to_owned());
-        let names = |data: &Value| data.as_array().into_iter().flatten().filter_map(name).collect();
-        if status.is_server_error() {
-            Err(NoHttp::Other)
-        } else {
-            Ok(answer.get("data").map(names))
-        }
+        let models = answer["data"].as_array();
+        // Without models, Ollama has `null` there.
+        let is_list = models.is_some() || answer["object"] == "list";
+        Ok(match status {
+            StatusCode::UNAUTHORIZED => ModelList::NeedsKey,
+            _ if status.is_server_error() => return Err(NoHttp::Other),
+            _ if status.is_success() && is_list => {
+                ModelList::Listed(models.into_iter().flatten().filter_map(name).collect())
+            }
+            _ => ModelList::Missing,
+        })
     }
 
     async fn get(&self, path: &str, within: Duration) -> Result<(StatusCode, Bytes), NoHttp> {
@@ -186,6 +225,13 @@ impl Probe<'_> {
         let body = timeout(SPEAKS_WITHIN, Limited::new(body, ANSWER_MAX).collect()).await;
         Ok((head.status, body.ok().and_then(Result::ok).unwrap_or_default().to_bytes()))
     }
+}
+
+/// A server's answer to `/v1/models`.
+enum ModelList {
+    Listed(Vec<String>),
+    Missing,
+    NeedsKey,
 }
 
 enum NoHttp {

@@ -37,6 +37,8 @@ pub(crate) enum Feature {
     Departures,
     /// It shortens the grace of a task to the cap of an admin.
     GraceCaps,
+    /// It lets callers of a service use only the paths that its owner offers, and knows `--model`.
+    OfferedPaths,
     /// It says whether it would start a task, without starting it.
     Preflight,
     /// It knows all rules of the queue, not only the limit and the priority of a user.
@@ -74,6 +76,7 @@ impl Report {
             Feature::Terminals => self.gives_terminals,
             Feature::Departures
             | Feature::GraceCaps
+            | Feature::OfferedPaths
             | Feature::Preflight
             | Feature::RegistryLogins => Release::of(&self.software) > Release::V0_2,
             Feature::Pages

@@ -38,3 +38,18 @@ pub(crate) fn inherited(user: &[Variable]) -> impl Iterator<Item = Variable> {
     let is_set = |name: &[u8]| user.iter().any(|(set, _)| set.eq_ignore_ascii_case(name));
     OF_DAEMON.iter().filter(move |(name, _)| !is_set(name)).cloned()
 }
+
+/// Adds loopback to `no_proxy`. curl and Python would send the calls of a service to the proxy.
+pub(super) fn reach_loopback_directly(variables: &mut Vec<Variable>) {
+    let last = |wanted: &str| {
+        let is_wanted = |(name, _): &&Variable| name.eq_ignore_ascii_case(wanted.as_bytes());
+        variables.iter().rfind(is_wanted).map(|(_, value)| value.to_vec()).unwrap_or_default()
+    };
+    let listed = last("no_proxy");
+    if listed == b"*" || last("http_proxy").is_empty() && last("all_proxy").is_empty() {
+        return;
+    }
+    let separator: &[u8] = if listed.is_empty() { b"" } else { b"," };
+    let value = ByteBuf::from([&listed, separator, b"127.0.0.1,localhost"].concat());
+    variables.extend(["no_proxy", "NO_PROXY"].map(|name| (ByteBuf::from(name), value.clone())));
+}

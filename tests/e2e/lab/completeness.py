@@ -28,8 +28,9 @@ NOT_GENERATED = {
         "--begin --exclusive --signal"
     ),
     "it moves output or connections, and no files of a project": (
-        "--output --error --notify --notify-on --port --service"
+        "--output --error --notify --notify-on --port --service --pass-key"
     ),
+    "the services of a plan have no models, and only their owners call them": "--model --paths",
     "it is another way to write the same options": "--file",
 }
 

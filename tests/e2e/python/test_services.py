@@ -15,7 +15,7 @@ def test_a_service_answers_in_a_block_and_in_a_job(lab):
     lab.gpuvine(*f"serve --no-upload --name files -- {server}".split()).output()
     [service] = gpuvine.services()
     assert (service.name, service.state, service.allowed) == ("files", "ready", True)
-    with gpuvine.connect("files") as address, urlopen(address) as answer:
+    with gpuvine.connect("files", pass_key=True) as address, urlopen(address) as answer:
         assert answer.status == 200
     with pytest.raises(URLError):
         urlopen(address)

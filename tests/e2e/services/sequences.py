@@ -28,7 +28,7 @@ def in_group(name):
 class Sequence:
     def __init__(self, lab, seed):
         self.lab, self.random = lab, random.Random(seed)
-        self.options = ["--allow=bob", "--idle=3s", "--concurrency=2"]
+        self.options = ["--allow=bob", "--paths=/slow", "--idle=3s", "--concurrency=2"]
         self.options += [self.random.choice(["--replicas=0-1", "--replicas=0-2"])]
         self.answers, self.losses, self.current_since = [], [], []
         self.update()

@@ -12,7 +12,9 @@ from collections import namedtuple
 from pathlib import Path
 
 import psutil
+import pytest
 from mesh import LAPTOP, Mesh, until
+from playwright.sync_api import sync_playwright
 
 SERVER = ("--gpus", "sim:1xA100-80G")
 TOOLS = Path(os.environ["GPUVINE_TOOLS"])
@@ -28,6 +30,15 @@ class ServingMesh(Mesh):
         fixed = ["--port", port] if port else []
         command = ["python3", "server.py", version, *fixed[1:]]
         return self.typed(user, "serve", "--name", name, *fixed, *options, "--", *command)
+
+    def record(self, user, name, *options, traits=()):
+        """Serves recorder.py for all users."""
+        command = ["python3", "recorder.py", user, *traits]
+        served = self.typed(
+            user, "serve", "-G0", "-J", name, "--allow=all", *options, "--", *command
+        )
+        served.output()
+        return served.stderr
 
     def connect(self, user, *arguments):
         free = [] if "--listen" in arguments else ["--port=0"]
@@ -65,7 +76,8 @@ def started(servers, before=lambda name: ()):
     with ServingMesh.temporary() as lab:
         lab.env["GPUVINE_LOG"] = "warn,gpuvine=info,gpuvine::daemon::event_loop::jobs=debug"
         (lab.root / "project").mkdir()
-        shutil.copy(Path(__file__).with_name("server.py"), lab.root / "project")
+        for name in ("server.py", "recorder.py"):
+            shutil.copy(Path(__file__).with_name(name), lab.root / "project")
         for name in (f"n{number}" for number in range(servers)):
             lab.add(name, *SERVER, user="ops", before=before(name))
         for user in ("ada", "bob"):
@@ -78,15 +90,31 @@ def started(servers, before=lambda name: ()):
         yield lab
 
 
+def need(found, what):
+    if not found:
+        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"it needs {what}")
+
+
+@contextlib.contextmanager
+def chromium():
+    """It reaches only this machine, which is also `lab.test`."""
+    program = shutil.which("chromium")
+    need(program, "chromium")
+    rules = "MAP lab.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE *.localhost"
+    options = [f"--host-resolver-rules={rules}", "--no-proxy-server"]
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path=program, args=options)
+
+
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return listener.getsockname()[1]
 
 
-def send(port, path="/", body=None, **headers):
+def send(port, path="/", body=None, method=None, **headers):
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
     headers = {name.replace("_", "-"): value for name, value in headers.items()}
-    connection.request("GET" if body is None else "POST", path, body, headers)
+    connection.request(method or ("GET" if body is None else "POST"), path, body, headers)
     return connection
 
 
@@ -94,6 +122,18 @@ def call(*arguments, **headers):
     with contextlib.closing(send(*arguments, **headers)) as connection:
         response = connection.getresponse()
         return response.status, response.read().decode()
+
+
+def head_of(*arguments, **headers):
+    with contextlib.closing(send(*arguments, **headers)) as connection:
+        return connection.getresponse()
+
+
+def seen(*arguments, **headers):
+    """What recorder.py has got of a request."""
+    status, body = call(*arguments, **headers)
+    assert status == 200, body
+    return json.loads(body)
 
 
 Answer = namedtuple("Answer", "began ended version node error")

@@ -56,16 +56,22 @@ def test_one_address_routes_by_model(lab):
     form = '--x\r\nContent-Disposition: form-data; name="model"\r\n\r\n%s\r\n--x--\r\n'
     for body in ['{"z": {"model": 1}, "model" : "%s", "a": 1.0}', form]:
         for asked, sent in [("org/v1", "org/v1"), ("chat", "org/v1:latest")]:
-            assert json.loads(call(port, "/v1/x", body % asked)[1])[:2] == ["v1", body % sent]
-    assert call(port, "/v1/x", '{"model": "org/v2"}')[0] == 404
-    assert call(port, "/v1/x", '{"model": "private"}')[0] == 403
-    assert call(port, "/v1/x", "{}")[0] == 400
-    assert call(port, "/v1/x", "", Content_Length=str(101 << 20))[0] == 413
+            assert json.loads(call(port, "/v1/completions", body % asked)[1])[:2] == [
+                "v1",
+                body % sent,
+            ]
+    assert call(port, "/v1/completions", '{"model": "org/v2"}')[0] == 404
+    assert call(port, "/v1/completions", '{"model": "private"}')[0] == 403
+    assert call(port, "/v1/completions", "{}")[0] == 400
+    assert call(port, "/v1/completions", "", Content_Length=str(101 << 20))[0] == 413
 
     named = lab.connect("bob", "chat")
     lab.serve("v3", "-G0", "--allow=all", user="n0").output()
-    assert "ada/chat, ops/chat" in lab.typed("bob", "connect", "chat").until_printed("ops/").stderr
-    assert call(port, "/v1/x", '{"model": "chat"}')[0] == 409
+    lab.add("carol", *LAPTOP, user="carol")
+    assert (
+        "ada/chat, ops/chat" in lab.typed("carol", "connect", "chat").until_printed("ops/").stderr
+    )
+    assert call(lab.connect("carol"), "/v1/completions", '{"model": "chat"}')[0] == 409
     assert call(named) == (200, "v1 n0\n")
 
 
@@ -93,7 +99,7 @@ def test_only_allowed_users_and_their_own_programs_get_in(lab):
 
 
 def test_other_machines_need_a_key_that_can_be_revoked(lab):
-    lab.serve("v1").output()
+    lab.serve("v1", "--paths=/").output()
     assert lab.typed("ada", "connect", "chat", "--listen", "127.0.0.1:0").wait() == 2
     key = lab.json("ada", "services", "add-key", "robot")["key"]
     port = lab.connect("ada", "chat", "--listen", "127.0.0.1:0")

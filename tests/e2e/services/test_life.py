@@ -28,7 +28,7 @@ def test_an_update_without_room_fails_no_request_and_a_bad_one_leaves_the_old(la
 def test_a_drain_and_a_killed_controller_fail_no_request(large_lab):
     lab = large_lab
     controller = lab.json("bob", "status")["controller"]["name"]
-    lab.serve("v1", "--allow=bob", "--exclude", controller).output()
+    lab.serve("v1", "--allow=bob", "--paths=/slow", "--exclude", controller).output()
     lab.daemons["ada"].kill()
     load = Load(lab.connect("bob", "chat"))
     first = load.next().node
@@ -41,7 +41,7 @@ def test_a_drain_and_a_killed_controller_fail_no_request(large_lab):
 
 def test_a_killed_node_fails_only_what_it_was_answering(large_lab):
     lab = large_lab
-    lab.serve("v1", "--allow=bob").output()
+    lab.serve("v1", "--allow=bob", "--paths=/slow").output()
     lab.daemons["ada"].kill()
     load = Load(lab.connect("bob", "chat"))
     first = load.next().node

@@ -1,6 +1,7 @@
-"""The commands of docs/jobs/services.md, with llama-server, openai, PostgreSQL and Optuna."""
+"""The commands of docs/jobs/services.md, with llama-server, Ollama, openai, PostgreSQL and Optuna."""
 
 import contextlib
+import fcntl
 import json
 import os
 import re
@@ -9,16 +10,18 @@ from pathlib import Path
 
 import pytest
 from mesh import LAPTOP
-from serving_mesh import TOOLS, free_port
+from serving_mesh import TOOLS, call, free_port, need
 
 PAGE = (Path(__file__).parents[3] / "docs/jobs/services.md").read_text()
 POSTGRES = [*Path("/usr/lib/postgresql").glob("*/bin")][:1]
 MODEL = TOOLS / "smol.gguf"
 
 
-def need(found, what):
-    if not found:
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"it needs {what}")
+def need_model(lab):
+    with (TOOLS / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not MODEL.exists():
+            install_model(lab)
 
 
 def install_model(lab):
@@ -73,10 +76,9 @@ class Reader:
 
 @pytest.mark.timeout(900)
 def test_a_model_wakes_for_another_user_and_frees_its_gpu(lab):
-    if not MODEL.exists():
-        install_model(lab)
+    need_model(lab)
     lab.add("carol", *LAPTOP, user="carol")
-    page = Reader(lab, "# Services", "## Services for jobs")
+    page = Reader(lab, "# Services", "## Recipes")
     page.next()
     lab.daemons["ada"].kill()
     lab.until_service(state="idle")
@@ -96,6 +98,29 @@ def test_a_model_wakes_for_another_user_and_frees_its_gpu(lab):
     lab.until_service("ada", state="idle")
     assert "listening" in page.start(*page.lines.pop(0)).until_printed("listening").stderr
     assert page.next() == "chat is stopped\n" and not page.lines
+
+
+@pytest.mark.timeout(900)
+def test_callers_of_ollama_can_ask_its_models_but_not_change_them(lab):
+    need_model(lab)
+    page = Reader(lab, "### Ollama", "### vLLM")
+    (lab.root / "project/Modelfile").write_text(f"FROM {MODEL}\nPARAMETER num_thread 1")
+    page.next()
+    owner = f"OLLAMA_HOST=localhost:{lab.connect('ada', 'ollama')} ollama"
+    page.start("ada", f"{owner} create smol").output()
+    before = page.start("ada", f"{owner} list").output().split()[4:6]
+    port = lab.connect("bob", "ollama")
+    caller = f"OLLAMA_HOST=localhost:{port} ollama"
+    assert page.start("bob", f"{caller} list").output().split()[4:6] == before
+    for line in ["rm smol", "cp smol other", "create smol", "pull localhost:1/org/smol"]:
+        refused = page.start("bob", f"{caller} {line}")
+        assert refused.wait() == 1 and "--paths" in refused.stderr, refused
+    assert page.start("ada", f"{owner} list").output().split()[4:6] == before
+    lab.until_service(models=["smol:latest"])
+    options = {"max_tokens": 1, "messages": [{"role": "user", "content": "Hello"}]}
+    question = json.dumps({"model": "smol", **options})
+    status, answer = call(lab.connect("bob"), "/v1/chat/completions", question)
+    assert status == 200 and json.loads(answer)["choices"], answer
 
 
 def test_a_sweep_on_three_nodes_has_one_study_that_outlives_restarts(large_lab):

@@ -13,7 +13,6 @@ use serde::Deserialize;
 use crate::api::NodeView;
 use crate::client::job::JobOptions;
 use crate::client::project::packages;
-use crate::model::compat::features::Release;
 use crate::model::image::{RegistryLogin, is_archive, qualified, registry_of};
 
 /// Docker's name for the login at Docker Hub.
@@ -68,15 +67,7 @@ pub(in crate::client) fn obstacle(
         return Some(format!("the project could read it through {name}; set that with -e instead"));
     }
     // The job's home refuses an earlier executor. An earlier home would not, and keeps the login.
-    let may_be_home = |node: &&NodeView| node.me || job.detach && node.always_on != Some(false);
-    let may_run = |node: &NodeView| {
-        node.state.is_alive()
-            && node.gpus_total > 0
-            && job.node.as_ref().is_none_or(|name| *name == node.name)
-    };
-    let mut nodes =
-        nodes.iter().filter(|it| may_run(it) || may_be_home(it) && !it.state.has_left());
-    let earlier = nodes.find(|node| Release::of(&node.version) <= Release::V0_2)?;
+    let earlier = job.node_of_0_2(nodes)?;
     Some(format!("{} has gpuvine {}; upgrade that node", earlier.name, earlier.version))
 }
 

@@ -105,12 +105,15 @@ fn details(submit: &Submit) -> Details {
 /// Adds `--service`, and replaces what makes a service an array by the options of `gpuvine serve`.
 fn add_services(details: &Details, options: &mut Vec<String>) {
     options.extend(details.calls.iter().map(|name| format!("--service={name}")));
+    options.extend(details.passes_key.then(|| "--pass-key".to_owned()));
     let Some(Service { spec, .. }) = details.service.as_deref() else { return };
     options
         .retain(|option| !option.starts_with("--array=") && !option.starts_with("--restart-on="));
     options.extend(spec.port.map(|port| format!("--port={port}")));
     options.extend(spec.ready.iter().map(|path| format!("--ready={path}")));
     options.extend(spec.allow.iter().map(|name| format!("--allow={name}")));
+    options.extend(spec.paths.iter().map(|path| format!("--paths={path}")));
+    options.extend(spec.models.iter().map(|name| format!("--model={name}")));
     options.push(format!("--replicas={}-{}", spec.least, spec.most));
     options.push(format!("--concurrency={}", spec.concurrency));
     options.extend((spec.least < spec.most).then(|| format!("--idle={}", time(spec.idle_secs))));

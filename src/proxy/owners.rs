@@ -1,0 +1,94 @@
+//! Remembers whose service a name has meant, so that no other user can take its requests over.
+//!
+//! Each name has a file with the id of its owner, as SSH remembers the key of a host.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::io::{self, Write as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use parking_lot::Mutex;
+
+use crate::api::services::ServiceView;
+use crate::api::{ApiError, Code};
+use crate::model::text::{printable, shorten};
+use crate::warnings;
+
+pub(crate) struct Owners {
+    /// `None` without a home directory.
+    folder: Option<PathBuf>,
+    /// What could not be written, by the name of its file.
+    unsaved: Mutex<BTreeMap<String, String>>,
+}
+
+impl Owners {
+    pub(crate) fn new(folder: Option<PathBuf>) -> Self {
+        Self { folder, unsaved: Mutex::default() }
+    }
+
+    /// The service that `find` chooses for a name, among those of the caller and of the owner that
+    /// the name has had. Call [`Self::note_use`] before a request is sent to it.
+    pub(crate) fn resolve(
+        &self,
+        name: &str,
+        all: &[ServiceView],
+        find: impl Fn(&[ServiceView]) -> Result<ServiceView, ApiError>,
+    ) -> Result<ServiceView, ApiError> {
+        let Some(owner) = self.owner_of(name) else { return find(all) };
+        let chosen = all.iter().filter(|service| service.own || service.owner_id == owner);
+        match find(&chosen.cloned().collect::<Vec<_>>()) {
+            Err(error) if error.is(Code::NoSuchService) => Err(changed(name, &owner, &find(all)?)),
+            found => found,
+        }
+    }
+
+    /// Remembers the owner of the service that a name has led to.
+    pub(crate) fn note_use(&self, name: &str, service: &ServiceView) {
+        if self.owner_of(name).as_ref() == Some(&service.owner_id) {
+            return;
+        }
+        if let Err(error) = self.choose(name, &service.owner_id) {
+            let name_shown = shorten(printable(name), 200);
+            warnings::warn(&format!("cannot remember who serves `{name_shown}`: {error}"));
+            self.unsaved.lock().insert(file_name(name), service.owner_id.clone());
+        }
+    }
+
+    /// Lets a name mean the service of this owner.
+    pub(crate) fn choose(&self, name: &str, owner_id: &str) -> io::Result<()> {
+        let folder = self.folder.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        let new = folder.join(format!("new-{:x}", rand::random::<u64>()));
+        let write = || {
+            let mut file = fs::File::create_new(&new)?;
+            writeln!(file, "{owner_id}")?;
+            file.sync_all()?;
+            fs::rename(&new, folder.join(file_name(name)))
+        };
+        write().inspect_err(|_| drop(fs::remove_file(&new)))
+    }
+
+    fn owner_of(&self, name: &str) -> Option<String> {
+        let file = file_name(name);
+        let saved = || fs::read_to_string(self.folder.as_ref()?.join(&file)).ok();
+        let unsaved = self.unsaved.lock().get(&file).cloned();
+        unsaved.or_else(|| saved().map(|owner| owner.trim().to_owned()))
+    }
+}
+
+/// For Ollama, `smol` and `smol:latest` are one model.
+fn file_name(name: &str) -> String {
+    let name = name.strip_suffix(":latest").unwrap_or(name);
+    blake3::hash(name.as_bytes()).to_hex()[..32].to_owned()
+}
+
+fn changed(name: &str, before: &str, offered: &ServiceView) -> ApiError {
+    let name = shorten(printable(name), 200);
+    let (before, owner) = (shorten(printable(before), 70), &offered.owner);
+    let words = shlex::try_join([name.as_str(), owner.as_str()]).unwrap_or_default();
+    Code::AmbiguousService.error(format!(
+        "you have used `{name}` of {before}, but only {owner} serves that name: to send your \
+         requests to {owner}, run `gpuvine services choose {words}`"
+    ))
+}

@@ -1,0 +1,105 @@
+//! Keeps the keys and cookies of a caller from the server of another user.
+//!
+//! Clients send `OPENAI_API_KEY` to any address, and the cookies of `localhost` to all its ports.
+
+use std::collections::VecDeque;
+
+use axum::extract::Request;
+use axum::response::Response;
+use hyper::StatusCode;
+use hyper::header::{COOKIE, HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
+use parking_lot::Mutex;
+
+use super::{exchange, header};
+use crate::api::{ApiError, Code};
+use crate::wire::stream::TaskStream;
+
+/// Most cookies of a service that are remembered.
+const COOKIES_MAX: usize = 4_096;
+
+/// A header has a credential if one of these words is a part of its name.
+const WORDS: [&str; 5] = ["apikey", "authorization", "key", "secret", "token"];
+
+/// Stands between a caller and one service of another user.
+#[derive(Default)]
+pub(crate) struct Shield {
+    /// Whether the caller has said `--pass-key`.
+    passes_key: bool,
+    /// The hashes of the cookies that the service has set, the oldest first.
+    cookies: Mutex<VecDeque<blake3::Hash>>,
+}
+
+/// Marks a request whose cookies the browser has kept apart from those of other services.
+#[derive(Clone, Copy)]
+pub(super) struct HasOwnCookies;
+
+impl Shield {
+    pub(super) fn new(passes_key: bool) -> Self {
+        Self { passes_key, cookies: Mutex::default() }
+    }
+
+    /// Sends a request without what was meant for others.
+    pub(crate) async fn exchange(
+        &self,
+        mut request: Request,
+        server: TaskStream,
+    ) -> Result<Response, ApiError> {
+        if request.extensions().get::<HasOwnCookies>().is_none() {
+            self.remove_other_cookies(request.headers_mut());
+        }
+        // What the service's own page sends is meant for the service.
+        let is_of_own_page = header(&request, "sec-fetch-site") == Some("same-origin");
+        let had_key = !self.passes_key && !is_of_own_page && remove_keys(request.headers_mut());
+        let response = exchange(request, server).await?;
+        if had_key && response.status() == StatusCode::UNAUTHORIZED {
+            return Err(Code::WrongKey.error(
+                "the service wants a key, and yours was not passed on to its owner: to allow that, \
+                 add --pass-key to `gpuvine connect NAME` or to the job",
+            ));
+        }
+        self.note_cookies(response.headers());
+        Ok(response)
+    }
+
+    fn remove_other_cookies(&self, headers: &mut HeaderMap) {
+        let known = self.cookies.lock();
+        let lines = headers.get_all(COOKIE).iter();
+        let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let mut own: Vec<&[u8]> = cookies.map(<[u8]>::trim_ascii).collect();
+        own.retain(|cookie| known.contains(&blake3::hash(cookie)));
+        let line = HeaderValue::from_bytes(&own.join(&b"; "[..])).ok();
+        headers.remove(COOKIE);
+        headers.extend(line.filter(|line| !line.is_empty()).map(|line| (COOKIE, line)));
+    }
+
+    fn note_cookies(&self, headers: &HeaderMap) {
+        let mut known = self.cookies.lock();
+        for line in headers.get_all(SET_COOKIE) {
+            let cookie = line.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
+            let hash = blake3::hash(cookie.trim_ascii());
+            known.retain(|other| *other != hash);
+            known.push_back(hash);
+            if known.len() > COOKIES_MAX {
+                known.pop_front();
+            }
+        }
+    }
+}
+
+/// Returns whether there were any.
+fn remove_keys(headers: &mut HeaderMap) -> bool {
+    let keys = headers.iter().filter(|(name, value)| is_key(name.as_str(), value.as_bytes()));
+    let names: Vec<HeaderName> = keys.map(|(name, _)| name.clone()).collect();
+    names.iter().for_each(|name| _ = headers.remove(name));
+    !names.is_empty()
+}
+
+fn is_key(name: &str, value: &[u8]) -> bool {
+    match name {
+        // A person has typed this password for this address.
+        "authorization" => !value.starts_with(b"Basic "),
+        "idempotency-key" | "sec-websocket-key" | "x-csrf-token" | "x-xsrf-token" => false,
+        "openai-organization" | "openai-project" => true,
+        _ => name.split(['-', '_']).any(|word| WORDS.contains(&word)),
+    }
+}
