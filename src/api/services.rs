@@ -29,12 +29,19 @@ pub(crate) struct ServiceView {
     pub(crate) allowed: bool,
     pub(crate) allow: Vec<String>,
     pub(crate) replicas_ready: usize,
+    /// How many replicas it should have now. A home of version 0.2 does not tell this.
+    pub(crate) replicas_wanted: Option<u32>,
     pub(crate) replicas_min: u32,
     pub(crate) replicas_max: u32,
     /// Where its replicas run.
     pub(crate) nodes: Vec<String>,
     /// Open and waiting ones.
     pub(crate) connections: u32,
+    /// How many of the connections wait for a replica. A home of version 0.2 does not tell this.
+    pub(crate) connections_waiting: Option<u32>,
+    /// For how long connections have been waiting without a break. If none waits, this is how long
+    /// the last wait took.
+    pub(crate) wait_millis: Option<u64>,
     pub(crate) http: bool,
     /// Whether its program listens on all addresses of its node.
     pub(crate) exposed: bool,

@@ -1,6 +1,6 @@
 //! `gpuvine connect`
 
-mod running;
+pub(super) mod running;
 
 use std::io::{self, BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -159,7 +159,7 @@ pub(super) async fn run(
         return print(&serde_json::from_str(&line.unwrap_or_default()).map_err(failed)?);
     }
     if let Some(file) = &mut file {
-        describe(file, &args, client, &connected)?;
+        describe(file, &args, service, client, &connected)?;
     }
     print(&connected)?;
     crate::runtime::raise_open_files();

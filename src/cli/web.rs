@@ -2,7 +2,8 @@
 //!
 //! [`Server`] serves the page and guards everything else. Requests below `/v1/` go to the daemon
 //! (`daemon.rs`), and those below `/web/` do what `logs`, `ls`, `cp`, `forward` and `cancel` do
-//! (`jobs.rs`). The page itself is in `web/page/`; it has no build step.
+//! (`jobs.rs`), or list the services (`services.rs`). The page itself is in `web/page/`; it has no
+//! build step.
 
 mod answer;
 mod assets;
@@ -10,6 +11,7 @@ mod daemon;
 mod jobs;
 mod proxy;
 mod server;
+mod services;
 mod worker;
 
 use serde_json::json;
@@ -53,7 +55,8 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     // The page shows what it waits for.
     let client = client.clone().tell(|_| ());
     let (worker, work) = worker::start(client.clone());
-    let api = daemon::routes(client).merge(jobs::routes(worker));
+    let api =
+        daemon::routes(client).merge(services::routes(worker.clone())).merge(jobs::routes(worker));
     tokio::select! {
         served = server.serve(api, None) => served?,
         () = work => {}

@@ -11,6 +11,7 @@ mod catalog;
 mod handover;
 mod replica;
 mod scaler;
+mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 

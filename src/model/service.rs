@@ -266,9 +266,30 @@ pub struct Listing {
     pub load: u32,
     /// Why it waits, for people.
     pub reason: Option<String>,
+    /// A home of version 0.2 does not send this.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) demand: Option<Demand>,
+}
+
+/// What the callers of a version need. It is only shown to people.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Demand {
+    /// How many replicas the home wants.
+    pub(crate) wanted: u32,
+    /// How many connections wait for a replica.
+    pub(crate) waiting: u32,
+    /// For how long connections have been waiting, or else how long the last wait took.
+    pub(crate) wait_millis: Option<u64>,
 }
 
 impl Listing {
+    /// Leaves out the numbers that change with each connection. The simulator compares the rest.
+    #[must_use]
+    pub fn without_load(self) -> Self {
+        Self { load: 0, demand: None, ..self }
+    }
+
     /// Orders the versions of a service, the newest last.
     pub fn rank(&self) -> (u64, JobId) {
         (self.service.spec.generation, self.job)

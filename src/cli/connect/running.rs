@@ -1,5 +1,6 @@
 //! The processes of `gpuvine connect` that run. Each locks a file, and describes itself in it.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Seek as _, Write as _};
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Args, Connected};
 use crate::api::Code;
 use crate::api::client::Client;
+use crate::api::services::ServiceView;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::output::Printer;
 use crate::cli::services;
@@ -25,6 +27,49 @@ pub(super) struct Running {
     service: String,
     #[serde(default)]
     pub(super) options: Vec<String>,
+    /// The [`target`] of its address. An address that needs a key has none.
+    #[serde(default)]
+    target: Option<String>,
+}
+
+/// The addresses that the user has open, by their [`target`].
+pub(in crate::cli) struct Addresses(BTreeMap<String, String>);
+
+impl Addresses {
+    /// Leaves out the files that cannot be read, and those of processes that have ended.
+    pub(in crate::cli) fn read() -> Self {
+        let entries = folder().ok().and_then(|folder| fs::read_dir(folder).ok());
+        let open = entries.into_iter().flatten().filter_map(|entry| {
+            let file = File::open(entry.ok()?.path()).ok()?;
+            let running: Running = serde_json::from_reader(io::BufReader::new(&file)).ok()?;
+            let target = running.target?;
+            is_in_use(&file).ok()?.then_some((target, running.connected.address))
+        });
+        Self(open.collect())
+    }
+
+    /// The address of a service, or with `None` the address of all models.
+    pub(in crate::cli) fn find(
+        &self,
+        service: Option<&ServiceView>,
+        client: &Client,
+    ) -> Option<String> {
+        self.0.get(&target(service, client).ok()?).cloned()
+    }
+}
+
+/// Whether a `gpuvine connect` has locked the file. Only such a process takes an exclusive lock.
+fn is_in_use(file: &File) -> io::Result<bool> {
+    match file.try_lock_shared() {
+        Ok(()) => file.unlock().map(|()| false),
+        Err(fs::TryLockError::WouldBlock) => Ok(true),
+        Err(fs::TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// Identifies the service to which an address leads, however the user has named it.
+fn target(service: Option<&ServiceView>, client: &Client) -> io::Result<String> {
+    key(service.map(|it| format!("{}/{}", it.owner_id, it.name)).as_slice(), client)
 }
 
 fn folder() -> Result<PathBuf, Failure> {
@@ -52,6 +97,10 @@ pub(super) async fn lock(mut file: &File) -> io::Result<Option<Running>> {
         match file.try_lock() {
             Ok(()) => return file.set_len(0).map(|()| None),
             Err(fs::TryLockError::Error(error)) => return Err(error),
+            // Another process is only testing the lock, so the content of the file is outdated.
+            Err(fs::TryLockError::WouldBlock) if !is_in_use(file)? => {
+                tokio::time::sleep(TRY_AGAIN).await;
+            }
             Err(fs::TryLockError::WouldBlock) => match serde_json::from_reader(file) {
                 Ok(running) => return Ok(Some(running)),
                 // That process is just starting.
@@ -65,11 +114,14 @@ pub(super) async fn lock(mut file: &File) -> io::Result<Option<Running>> {
 pub(super) fn describe(
     file: &mut File,
     args: &Args,
+    service: Option<&ServiceView>,
     client: &Client,
     connected: &Connected,
 ) -> io::Result<()> {
+    let target = args.listen.is_none().then_some(target(service, client)?);
     let service = key(args.name.as_slice(), client)?;
-    let running = Running { connected: connected.clone(), service, options: args.options() };
+    let running =
+        Running { connected: connected.clone(), service, options: args.options(), target };
     file.write_all(&serde_json::to_vec(&running).map_err(io::Error::other)?)
 }
 

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 
 use super::handover::{self, Handover};
 use super::replica::Replica;
+use super::wait::Wait;
 use super::{Facts, Step};
 use crate::core::jobs::{Input, JobState};
 use crate::model::backoff::Backoff;
 use crate::model::change::JobChange;
 use crate::model::request::{PRIORITY_MAX, WaitReason};
 use crate::model::service::{
-    Cause, GateStatus, Listing, REPLICAS_MAX, Service, ServiceState, Steering,
+    Cause, Demand, GateStatus, Listing, REPLICAS_MAX, Service, ServiceState, Steering,
 };
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
@@ -47,6 +48,7 @@ pub(super) struct Scaler {
     is_retired: bool,
     /// Whether its holders know that it is proven. Until then, a new home could give it up.
     is_proof_stored: bool,
+    wait: Wait,
 }
 
 impl Scaler {
@@ -107,6 +109,8 @@ impl Scaler {
                 gates.insert(*task, (replica.node, replica.is_closing));
             }
         }
+        // A caller with an outdated listing also asks while a replica is ready, but does not wait.
+        self.wait.observe(facts.waiting > 0 && !self.is_ready(), facts.now);
         Step { inputs, gates, listing: Some(self.listing(wanted, facts)) }
     }
 
@@ -127,6 +131,10 @@ impl Scaler {
 
     fn reachable(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.values().filter(|replica| !replica.is_silent)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.is_proof_stored && self.reachable().any(Replica::is_ready)
     }
 
     fn observe(&mut self, facts: &Facts<'_>) {
@@ -264,9 +272,7 @@ impl Scaler {
         let ready = self.replicas.iter().filter(|(_, replica)| accepts(replica));
         let state = match () {
             () if self.is_retired => ServiceState::Stopping,
-            () if self.is_proof_stored && self.reachable().any(Replica::is_ready) => {
-                ServiceState::Ready
-            }
+            () if self.is_ready() => ServiceState::Ready,
             () if self.reachable().any(Replica::is_open) => ServiceState::Starting,
             () if self.pauses(now) => ServiceState::Failing,
             () if wanted > 0 || facts.waiting > 0 || self.is_heir => ServiceState::Waiting,
@@ -288,6 +294,11 @@ impl Scaler {
                 .map(|replica| replica.gate.open())
                 .fold(facts.waiting, u32::saturating_add),
             reason: None,
+            demand: Some(Demand {
+                wanted,
+                waiting: facts.waiting,
+                wait_millis: self.wait.millis(),
+            }),
         }
     }
 }

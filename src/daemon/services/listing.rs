@@ -41,7 +41,9 @@ impl Services {
             if let Some(listing) = &mut listing {
                 listing.mandate =
                     before.as_ref().and_then(|before| before.mandate.clone()).or_else(mandate);
-                before.iter_mut().for_each(|before| before.load = listing.load);
+                if let Some(before) = &mut before {
+                    (before.load, before.demand) = (listing.load, listing.demand);
+                }
             }
             let has_changed = before != listing;
             own.versions.extend(listing);

@@ -8,6 +8,7 @@ import { element, h, render } from "./dom.js";
 import { duration, userClass } from "./format.js";
 import { jobs } from "./jobs.js";
 import { nodes } from "./nodes.js";
+import { services } from "./services.js";
 import { address, followMesh, notify, setParams, watch } from "./store.js";
 import { timeline } from "./timeline.js";
 import { usage } from "./usage.js";
@@ -20,7 +21,7 @@ const filter = /** @type {HTMLInputElement} */ (byId("filter"));
 const help = /** @type {HTMLDialogElement} */ (byId("help"));
 
 /** @type {View[]} */
-const views = [board, jobs, timeline, nodes, usage];
+const views = [board, jobs, timeline, nodes, usage, services];
 
 /** The view that is shown, with its argument. */
 let opened = { path: "", leave: new AbortController() };

@@ -10,18 +10,21 @@ import { setParams } from "./store.js";
 /** Most nodes that a notice names. */
 const NAMED_MAX = 3;
 
-/** @type {Record<string, string>} The colours of the states of jobs and nodes. */
+/** @type {Record<string, string>} The colours of the states of jobs, nodes and services. */
 const TONES = {
   "disk full": "warn",
   down: "bad",
   draining: "warn",
   failed: "bad",
+  failing: "bad",
   lost: "bad",
+  ready: "good",
   rejected: "bad",
   running: "accent",
   serving: "good",
   starting: "accent",
   succeeded: "good",
+  unreachable: "bad",
   waiting: "warn",
 };
 
@@ -50,7 +53,7 @@ export const isActive = (job) => ["waiting", "starting", "running"].includes(job
 
 /**
  * Why a job waits or how it has ended, with local times in the place of the daemon's UTC.
- * @param {Job} job
+ * @param {{ reason: string | null }} job
  * @param {number} now
  */
 export function reasonOf({ reason }, now) {

@@ -93,6 +93,27 @@ export interface Delivery {
   error?: string;
 }
 
+export interface Service {
+  name: string;
+  owner: string;
+  job: string;
+  state: string;
+  reason: string;
+  current: boolean;
+  allowed: boolean;
+  exposed: boolean;
+  address: string | null;
+  models: string[];
+  models_address: string | null;
+  nodes: string[];
+  replicas_ready: number;
+  replicas_wanted: number | null;
+  replicas_max: number;
+  connections: number;
+  connections_waiting: number | null;
+  wait_millis: number | null;
+}
+
 export interface SilentNode {
   id: string;
   name: string;

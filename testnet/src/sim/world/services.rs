@@ -74,7 +74,7 @@ impl World {
     }
 
     fn publish(&mut self, machine: usize, job: JobId, listing: Option<Listing>) {
-        let listing = listing.map(|listing| Listing { load: 0, ..listing });
+        let listing = listing.map(Listing::without_load);
         let serving = self.serving(machine);
         if serving.own.get(&job) == listing.as_ref() {
             return;
