@@ -1,5 +1,7 @@
 //! `gpuvine pull`
 
+mod backup;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -30,7 +32,7 @@ use crate::runtime::task_of;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named. If the job has written none of that, it gets all that the job has written.\nIt replaces only files that the job was given as they are here. Otherwise the new one gets the job's id added."
+    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named. If the job has written none of that, it gets all that the job has written.\nIt replaces only files that the job was given as they are here. Otherwise the new one gets the job's id added.\nWith --to, it makes a backup of a service's data, also while the service runs."
 )]
 pub(crate) struct Args {
     /// Job id, the first characters of it, job number or name
@@ -55,6 +57,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         has_ended: known.as_ref().is_none_or(|job| job.state.is_ended()),
         has_shared: false,
         has_more: false,
+        service: known
+            .as_ref()
+            .filter(|job| job.details.service.is_some())
+            .map(|job| printable(&job.name)),
         client,
         printer,
         sum: Receipt::default(),
@@ -64,7 +70,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         None => None,
     };
     let job = known.map_or_else(|| args.job.clone(), |job| job.id);
-    let is_all = match (Box::pin(own_files(&job, &mut pull)).await, shared) {
+    // The data of a service is in its shared paths, so a backup does not depend on other nodes.
+    let is_backup = pull.service.is_some() && shared == Some(true) && !pull.has_ended && !args.all;
+    let own = if is_backup { Ok(true) } else { Box::pin(own_files(&job, &mut pull)).await };
+    let is_all = match (own, shared) {
         (Err(failure), Some(is_all)) if failure.error.is(Code::NoFiles) => is_all,
         (is_all, shared) => is_all? && shared != Some(false),
     };
@@ -162,6 +171,8 @@ struct Pull<'a> {
     has_shared: bool,
     /// Whether the job has written files that were not asked for.
     has_more: bool,
+    /// The name of the job, if it is a service.
+    service: Option<String>,
     client: &'a Client,
     printer: &'a Printer,
     sum: Receipt,
@@ -191,6 +202,15 @@ impl Pull<'_> {
         if let Some(received) = shared_paths(&pipeline, job, self.client).await? {
             received.notes.iter().for_each(|note| self.printer.message(note));
             (self.sum, is_all) = (received.receipt, received.is_all);
+            if let Some(name) = self.service.as_ref().filter(|_| !self.has_ended) {
+                self.printer.message(&format!(
+                    "{name} may still change its data; for a consistent backup: gpuvine pull {name} \
+                     --to DIR"
+                ));
+            }
+        }
+        if let Some(to) = self.to.filter(|_| self.service.is_some() && !self.has_ended) {
+            others.iter().try_for_each(|it| backup::check_directory(to, it, job, self.client))?;
         }
         for shared in others {
             let task = DiskTask {
@@ -287,7 +307,11 @@ impl Pull<'_> {
             destination.take_receipt();
         }
         let wanted = Wanted { bytes_max: destination.size(), ..wanted.clone() };
-        let (has_some, mut left_out) = files.get(&wanted, &destination).await?;
+        let is_shared = shared_path_of(task).is_some();
+        let (has_some, mut left_out) = match self.service.as_ref().filter(|_| is_shared) {
+            Some(name) => Box::pin(backup::get(name, files, wanted.clone(), &destination)).await?,
+            None => files.get(&wanted, &destination).await?,
+        };
         destination.sync()?;
         let mut receipt = destination.take_receipt();
         left_out.append(&mut receipt.refused);

@@ -4,6 +4,7 @@
 //! Links are sent as links and never followed. Devices, sockets and pipes stay, and so do names
 //! that could do harm elsewhere.
 
+mod backup;
 mod read;
 
 use std::collections::BTreeMap;
@@ -80,6 +81,8 @@ pub(crate) struct Collected {
     removed: Vec<ByteBuf>,
     /// See [`Manifest::growing`](crate::model::files::Manifest::growing).
     growing: Vec<ByteBuf>,
+    /// Whether [`Source::read_backup`] reads the files.
+    is_backup: bool,
     /// Files that need not be read for their hashes.
     pub(crate) known: BTreeMap<ByteBuf, FileHash>,
     /// Sent after the manifest, where earlier versions ignore it.

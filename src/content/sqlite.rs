@@ -1,7 +1,8 @@
 //! Copies SQLite databases that programs have open (<https://www.sqlite.org/fileformat2.html>).
 //!
 //! SQLite itself cannot do this here. It opens files by their paths, in which a task may put links,
-//! and its locks would make the writes of a job fail.
+//! and its locks would make the writes of a job fail. Only a backup takes a lock, and only after
+//! copying without one has failed.
 
 mod logs;
 
@@ -10,6 +11,8 @@ use std::io::{self, Read as _, Seek as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt as _;
 
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
 use rustix::fs::{
     AtFlags, FlockOperation, Mode, OFlags, fcntl_lock, fstat, fsync, openat, unlinkat,
 };
@@ -28,9 +31,20 @@ use crate::model::time::Duration;
 const HEADER: &[u8; 16] = b"SQLite format 3\0";
 const JOURNAL: &[u8] = b"-journal";
 const WAL: &[u8] = b"-wal";
+const WAL_INDEX: &[u8] = b"-shm";
 
 /// SQLite locks bytes from this offset on, and stores nothing in their page.
 const LOCK_PAGE: u64 = 1 << 30;
+
+/// Readers lock this byte of a database, and a writer without a write-ahead log waits for them.
+const SHARED_LOCK: u64 = LOCK_PAGE + 2;
+
+/// A lock on this byte of the index delays checkpoints, but no transaction. SQLite calls it
+/// `WAL_READ_LOCK(0)`.
+const WAL_READ_LOCK: u64 = 123;
+
+/// Writers would wait too long for the copy of a database with more bytes than this.
+const LOCKED_MAX: u64 = 256 * 1024 * 1024;
 
 /// The two places of the counter by which an open connection notices a change.
 const COUNTERS: [u64; 2] = [24, 92];
@@ -86,7 +100,7 @@ impl<'a> Database<'a> {
             (Some(journal), _) => logs::roll_back(&journal, copy),
             // With `journal_mode = MEMORY`, only the writer's lock shows half a transaction.
             (None, None) => {
-                let read = Flock { start: LOCK_PAGE + 2, length: 1, ..FlockType::ReadLock.into() };
+                let read = Flock { start: SHARED_LOCK, length: 1, ..FlockType::ReadLock.into() };
                 Ok(!matches!(fcntl_getlk(&self.file, &read), Ok(Some(_))))
             }
         }
@@ -111,6 +125,22 @@ impl<'a> Database<'a> {
         })?;
         copy.rewind()?;
         Ok(is_whole.then_some(copy))
+    }
+
+    /// Works like [`Self::snapshot`], but holds the locks of a reader, so that the file does not
+    /// change. The locks end when this method closes the files.
+    pub(super) fn locked_snapshot(self) -> io::Result<Option<File>> {
+        let is_too_large = self.file.metadata()?.len() > LOCKED_MAX && !is_in_wal_mode(&self.file)?;
+        if is_too_large || !lock_for_reading(&self.file, SHARED_LOCK)? {
+            return Ok(None);
+        }
+        let index = self.log(WAL_INDEX)?;
+        if let Some(index) = &index
+            && !lock_for_reading(index, WAL_READ_LOCK)?
+        {
+            return Ok(None);
+        }
+        self.snapshot()
     }
 
     /// A folder in memory, if the disk has no room for a copy. Otherwise a full disk could not
@@ -189,6 +219,18 @@ impl<'a> Database<'a> {
         self.file.sync_all()?;
         self.remove_logs()
     }
+}
+
+/// Takes a shared lock on one byte. Returns false if that fails for all of [`PATIENCE`].
+fn lock_for_reading(file: &File, byte: u64) -> io::Result<bool> {
+    let lock = libc::flock {
+        l_type: libc::F_RDLCK as _,
+        l_whence: libc::SEEK_SET as _,
+        l_start: byte as _,
+        l_len: 1,
+        l_pid: 0,
+    };
+    repeat(|| Ok(fcntl(file, FcntlArg::F_SETLK(&lock)).is_ok()))
 }
 
 fn counter(database: &File) -> io::Result<u32> {

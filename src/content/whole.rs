@@ -152,14 +152,14 @@ impl Watch {
     }
 
     /// Whether a file is open only to append. `None` if it is not open for writing.
-    fn is_appended(&self, about: &Stat) -> Option<bool> {
+    pub(super) fn is_appended(&self, about: &Stat) -> Option<bool> {
         let open = self.open.get_or_init(|| open_for_writing(about.st_uid));
         #[allow(clippy::unnecessary_cast, reason = "the number of a device is signed on macOS")]
         open.get(&(about.st_dev as u64, about.st_ino)).copied()
     }
 }
 
-fn is_active(about: &Stat) -> bool {
+pub(super) fn is_active(about: &Stat) -> bool {
     clock::wall().secs().cast_signed() - about.st_ctime < ACTIVE_SECS
 }
 

@@ -160,6 +160,11 @@ impl Registry {
         self.create(&self.path(id, PULLED))
     }
 
+    /// Whether `gpuvine pull` has used this directory for a shared path.
+    pub(crate) fn has_pulled(&self, id: JobId) -> bool {
+        self.path(id, PULLED).exists()
+    }
+
     /// Waits until no other process adds a record, or brings a path home.
     pub(super) async fn lock(&self) -> io::Result<File> {
         let lock = self.create(&self.folder.join("lock"))?;

@@ -9,7 +9,7 @@ use rustix::fs::{Stat, fstat};
 use super::{CollectError, Collected, Source};
 use crate::content::serve::Serve;
 use crate::content::sqlite::{Database, database_of, is_database};
-use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers};
+use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_active};
 use crate::content::{hash, hash_file};
 use crate::fs::below::{open_below, open_file_below};
 use crate::fs::lane::Lane;
@@ -21,7 +21,7 @@ use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_
 use crate::runtime::modified;
 
 /// Why a file of a running task is left out.
-const BEING_WRITTEN: &str = "the job is writing it";
+pub(super) const BEING_WRITTEN: &str = "the job is writing it";
 
 /// Why a file of a lost task is left out.
 const DOUBTFUL: &str = "it may be incomplete, because the job was lost soon after it was written; \
@@ -61,7 +61,7 @@ impl Source {
                 *hash = *known;
                 continue;
             }
-            match self.take(real, found.last_change, &mut watch, go_on) {
+            match self.take(real, found.last_change, found.is_backup, &mut watch, go_on) {
                 Ok(taken) => {
                     *hash = taken.hash;
                     *size = taken.size;
@@ -113,6 +113,7 @@ impl Source {
         &self,
         path: &[u8],
         last_change: i64,
+        is_backup: bool,
         watch: &mut Watch,
         go_on: impl FnMut(u64) -> bool,
     ) -> io::Result<Taken> {
@@ -129,12 +130,19 @@ impl Source {
             }
             Writers::Lost { .. } | Writers::None => (Version::AsItIs, about),
         };
+        // A server may open its database anew for each request.
+        let is_in_use = matches!(version, Version::Open)
+            || is_backup && matches!(version, Version::Closed) && is_active(&about);
         if self.follows
             && is_database(&file)
             && let Some(database) = Database::open(&self.top.folder, path, self.owner)
-            && (matches!(version, Version::Open) || database.has_log())
+            && (is_in_use || database.has_log())
         {
-            let copy = database.snapshot()?.ok_or_else(|| io::Error::other(BEING_WRITTEN))?;
+            let copy = match database.snapshot()? {
+                None if is_backup => database.locked_snapshot()?,
+                copy => copy,
+            };
+            let copy = copy.ok_or_else(|| io::Error::other(BEING_WRITTEN))?;
             let (hash, size) = hash_start(&copy, &fstat(&copy)?, go_on)?;
             let modified = modified(&about);
             return Ok(Taken { hash, size, modified, is_growing: false, kept: Some(copy) });
@@ -144,12 +152,16 @@ impl Source {
         let is_copy = matches!(version, Version::Copied(_));
         match version {
             Version::Open => return Err(io::Error::other(BEING_WRITTEN)),
+            // The service may be writing this file anew.
+            Version::Growing if is_backup && watch.is_appended(&about) != Some(true) => {
+                return Err(io::Error::other(BEING_WRITTEN));
+            }
             Version::Copied(copy) => file = copy,
             Version::Closed | Version::AsItIs | Version::Growing => file.rewind()?,
         }
         let (hash, size) = hash_start(&file, &about, go_on)?;
         if may_change && Stamp::from(&fstat(&file)?) != Stamp::from(&about) {
-            if !is_record(path) {
+            if is_backup || !is_record(path) {
                 return Err(io::Error::other(BEING_WRITTEN));
             }
             is_growing = true;

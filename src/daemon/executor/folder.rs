@@ -290,7 +290,13 @@ fn prepare(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return nothing(),
         top => top.map_err(|error| format!("`{}`: {error}", printable_bytes(&path)))?,
     };
-    let writers = writers(ended.as_ref(), &folder, wanted);
+    // Only a backup asks for the whole folder of a shared path, with the unchanged files.
+    let is_backup =
+        reader == Reader::OfShared && !wanted.changed && path.is_empty() && wanted.patterns == [""];
+    let writers = match is_backup {
+        true => Writers::Running { takes_idle: false },
+        false => writers(ended.as_ref(), &folder, wanted),
+    };
     // A lost task may have been between deleting a file and writing it again.
     let tells_removed =
         wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
@@ -304,11 +310,7 @@ fn prepare(
         top,
         owner: folder.owner.map(|(user, _)| user),
         follows: true,
-        unchanged: folder
-            .copies
-            .take()
-            .filter(|_| wanted.changed)
-            .map(|copies| (copies, path.clone())),
+        unchanged: folder.copies.take_if(|_| wanted.changed).map(|copies| (copies, path.clone())),
         writers,
     };
     let explain = |error: CollectError| error.to_string();
@@ -322,7 +324,10 @@ fn prepare(
         // The node of that job compares what it gets with these.
         found.known = checksums.known();
     }
-    let mut manifest = source.read(&mut found, go_on).map_err(explain)?;
+    let mut manifest = match is_backup {
+        true => source.read_backup(&mut found, selection, go_on).map_err(explain)?,
+        false => source.read(&mut found, go_on).map_err(explain)?,
+    };
     let damaged = checksums.map(|it| it.damaged(&path, &found.plain_files())).unwrap_or_default();
     if !damaged.is_empty() {
         damaged.iter().for_each(|path| found.leave_out(path, DAMAGED));
@@ -332,8 +337,10 @@ fn prepare(
     if manifest.entries.is_empty() && manifest.removed.is_empty() {
         return Ok((FromFolder::Found { manifest: None, left_out }, None));
     }
-    if wanted.changed && path.is_empty() {
-        folder.copies = source.unchanged.take().map(|(copies, _)| copies);
+    if is_backup || wanted.changed && path.is_empty() {
+        if let Some((copies, _)) = source.unchanged.take() {
+            folder.copies = Some(copies);
+        }
         found.replaced = Some(folder.replaced(&manifest));
         if ended.is_none() {
             folder.note_served(&manifest);
