@@ -385,7 +385,7 @@ impl Controller {
                 Self::heard(leadership, from);
                 self.on_fleet_changed(from, fleet, now, out);
             }
-            Message::Withdraw { attempt } => leadership.withdraw(attempt..=attempt, from),
+            Message::Withdraw { attempt } => leadership.on_withdraw(attempt, from, out),
             mut other => match other.renewal_mut() {
                 Some(Renewal::Page(page)) if may_submit => {
                     leadership.on_page(from, std::mem::take(page), fleet, now, out);

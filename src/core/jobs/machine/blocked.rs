@@ -83,7 +83,7 @@ impl Jobs {
         // Until it is stored, another node may turn out to be the home.
         entry.hold_later = Some(held);
         entry.record.state = JobState::Waiting { reason: WaitReason::NoController };
-        entry.tries = 0;
+        (entry.tries, entry.standing) = (0, None);
         out.push(Effect::Store(Box::new(entry.record.clone())));
         if held {
             out.push(Effect::Control(Message::Withdraw { attempt: entry.record.attempt }));

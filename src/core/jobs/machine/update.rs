@@ -56,7 +56,7 @@ impl Jobs {
         apply(change, &mut entry.record.spec);
         if asks_again {
             entry.record.state = JobState::Waiting { reason: WaitReason::NoController };
-            entry.tries = 0;
+            (entry.tries, entry.standing) = (0, None);
             out.push(Effect::Control(Message::Withdraw { attempt: entry.record.attempt }));
         }
         out.push(Effect::Store(Box::new(entry.record.clone())));

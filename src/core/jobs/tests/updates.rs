@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::model::change::{JobChange, REQUEUES_MAX};
+use crate::model::terms::{Notice, Standing};
 
 fn detached(retries: u32) -> Home {
     let start = StartOptions { retries, ..StartOptions::default() };
@@ -28,6 +29,20 @@ fn a_waiting_job_asks_again_with_its_new_limit_and_a_running_one_does_not() {
     home.start(1);
     assert_eq!(limits(&home.handle(time_limit(90))), []);
     assert_eq!(limits(&home.end(1, Outcome::requeued())), [Some(90)]);
+}
+
+#[test]
+fn a_job_that_asks_again_forgets_the_obstacle_of_its_earlier_request() {
+    let job = JobId::from_bits(7);
+    for change in [time_limit(60), Input::Hold { job, held: true }] {
+        let mut home = detached(0);
+        let capped = Standing { note: "capped".into(), ..Standing::default() };
+        home.hear(Notice::Standing(capped.clone()).about(attempt(1)));
+        assert_eq!(home.jobs.standing(job), Some(Box::new(capped)));
+        home.handle(change);
+        home.handle(Input::Hold { job, held: false });
+        assert_eq!(home.jobs.standing(job), None);
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::model::id::{Attempt, NodeId};
 use crate::model::outbox::Outbox;
 use crate::model::renewal::{PAGE_MAX, Page, Renewal};
 use crate::model::task::AttemptId;
+use crate::model::terms::{Notice, Standing};
 use crate::model::time::Instant;
 
 impl Current {
@@ -52,6 +53,15 @@ impl Current {
         if let Err(Full) = self.queue.insert(self.term, from, user, request, now) {
             out.push(Send(from, Message::Full { attempt }));
         }
+    }
+
+    /// The job may ask again with other terms, so its home hears that the standing has ended.
+    pub(super) fn on_withdraw(&mut self, attempt: AttemptId, from: NodeId, out: &mut Outbox<Send>) {
+        let is_queued = self.queue.find(attempt).is_some_and(|waiting| waiting.home == from);
+        if is_queued && self.standings.remove(&attempt).is_some() {
+            out.push(Send(from, Notice::Standing(Standing::default()).about(attempt)));
+        }
+        self.withdraw(attempt..=attempt, from);
     }
 
     /// The caller has taken out the requests that the home may not make.

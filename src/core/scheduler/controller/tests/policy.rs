@@ -172,6 +172,8 @@ fn an_admin_caps_the_priority_that_why_names_and_the_time() {
     assert_eq!(lab.end(1), [4]);
     lab.rule("ada").max_time_secs = Some(3_600);
     assert!(lab.end(2).is_empty() && lab.notes[&3].contains("capped --time at 1h"));
+    lab.input(Input::Received(node(1), Message::Withdraw { attempt: attempt(3) }));
+    assert_eq!(lab.notes[&3], "");
 }
 
 #[test]
