@@ -69,6 +69,11 @@ def occupy(lab, step):
         "--",
         *(SERVER if is_service else ENDLESS),
     ]
+    awaits_refusal = any(
+        lab.machines.get(ADMIN, f"jobs/{it.id}").get("state") in ("waiting", "starting", "running")
+        for it in lab.crowd.tenants.values()
+        if it.step.values("--chdir")
+    )
     explained = answer(lab, step.machine, *verb, "--explain", *words) or {}
     predicted = {
         (it["name"], gpu) for it in explained.get("nodes", []) if it["chosen"] for gpu in it["gpus"]
@@ -81,8 +86,7 @@ def occupy(lab, step):
         lab.crowd.tenants[step.target] = tenant
         come_to_rest(lab)
     # Only a node knows its directories. GPUs may be kept for a job until the node has refused it.
-    has_directory = any(it.step.values("--chdir") for it in lab.crowd.tenants.values())
-    may_be_freed = has_directory and "kept for jobs ahead" in str(explained)
+    may_be_freed = awaits_refusal and "kept for jobs ahead" in str(explained)
     # The least run time of a job may end at any moment.
     if files and (predicted or interruptions == lab.counts["interruptions"] and not may_be_freed):
         lab.counts["predictions"] += 1
