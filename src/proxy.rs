@@ -10,6 +10,7 @@ pub(crate) mod local_peer;
 pub(crate) mod models;
 pub(crate) mod named;
 pub(crate) mod owners;
+pub(crate) mod pool;
 pub(crate) mod shield;
 pub(crate) mod site;
 mod strangers;
@@ -22,10 +23,10 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures::future::select_all;
+use hyper::StatusCode;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, EXPECT, HeaderValue, RETRY_AFTER, UPGRADE};
+use hyper::header::{CONNECTION, RETRY_AFTER};
 use hyper::service::service_fn;
-use hyper::{StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -36,13 +37,11 @@ use tokio::time::{sleep, timeout};
 
 use self::guard::UsedKey;
 pub(crate) use self::guard::{Audience, Guard};
-use self::keys::Scope;
 use self::strangers::Strangers;
 use crate::api::client::ClientError;
 use crate::api::{ApiError, Code};
 use crate::model::service_call::{Intent, Purpose};
 use crate::model::time::Duration;
-use crate::spawn;
 use crate::warnings;
 use crate::wire::stream::{Duplex, TaskStream, join};
 
@@ -63,7 +62,12 @@ const LINGER: Duration = Duration::from_secs(5);
 
 /// What a port leads to.
 pub(crate) trait Upstream: Send + Sync + 'static {
-    fn open(&self, intent: Intent) -> impl Future<Output = Result<TaskStream, ApiError>> + Send;
+    /// Opens a connection that carries any bytes.
+    fn open(&self, _: Intent) -> impl Future<Output = Result<TaskStream, ApiError>> + Send {
+        let message =
+            "this address speaks only HTTP; `gpuvine connect NAME` passes on any protocol";
+        std::future::ready(Err(Code::BadRequest.error(message)))
+    }
 
     /// Answers a request that was admitted. If it had a key, its extensions have the key's scope.
     fn answer(&self, request: Request) -> impl Future<Output = Result<Response, ApiError>> + Send;
@@ -71,15 +75,6 @@ pub(crate) trait Upstream: Send + Sync + 'static {
     /// A name below `localhost` under which the port answers, too.
     fn own_host(&self) -> Option<&str> {
         None
-    }
-}
-
-/// What the connection for a request is opened for.
-pub(crate) fn intent_of(request: &Request) -> Intent {
-    let upgrades = request.headers().contains_key(UPGRADE);
-    Intent {
-        purpose: if upgrades { Purpose::Session } else { Purpose::Request },
-        is_guest: request.extensions().get::<Scope>().is_some(),
     }
 }
 
@@ -190,7 +185,10 @@ async fn serve_http(
         if let Some(response) = guard.preflight(&request) {
             return Ok(response);
         }
-        *used_key.lock() = guard.admit(&mut request, upstream.own_host())?;
+        match guard.admit(&mut request, upstream.own_host()) {
+            Ok(key) => *used_key.lock() = key,
+            Err(error) => return Ok(guard::ask_for_key(refusal(&error))),
+        }
         let mut response = upstream.answer(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             *upgrade.lock() = Some(hyper::upgrade::on(&mut response));
@@ -228,29 +226,6 @@ async fn serve_http(
         _ = served => {}
         () = guard.revoked(used_key) => {}
     }
-}
-
-/// Sends a request on a connection of its own, which closes when the answer is read or dropped.
-pub(crate) async fn exchange(
-    mut request: Request,
-    server: TaskStream,
-) -> Result<Response, ApiError> {
-    let silent = |error| Code::NoAnswer.error(format!("the service has not answered: {error}"));
-    let mut http = hyper::client::conn::http1::Builder::new();
-    let (mut sender, connection) =
-        http.preserve_header_case(true).handshake(TokioIo::new(server)).await.map_err(silent)?;
-    spawn::task(connection.with_upgrades());
-    request.headers_mut().remove(EXPECT);
-    let mut response = sender.send_request(request).await.map_err(silent)?;
-    *response.version_mut() = Version::HTTP_11;
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let headers = response.headers_mut();
-        headers.remove(CONNECTION);
-        headers.remove("keep-alive");
-        // nginx would collect a streamed answer.
-        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    }
-    Ok(response.map(Body::new))
 }
 
 /// An error in the form that OpenAI's clients show.

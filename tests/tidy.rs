@@ -475,7 +475,9 @@ fn unsafe_code_has_its_place() {
 }
 
 /// Tests must wait for events, with a timeout. These files sleep for another reason.
-const MAY_SLEEP: [&str; 10] = [
+const MAY_SLEEP: [&str; 11] = [
+    // The time is virtual.
+    "src/proxy/pool/tests.rs",
     // A fake CUDA that starts as slowly as the real one.
     "testnet/fake-nvml/src/cuda.rs",
     // Benchmarks that must not disturb what they measure.

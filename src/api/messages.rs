@@ -23,7 +23,7 @@ pub use self::mesh::{election_reason, no_node_role, no_submit_role, not_admitted
 pub(crate) use self::notify::{failed_notification, notifications};
 use self::queue::{queue_notes, reservation};
 pub(crate) use self::service::{
-    SERVICE_IS_EXPOSED, service_denied, service_failure, service_state,
+    SERVICE_HIDES_MODELS, SERVICE_IS_EXPOSED, service_denied, service_failure, service_state,
 };
 pub(crate) use self::why::not_predicted;
 pub use self::why::{choice, closeness, explanation};

@@ -22,6 +22,7 @@ use crate::api::client::{Client, RESTARTS_WITHIN};
 use crate::api::services::ServiceView;
 use crate::proxy::models::Models;
 use crate::proxy::named::Named;
+use crate::proxy::pool::Pool;
 use crate::proxy::{self, Audience, Guard};
 
 /// The ports from which a service gets one. Neither tasks nor outgoing connections get these.
@@ -130,12 +131,8 @@ pub(super) async fn run(
     if let Some(file) = &file
         && let Some(running) = lock(file).await?
     {
+        check_running(&running, &args, service, printer)?;
         let connected = running.connected;
-        if running.options != args.options() {
-            let told = format!("{} is open with another --origin or --pass-key", connected.address);
-            let hint = format!("end it first: gpuvine connect --stop {}", args.words().join(" "));
-            return Err(Failure::usage(told).hint(hint));
-        }
         if args.detach && !connected.detached {
             printer.message("the address ends with the `gpuvine connect` in another terminal");
         }
@@ -167,12 +164,38 @@ pub(super) async fn run(
     let guard = Guard { audience, origins: args.origin.clone() };
     match service {
         Some(service) => {
-            let named = Named::new(client, service.clone(), args.pass_key);
+            let named = Named::new(client, Pool::default(), service.clone(), args.pass_key);
             proxy::serve(listeners, guard, Arc::new(named)).await;
         }
         None => proxy::serve(listeners, guard, Arc::new(Models::new(client, owners))).await,
     }
     Ok(Exit::Done)
+}
+
+/// Refuses to reuse a process that does something else than these arguments ask for.
+fn check_running(
+    running: &running::Running,
+    args: &Args,
+    service: Option<&ServiceView>,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let address = &running.connected.address;
+    let hint = format!("end it first: gpuvine connect --stop {}", args.words().join(" "));
+    if running.options != args.options() {
+        let told = format!("{address} is open with another --origin or --pass-key");
+        return Err(Failure::usage(told).hint(hint));
+    }
+    if let Some((before, service)) = running.service.as_ref().zip(service)
+        && *before != service.full_name()
+    {
+        return Err(Failure::usage(format!("{address} still leads to {before}")).hint(hint));
+    }
+    if running.daemon.is_none() {
+        printer.message(&format!(
+            "gpuvine 0.2 has opened {address}, so your keys and cookies pass; {hint}"
+        ));
+    }
+    Ok(())
 }
 
 fn audience(

@@ -125,16 +125,7 @@ pub(super) async fn resolve(
         view.explain |= job.is_test;
     }
     job.options.is_explained = view.explain;
-    // The daemon does not know whose service a name has meant. It reports all other faults.
-    match Box::pin(super::services::find(&job.options.service, client, printer)).await {
-        Ok(services) => {
-            let named = job.options.service.iter_mut().zip(services);
-            named.filter(|(_, it)| !it.own).for_each(|(name, it)| *name = it.full_name());
-        }
-        Err(failure) if failure.error.is(Code::AmbiguousService) => return Err(failure),
-        Err(_) => {}
-    }
-    Ok(())
+    Box::pin(super::services::name_owners(&mut job.options, client, printer)).await
 }
 
 pub(super) async fn run(

@@ -13,6 +13,7 @@ use crate::api::attach::Frame;
 use crate::api::client::{Client, OutputReader, Wanted};
 use crate::api::services::{ServiceView, choose};
 use crate::api::{Code, JobView, messages};
+use crate::client::job::JobOptions;
 use crate::client::progress::{Notice, TRY_AGAIN};
 use crate::client::service_data::left_data;
 use crate::model::results::DeliveryState;
@@ -111,6 +112,11 @@ async fn choose_owner(
         let told = format!("{} has no service", printable(owner));
         return Err(Code::NoSuchService.error(told).hint("see `gpuvine services`").into());
     };
+    let has_name = |it: &ServiceView| it.name == name || it.models.iter().any(|it| it == name);
+    if !service.own && all.iter().any(|it| it.own && it.current && has_name(it)) {
+        let told = format!("`{}` means your own service while that exists", printable(name));
+        return Err(Failure::usage(told).hint(format!("write {owner}/SERVICE for the other one")));
+    }
     let chosen = owners(client).await?.choose(name, &service.owner_id);
     chosen.map_err(|error| Failure::usage(format!("cannot remember your choice: {error}")))?;
     printer.value(&json!({ "name": name, "owner": owner }), |_| {
@@ -266,4 +272,26 @@ async fn stop(name: &str, client: &Client, printer: &Printer) -> Result<Exit, Fa
         printer.message(&told);
     }
     printer.value(&json!({ "stopped": name, "jobs": jobs }), |_| format!("{name} is stopped"))
+}
+
+/// Adds its owner to each name of `--service`, because the daemon does not know whose service a
+/// name has meant before.
+pub(super) async fn name_owners(
+    job: &mut JobOptions,
+    client: &Client,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let services = find(&job.service, client, printer).await?;
+    for (name, service) in job.service.iter_mut().zip(&services).filter(|(_, it)| !it.own) {
+        *name = service.full_name();
+    }
+    if let Some(service) = services.iter().find(|service| !service.own && !job.pass_key)
+        && let Some(earlier) = job.node_of_0_2(&client.members().await?)
+    {
+        printer.message(&printable(&format!(
+            "{} has gpuvine {}: on such a node, {} gets the API keys in the job's requests",
+            earlier.name, earlier.version, service.owner
+        )));
+    }
+    Ok(())
 }

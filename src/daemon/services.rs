@@ -11,7 +11,7 @@
 mod answering;
 mod calling;
 mod following;
-mod guest;
+mod inbound;
 mod listing;
 mod of_jobs;
 mod probe;

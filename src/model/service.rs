@@ -218,6 +218,9 @@ pub struct GateStatus {
     pub sessions: u32,
     /// The most that were open at once since the last status.
     pub peak: u32,
+    /// A port on which the replica listens, while nothing listens on the port that it was given.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) other_port: Option<u16>,
 }
 
 impl GateStatus {
@@ -269,6 +272,9 @@ pub struct Listing {
     /// A home of version 0.2 does not send this.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) demand: Option<Demand>,
+    /// See [`GateStatus::other_port`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) other_port: Option<u16>,
 }
 
 /// What the callers of a version need. It is only shown to people.

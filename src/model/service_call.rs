@@ -28,6 +28,9 @@ pub(crate) enum Ask {
         /// See [`Intent::is_guest`].
         #[serde(default, skip_serializing_if = "is_default")]
         is_guest: bool,
+        /// See [`Intent::is_reusable`].
+        #[serde(default, skip_serializing_if = "is_default")]
+        is_reusable: bool,
     },
     /// Both nodes send their [`Listings`].
     Exchange,
@@ -72,11 +75,14 @@ pub(crate) struct Intent {
     /// the rights of the owner.
     #[serde(rename = "guest")]
     pub(crate) is_guest: bool,
+    /// Whether the caller would like to send further requests, as `proxy/pool.rs` describes.
+    #[serde(rename = "reusable")]
+    pub(crate) is_reusable: bool,
 }
 
 impl From<Purpose> for Intent {
     fn from(purpose: Purpose) -> Self {
-        Self { purpose, is_guest: false }
+        Self { purpose, ..Self::default() }
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
+use data_encoding::BASE64;
 use hyper::StatusCode;
 use hyper::header::{self as names, AUTHORIZATION, HeaderValue, ORIGIN};
 use parking_lot::Mutex;
@@ -95,7 +96,15 @@ impl Guard {
                 Ok(None)
             }
             Audience::Everybody => Ok(None),
-            Audience::Keys(keys) => take_key(keys, request).map(Some),
+            Audience::Keys(keys) => {
+                // A browser adds a password to the requests of any page.
+                let typed = header(request, "authorization").and_then(password);
+                let key = take_key(keys, request)?;
+                if typed.as_ref() == Some(&key) && !is_of_allowed_page {
+                    refuse_other_pages(request)?;
+                }
+                Ok(Some(key))
+            }
             Audience::Nobody => Err(Code::NotAllowed
                 .error("this port belongs to another account: run `gpuvine connect` yourself")),
         }
@@ -119,19 +128,36 @@ pub(super) fn readable_for(origin: Option<HeaderValue>, mut response: Response) 
     response
 }
 
+/// Asks a browser for a key, which its user types as a password.
+pub(super) fn ask_for_key(mut refusal: Response) -> Response {
+    if refusal.status() == StatusCode::UNAUTHORIZED {
+        let challenge = HeaderValue::from_static("Basic realm=\"gpuvine\"");
+        refusal.headers_mut().insert(names::WWW_AUTHENTICATE, challenge);
+    }
+    refusal
+}
+
 fn take_key(keys: &Keys, request: &mut Request) -> Result<String, ApiError> {
     let mut found = None;
     for name in [AUTHORIZATION.as_str(), "x-api-key"] {
-        let value = header(request, name).and_then(|value| value.split_whitespace().last());
-        let Some(key) = value.map(str::to_owned) else { continue };
+        let Some(value) = header(request, name) else { continue };
+        let last_word = || value.split_whitespace().last().map(str::to_owned);
+        let Some(key) = password(value).or_else(last_word) else { continue };
         if let Some(scope) = keys.scope_of(&key) {
             request.headers_mut().remove(name);
             request.extensions_mut().insert(scope);
             found = Some(key);
         }
     }
-    let message = "the key is missing, wrong or revoked: send one as `Authorization: Bearer KEY`";
+    let message = "the key is missing, wrong or revoked: send one as `Authorization: Bearer KEY`, \
+                   or type it as the password in a browser";
     found.ok_or_else(|| Code::WrongKey.error(message))
+}
+
+/// The password in a header of HTTP's basic authentication.
+fn password(authorization: &str) -> Option<String> {
+    let decoded = BASE64.decode(authorization.strip_prefix("Basic ")?.as_bytes()).ok()?;
+    Some(String::from_utf8_lossy(&decoded).split_once(':')?.1.trim().to_owned())
 }
 
 /// A browser runs as its user, so a page could call localhost under a name of its own.

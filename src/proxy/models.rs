@@ -23,13 +23,12 @@ use self::route::{full_name, name_at_server, route};
 use super::keys::{Scope, check_scope};
 use super::named::Named;
 use super::owners::Owners;
+use super::pool::Pool;
 use super::{Upstream, of_daemon};
 use crate::api::client::Client;
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
 use crate::core::policy::offer::Offer;
-use crate::model::service_call::Intent;
-use crate::wire::stream::TaskStream;
 
 /// Most MiB of one request, and of all that have no answer yet. `model` may be at their end.
 const BODY_MIB: usize = 100;
@@ -40,16 +39,13 @@ const ALONE: &str = "`gpuvine connect NAME` passes on any request";
 pub(crate) struct Models {
     client: Client,
     owners: Owners,
+    pool: Pool,
     responses: Responses,
     /// A permit for each byte.
     room: Semaphore,
 }
 
 impl Upstream for Models {
-    async fn open(&self, _: Intent) -> Result<TaskStream, ApiError> {
-        Err(Code::BadRequest.error(format!("this address speaks only HTTP; {ALONE}")))
-    }
-
     async fn answer(&self, request: Request) -> Result<Response, ApiError> {
         let (mut head, body) = request.into_parts();
         let (path, scope) = (head.uri.path().to_owned(), head.extensions.get::<Scope>().cloned());
@@ -66,7 +62,10 @@ impl Upstream for Models {
             Some(field) => {
                 let service = self.find(&field.name, scope.as_ref()).await?;
                 let model = name_at_server(&service, &field.name)?.to_owned();
-                self.owners.note_use(&field.name, &service);
+                // Callers can make up any number of names below that of a service.
+                if model == field.name || service.models.contains(&model) {
+                    self.owners.note_use(&field.name, &service);
+                }
                 if model != field.name {
                     field.replace(&model, &mut head.uri, &mut body);
                 }
@@ -81,7 +80,7 @@ impl Upstream for Models {
         if head.headers.remove(TRANSFER_ENCODING).is_some() || !body.is_empty() {
             head.headers.insert(CONTENT_LENGTH, body.len().into());
         }
-        let named = Named::new(self.client.clone(), service.clone(), false);
+        let named = Named::new(self.client.clone(), self.pool.clone(), service.clone(), false);
         let mut response = named.answer(Request::from_parts(head, body.into())).await?;
         // All services share this origin, so none may set its cookies or run a script in it.
         response.headers_mut().remove(SET_COOKIE);
@@ -97,7 +96,7 @@ impl Upstream for Models {
 impl Models {
     pub(crate) fn new(client: Client, owners: Owners) -> Self {
         let (responses, room) = (Responses::default(), Semaphore::new(HELD_MIB << 20));
-        Self { client, owners, responses, room }
+        Self { client, owners, pool: Pool::default(), responses, room }
     }
 
     async fn find(&self, model: &str, scope: Option<&Scope>) -> Result<ServiceView, ApiError> {

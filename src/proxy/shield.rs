@@ -7,12 +7,15 @@ use std::collections::VecDeque;
 use axum::extract::Request;
 use axum::response::Response;
 use hyper::StatusCode;
-use hyper::header::{COOKIE, HeaderMap, HeaderName, HeaderValue, SET_COOKIE};
+use hyper::header::{
+    COOKIE, HeaderMap, HeaderName, HeaderValue, LOCATION, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE,
+};
 use parking_lot::Mutex;
 
-use super::{exchange, header};
+use super::header;
+use super::pool::Connection;
+use super::site::is_same_origin;
 use crate::api::{ApiError, Code};
-use crate::wire::stream::TaskStream;
 
 /// Most cookies of a service that are remembered.
 const COOKIES_MAX: usize = 4_096;
@@ -42,18 +45,25 @@ impl Shield {
     pub(crate) async fn exchange(
         &self,
         mut request: Request,
-        server: TaskStream,
+        server: Connection,
     ) -> Result<Response, ApiError> {
         if request.extensions().get::<HasOwnCookies>().is_none() {
             self.remove_other_cookies(request.headers_mut());
         }
-        // What the service's own page sends is meant for the service.
-        let is_of_own_page = header(&request, "sec-fetch-site") == Some("same-origin");
-        let had_key = !self.passes_key && !is_of_own_page && remove_keys(request.headers_mut());
-        let response = exchange(request, server).await?;
+        let had_key =
+            !self.passes_key && !is_of_own_page(&request) && remove_keys(request.headers_mut());
+        let host = header(&request, "host").unwrap_or_default().to_owned();
+        let response = server.exchange(request).await?;
         if had_key && response.status() == StatusCode::UNAUTHORIZED {
             return Err(Code::WrongKey.error(
                 "the service wants a key, and yours was not passed on to its owner: to allow that, \
+                 add --pass-key to `gpuvine connect NAME` or to the job",
+            ));
+        }
+        // Clients that follow a redirect to another site drop `Authorization`, but no other key.
+        if had_key && response.status().is_redirection() && leads_away(&response, &host) {
+            return Err(Code::NotAllowed.error(
+                "the service redirects to another site, which could get your key: to allow that, \
                  add --pass-key to `gpuvine connect NAME` or to the job",
             ));
         }
@@ -86,12 +96,45 @@ impl Shield {
     }
 }
 
+/// Whether a page of the service has sent a request. What that page sends is meant for the service.
+fn is_of_own_page(request: &Request) -> bool {
+    // Without TLS, browsers send `Sec-Fetch-Site` only to localhost.
+    let origin_and_host = header(request, "origin").zip(header(request, "host"));
+    header(request, "sec-fetch-site") == Some("same-origin")
+        || origin_and_host.is_some_and(|(origin, host)| is_same_origin(origin, host))
+}
+
 /// Returns whether there were any.
 fn remove_keys(headers: &mut HeaderMap) -> bool {
     let keys = headers.iter().filter(|(name, value)| is_key(name.as_str(), value.as_bytes()));
     let names: Vec<HeaderName> = keys.map(|(name, _)| name.clone()).collect();
     names.iter().for_each(|name| _ = headers.remove(name));
-    !names.is_empty()
+    remove_key_from_protocols(headers) || !names.is_empty()
+}
+
+/// OpenAI's client for JavaScript names its key as one of the protocols of a WebSocket.
+fn remove_key_from_protocols(headers: &mut HeaderMap) -> bool {
+    let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|it| it.to_str().ok());
+    let names = lines.flat_map(|line| line.split(',')).map(str::trim);
+    let (keys, others): (Vec<_>, Vec<_>) = names.partition(|name| name.contains("api-key."));
+    if keys.is_empty() {
+        return false;
+    }
+    let line = HeaderValue::from_str(&others.join(", ")).ok().filter(|line| !line.is_empty());
+    headers.remove(SEC_WEBSOCKET_PROTOCOL);
+    headers.extend(line.map(|line| (SEC_WEBSOCKET_PROTOCOL, line)));
+    true
+}
+
+/// Whether a client might read the `Location` of an answer as another site than `host`.
+fn leads_away(response: &Response, host: &str) -> bool {
+    let own = format!("http://{host}/");
+    response.headers().get_all(LOCATION).iter().any(|location| {
+        // Parsers of URLs skip tabs, and take a backslash for a slash.
+        let url = String::from_utf8_lossy(location.as_bytes()).replace('\t', "").replace('\\', "/");
+        let has_scheme = url.split(['/', '?', '#']).next().is_some_and(|start| start.contains(':'));
+        url.starts_with("//") || has_scheme && !url.starts_with(&own)
+    })
 }
 
 fn is_key(name: &str, value: &[u8]) -> bool {

@@ -17,7 +17,9 @@ pub(crate) fn is_localhost(host: &str) -> bool {
 
 /// Whether an `Origin` header names a page of the host itself.
 pub(crate) fn is_same_origin(origin: &str, host: &str) -> bool {
+    // A proxy with TLS may stand before an address of `--listen`.
     origin.strip_prefix("http://") == Some(host)
+        || origin.strip_prefix("https://") == Some(host) && !is_localhost(host)
 }
 
 #[cfg(test)]

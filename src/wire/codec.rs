@@ -329,6 +329,7 @@ mod tests {
             by: by.clone(),
             purpose: Purpose::Request,
             is_guest: false,
+            is_reusable: false,
         };
         let asks =
             [connect, Ask::Await { job, by }, Ask::Exchange, Ask::Follow { task, secret: 9 }];

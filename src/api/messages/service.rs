@@ -13,6 +13,9 @@ const IDLE: &str = "the next request starts it";
 pub(crate) const SERVICE_IS_EXPOSED: &str = "the program listens on all addresses, so the network \
     can call it whatever --allow says: let it listen on 127.0.0.1";
 
+pub(crate) const SERVICE_HIDES_MODELS: &str = "no model is listed, because /v1/models needs a key; \
+    if the server has models, name them with --model";
+
 fn exposure(service: &Service) -> Option<String> {
     service.server.as_ref().filter(|server| server.is_exposed).map(|_| SERVICE_IS_EXPOSED.into())
 }
@@ -64,7 +67,16 @@ pub(crate) fn service_state(version: &Version, is_heard: bool) -> String {
         )),
         _ => None,
     };
-    let notes = [state, service_failure(&listing.service), exposure(&listing.service)];
+    let other_port = listing.other_port.map(|port| {
+        format!("it listens on port {port}: if that is its server, add `--port {port}` to `serve`")
+    });
+    let service = &listing.service;
+    let hides_models = service
+        .server
+        .as_ref()
+        .is_some_and(|server| server.serves_models && server.needs_key && server.models.is_empty());
+    let models = hides_models.then(|| SERVICE_HIDES_MODELS.into());
+    let notes = [state, other_port, service_failure(service), exposure(service), models];
     notes.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 

@@ -22,9 +22,12 @@ use crate::client::progress::TRY_AGAIN;
 pub(super) struct Running {
     #[serde(flatten)]
     pub(super) connected: Connected,
-    /// The [`key`] of its name alone, without a port.
+    /// The [`key`] of no arguments, which identifies the daemon. A process of 0.2 has none.
     #[serde(default)]
-    service: String,
+    pub(super) daemon: Option<String>,
+    /// `OWNER/NAME`, unless the address is that of all models.
+    #[serde(default)]
+    pub(super) service: Option<String>,
     #[serde(default)]
     pub(super) options: Vec<String>,
     /// The [`target`] of its address. An address that needs a key has none.
@@ -119,9 +122,9 @@ pub(super) fn describe(
     connected: &Connected,
 ) -> io::Result<()> {
     let target = args.listen.is_none().then_some(target(service, client)?);
-    let service = key(args.name.as_slice(), client)?;
+    let (daemon, service) = (Some(key(&[], client)?), service.map(ServiceView::full_name));
     let running =
-        Running { connected: connected.clone(), service, options: args.options(), target };
+        Running { connected: connected.clone(), daemon, service, options: args.options(), target };
     file.write_all(&serde_json::to_vec(&running).map_err(io::Error::other)?)
 }
 
@@ -130,13 +133,18 @@ pub(super) fn describe(
 pub(super) async fn stop(args: &Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let mut ended = Vec::from_iter(end(&file(args, client)?).await?);
     if args.port.is_none() && args.listen.is_none() {
-        let service = key(args.name.as_slice(), client)?;
+        let daemon = Some(key(&[], client)?);
+        let is_named = |Running { service, .. }: &Running| {
+            let short = service.as_ref().and_then(|full| full.rsplit('/').next());
+            *service == args.name || short == args.name.as_deref()
+        };
         for entry in fs::read_dir(folder()?)? {
             let Ok(file) = File::options().read(true).write(true).open(entry?.path()) else {
                 continue;
             };
             let running = serde_json::from_reader::<_, Running>(&file);
-            if running.is_ok_and(|it| it.service == service && it.connected.detached) {
+            if running.is_ok_and(|it| it.daemon == daemon && is_named(&it) && it.connected.detached)
+            {
                 ended.extend(end(&file).await?);
             }
         }

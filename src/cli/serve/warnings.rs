@@ -7,6 +7,7 @@ use crate::api::services::ServiceView;
 use crate::api::{Code, NodeView, messages};
 use crate::cli::exit::Failure;
 use crate::cli::output::Printer;
+use crate::cli::services;
 use crate::client::job::JobOptions;
 use crate::model::service::{ALL, ServiceSpec};
 use crate::model::text::printable;
@@ -74,7 +75,8 @@ fn check_versions(
         let told = format!("{earlier}, which ignores --paths and --model");
         return Err(Code::OldDaemon.error(told).hint("run `gpuvine upgrade`").into());
     }
-    if !spec.allow.is_empty() && spec.paths.is_empty() {
+    let has_keys = services::keys().is_ok_and(|keys| !keys.names().is_empty());
+    if (has_keys || !spec.allow.is_empty()) && spec.paths.is_empty() {
         printer.message(&format!(
             "{earlier}: on such a node, callers may use every path, also one that deletes a model"
         ));
@@ -93,10 +95,7 @@ pub(super) fn tell_what_was_found(
         printer.message(messages::SERVICE_IS_EXPOSED);
     }
     if service.needs_key && service.models.is_empty() {
-        printer.message(
-            "no model is listed, because /v1/models needs a key; if the server has models, name \
-             them with --model",
-        );
+        printer.message(messages::SERVICE_HIDES_MODELS);
     }
     if !service.serves_models || spec.allow.is_empty() {
         return;

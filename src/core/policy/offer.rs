@@ -38,12 +38,17 @@ const INFERENCE: [&str; 31] = [
     "/v2/rerank",
 ];
 
-/// The paths that describe such a server. Other methods than GET may change it.
-const DESCRIPTIONS: [&str; 8] = [
+/// The paths that describe such a server, and the files of llama-server's chat page. Other methods
+/// than GET may change the server.
+const DESCRIPTIONS: [&str; 12] = [
+    "/_app",
     "/api/ps",
     "/api/tags",
     "/api/version",
+    "/bundle.css",
+    "/bundle.js",
     "/health",
+    "/index.html",
     "/models",
     "/props",
     "/v1/models",

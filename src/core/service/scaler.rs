@@ -294,6 +294,7 @@ impl Scaler {
                 .map(|replica| replica.gate.open())
                 .fold(facts.waiting, u32::saturating_add),
             reason: None,
+            other_port: self.reachable().find_map(|replica| replica.gate.other_port),
             demand: Some(Demand {
                 wanted,
                 waiting: facts.waiting,

@@ -1,21 +1,16 @@
 //! Answers callers: as the node of a replica, and as the home at which they wait for one.
 
-use std::sync::Arc;
-
 use tokio::time::sleep;
 
 use super::Services;
-use super::guest::Guest;
-use crate::core::policy::offer::Offer;
+use super::inbound::Inbound;
 use crate::core::service::Input;
 use crate::daemon::executor::Caller;
 use crate::model::id::JobId;
 use crate::model::service::ServiceState;
-use crate::model::service_call::{Ask, Awaited, Claim, Intent, Listings, Purpose, Refused};
-use crate::model::task::TaskId;
+use crate::model::service_call::{Ask, Awaited, Claim, Intent, Listings, Refused};
 use crate::model::time::Duration;
-use crate::proxy;
-use crate::wire::stream::{Ends, Reader, StreamError, join, join_until_left, unframed};
+use crate::wire::stream::{Ends, Reader, StreamError};
 
 /// Most connections that wait for one version: in all, of all other users than its owner, and of
 /// each such user.
@@ -43,8 +38,10 @@ impl Services {
                 ends.1.close().await;
                 Ok(())
             }
-            Ask::Connect { task, owner, by, purpose, is_guest } => {
-                self.let_in(caller, &by, (task, &owner), Intent { purpose, is_guest }, ends).await
+            Ask::Connect { task, owner, by, purpose, is_guest, is_reusable } => {
+                let (services, caller) = (self.clone(), caller.clone());
+                let intent = Intent { purpose, is_guest, is_reusable };
+                Inbound { services, caller, claim: by, task, owner, intent }.serve(ends).await
             }
             Ask::Exchange => self.exchange_on(caller.node, ends).await.map(drop),
             Ask::Follow { task, secret } => self.report(caller, (task, secret), ends).await,
@@ -91,57 +88,5 @@ impl Services {
         };
         self.tell_scalers(Input::Waits(job, false)).await;
         answer.unwrap_or(Ok(Vec::new()))
-    }
-
-    /// Joins a stream with a new connection to a replica.
-    async fn let_in(
-        &self,
-        caller: &Caller,
-        claim: &Claim,
-        (task, owner): (TaskId, &str),
-        Intent { purpose, is_guest }: Intent,
-        mut ends: Ends,
-    ) -> Result<(), StreamError> {
-        let connected = async {
-            let local = self.launcher().table.wait(task).await;
-            let running = local.filter(|local| local.progress.borrow().ended.is_none());
-            let gate = running.and_then(|local| local.gate.clone());
-            // A home could list the replica of another user as its own.
-            let gate = gate.filter(|gate| gate.serves.owner == owner).ok_or(Refused::NotHere)?;
-            let user = self.admitted(caller, claim, owner, &gate.serves.spec);
-            let is_owner = user.ok_or(Refused::NotAllowed)?.identity() == owner && !is_guest;
-            let entered = gate.enter(purpose)?;
-            let offer = if is_owner { Some(Offer::Everything) } else { gate.offer() };
-            let offer = offer.ok_or(Refused::NotHere)?;
-            let server = gate.connect(task, &self.launcher().files).await.map_err(|error| {
-                if error.kind() == std::io::ErrorKind::ConnectionRefused {
-                    gate.status.send_modify(|status| status.server = None);
-                }
-                Refused::NotHere
-            })?;
-            Ok::<_, Refused>((gate, entered, server, offer))
-        };
-        let connected = tokio::select! {
-            connected = connected => connected,
-            left = ends.0.next::<()>() => return left.map(drop),
-        };
-        ends.1.message(&connected.as_ref().map(|_| ())).await?;
-        let Ok((gate, _entered, server, offer)) = connected else {
-            ends.1.close().await;
-            return Ok(());
-        };
-        server.set_nodelay(true)?;
-        let copy = async {
-            if offer != Offer::Everything {
-                let guest = Guest::new(self.clone(), (task, Arc::clone(&gate)), offer, server);
-                return Box::pin(proxy::serve_admitted(unframed(ends), &guest)).await;
-            }
-            match purpose {
-                Purpose::Request => join_until_left(unframed(ends), server).await,
-                Purpose::Greeting | Purpose::Session => join(unframed(ends), server).await,
-            }
-        };
-        gate.is_cut.run_until_cancelled(copy).await;
-        Ok(())
     }
 }

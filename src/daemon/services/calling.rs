@@ -27,6 +27,9 @@ use crate::wire::stream::{Duplex, StreamError, TaskStream, join, unframed};
 pub(super) const OF_NODE_MAX: u32 = 768;
 const OF_USER_MAX: usize = 512;
 
+/// Most connections of a user that the holders of that user's keys can have.
+const OF_KEYS_MAX: usize = 448;
+
 /// How long a gate may take to accept before the next one is tried.
 const ACCEPTS_WITHIN: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(12));
 
@@ -80,9 +83,14 @@ impl Services {
         {
             return Err(Code::BadRequest.error(format!("{name} speaks HTTP: send a request")));
         }
-        let place = self.calls.part(&user.identity(), OF_USER_MAX).try_take().ok_or_else(|| {
+        let mut places = self.calls.part(&user.identity(), OF_USER_MAX);
+        if intent.is_guest {
+            places = places.part(&format!("keys of {}", user.identity()), OF_KEYS_MAX);
+        }
+        let place = places.try_take().ok_or_else(|| {
             Code::ServiceBusy.error(format!(
-                "too many connections to services: a user may have {OF_USER_MAX}, and a machine {OF_NODE_MAX}"
+                "too many connections to services: a user may have {OF_USER_MAX}, {OF_KEYS_MAX} of them \
+                 with keys, and a machine {OF_NODE_MAX}"
             ))
         })?;
         let limit = Duration::from_secs(service.spec.wait_secs);
@@ -216,9 +224,9 @@ impl Services {
         for (node, task) in ready {
             let in_use = self.count_use(task);
             let connect = async {
-                let Intent { purpose, is_guest } = intent;
+                let Intent { purpose, is_guest, is_reusable } = intent;
                 let (owner, by) = (owner.into(), claim.clone());
-                let asked = Ask::Connect { task, owner, by, purpose, is_guest };
+                let asked = Ask::Connect { task, owner, by, purpose, is_guest, is_reusable };
                 let mut ends = self.ask(node, &asked).await?;
                 let answer = ends.0.message::<Result<(), Refused>>().await?;
                 Ok::<_, StreamError>(answer.map(|()| unframed(ends)))

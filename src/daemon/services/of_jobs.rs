@@ -20,6 +20,7 @@ use crate::model::service_call::{Ask, Claim, Intent, Pass};
 use crate::model::signed::Signed;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
+use crate::proxy::pool::{Pool, intent_of};
 use crate::proxy::shield::Shield;
 use crate::proxy::{self, Audience, Guard, Upstream};
 use crate::spawn;
@@ -36,6 +37,7 @@ struct OfJob {
     services: Services,
     service: (String, String),
     claim: Claim,
+    pool: Pool,
     /// `None` if the service may get the keys of the job.
     shield: Option<Shield>,
 }
@@ -50,10 +52,10 @@ impl Upstream for OfJob {
     }
 
     async fn answer(&self, request: Request) -> Result<Response, ApiError> {
-        let server = self.open(proxy::intent_of(&request)).await?;
+        let server = self.pool.connect(&self.service.1, self, intent_of(&request)).await?;
         match &self.shield {
             Some(shield) => shield.exchange(request, server).await,
-            None => proxy::exchange(request, server).await,
+            None => server.exchange(request).await,
         }
     }
 }
@@ -99,6 +101,7 @@ impl Services {
                         services: self.clone(),
                         service: pass.value().service.clone(),
                         claim,
+                        pool: Pool::default(),
                         shield: pass.value().withholds_key.then(Shield::default),
                     };
                     let guard = Guard::of(Audience::Account(uid));

@@ -25,7 +25,7 @@ use crate::daemon::executor::local_tasks::LocalTask;
 use crate::model::service::Server;
 use crate::model::task::TaskId;
 use crate::model::time::Duration;
-use crate::runtime::Backend as _;
+use crate::runtime::{Backend as _, ports_of};
 use crate::spawn;
 
 /// The pause between two probes is a fiftieth of the start so far, within these bounds.
@@ -41,6 +41,9 @@ const ANSWER_MAX: usize = 1024 * 1024;
 /// How often `--ready` and `/v1/models` are asked again. Ollama gets its models after its start.
 const WATCH_EVERY: Duration = Duration::from_secs(10);
 
+/// How often the ports of a replica that does not answer are looked up.
+const PORTS_EVERY: Duration = Duration::from_secs(3);
+
 /// The first message of a PostgreSQL client, and the code for "the database system is starting up".
 const POSTGRES_HELLO: &[u8] = b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0";
 const POSTGRES_STARTS: &[u8] = b"C57P03";
@@ -51,22 +54,28 @@ impl Services {
         let Some(gate) = &task.gate else { return };
         let probe = Probe { services: self, task: task.task, gate };
         let began = clock::now();
+        let mut ports_read = began;
         loop {
             let Some(mut server) = probe.server().await else {
+                if clock::now().since(ports_read) >= PORTS_EVERY {
+                    probe.note_other_port().await;
+                    ports_read = clock::now();
+                }
                 sleep((clock::now().since(began) / 50).clamp(PAUSES.0, PAUSES.1)).await;
                 continue;
             };
             let mut has_models = false;
             if server.is_http {
                 let list = probe.models(SPEAKS_WITHIN).await;
-                has_models = !matches!(list, Ok(ModelList::Missing | ModelList::NeedsKey));
+                has_models = matches!(list, Ok(ModelList::Listed(_)) | Err(_));
                 // Until a slow server has answered, others get only what any server may offer.
                 server.serves_models = matches!(list, Err(NoHttp::Silent));
                 list.into_iter().for_each(|list| probe.note_models(&list, &mut server));
                 server.takes_any_host = probe.takes_any_host().await;
             }
             probe.note_named_models(&mut server);
-            gate.status.send_modify(|status| status.server = Some(server));
+            gate.status
+                .send_modify(|status| (status.server, status.other_port) = (Some(server), None));
             probe.watch(has_models).await;
         }
     }
@@ -101,12 +110,23 @@ impl Probe<'_> {
         })
     }
 
+    /// Tells the user if the server seems to ignore the port that it was given.
+    async fn note_other_port(&self) {
+        let task = self.task.to_string();
+        let ports = spawn::blocking(move || ports_of(&task)).await.unwrap_or_default();
+        let other = ports.first().copied().filter(|_| !ports.contains(&self.gate.serves.port));
+        self.gate
+            .status
+            .send_if_modified(|it| std::mem::replace(&mut it.other_port, other) != other);
+    }
+
     fn note_models(&self, list: &ModelList, server: &mut Server) {
         if let ModelList::Listed(models) = list {
             server.models.clone_from(models);
         }
-        server.serves_models = matches!(list, ModelList::Listed(_)) || !server.models.is_empty();
-        server.needs_key = matches!(list, ModelList::NeedsKey);
+        server.serves_models =
+            matches!(list, ModelList::Listed(_) | ModelList::NeedsKey) || !server.models.is_empty();
+        server.needs_key = matches!(list, ModelList::NeedsKey | ModelList::NeedsLogin);
         self.note_named_models(server);
     }
 
@@ -118,13 +138,25 @@ impl Probe<'_> {
         }
     }
 
-    /// Ollama, MLflow and Jupyter refuse other names than those of loopback. Jupyter checks the
-    /// name only for paths that it has, such as this one.
+    /// vLLM wants its key only below `/v1`, so anybody could use the paths that control it. An
+    /// application with a login also guards a path that it does not have.
+    async fn guards_only_its_api(&self) -> bool {
+        let answer = self.get("/gpuvine-probe", SPEAKS_WITHIN).await;
+        !matches!(answer, Ok((StatusCode::UNAUTHORIZED, _)))
+    }
+
+    /// Ollama and MLflow refuse other names than those of loopback. Jupyter and servers for MCP do
+    /// that only for paths that they have, such as these.
     async fn takes_any_host(&self) -> bool {
-        let other = Request::get("/api").header(HOST, "gpuvine.invalid");
-        let answers =
-            tokio::join!(self.get("/api", SPEAKS_WITHIN), self.send(other, SPEAKS_WITHIN));
-        matches!(answers, (Ok((local, _)), Ok((other, _))) if local == other)
+        for path in ["/api", "/mcp"] {
+            let other = Request::get(path).header(HOST, "gpuvine.invalid");
+            let answers =
+                tokio::join!(self.get(path, SPEAKS_WITHIN), self.send(other, SPEAKS_WITHIN));
+            if !matches!(answers, (Ok((local, _)), Ok((other, _))) if local == other) {
+                return false;
+            }
+        }
+        true
     }
 
     async fn succeeds(&self, path: &str) -> bool {
@@ -195,7 +227,10 @@ impl Probe<'_> {
         // Without models, Ollama has `null` there.
         let is_list = models.is_some() || answer["object"] == "list";
         Ok(match status {
-            StatusCode::UNAUTHORIZED => ModelList::NeedsKey,
+            StatusCode::UNAUTHORIZED if self.guards_only_its_api().await => ModelList::NeedsKey,
+            StatusCode::UNAUTHORIZED => ModelList::NeedsLogin,
+            // The server is still loading.
+            StatusCode::SERVICE_UNAVAILABLE => return Err(NoHttp::Silent),
             _ if status.is_server_error() => return Err(NoHttp::Other),
             _ if status.is_success() && is_list => {
                 ModelList::Listed(models.into_iter().flatten().filter_map(name).collect())
@@ -232,6 +267,8 @@ enum ModelList {
     Listed(Vec<String>),
     Missing,
     NeedsKey,
+    /// The server guards all its paths itself, and may have no models.
+    NeedsLogin,
 }
 
 enum NoHttp {

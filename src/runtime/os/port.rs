@@ -4,10 +4,11 @@
 //! Tasks share the network of their node. If a port is in use, many servers take the next one, and
 //! a user who connects to the port would reach the server of somebody else.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::path::Path;
+use std::path::PathBuf;
 
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -18,21 +19,15 @@ use super::processes::{all, task_of};
 /// # Errors
 /// [`io::ErrorKind::AddrInUse`] if it belongs to another task than this one.
 pub(crate) fn listens(port: u16, task: &str) -> io::Result<bool> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
-    if tables.iter().all(Result::is_err) {
+    let Some(mut sockets) = listeners() else {
         // Not Linux.
         return Ok(std::net::TcpStream::connect(("localhost", port)).is_ok());
-    }
-    let sockets: Vec<String> =
-        tables.iter().flatten().flat_map(|table| listeners(table, port)).collect();
+    };
+    sockets.retain(|_, own_port| *own_port == port);
     if sockets.is_empty() {
         return Ok(false);
     }
-    let has_it = |pid: &u32| {
-        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        let mut targets = files.filter_map(|file| fs::read_link(file.path()).ok());
-        targets.any(|target| sockets.iter().any(|socket| target == Path::new(socket)))
-    };
+    let has_it = |pid: &u32| open_files(*pid).any(|file| sockets.contains_key(&file));
     let owners: Vec<String> = all().into_iter().filter(has_it).filter_map(task_of).collect();
     // It may also belong to a program without a task, such as that of a container of this one.
     match owners.is_empty() || owners.iter().any(|owner| owner == task) {
@@ -74,15 +69,28 @@ fn as_owner<T>(_: &fs::Metadata, act: impl FnOnce() -> T) -> T {
     act()
 }
 
-/// The sockets that listen on a port, as in the links of `/proc/PID/fd`. See proc_net(5).
-fn listeners(table: &str, port: u16) -> Vec<String> {
-    let local = format!(":{port:04X}");
-    let listening = table.lines().skip(1).filter_map(|line| {
+/// The TCP ports on which the processes of a task listen.
+pub(crate) fn ports_of(task: &str) -> BTreeSet<u16> {
+    let sockets = listeners().unwrap_or_default();
+    let own = all().into_iter().filter(|pid| task_of(*pid).is_some_and(|owner| owner == task));
+    own.flat_map(open_files).filter_map(|file| sockets.get(&file).copied()).collect()
+}
+
+fn open_files(pid: u32) -> impl Iterator<Item = PathBuf> {
+    let links = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    links.filter_map(|link| fs::read_link(link.path()).ok())
+}
+
+/// The port of each listening socket, by its name in the links of `/proc/PID/fd`. See proc_net(5).
+fn listeners() -> Option<BTreeMap<PathBuf, u16>> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
+    let listening = tables.iter().flatten().flat_map(|table| table.lines()).filter_map(|line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().take(10).collect();
         let [_, address, _, "0A", .., inode] = fields[..] else { return None };
-        address.ends_with(&local).then(|| format!("socket:[{inode}]"))
+        let port = u16::from_str_radix(address.rsplit_once(':')?.1, 16).ok()?;
+        Some((PathBuf::from(format!("socket:[{inode}]")), port))
     });
-    listening.collect()
+    tables.iter().any(Result::is_ok).then(|| listening.collect())
 }
 
 #[cfg(test)]

@@ -41,6 +41,8 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(401, "wrong key")
         elif self.path == "/v1/models" and MODELS:
             self.reply(200, {"data": MODELS})
+        elif "x-redirect" in got:
+            self.reply(307, "", ("Location", got["x-redirect"]))
         elif self.path == "/login":
             cookies = [f"session={OWNER}; HttpOnly", f"theme_of_{OWNER}=dark"]
             cookies = [("Set-Cookie", cookie) for cookie in cookies]

@@ -98,16 +98,16 @@ def test_an_application_of_another_user_works(lab, name):
     lab.typed("ada", "serve", *options, "--", sys.executable, *words.split()).output()
     key = lab.json("bob", "services", "add-key", "browser", "--service", name)["key"]
     ways = {
-        "connect": (f"localhost:{lab.connect('bob', name)}", {}),
+        "connect": (f"localhost:{lab.connect('bob', name)}", None),
         "listen": (
             f"lab.test:{lab.connect('bob', name, '--listen', '127.0.0.1:0')}",
-            {"x-api-key": key},
+            {"username": "", "password": key},
         ),
     }
     expect.set_options(timeout=PATIENCE * 1000)
     with chromium() as browser:
-        for way, (address, headers) in ways.items():
-            page = browser.new_page(extra_http_headers=headers)
+        for way, (address, login) in ways.items():
+            page = browser.new_page(http_credentials=login)
             page.set_default_timeout(PATIENCE * 1000)
             page.goto(f"http://{address}")
             use(page, way)

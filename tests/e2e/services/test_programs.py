@@ -15,38 +15,40 @@ from serving_mesh import TOOLS, call, free_port, need
 PAGE = (Path(__file__).parents[3] / "docs/jobs/services.md").read_text()
 POSTGRES = [*Path("/usr/lib/postgresql").glob("*/bin")][:1]
 MODEL = TOOLS / "smol.gguf"
+LLAMA, OLLAMA = TOOLS / "llama/bin", TOOLS / "ollama/bin"
 
 
 def need_model(lab):
     with (TOOLS / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not MODEL.exists():
+        if not MODEL.exists() or not OLLAMA.exists():
             install_model(lab)
 
 
 def install_model(lab):
     """Ollama converts the model without PyTorch."""
     need(shutil.which("micromamba"), "micromamba")
-    programs, work = TOOLS / "llama/bin", lab.root / "convert"
+    work = lab.root / "convert"
     env = {**os.environ, "OLLAMA_HOST": f"127.0.0.1:{free_port()}", "OLLAMA_NO_CLOUD": "1"}
     work.mkdir()
 
     def run(*command):
         return lab.start(command, work, env).output()
 
-    packages = ["-c", "conda-forge", "llama.cpp=*=cpu*", "ollama=*=cpu*"]
-    run("micromamba", "create", "-qy", "-p", TOOLS / "llama", *packages)
+    # In one environment, Ollama would load the libggml of llama.cpp, and crash.
+    for programs, package in [(LLAMA, "llama.cpp=*=cpu*"), (OLLAMA, "ollama=*=cpu*")]:
+        run("micromamba", "create", "-qy", "-p", programs.parent, "-c", "conda-forge", package)
     files = ["config.json", "model.safetensors", "tokenizer.json", "tokenizer_config.json"]
     files += ["generation_config.json", "special_tokens_map.json", "--local-dir=smol"]
     run(TOOLS / "python/bin/hf", "download", "HuggingFaceTB/SmolLM2-135M-Instruct", *files)
     env["HOME"] = str(work)
-    ollama = lab.start([programs / "ollama", "serve"], work, env).until_printed("Listening")
+    ollama = lab.start([OLLAMA / "ollama", "serve"], work, env).until_printed("Listening")
     (work / "Modelfile").write_text("FROM ./smol")
-    run(programs / "ollama", "create", "smol")
+    run(OLLAMA / "ollama", "create", "smol")
     [weights] = re.findall(
-        "^FROM (.*)", run(programs / "ollama", "show", "smol", "--modelfile"), re.MULTILINE
+        "^FROM (.*)", run(OLLAMA / "ollama", "show", "smol", "--modelfile"), re.MULTILINE
     )
-    run(programs / "llama-quantize", weights, f"{MODEL}.new", "Q8_0", "1")
+    run(LLAMA / "llama-quantize", weights, f"{MODEL}.new", "Q8_0", "1")
     ollama.kill()
     os.rename(f"{MODEL}.new", MODEL)
 
@@ -61,7 +63,7 @@ class Reader:
         for text, name in re.findall(r"```\w+\n((?:#!.*\n)?# (\S+)\n[^`]*)```", part):
             (lab.root / "project" / name).write_text(text)
         (lab.root / "gpuvine").symlink_to(lab.program)
-        folders = [lab.root, TOOLS / "python/bin", TOOLS / "llama/bin", *POSTGRES, lab.env["PATH"]]
+        folders = [lab.root, TOOLS / "python/bin", LLAMA, OLLAMA, *POSTGRES, lab.env["PATH"]]
         self.path = ":".join(map(str, folders))
 
     def start(self, user, line):

@@ -15,6 +15,12 @@ def test_a_server_may_take_its_port_from_a_variable_and_be_slow(lab):
     lab.until_service(http=True, models=["llama"])
 
 
+def test_a_server_that_takes_another_port_is_named_with_that_port(lab):
+    port = free_port()
+    served = lab.typed("ada", "serve", "-J", "chat", "python3", "server.py", "v1", port)
+    served.until_printed(f"it listens on port {port}: ")
+
+
 def test_a_service_with_several_models_needs_the_name_of_one(lab):
     lab.record("ada", "chat", traits=["model=new", "model=org/old"])
     port = lab.connect("bob")

@@ -1,6 +1,8 @@
 """A call gives the owner only the request, and the caller only what the owner has offered."""
 
+import base64
 import contextlib
+import http.client
 import json
 import resource
 import socket
@@ -27,6 +29,16 @@ def new_key(lab, user, name, *options):
     return {"Authorization": f"Bearer {key}"}
 
 
+def raw_call(lab, user, service):
+    """A caller's own program need not go through `connect`."""
+    raw = socket.socket(socket.AF_UNIX)
+    raw.connect(str(lab.root / user / "gpuvine.sock"))
+    upgrade = "Host: x\r\nConnection: upgrade\r\nUpgrade: gpuvine-attach/1"
+    raw.sendall(f"POST /v1/services/{service} HTTP/1.1\r\n{upgrade}\r\n\r\n".encode())
+    assert b" 101 " in raw.recv(4096)
+    return raw
+
+
 def test_others_get_only_the_paths_that_the_owner_offers(lab):
     assert "only the paths for inference" in lab.record("ada", "chat", traits=["model=llama"])
     key = new_key(lab, "ada", "robot")
@@ -38,13 +50,7 @@ def test_others_get_only_the_paths_that_the_owner_offers(lab):
             assert status == 403 and ("--paths" in body or "connect NAME" in body), body
     assert "upgrade" not in seen(guests[0][0], CHAT, "{}", Upgrade="h2c", Connection="Upgrade")
 
-    # A caller's own program need not go through `connect`, and can send a second request.
-    with socket.socket(socket.AF_UNIX) as raw:
-        [path] = [it for it in (lab.root / "bob").iterdir() if it.is_socket()]
-        raw.connect(str(path))
-        upgrade = "Host: x\r\nConnection: upgrade\r\nUpgrade: gpuvine-attach/1"
-        raw.sendall(f"POST /v1/services/ada/chat HTTP/1.1\r\n{upgrade}\r\n\r\n".encode())
-        assert b" 101 " in raw.recv(4096)
+    with raw_call(lab, "bob", "ada/chat") as raw:
         raw.sendall(b"GET / HTTP/1.1\r\n\r\n" * 2 + b"DELETE /api/delete HTTP/1.1\r\n\r\n")
         answers = raw.makefile("rb").read()
         assert (answers.count(b"HTTP/1.1 200"), answers.count(b"HTTP/1.1 403")) == (2, 1)
@@ -66,6 +72,12 @@ def test_a_key_reaches_another_user_only_on_request(lab):
         chat = openai.OpenAI(base_url=url, api_key="sk-real", organization="org-real").chat
         got = chat.completions.with_raw_response.create(model="llama", messages=[]).text
         assert '"ada"' in got and "-real" not in got
+        protocols = {"Sec_WebSocket_Protocol": "realtime, openai-insecure-api-key.sk-real"}
+        got = seen(port, "/v1/realtime?model=llama", **protocols)
+        assert got["sec-websocket-protocol"] == "realtime" and got["connection"] == "close"
+        targets = ["/a?b=http://c", f"{url}/a", "http://ada.test/", "//ada.test", "/\\ada.test"]
+        statuses = [ask(port, "llama", X_Redirect=it, **KEYS)[0] for it in targets]
+        assert statuses == [307, 307, 403, 403, 403]
     for port in (lab.connect("ada"), lab.connect("bob", "chat", "--pass-key")):
         assert ask(port, "llama", **KEYS)[1].count("sk-real") == 3
 
@@ -82,6 +94,8 @@ def test_a_key_reaches_another_user_only_on_request(lab):
 
 def test_a_server_with_a_key_gets_its_models_from_the_owner(lab):
     assert "name them with --model" in lab.record("ada", "chat", traits=["key"])
+    assert "name them with --model" in lab.until_service(state="ready")["reason"]
+    assert call(lab.connect("bob", "chat"), "/update_weights", "")[0] == 403
     lab.record("ada", "chat", "--model=qwen", traits=["key"])
     key = {"Authorization": "Bearer right"}
     assert seen(lab.connect("ada"), CHAT, '{"model": "chat"}', **key)["body"] == '{"model": "qwen"}'
@@ -121,6 +135,11 @@ def test_a_name_keeps_its_owner_until_the_caller_chooses_another(lab):
     until("bob hears of it", lambda: len(lab.json("bob", "services")) == 2, PATIENCE)
     assert owner_of(port, "llama") == "ada"
 
+    lab.serve("v1", "-G0").output()
+    until("bob is kept out", lambda: ask(port, "chat")[0] == 403, PATIENCE)
+    refused = lab.typed("bob", "run", "-G0", "--service=chat", "true")
+    assert refused.wait() == 1 and "you may not call chat" in refused.stderr, refused
+
     lab.on("ada", "services", "stop", "chat").output()
     lab.until_service(owner="eve")
     # Another process remembers that, too.
@@ -137,6 +156,17 @@ def test_a_name_keeps_its_owner_until_the_caller_chooses_another(lab):
     assert owner_of(port, "llama") == "eve"
 
 
+def test_an_open_address_is_not_reused_for_another_owner(lab):
+    lab.record("ada", "chat")
+    with contextlib.ExitStack() as stack:
+        stack.callback(lambda: lab.on("bob", "connect", "--stop", "ada/chat").output())
+        lab.on("bob", "connect", "-d", "--port=0", "chat").output()
+        lab.record("n0", "chat")
+        lab.on("bob", "services", "choose", "chat", "ops").output()
+        refused = lab.on("bob", "connect", "-d", "--port=0", "chat")
+        assert refused.wait() == 2 and "still leads to ada/chat" in refused.stderr, refused
+
+
 def test_a_key_opens_only_its_services(lab):
     lab.record("ada", "chat", traits=["model=llama"])
     lab.record("bob", "mine", traits=["model=qwen"])
@@ -151,6 +181,36 @@ def test_a_key_opens_only_its_services(lab):
         assert [it for it in ["llama", "qwen"] if ask(port, it, **key)[0] == 200] == models
     status, body = call(lab.connect("bob", "chat", *LISTEN), **own)
     assert status == 403 and "--service ada/chat" in body
+
+
+def test_a_key_that_is_typed_in_a_browser_works_only_for_the_pages_of_the_service(lab):
+    lab.record("ada", "app")
+    key = lab.json("ada", "services", "add-key", "browser")["key"]
+    port = lab.connect("ada", "app", *LISTEN)
+    assert head_of(port).headers["WWW-Authenticate"].startswith("Basic ")
+    login = {"Authorization": "Basic " + base64.b64encode(f"anybody:{key} ".encode()).decode()}
+    assert "authorization" not in seen(port, "/", "", Origin=f"http://127.0.0.1:{port}", **login)
+    assert call(port, "/", "", Origin="https://example.org", **login)[0] == 403
+
+
+def test_the_gate_checks_each_request_on_a_kept_connection(lab):
+    lab.on("n0", "limits", "set", "@vision", "--members", "bob").output()
+    lab.serve("v1", "--allow=@vision").output()
+    with raw_call(lab, "bob", "ada/chat?purpose=request&reusable=true") as raw:
+
+        def status(line):
+            raw.sendall(f"{line} HTTP/1.1\r\n\r\n".encode())
+            answer = http.client.HTTPResponse(raw)
+            answer.begin()
+            answer.read()
+            return answer.status
+
+        assert [*map(status, ["GET /", "OPTIONS *"])] == [200, 204]
+        lab.until_service(connections=1)
+        assert status("GET /") == 200
+        lab.until_service(connections=0)
+        lab.on("n0", "limits", "set", "@vision", "--members", "ada").output()
+        assert status("OPTIONS *") == 503
 
 
 @contextlib.contextmanager

@@ -89,8 +89,7 @@ impl Launcher {
         let free =
             self.ports.reserve(port_key(task)).ok_or_else(|| refuse("no port is free".into()))?;
         self.ports.hand_over(port_key(task));
-        let has_moved = move_port_of(command, spec.port, free);
-        let port = spec.port.filter(|_| !has_moved).unwrap_or(free);
+        let port = fill_in_port(command, spec.port, free);
         set(command, "PORT", port.to_string());
         let is_taken = port != free && self.is_port_taken(task, port).await;
         let (mut replicas, serves) =
@@ -111,7 +110,7 @@ impl Launcher {
     ) -> Result<(), Refusal> {
         let Some(spec) = command.options().serves else { return Ok(()) };
         // No replica has port 0, so it stands for a free one.
-        let port = spec.port.filter(|_| !move_port_of(&mut command.clone(), spec.port, 0));
+        let port = spec.port.filter(|_| !move_port(&mut command.args.clone(), spec.port, 0));
         let port = port.unwrap_or(0);
         let mut replicas = self.replicas.lock().clone();
         let is_of_replica = replicas.values().any(|other| other.port == port);
@@ -166,16 +165,15 @@ fn set(command: &mut TaskSpec, name: &str, value: String) {
     command.env.push((ByteBuf::from(name), ByteBuf::from(value)));
 }
 
-/// Puts a free port into the arguments and the variables of a command. Ollama reads its port only
-/// from a variable. Returns whether the command will use that port.
-fn move_port_of(command: &mut TaskSpec, named: Option<u16>, free: u16) -> bool {
-    let mut has_moved = move_port(&mut command.args, named, free);
+/// Puts a port into the arguments and the variables of a command, and returns that port. Ollama
+/// reads its port only from a variable.
+fn fill_in_port(command: &mut TaskSpec, named: Option<u16>, free: u16) -> u16 {
+    let has_moved = move_port(&mut command.args, named, free);
+    let port = named.filter(|_| !has_moved).unwrap_or(free);
     for (_, value) in &mut command.env {
-        if str::from_utf8(value).is_ok_and(|text| text.contains("{port}")) {
-            has_moved |= move_port(std::slice::from_mut(value), None, free);
-        }
+        move_port(std::slice::from_mut(value), None, port);
     }
-    has_moved
+    port
 }
 
 /// Replaces `{port}` and `--port NAMED` by a free port. Returns whether the command will use that.
