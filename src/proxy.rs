@@ -25,7 +25,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::select_all;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, RETRY_AFTER};
+use hyper::header::{CONNECTION, RETRY_AFTER, SERVER};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -59,6 +59,9 @@ const HEAD_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long a refused client may go on sending.
 const LINGER: Duration = Duration::from_secs(5);
+
+/// The `Server` header of an answer that gpuvine has given in the place of a service.
+const OWN_NAME: &str = "gpuvine";
 
 /// What a port leads to.
 pub(crate) trait Upstream: Send + Sync + 'static {
@@ -239,6 +242,6 @@ fn refusal(error: &ApiError) -> Response {
     let body =
         json!({ "error": { "message": error.message, "type": "gpuvine", "code": error.code } });
     let later = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
-    (status, [(CONNECTION, "close")], later.then_some([(RETRY_AFTER, "5")]), Json(body))
-        .into_response()
+    let headers = [(CONNECTION, "close"), (SERVER, OWN_NAME)];
+    (status, headers, later.then_some([(RETRY_AFTER, "5")]), Json(body)).into_response()
 }

@@ -112,13 +112,24 @@ async fn choose_owner(
         let told = format!("{} has no service", printable(owner));
         return Err(Code::NoSuchService.error(told).hint("see `gpuvine services`").into());
     };
-    let has_name = |it: &ServiceView| it.name == name || it.models.iter().any(|it| it == name);
+    let is_model = |model: &String| model == name || model.strip_suffix(":latest") == Some(name);
+    let has_name = |it: &ServiceView| it.is_named(name) || it.models.iter().any(is_model);
+    if !all.iter().any(|it| it.owner == owner && has_name(it)) {
+        printer.message(&format!(
+            "{owner} does not serve that name at present: see `gpuvine services`"
+        ));
+    }
     if !service.own && all.iter().any(|it| it.own && it.current && has_name(it)) {
         let told = format!("`{}` means your own service while that exists", printable(name));
         return Err(Failure::usage(told).hint(format!("write {owner}/SERVICE for the other one")));
     }
     let chosen = owners(client).await?.choose(name, &service.owner_id);
     chosen.map_err(|error| Failure::usage(format!("cannot remember your choice: {error}")))?;
+    if all.iter().any(|it| it.name == name) {
+        printer.message(&format!(
+            "a running `gpuvine connect {name}` keeps its service until you restart it"
+        ));
+    }
     printer.value(&json!({ "name": name, "owner": owner }), |_| {
         format!("your requests for {} go to {owner}", printable(name))
     })

@@ -94,7 +94,7 @@ impl ServiceSpec {
         };
         let is_offered = |path: &String| {
             let is_plain = !path.trim_end_matches('*').contains(['*', '?', '#']);
-            is_path(path) && path.len() <= PATH_MAX && is_plain
+            is_path(path) && path.len() <= PATH_MAX && is_plain && !path.contains("/..")
         };
         let is_model = |model: &String| {
             (1..=MODEL_NAME_MAX).contains(&model.len()) && !model.contains(char::is_control)
@@ -111,13 +111,17 @@ impl ServiceSpec {
             "--ready takes a path of up to 256 characters without spaces; example: /health".into()
         } else if self.allow.len() > ALLOWED_MAX || !self.allow.iter().all(|name| is_name(name)) {
             format!("--allow takes up to {ALLOWED_MAX} users or groups; example: bob,@vision")
-        } else if self.paths.len() > PATHS_MAX || !self.paths.iter().all(is_offered) {
+        } else if let Some(path) = self.paths.iter().find(|path| !is_offered(path)) {
             format!(
-                "--paths takes up to {PATHS_MAX} beginnings of paths, of up to {PATH_MAX} \
-                 characters; example: /v1/chat,/docs"
+                "--paths `{}`: write the beginning of a path as in a URL, without `?` or `..`, in \
+                 up to {PATH_MAX} characters; example: /v1/chat,/docs",
+                shorten(printable(path), 70)
             )
-        } else if self.models.len() > NAMED_MODELS_MAX || !self.models.iter().all(is_model) {
-            format!("--model takes up to {NAMED_MODELS_MAX} names of up to {MODEL_NAME_MAX} bytes")
+        } else if let Some(model) = self.models.iter().find(|model| !is_model(model)) {
+            let model = shorten(printable(model), 70);
+            format!("--model `{model}`: use one line of 1 to {MODEL_NAME_MAX} bytes")
+        } else if self.paths.len() > PATHS_MAX || self.models.len() > NAMED_MODELS_MAX {
+            format!("--paths takes up to {PATHS_MAX} paths, and --model {NAMED_MODELS_MAX} names")
         } else if !times.iter().all(|secs| (1..=SECS_MAX).contains(secs)) {
             "--idle, --start-timeout and --max-wait take a time from 1s to 365d".into()
         } else if self.concurrency == 0 {

@@ -1,7 +1,7 @@
 //! The keys for `gpuvine connect --listen`. Each has a file with its name.
 //!
-//! The first line of the file is the hash of the key. Each further line is `own`, or a service as
-//! `OWNER_ID/NAME`. The keys of 0.2 have no such line.
+//! The first line of the file is the [`digest`] of the key. Each further line is `own`, or a
+//! service as `OWNER_ID/NAME`. The keys of 0.2 have no such line.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -34,6 +34,12 @@ impl Scope {
         let names_it = |named: &String| *named == id(service) || named == OWN && service.own;
         self.0.is_empty() || self.0.iter().any(names_it)
     }
+}
+
+/// The hash also covers the scope, so a file that has lost a line opens nothing.
+fn digest(key: &str, opened: &[String]) -> blake3::Hash {
+    let lines: Vec<&str> = [key].into_iter().chain(opened.iter().map(String::as_str)).collect();
+    blake3::hash(lines.join("\n").as_bytes())
 }
 
 fn id(service: &ServiceView) -> String {
@@ -84,8 +90,7 @@ impl Keys {
         let key = format!("{PREFIX}{name}-{}", HEXLOWER.encode(&secret));
         DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
         let mut file = File::create_new(&path)?;
-        // One write, so that no reader finds the hash without its scope.
-        let text = format!("{}\n{}\n", blake3::hash(key.as_bytes()), opened.join("\n"));
+        let text = format!("{}\n{}\n", digest(&key, opened), opened.join("\n"));
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
         written.inspect_err(|_| drop(fs::remove_file(&path)))?;
         File::open(&self.0)?.sync_all().map(|()| key)
@@ -107,11 +112,12 @@ impl Keys {
         let (name, _) = key.strip_prefix(PREFIX)?.rsplit_once('-')?;
         let (hash, scope) = self.read(name)?;
         // Hashes are compared in constant time.
-        (hash == blake3::hash(key.as_bytes())).then_some(scope)
+        (hash == digest(key, &scope.0)).then_some(scope)
     }
 
     fn read(&self, name: &str) -> Option<(blake3::Hash, Scope)> {
         let text = fs::read_to_string(self.path(name).ok()?).ok()?;
+        let text = text.trim_start_matches('\u{feff}');
         let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
         let hash = blake3::Hash::from_hex(lines.next()?).ok()?;
         Some((hash, Scope(lines.map(str::to_owned).collect())))

@@ -11,6 +11,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures::TryStreamExt as _;
+use hyper::Uri;
 use hyper::header::{
     CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderValue, SET_COOKIE, TRANSFER_ENCODING,
 };
@@ -34,7 +35,7 @@ use crate::core::policy::offer::Offer;
 const BODY_MIB: usize = 100;
 const HELD_MIB: usize = 1_024;
 
-const ALONE: &str = "`gpuvine connect NAME` passes on any request";
+const ALONE: &str = "`gpuvine connect NAME` passes on all that a service offers you";
 
 pub(crate) struct Models {
     client: Client,
@@ -48,6 +49,7 @@ pub(crate) struct Models {
 impl Upstream for Models {
     async fn answer(&self, request: Request) -> Result<Response, ApiError> {
         let (mut head, body) = request.into_parts();
+        head.uri = without_extra_prefix(&head.uri).unwrap_or(head.uri);
         let (path, scope) = (head.uri.path().to_owned(), head.extensions.get::<Scope>().cloned());
         if let Some(rest) = path.strip_prefix("/v1/models").filter(|_| head.method == "GET") {
             let described = self.describe(rest.trim_start_matches('/'), scope.as_ref()).await;
@@ -73,7 +75,8 @@ impl Upstream for Models {
             }
             None => self.responses.service_of(&path).ok_or_else(|| {
                 Code::BadRequest.error(format!(
-                    "the request has no `model`, and no id of a response from this address; {ALONE}"
+                    "the request has no `model`, and no id of a response from this address; \
+                     /v1/models lists the models, and {ALONE}"
                 ))
             })?,
         };
@@ -167,6 +170,12 @@ impl Models {
         }
         Err(Code::TooLarge.error(format!("the request has more than {BODY_MIB} MiB; {ALONE}")))
     }
+}
+
+/// The printed address ends with `/v1`, but the clients of Anthropic and Ollama add whole paths.
+fn without_extra_prefix(uri: &Uri) -> Option<Uri> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix("/v1")?;
+    (rest.starts_with("/v1/") || rest.starts_with("/api/")).then(|| rest.parse().ok())?
 }
 
 fn entry(id: &str, service: &ServiceView) -> Value {

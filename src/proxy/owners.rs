@@ -71,9 +71,16 @@ impl Owners {
 
     fn owner_of(&self, name: &str) -> Option<String> {
         let file = file_name(name);
-        let saved = || fs::read_to_string(self.folder.as_ref()?.join(&file)).ok();
+        let saved = || match fs::read_to_string(self.folder.as_ref()?.join(&file)) {
+            Ok(text) if !text.trim().is_empty() => {
+                Some(text.trim_start_matches('\u{feff}').trim().into())
+            }
+            Err(_) if !self.folder.as_ref()?.join(&file).exists() => None,
+            // A damaged file must not count as a first use.
+            _ => Some("a user whose record cannot be read".into()),
+        };
         let unsaved = self.unsaved.lock().get(&file).cloned();
-        unsaved.or_else(|| saved().map(|owner| owner.trim().to_owned()))
+        unsaved.or_else(saved)
     }
 }
 

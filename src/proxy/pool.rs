@@ -154,7 +154,9 @@ impl Connection {
 }
 
 fn no_answer(error: &hyper::Error) -> ApiError {
-    Code::NoAnswer.error(format!("the service has not answered: {error}"))
+    let cause =
+        if error.is_canceled() { "it closed the connection".into() } else { error.to_string() };
+    Code::NoAnswer.error(format!("the service has not answered: {cause}"))
 }
 
 #[cfg(test)]

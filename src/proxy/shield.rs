@@ -12,9 +12,9 @@ use hyper::header::{
 };
 use parking_lot::Mutex;
 
-use super::header;
 use super::pool::Connection;
 use super::site::is_same_origin;
+use super::{OWN_NAME, header};
 use crate::api::{ApiError, Code};
 
 /// Most cookies of a service that are remembered.
@@ -54,10 +54,10 @@ impl Shield {
             !self.passes_key && !is_of_own_page(&request) && remove_keys(request.headers_mut());
         let host = header(&request, "host").unwrap_or_default().to_owned();
         let response = server.exchange(request).await?;
-        if had_key && response.status() == StatusCode::UNAUTHORIZED {
-            return Err(Code::WrongKey.error(
-                "the service wants a key, and yours was not passed on to its owner: to allow that, \
-                 add --pass-key to `gpuvine connect NAME` or to the job",
+        if had_key && let Some(code) = refusal_of_server(&response) {
+            return Err(code.error(
+                "the service has refused the request, and did not get your key: to let its owner \
+                 have it, add --pass-key to `gpuvine connect NAME` or to the job",
             ));
         }
         // Clients that follow a redirect to another site drop `Authorization`, but no other key.
@@ -93,6 +93,16 @@ impl Shield {
                 known.pop_front();
             }
         }
+    }
+}
+
+/// Set if the server may miss a key. Jupyter says that with 403.
+fn refusal_of_server(response: &Response) -> Option<Code> {
+    let is_of_gate = response.headers().get("server").is_some_and(|name| name == OWN_NAME);
+    match response.status() {
+        StatusCode::UNAUTHORIZED => Some(Code::WrongKey),
+        StatusCode::FORBIDDEN if !is_of_gate => Some(Code::NotAllowed),
+        _ => None,
     }
 }
 

@@ -118,7 +118,7 @@ impl Services {
         let limit = UNLISTED_MAX.max((self.started + SETTLES_WITHIN).since(clock::now()));
         timeout(limit, listed).await.ok().flatten().ok_or_else(|| {
             Code::ServiceUnavailable
-                .error(format!("{name} was stopped, or its nodes are out of reach"))
+                .error(format!("{owner}/{name} was stopped, or its nodes are out of reach"))
         })
     }
 

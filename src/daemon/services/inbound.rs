@@ -26,7 +26,8 @@ use crate::model::task::TaskId;
 use crate::model::text::{printable, shorten};
 use crate::proxy::pool::{Connection, REUSABLE};
 use crate::proxy::{self, Upstream};
-use crate::wire::stream::{Ends, StreamError, join, join_until_left, unframed};
+use crate::spawn;
+use crate::wire::stream::{Ends, StreamError, TaskStream, join, join_until_left, pipe, unframed};
 
 /// What a caller has asked for.
 pub(super) struct Inbound {
@@ -149,16 +150,25 @@ impl Requests {
         {
             request.headers_mut().remove(UPGRADE);
         }
+        let has_body = !request.body().is_end_stream();
         // A server that leaves a body unread must not take it for a second, unchecked request.
-        if !request.headers().contains_key(UPGRADE) || !request.body().is_end_stream() {
+        if !request.headers().contains_key(UPGRADE) || has_body {
             request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let mut response = Connection::new(Box::new(server)).await?.exchange(request).await?;
+        let server: TaskStream = if has_body { taking_all(server) } else { Box::new(server) };
+        let mut response = Connection::new(server).await?.exchange(request).await?;
         if is_reusable {
             response.headers_mut().insert(REUSABLE, HeaderValue::from_static("1"));
         }
         Ok(response.map(|body| counted(body, entered)))
     }
+}
+
+/// A server may refuse an upload and close. hyper would report the failed write, not the answer.
+fn taking_all(server: TcpStream) -> TaskStream {
+    let (near, far) = pipe();
+    spawn::task(join_until_left(far, server));
+    near
 }
 
 /// Counts a request as load until the body of its answer is dropped.

@@ -18,6 +18,7 @@ PATHS = []
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
 
     def reply(self, status, value, *headers):
         body = json.dumps(value).encode()
@@ -28,6 +29,8 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def do_GET(self):
+        if self.path == "/upload":
+            return self.reply(413, "too large", ("Connection", "close"))
         body = self.rfile.read(int(self.headers["Content-Length"] or 0)).decode()
         host = self.headers["Host"] or "localhost"
         PATHS.append(self.path)
@@ -41,6 +44,8 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(401, "wrong key")
         elif self.path == "/v1/models" and MODELS:
             self.reply(200, {"data": MODELS})
+        elif "x-forbid" in got:
+            self.reply(403, "forbidden")
         elif "x-redirect" in got:
             self.reply(307, "", ("Location", got["x-redirect"]))
         elif self.path == "/login":

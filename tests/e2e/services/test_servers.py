@@ -42,6 +42,19 @@ def test_a_request_may_name_its_model_in_the_query_or_by_a_response(lab):
     assert seen(port, "/v1/responses/resp_bob/cancel", "")["owner"] == "bob"
 
 
+def test_the_printed_address_works_for_the_clients_of_anthropic_and_ollama(lab):
+    lab.record("ada", "chat", traits=["model=llama"])
+    port = lab.connect("bob")
+    for path in ["/v1/messages?beta=true", "/api/chat"]:
+        assert seen(port, f"/v1{path}", '{"model": "llama"}')["path"] == path
+
+
+def test_the_refusal_of_an_upload_arrives_although_the_server_has_not_read_it(lab):
+    lab.record("ada", "app")
+    port = lab.connect("bob", "app")
+    assert [call(port, "/upload", bytes(2 << 20))[0] for _ in range(10)] == [413] * 10
+
+
 def test_desktop_programs_and_allowed_pages_may_call(lab):
     lab.record("ada", "chat")
     key = {"Authorization": f"Bearer {lab.json('ada', 'services', 'add-key', 'page')['key']}"}

@@ -78,6 +78,9 @@ def test_a_key_reaches_another_user_only_on_request(lab):
         targets = ["/a?b=http://c", f"{url}/a", "http://ada.test/", "//ada.test", "/\\ada.test"]
         statuses = [ask(port, "llama", X_Redirect=it, **KEYS)[0] for it in targets]
         assert statuses == [307, 307, 403, 403, 403]
+        status, body = ask(port, "llama", X_Forbid="", **KEYS)
+        assert status == 403 and "--pass-key" in body
+        assert "--pass-key" not in call(port, "/api/pull", "{}", **KEYS)[1]
     for port in (lab.connect("ada"), lab.connect("bob", "chat", "--pass-key")):
         assert ask(port, "llama", **KEYS)[1].count("sk-real") == 3
 
@@ -150,6 +153,10 @@ def test_a_name_keeps_its_owner_until_the_caller_chooses_another(lab):
         refused = lab.typed("bob", *line)
         assert refused.wait() == 1 and "services choose chat eve" in refused.stderr, refused
     assert [it["id"] for it in seen(port, "/v1/models")["data"]] == ["eve/chat"]
+    for file in (lab.root / "home/.config/gpuvine/owners").rglob("*"):
+        if file.is_file():
+            file.write_text("ada", "utf-16")
+    assert "cannot be read" in ask(port, "llama")[1]
     assert CHAT not in seen(lab.connect("eve", "chat"), "/paths")
     assert owner_of(port, "eve/chat") == "eve"
     lab.on("bob", "services", "choose", "llama", "eve").output()
@@ -172,15 +179,17 @@ def test_a_key_opens_only_its_services(lab):
     lab.record("bob", "mine", traits=["model=qwen"])
     own, named = new_key(lab, "bob", "own"), new_key(lab, "bob", "named", "--service=ada/chat")
     # The keys of 0.2.0 have only a hash.
-    released = new_key(lab, "bob", "released")
-    file = lab.root / "home/.config/gpuvine/keys/released"
-    file.write_text(file.read_text().split()[0] + "\n")
+    released, folder = {"X_Api_Key": "gv-released-0123"}, lab.root / "home/.config/gpuvine/keys"
+    digest = "25b311f5262746f001e071ca87743288419878e1103c354d8caf029450c7b568"
+    (folder / "released").write_text(digest + "\n")
     port = lab.connect("bob", *LISTEN)
     for key, models in [(own, ["qwen"]), (named, ["llama"]), (released, ["llama", "qwen"])]:
         assert [it["id"] for it in seen(port, "/v1/models", **key)["data"]] == models
         assert [it for it in ["llama", "qwen"] if ask(port, it, **key)[0] == 200] == models
     status, body = call(lab.connect("bob", "chat", *LISTEN), **own)
     assert status == 403 and "--service ada/chat" in body
+    (folder / "own").write_text((folder / "own").read_text().split()[0])
+    assert ask(port, "llama", **own)[0] == 401
 
 
 def test_a_key_that_is_typed_in_a_browser_works_only_for_the_pages_of_the_service(lab):
