@@ -84,6 +84,14 @@ impl Inbound {
         Ok(())
     }
 
+    /// Whether new connections go to a newer version. The gate stays open in that case if its own
+    /// home is out of reach.
+    fn is_replaced(&self, Gate { serves, .. }: &Gate) -> bool {
+        let catalog = self.services.catalog.borrow();
+        let current = catalog.current(&serves.owner, &serves.spec.name);
+        current.is_some_and(|it| it.listing.service.spec.generation > serves.spec.generation)
+    }
+
     async fn admit(&self) -> Result<Admission, Refused> {
         let Self { services, caller, claim, task, owner, intent } = self;
         let local = services.launcher().table.wait(*task).await;
@@ -120,7 +128,8 @@ impl Upstream for Requests {
         if let Some(admission) = next {
             return self.pass_on(request, admission).await;
         }
-        let Ok(admission) = self.inbound.admit().await else {
+        let admitted = self.inbound.admit().await.ok();
+        let Some(admission) = admitted.filter(|it| !self.inbound.is_replaced(&it.gate)) else {
             let message = "the replica takes no further request on this connection: open a new one";
             return Err(Code::ServiceUnavailable.error(message));
         };

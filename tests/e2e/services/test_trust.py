@@ -9,7 +9,7 @@ import socket
 
 import openai
 from mesh import LAPTOP, until
-from serving_mesh import PATIENCE, call, chromium, head_of, seen, send
+from serving_mesh import PATIENCE, SERVER, call, chromium, head_of, seen, send
 
 CHAT = "/v1/chat/completions"
 KEYS = {"Authorization": "Bearer sk-real", "X_Api_Key": "sk-real", "Api_Key": "sk-real"}
@@ -37,6 +37,14 @@ def raw_call(lab, user, service):
     raw.sendall(f"POST /v1/services/{service} HTTP/1.1\r\n{upgrade}\r\n\r\n".encode())
     assert b" 101 " in raw.recv(4096)
     return raw
+
+
+def status_on(raw, line):
+    raw.sendall(f"{line} HTTP/1.1\r\n\r\n".encode())
+    answer = http.client.HTTPResponse(raw)
+    answer.begin()
+    answer.read()
+    return answer.status
 
 
 def test_others_get_only_the_paths_that_the_owner_offers(lab):
@@ -206,20 +214,23 @@ def test_the_gate_checks_each_request_on_a_kept_connection(lab):
     lab.on("n0", "limits", "set", "@vision", "--members", "bob").output()
     lab.serve("v1", "--allow=@vision").output()
     with raw_call(lab, "bob", "ada/chat?purpose=request&reusable=true") as raw:
-
-        def status(line):
-            raw.sendall(f"{line} HTTP/1.1\r\n\r\n".encode())
-            answer = http.client.HTTPResponse(raw)
-            answer.begin()
-            answer.read()
-            return answer.status
-
-        assert [*map(status, ["GET /", "OPTIONS *"])] == [200, 204]
+        assert [status_on(raw, line) for line in ["GET /", "OPTIONS *"]] == [200, 204]
         lab.until_service(connections=1)
-        assert status("GET /") == 200
+        assert status_on(raw, "GET /") == 200
         lab.until_service(connections=0)
         lab.on("n0", "limits", "set", "@vision", "--members", "ada").output()
-        assert status("OPTIONS *") == 503
+        assert status_on(raw, "OPTIONS *") == 503
+
+
+def test_a_kept_connection_leaves_a_replaced_version_whose_home_is_gone(lab):
+    lab.add("n1", *SERVER, user="ops")
+    lab.serve("v1", "--node=n1", "-G0", user="n0").output()
+    with raw_call(lab, "n1", "ops/chat?purpose=request&reusable=true") as raw:
+        assert status_on(raw, "GET /") == 200
+        lab.daemons["n0"].kill()
+        lab.until_service("n1", state="unreachable")
+        lab.serve("v2", "--node=n1", "-G0", "--fresh", user="n1").output()
+        assert status_on(raw, "OPTIONS *") == 503
 
 
 @contextlib.contextmanager
