@@ -7,9 +7,13 @@
 mod watch;
 
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 
 /// Runs `testnet` and parses its standard output as JSON.
 fn json(arguments: &[&str]) -> serde_json::Value {
+    // A benchmark takes all processor time. Beside another one, its submissions can time out.
+    static MACHINE: Mutex<()> = Mutex::new(());
+    let _alone = MACHINE.lock();
     let output = Command::new(env!("CARGO_BIN_EXE_testnet"))
         .args(arguments)
         .stdin(Stdio::null())
