@@ -66,6 +66,11 @@ impl ServiceView {
     pub(crate) fn is_named(&self, text: &str) -> bool {
         self.name == text || self.full_name() == text
     }
+
+    /// Ollama lists `smol` as `smol:latest`.
+    pub(crate) fn has_model(&self, model: &str) -> bool {
+        self.models.iter().any(|own| own == model || own.strip_suffix(":latest") == Some(model))
+    }
 }
 
 /// The service that `text` means for this user: their own, or else the only one that they may call.

@@ -112,8 +112,7 @@ async fn choose_owner(
         let told = format!("{} has no service", printable(owner));
         return Err(Code::NoSuchService.error(told).hint("see `gpuvine services`").into());
     };
-    let is_model = |model: &String| model == name || model.strip_suffix(":latest") == Some(name);
-    let has_name = |it: &ServiceView| it.is_named(name) || it.models.iter().any(is_model);
+    let has_name = |it: &ServiceView| it.is_named(name) || it.has_model(name);
     if !all.iter().any(|it| it.owner == owner && has_name(it)) {
         printer.message(&format!(
             "{owner} does not serve that name at present: see `gpuvine services`"

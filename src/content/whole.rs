@@ -20,7 +20,7 @@ use self::lease::Lease;
 use crate::clock;
 use crate::fs::logs::{is_log, is_record};
 use crate::fs::stamp::{SECOND, unnamed_file};
-use crate::model::files::{Entry, Manifest, split};
+use crate::model::files::{Entry, Manifest};
 use crate::model::time::Duration;
 
 /// A file that was changed within so many seconds may be replaced before it is sent.
@@ -193,6 +193,8 @@ fn open_for_writing(user: u32) -> HashMap<(u64, u64), bool> {
 #[cfg(target_os = "linux")]
 pub(super) fn is_new_checkpoint(path: &[u8], folder: &OwnedFd) -> bool {
     use rustix::fs::{AtFlags, StatxFlags, statx};
+
+    use crate::model::files::split;
 
     let created = statx(folder, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME);
     let now = clock::wall().secs().cast_signed();

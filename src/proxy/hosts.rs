@@ -8,7 +8,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use hyper::header::{CACHE_CONTROL, HOST, HeaderValue, LOCATION, ORIGIN};
 
 use super::header;
-use super::site::{host_name, is_localhost, is_same_origin};
+use super::site::{has_own_origin, host_name, is_localhost};
 use crate::api::services::ServiceView;
 
 /// Most characters of a name that go into its label, which may have 63.
@@ -48,8 +48,7 @@ pub(super) fn redirect(request: &Request, own_host: &str) -> Option<Response> {
 
 /// Makes a request one for `localhost`, for a server that refuses other names.
 pub(super) fn address_to_localhost(request: &mut Request) {
-    let origin_and_host = header(request, "origin").zip(header(request, "host"));
-    let is_of_own_page = origin_and_host.is_some_and(|(origin, host)| is_same_origin(origin, host));
+    let is_of_own_page = has_own_origin(request);
     let headers = request.headers_mut();
     if is_of_own_page {
         headers.insert(ORIGIN, HeaderValue::from_static("http://localhost"));

@@ -22,6 +22,19 @@ pub(crate) struct Owners {
     unsaved: Mutex<BTreeMap<String, String>>,
 }
 
+/// What is remembered about a name that has been used.
+enum Record {
+    Owner(String),
+    /// A damaged file must not count as a first use.
+    Unreadable,
+}
+
+impl Record {
+    fn is_owner_of(&self, service: &ServiceView) -> bool {
+        matches!(self, Self::Owner(id) if *id == service.owner_id)
+    }
+}
+
 impl Owners {
     pub(crate) fn new(folder: Option<PathBuf>) -> Self {
         Self { folder, unsaved: Mutex::default() }
@@ -35,17 +48,17 @@ impl Owners {
         all: &[ServiceView],
         find: impl Fn(&[ServiceView]) -> Result<ServiceView, ApiError>,
     ) -> Result<ServiceView, ApiError> {
-        let Some(owner) = self.owner_of(name) else { return find(all) };
-        let chosen = all.iter().filter(|service| service.own || service.owner_id == owner);
+        let Some(record) = self.record(name) else { return find(all) };
+        let chosen = all.iter().filter(|service| service.own || record.is_owner_of(service));
         match find(&chosen.cloned().collect::<Vec<_>>()) {
-            Err(error) if error.is(Code::NoSuchService) => Err(changed(name, &owner, &find(all)?)),
+            Err(error) if error.is(Code::NoSuchService) => Err(changed(name, &record, &find(all)?)),
             found => found,
         }
     }
 
     /// Remembers the owner of the service that a name has led to.
     pub(crate) fn note_use(&self, name: &str, service: &ServiceView) {
-        if self.owner_of(name).as_ref() == Some(&service.owner_id) {
+        if self.record(name).is_some_and(|record| record.is_owner_of(service)) {
             return;
         }
         if let Err(error) = self.choose(name, &service.owner_id) {
@@ -69,18 +82,17 @@ impl Owners {
         write().inspect_err(|_| drop(fs::remove_file(&new)))
     }
 
-    fn owner_of(&self, name: &str) -> Option<String> {
+    fn record(&self, name: &str) -> Option<Record> {
         let file = file_name(name);
         let saved = || match fs::read_to_string(self.folder.as_ref()?.join(&file)) {
             Ok(text) if !text.trim().is_empty() => {
-                Some(text.trim_start_matches('\u{feff}').trim().into())
+                Some(Record::Owner(text.trim_start_matches('\u{feff}').trim().into()))
             }
             Err(_) if !self.folder.as_ref()?.join(&file).exists() => None,
-            // A damaged file must not count as a first use.
-            _ => Some("a user whose record cannot be read".into()),
+            _ => Some(Record::Unreadable),
         };
         let unsaved = self.unsaved.lock().get(&file).cloned();
-        unsaved.or_else(saved)
+        unsaved.map(Record::Owner).or_else(saved)
     }
 }
 
@@ -90,9 +102,13 @@ fn file_name(name: &str) -> String {
     blake3::hash(name.as_bytes()).to_hex()[..32].to_owned()
 }
 
-fn changed(name: &str, before: &str, offered: &ServiceView) -> ApiError {
+fn changed(name: &str, before: &Record, offered: &ServiceView) -> ApiError {
     let name = shorten(printable(name), 200);
-    let (before, owner) = (shorten(printable(before), 70), &offered.owner);
+    let before = match before {
+        Record::Owner(id) => shorten(printable(id), 70),
+        Record::Unreadable => "a user whose record cannot be read".into(),
+    };
+    let owner = &offered.owner;
     let words = shlex::try_join([name.as_str(), owner.as_str()]).unwrap_or_default();
     Code::AmbiguousService.error(format!(
         "you have used `{name}` of {before}, but only {owner} serves that name: to send your \

@@ -13,7 +13,7 @@ use hyper::header::{
 use parking_lot::Mutex;
 
 use super::pool::Connection;
-use super::site::is_same_origin;
+use super::site::has_own_origin;
 use super::{OWN_NAME, header};
 use crate::api::{ApiError, Code};
 
@@ -109,9 +109,7 @@ fn refusal_of_server(response: &Response) -> Option<Code> {
 /// Whether a page of the service has sent a request. What that page sends is meant for the service.
 fn is_of_own_page(request: &Request) -> bool {
     // Without TLS, browsers send `Sec-Fetch-Site` only to localhost.
-    let origin_and_host = header(request, "origin").zip(header(request, "host"));
-    header(request, "sec-fetch-site") == Some("same-origin")
-        || origin_and_host.is_some_and(|(origin, host)| is_same_origin(origin, host))
+    header(request, "sec-fetch-site") == Some("same-origin") || has_own_origin(request)
 }
 
 /// Returns whether there were any.

@@ -20,13 +20,8 @@ pub(super) fn route<'a>(
     let owner = prefix.filter(|prefix| prefix.contains('@') || users.any(|user| user == prefix));
     choose(all, model, |service| {
         let may_have_name = service.own || owner.is_none_or(|owner| owner == service.owner);
-        may_have_name && (service.is_named(model) || has_model(service, model))
+        may_have_name && (service.is_named(model) || service.has_model(model))
     })
-}
-
-/// Ollama lists `smol` as `smol:latest`.
-fn has_model(service: &ServiceView, model: &str) -> bool {
-    service.models.iter().any(|own| own == model || own.strip_suffix(":latest") == Some(model))
 }
 
 /// The `MODEL` of `OWNER/SERVICE/MODEL`.
@@ -39,7 +34,7 @@ pub(super) fn name_at_server<'a>(
     service: &'a ServiceView,
     asked: &'a str,
 ) -> Result<&'a str, ApiError> {
-    if has_model(service, asked) {
+    if service.has_model(asked) {
         return Ok(asked);
     }
     match (below(service, asked), service.models.as_slice()) {
