@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::link::{self, Accepted, Hello, Link, OUTSIDE_PATIENCE, Route};
 use super::messages::{Answer, Order, Report, Request};
-use super::part::Running;
+use super::part::{IS_ENDING, Running};
 use super::place::{KeeperContext, task_client};
 use super::router::{Effect, Router};
 use super::{PASSED_ON, memory, tell};
@@ -128,6 +128,9 @@ fn listen(place: &KeeperContext, events: &UnboundedSender<Event>) -> io::Result<
         spawn_local(async move {
             while signals.recv().await.is_some() && events.send(Event::Signal(which)).is_ok() {}
         });
+    }
+    for notice in [JOB_ENDS, TIME_IS_OVER] {
+        signal_hook::flag::register(notice.as_raw(), IS_ENDING.clone())?;
     }
     let socket = ShortPath::new(&place.folder, KEEPER_SOCKET)?;
     let (mut listener, events) = (UnixListener::bind(&socket.path)?, events.clone());

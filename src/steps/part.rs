@@ -7,6 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use futures::future::join_all;
 use rustix::fs::Mode;
@@ -41,6 +43,10 @@ const REST_WITHIN: Duration = Duration::from_millis(100);
 
 /// The most that a pipe holds. What follows it was written after the process had ended.
 const REST_MAX: usize = 1024 * 1024;
+
+/// Whether the supervisor is ending the task. The handler of its signal sets this, because the end
+/// of a process may be noticed before the keeper has got that signal as an event.
+pub(super) static IS_ENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 /// For each output of a process: what writes it to a file on this node, if its lines get labels.
 type Labellers = [Option<Printer>; 2];
@@ -156,7 +162,7 @@ impl Running {
             // The notice that the job ends may be ready together with the end of this process.
             tokio::task::yield_now().await;
             // A shell ends at once, while the program that it has started saves its work.
-            while self.is_stopped.get()
+            while (self.is_stopped.get() || IS_ENDING.load(Ordering::SeqCst))
                 && group.is_some_and(|id| test_kill_process_group(id).is_ok())
             {
                 sleep(REST_WITHIN).await;
