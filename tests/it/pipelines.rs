@@ -115,7 +115,8 @@ async fn the_commands_of_the_manual_work() {
     let (before, rest) = page.split_once("```toml\n").unwrap();
     for part in [before, rest] {
         for (_, line) in manual::commands(part) {
-            printed += &desk.run(line).await.replace("on beta", "on alpha");
+            let output = desk.run(line).await;
+            printed += &output.replace("on alpha", "on server").replace("on beta", "on server");
         }
         std::fs::write(desk.folder.join("gpuvine.toml"), rest.split("```").next().unwrap())
             .unwrap();
