@@ -36,6 +36,7 @@ mod output;
 mod pull;
 mod ranks;
 mod remove;
+mod rerun;
 mod reserve;
 mod revoke;
 mod run;
@@ -48,6 +49,8 @@ mod ssh;
 mod start;
 mod status;
 mod stderr;
+mod sync;
+mod synonyms;
 mod terminal;
 #[cfg(test)]
 mod tests;
@@ -96,11 +99,11 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 enum Command {
-    /// Make a job of a process that already uses GPUs of this machine
+    /// Turn a process that already uses this machine's GPUs into a job
     Adopt(adopt::Args),
     /// Follow a detached job until it ends, as `gpuvine run` does
     Attach(attach::Args),
-    /// List who invited, expelled, cancelled, drained or changed what
+    /// List administrative actions, and who performed them
     Audit(audit::Args),
     /// Cancel jobs: send SIGTERM, then SIGKILL after a grace period
     Cancel(cancel::Args),
@@ -115,18 +118,18 @@ enum Command {
     /// The daemon starts this to bring the results of a detached job
     #[command(name = DELIVER, hide = true)]
     Deliver(run::deliver::Args),
-    /// List what takes room on the nodes, and which results wait there
+    /// Show what uses disk space on the nodes, including undownloaded results
     Disk(disk::Args),
     /// Check this machine, and print the command that fixes each problem
     Doctor(doctor::Args),
     /// Start no new tasks on a node; running ones continue unless they are preemptible
     Drain(drain::Args),
-    /// List what happens in the mesh: jobs that start and end, nodes that come and go
+    /// List events, such as jobs that start or end and nodes that join or fail
     Events(events::Args),
     /// Run a command in a running job, with its GPUs, environment and directory
     #[command(after_help = "Example:\n  gpuvine exec 3f9k -- nvidia-smi")]
     Exec(exec::Args),
-    /// Expel a lost or stolen machine from the mesh for good; for admins
+    /// Permanently expel a lost or stolen machine from the mesh; for admins
     Expel(expel::Args),
     /// Make a port of a running job available on this machine
     #[command(
@@ -138,7 +141,7 @@ enum Command {
     /// Hold waiting jobs: they keep their place in the queue, but do not start
     #[command(after_help = "Example:\n  gpuvine hold 3f9k\n  gpuvine release 3f9k")]
     Hold(hold::Args),
-    /// Print the names of the nodes of a job, one in each line, by rank
+    /// Print the names of a job's nodes, one per line, ordered by rank
     Hostnames(hostnames::Args),
     /// Create a mesh without starting its daemon
     Init(init::Args),
@@ -146,15 +149,15 @@ enum Command {
     Invite(invite::Args),
     /// List the jobs of this node and of your other nodes, and why they wait
     Jobs(jobs::Args),
-    /// Leave the mesh and stop the daemon; running tasks continue
+    /// Stop the daemon; the machine stays a member, and running tasks continue
     Leave(leave::Args),
-    /// Lend this workstation to preemptible jobs of others
+    /// Let other users run preemptible jobs on this workstation
     Lend(lend::Args),
     /// List the limits and shares of users and groups; admins can set them
     Limits(limits::Args),
     /// Print the output of a job
     Logs(logs::Args),
-    /// Say that one of two servers is off, so that the other continues its jobs
+    /// Declare one of two servers down, so that the other takes over its jobs
     Lost(lost::Args),
     /// List the files of a job
     Ls(ls::Args),
@@ -163,9 +166,9 @@ enum Command {
     Manual(help::ManualArgs),
     /// List the nodes in the mesh
     Nodes(nodes::Args),
-    /// Get the results of an ended job, on any of your machines
+    /// Download the results of a finished job to any of your machines
     Pull(pull::Args),
-    /// Take this workstation back from the jobs of others
+    /// Stop lending this workstation, and preempt other users' jobs
     Reclaim(lend::ReclaimArgs),
     /// Let held jobs start
     #[command(after_help = "Example:\n  gpuvine release 3f9k")]
@@ -175,7 +178,10 @@ enum Command {
     /// End running jobs, and put them back into the queue
     #[command(after_help = "Example:\n  gpuvine requeue 3f9k")]
     Requeue(update::RequeueArgs),
-    /// List the GPUs that are reserved between two dates; admins can reserve some
+    /// Submit a finished job again, and the jobs that its failure has stopped
+    #[command(after_help = rerun::EXAMPLES)]
+    Rerun(rerun::Args),
+    /// List reservations of GPUs; admins can add and remove them
     Reserve(reserve::Args),
     /// Revoke a ticket, so that no more machines join with it; for admins
     Revoke(revoke::Args),
@@ -184,21 +190,21 @@ enum Command {
     Run(run::Args),
     /// Keep tokens and passwords on this machine, and give them to your jobs
     Secret(secret::Args),
-    /// Run a server that others can call, on GPUs only while it is used
+    /// Run a server for others to call; it holds GPUs only while it is in use
     #[command(after_help = serve::EXAMPLES)]
     Serve(serve::Args),
-    /// Install or remove the service that runs the daemon
+    /// Install or remove the system service that runs the daemon
     Service(autostart::Args),
     /// List the services of the mesh, stop one, or manage keys for them
     Services(services::Args),
     /// Open a shell on GPUs in the mesh, or in a running job
     #[command(after_help = "Examples:\n  gpuvine shell --gpus 2\n  gpuvine shell 3f9k")]
     Shell(exec::ShellArgs),
-    /// Show all that is known of a job: its command, where it ran, and its code
+    /// Show the details of a job: its command, where it ran, and its code
     Show(show::Args),
     /// Link sbatch, squeue and the other commands of Slurm to this program
     Slurm(slurm::install::Args),
-    /// Print or install the configuration with which `ssh JOB.gpuvine` reaches running jobs
+    /// Print or install the SSH configuration for `ssh JOB.gpuvine`
     #[command(
         after_help = "Example:\n  gpuvine ssh-config --install\n  ssh 3f9k.gpuvine nvidia-smi"
     )]
@@ -213,18 +219,20 @@ enum Command {
     /// Submit a job and return: the same as `gpuvine run --detach`
     #[command(after_help = "Example:\n  gpuvine submit --name llama -- python train.py")]
     Submit(run::Args),
+    /// Send your edits to a running job, once or continuously
+    Sync(sync::Args),
     /// Watch all GPUs and the queue in this terminal
     Top(top::Args),
     /// Start new tasks on a node again after `gpuvine drain`
     Undrain(drain::UndoArgs),
     /// Run the daemon in this terminal
     Up(up::Args),
-    /// Change the time limit, the priority or the name of jobs that wait or run
+    /// Change the time limit, priority or name of waiting or running jobs
     #[command(after_help = "Example:\n  gpuvine update 3f9k --time 36h")]
     Update(update::Args),
-    /// Replace the program on the nodes, one after the other; for admins
+    /// Upgrade gpuvine on the nodes, one at a time; for admins
     Upgrade(upgrade::Args),
-    /// Sum up who has used the GPUs, how well, and how long their jobs waited
+    /// Report GPU time, utilization and waiting times
     Usage(usage::Args),
     /// Wait until jobs have ended
     Wait(wait::Args),
@@ -274,10 +282,16 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         arguments.push(sources::STDIN.into());
         matches = parse(&arguments);
     }
+    // Grouping the options takes time, so it is done only for the help.
+    if matches.as_ref().is_err_and(|error| error.kind() == ErrorKind::DisplayHelp) {
+        let command = help::grouped(Cli::command()).mut_subcommands(help::with_option_groups);
+        matches = command.try_get_matches_from(&arguments);
+    }
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => {
+        Err(mut error) => {
+            let hints = synonyms::replace_suggestions(&mut error, &arguments);
             // clap also reports --help and --version as errors; they go to standard output.
             let text = error.render().to_string();
             let told = ticket::redact(&explain_numbers(&text));
@@ -288,27 +302,40 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
             let argument = argument.unwrap_or_default();
             for (_, hint) in MEANINGS.iter().filter(|(name, _)| argument.starts_with(name)) {
-                let _ = std::io::stderr().write_all(format!("hint: {hint}\n").as_bytes());
+                stderr::hint(hint);
             }
+            hints.iter().for_each(|hint| stderr::hint(hint));
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
     let printer = Printer::new(&cli.globals);
-    match dispatch(cli, &matches, &printer) {
+    match dispatch(cli, &matches, &arguments, &printer) {
         Ok(exit) => exit.code(),
         Err(failure) => printer.failure(&failure).code(),
     }
 }
 
 #[expect(clippy::too_many_lines, reason = "one line for each command")]
-fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, Failure> {
+fn dispatch(
+    cli: Cli,
+    matches: &ArgMatches,
+    line: &[OsString],
+    printer: &Printer,
+) -> Result<Exit, Failure> {
     let globals = &cli.globals;
     let submit = |args: run::Args, change: fn(&mut JobOptions)| {
         let mut changed = JobOptions::default();
         change(&mut changed);
-        let (mut job, view) = args.complete(changed.detach, printer)?;
-        change(&mut job.options);
-        wait(run::run(job, view, globals, &globals.client()?, printer))
+        let client = globals.client()?;
+        wait(async {
+            run::require_daemon(&args.job, &client).await?;
+            // A new shell has nothing to repeat.
+            let submission = args.submission(line).filter(|_| !changed.tty);
+            let (mut job, view) = args.complete(changed.detach, printer)?;
+            job.submission = submission;
+            change(&mut job.options);
+            run::run(job, view, globals, &client, printer).await
+        })
     };
     match cli.command {
         Command::Adopt(args) => wait(adopt::run(args, &globals.client()?, printer)),
@@ -355,6 +382,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         Command::Reclaim(args) => wait(lend::reclaim(args, &globals.client()?, printer)),
         Command::Release(args) => wait(hold::release(args, &globals.client()?, printer)),
         Command::Remove(args) => wait(remove::run(args, &globals.client()?, printer)),
+        Command::Rerun(args) => wait(Box::pin(rerun::run(args, line, globals, printer))),
         Command::Reserve(args) => wait(reserve::run(args, &globals.client()?, printer)),
         Command::Revoke(args) => wait(revoke::run(args, &globals.client()?, printer)),
         Command::Run(args) => submit(args, |_| {}),
@@ -376,6 +404,7 @@ fn dispatch(cli: Cli, matches: &ArgMatches, printer: &Printer) -> Result<Exit, F
         }
         Command::Status(args) => wait(status::run(args, &globals.client()?, printer)),
         Command::Submit(args) => submit(args, |job| job.detach = true),
+        Command::Sync(args) => wait(sync::run(args, globals, &globals.client()?, printer)),
         Command::Top(args) => wait(top::run(args, globals, &globals.client()?, printer)),
         Command::Undrain(args) => wait(drain::run(args, &globals.client()?, printer)),
         Command::Up(args) => up::run(args, globals, printer),

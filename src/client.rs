@@ -3,6 +3,7 @@
 //! It runs as the user, and never prints or exits: it returns an [`Error`], and tells a
 //! [`Progress`](progress::Progress) what it does. Each module imports only those above it:
 //!
+//! - `history`: how each job was submitted, for `gpuvine rerun`.
 //! - `job`: the options of a job, and the request that they mean.
 //! - `slurm`: Slurm's options as the same options.
 //! - `project`, `task_files`, `results`: files on their way to a job, and back.
@@ -10,7 +11,9 @@
 //! - `in_place`: a job in the directory and with the variables of its submitter.
 //! - `submit`: sends all that to the daemon.
 
+pub(crate) mod edits;
 mod error;
+pub(crate) mod history;
 pub(crate) mod in_place;
 pub(crate) mod job;
 mod links;
@@ -24,6 +27,15 @@ pub(crate) mod sources;
 mod start_files;
 pub(crate) mod submit;
 pub(crate) mod task_files;
+pub(crate) mod user;
 pub(crate) mod when;
 
+use std::path::PathBuf;
+
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
+
+/// The user's directory for the state of programs.
+fn state_home() -> PathBuf {
+    let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
+    named.unwrap_or_else(|| std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state"))
+}

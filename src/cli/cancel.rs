@@ -1,18 +1,28 @@
 //! `gpuvine cancel`
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::client::{Client, ClientError};
-use crate::api::{Code, JobReason, JobStatus, JobView};
-use crate::client::progress::Notice;
+use crate::api::client::{Client, ClientError, keep_one_of_each};
+use crate::api::{Code, JobReason, JobStatus, JobView, messages};
+use crate::client::progress::{Notice, Progress as _};
+use crate::client::user;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  gpuvine cancel 3f9k")]
+#[command(after_help = "Examples:\n  gpuvine cancel 3f9k\n  gpuvine cancel --all")]
 pub(crate) struct Args {
     /// Job ids, the first characters of job ids, job numbers or names. On your own machine, this
     /// also ends what jobs of others run there. An admin can cancel any job by its id
-    #[arg(required = true, value_name = "JOB")]
+    #[arg(required_unless_present = "all", value_name = "JOB")]
     jobs: Vec<String>,
+    /// Cancel all your waiting and running jobs, after a question. Services keep running
+    #[arg(long, conflicts_with = "jobs")]
+    all: bool,
+    /// With --all, do not ask
+    #[arg(short, long)]
+    yes: bool,
     /// Send SIGKILL immediately, without a grace period
     #[arg(long)]
     now: bool,
@@ -23,7 +33,61 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         let what = || format!("waiting for the nodes that store job {job}");
         Notice::new(printer, false).during(what, cancel(client, job, args.now)).await
     };
-    change(&args.jobs, printer, request).await
+    if !args.all {
+        return change(&args.jobs, printer, request).await;
+    }
+    let (jobs, missing) = own_jobs(client, printer).await?;
+    if jobs.is_empty() {
+        printer.value(&jobs, |_| "found no waiting or running job of yours".into())?;
+    } else if args.yes || confirm(&jobs, printer)? {
+        let ids: Vec<String> = jobs.into_iter().map(|job| job.id).collect();
+        change(&ids, printer, request).await?;
+    } else {
+        printer.message("no job was cancelled");
+        return Ok(Exit::Failed);
+    }
+    if missing.is_empty() {
+        return Ok(Exit::Done);
+    }
+    printer.message(&format!("some jobs may not be cancelled: {}", messages::list(missing)));
+    Ok(Exit::Failed)
+}
+
+/// The user's unfinished jobs without services, and why some may be missing. Waiting and later jobs
+/// come first, so that none of them starts because another one was cancelled.
+async fn own_jobs(
+    client: &Client,
+    printer: &Printer,
+) -> Result<(Vec<JobView>, Vec<String>), ClientError> {
+    let (mut jobs, missing) = client.jobs_elsewhere().await?;
+    jobs.extend(client.jobs(false).await?);
+    keep_one_of_each(&mut jobs, |job| job);
+    let owner = user::owner(client).await?;
+    jobs.retain(|job| job.owner == owner && !job.state.is_ended());
+    let services = jobs.extract_if(.., |job| job.details.service.is_some());
+    let services: BTreeSet<String> = services.map(|job| job.name).collect();
+    if !services.is_empty() {
+        printer.message(&format!(
+            "your services keep running: {}; to end one: gpuvine services stop NAME",
+            messages::list(services)
+        ));
+    }
+    jobs.sort_by_cached_key(|job| {
+        Reverse((job.state == JobStatus::Waiting, job.submitted.clone()))
+    });
+    Ok((jobs, missing))
+}
+
+fn confirm(jobs: &[JobView], printer: &Printer) -> Result<bool, Failure> {
+    let names = messages::list(jobs.iter().rev().map(|job| &job.name));
+    let what = match jobs.len() {
+        1 => format!("1 job ({names})"),
+        count => format!("{count} jobs ({names})"),
+    };
+    if !printer.can_ask() {
+        return Err(Failure::usage(format!("to cancel {what} without a question, add --yes")));
+    }
+    Ok(printer.confirm(&format!("cancel {what}?"))?)
 }
 
 /// Cancels a job at its home, or else ends its tasks where the user may.

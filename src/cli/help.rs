@@ -1,23 +1,35 @@
-//! The list of commands in `gpuvine --help`, and the manual pages.
+//! The list of commands in `gpuvine --help`, the groups of options, and the manual pages.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use super::args::GLOBAL_OPTIONS;
 use super::exit::{Exit, Failure};
 
 /// The commands by what people do, the everyday ones first. `clap` cannot group subcommands.
 pub(super) const GROUPS: [(&str, &[&str]); 11] = [
-    ("Run jobs", &["run", "submit", "shell", "gpus"]),
+    ("Run jobs", &["run", "submit", "rerun", "shell", "gpus"]),
     ("Follow jobs", &["jobs", "logs", "why", "show", "attach", "wait", "cancel"]),
     ("Watch the mesh", &["top", "web", "usage", "events"]),
     (
         "Work with a job",
-        &["ls", "cp", "exec", "forward", "hold", "release", "update", "requeue", "hostnames"],
+        &[
+            "sync",
+            "ls",
+            "cp",
+            "exec",
+            "forward",
+            "hold",
+            "release",
+            "update",
+            "requeue",
+            "hostnames",
+        ],
     ),
     ("Serve models", &["serve", "connect", "services"]),
-    ("Look after results", &["pull", "disk", "clean"]),
+    ("Manage results", &["pull", "disk", "clean"]),
     ("Set up", &["start", "invite", "doctor", "secret", "slurm", "ssh-config", "completions"]),
-    ("Look after nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave", "lost"]),
+    ("Manage nodes", &["nodes", "status", "drain", "undrain", "adopt", "leave", "lost"]),
     ("Share your workstation", &["lend", "reclaim"]),
     (
         "Administer the mesh",
@@ -46,6 +58,51 @@ pub(super) fn grouped(command: clap::Command) -> clap::Command {
     command.help_template(template)
 }
 
+/// The ids of the options of a job, in the order of the help.
+const OPTION_GROUPS: [(&str, &str); 10] = [
+    ("Common options", "gpus detach name out data time mem env image port"),
+    ("Hardware options", "gpu_model gpu_mem gpu_cap share cpus node exclude filter exclusive"),
+    ("File options", "project no_upload chdir sync no_sync out_shared fresh upload_max"),
+    ("Environment options", "deps refresh shm_size service pass_key"),
+    ("Scheduling options", "after array begin hold priority"),
+    ("Restart options", "retries restart_on preemptible grace signal"),
+    ("Multi-node options", "nodes ntasks_per_node keep_going label"),
+    ("Output options", "output error tty quiet notify notify_on"),
+    ("Submission options", "file explain"),
+    (GLOBAL_OPTIONS, "help"),
+];
+
+/// Sorts the options of a subcommand that submits a job into [`OPTION_GROUPS`]. The options that
+/// only this subcommand has come before those groups.
+pub(super) fn with_option_groups(command: clap::Command) -> clap::Command {
+    let mut built = command.clone();
+    built.build();
+    let mut options: Vec<clap::Arg> = built.get_arguments().cloned().collect();
+    if !options.iter().any(|option| option.get_id() == "gpu_mem") {
+        return command;
+    }
+    for (heading, ids) in OPTION_GROUPS {
+        // The `--port` of `serve` is another option than that of `run`.
+        let ids = ids.split(' ').filter(|id| (command.get_name(), *id) != ("serve", "port"));
+        // Starting high puts `--help` after the other global options.
+        for (order, id) in (options.len()..).zip(ids) {
+            if let Some(at) = options.iter().position(|option| option.get_id() == id) {
+                let option = options.remove(at);
+                options.push(option.help_heading(heading).display_order(order));
+            }
+        }
+    }
+    // `clap` prints headings in the order in which their options were added. A built command cannot
+    // be reordered, so the sorted options replace the deferred definition.
+    command
+        .defer(|command| command)
+        .about(built.get_about().cloned().unwrap_or_default())
+        .after_help(built.get_after_help().cloned().unwrap_or_default())
+        .disable_help_flag(true)
+        .args(options)
+        .groups(built.get_groups().cloned())
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct ManualArgs {
     /// The folder
@@ -54,7 +111,7 @@ pub(crate) struct ManualArgs {
 
 /// Writes a page for the program, and one for each command.
 pub(super) fn write_manual(args: &ManualArgs, mut command: clap::Command) -> Result<Exit, Failure> {
-    command = command.disable_help_subcommand(true);
+    command = command.disable_help_subcommand(true).mut_subcommands(with_option_groups);
     // The options of subcommands are defined only now.
     command.build();
     std::fs::create_dir_all(&args.folder)?;

@@ -10,6 +10,7 @@ pub(super) mod output_files;
 mod printing;
 pub(super) mod session;
 
+use std::ffi::OsString;
 use std::mem::take;
 use std::path::PathBuf;
 
@@ -23,9 +24,11 @@ use super::exit::{Exit, Failure};
 use super::forward::Ports;
 use super::output::Printer;
 use super::slurm::allocation;
+use super::sync::Following;
 use super::{attach, secret, terminal};
 use crate::api::Code;
 use crate::api::client::Client;
+use crate::client::history::Submission;
 use crate::client::job::{Job, JobOptions, Merge as _, merge_fields};
 use crate::client::slurm::job::rejection_hint;
 use crate::client::sources::{self, job_file};
@@ -58,25 +61,37 @@ pub(crate) struct Args {
 // How the user follows the job. No documentation: clap would show it as that of the command.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct View {
-    /// Begin each line of output with the number of the node that printed it
+    /// Prefix each line of output with the rank of the node that printed it
     #[arg(short, long)]
     pub(super) label: bool,
-    /// Make a port on localhost in the job available on this machine; 9000:8888 makes it port 9000
-    /// here; can be repeated
+    /// Forward a port of the job to this machine; 9000:8888 makes the job's port 8888 available as
+    /// port 9000; can be repeated
     #[arg(short, long, value_name = "[LOCAL:]PORT")]
     pub(super) port: Vec<Ports>,
-    /// Submit nothing: say which node and GPUs the job would get now if no others waited, and why
+    /// Keep sending your edits of the project to the running job [default with a terminal]
+    #[arg(long, overrides_with = "no_sync")]
+    pub(super) sync: bool,
+    /// Do not send your edits to a shell or to a job with --tty
+    #[arg(long, overrides_with = "sync")]
+    pub(super) no_sync: bool,
+    /// Submit nothing: show which node and GPUs the job would get if the queue were empty, and why
     #[arg(long)]
     pub(super) explain: bool,
-    /// Do not print where the job runs
+    /// Print only warnings and the job's output
     #[arg(short, long)]
     pub(super) quiet: bool,
 }
 
 merge_fields!(Args: job file view);
-merge_fields!(View: label port explain quiet);
+merge_fields!(View: label port sync no_sync explain quiet);
 
 impl Args {
+    /// The record from which `gpuvine rerun` can repeat the job of this command line.
+    pub(super) fn submission(&self, line: &[OsString]) -> Option<Box<Submission>> {
+        let (lines, job_file) = (vec![line.to_vec()], self.file.clone().map(Into::into));
+        Some(Box::new(Submission { lines, job_file, ..Submission::here()? }))
+    }
+
     /// Adds the options of the job file and of the script to those that were typed, and the user's
     /// secrets.
     pub(super) fn complete(
@@ -102,6 +117,14 @@ impl Args {
         sources::add_secrets(&mut job.options, secret::all()?);
         Ok((job, self.view))
     }
+}
+
+/// Fails if no daemon is running. To be called before anything about the job is printed.
+pub(super) async fn require_daemon(job: &JobOptions, client: &Client) -> Result<(), Failure> {
+    // The URL must not stay in the process list while this waits for a daemon that is starting.
+    job.notifications.hide();
+    client.connect().await?;
+    Ok(())
 }
 
 /// Whether options of a new job were typed.
@@ -139,6 +162,7 @@ pub(super) async fn run(
         terminal::require("--tty")?;
     }
     resolve(&mut job, &mut view, client, printer).await?;
+    let edits = Following::of(&job.options, &view)?;
     let (quiet, ports) = (view.quiet, take(&mut view.port));
     let files = job.options.files.clone();
     let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));
@@ -152,6 +176,7 @@ pub(super) async fn run(
         return explain::print(&sender.explain(draft).await?, printer);
     }
     let ready = sender.send_files(draft).await?;
+    let edits = edits.filter(|_| view.sync || ready.submit.files.is_some());
     if ready.submit.detached {
         let job = sender.detach(&ready).await.map_err(Failure::from);
         let job =
@@ -161,16 +186,24 @@ pub(super) async fn run(
             })?;
         if attaches {
             follow(&job.id, &Default::default(), &ports, globals, client, printer).await?;
-            let args = attach::Args::from_start(job.id, files, quiet);
-            return Box::pin(attach::run(args, globals, client, printer)).await;
+            let args = attach::Args::from_start(job.id.clone(), files, quiet);
+            let attached = Box::pin(attach::run(args, globals, client, printer));
+            return match edits {
+                Some(edits) => edits.during(&job.id, client, printer, attached).await,
+                None => attached.await,
+            };
         }
         if !quiet {
             tell_accepted(&ready.submit, &job, first, printer);
         }
         follow(&job.id, &files, &ports, globals, client, printer).await?;
+        if let Some(edits) = edits {
+            edits.in_background(&job.id, globals, client, printer);
+        }
         return printer.value(&job, |job| job.id.clone());
     }
-    let attached = Attached { files, ports, quiet, has_labels: view.label, rejection_hint: hint };
+    let attached =
+        Attached { files, ports, edits, quiet, has_labels: view.label, rejection_hint: hint };
     attached.run(ready, globals, client, printer).await
 }
 

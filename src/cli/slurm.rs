@@ -13,7 +13,7 @@ mod nodes;
 mod place;
 mod sacct;
 mod salloc;
-mod sbatch;
+pub(super) mod sbatch;
 mod scancel;
 mod scontrol;
 mod sinfo;

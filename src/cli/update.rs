@@ -3,14 +3,15 @@
 use super::cancel::change;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::client::Client;
+use crate::api::client::{Client, ClientError};
+use crate::client::history::advice;
 use crate::client::job::PRIORITIES;
 use crate::client::job::time_limit::duration;
 use crate::model::change::JobChange;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Job ids, the first characters of job ids, job numbers or names
+    /// The jobs: their names, numbers, or the starts of their ids
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
     #[command(flatten)]
@@ -60,7 +61,15 @@ pub(crate) async fn requeue(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     let requeue = async |home: &Client, job: &str| {
-        let job = home.requeue(job).await?;
+        let job = match home.requeue(job).await {
+            Err(ClientError::Api(mut error)) => {
+                if let Ok(job) = home.job(job).await {
+                    error.hints.extend(advice::after_end(&job, client).await);
+                }
+                return Err(ClientError::Api(error));
+            }
+            result => result?,
+        };
         printer.message(&format!("job {} ends, and then starts again", job.id));
         Ok(job)
     };

@@ -30,7 +30,7 @@ const OUTPUT_WITHIN: Duration = Duration::from_mins(30);
     after_help = "Example:\n  gpuvine wait llama && gpuvine run -- python evaluate.py\n\nThe exit code is that of the job. For several jobs it is 1 if any of them did not succeed."
 )]
 pub(crate) struct Args {
-    /// Job ids, the first characters of job ids, job numbers or names
+    /// The jobs: their names, numbers, or the starts of their ids
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
     /// Do not print how well the jobs have used their GPUs, or which files they have left
@@ -57,6 +57,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         if let [job] = jobs.as_slice() {
             tell_left_files(client, &job.id, printer).await;
         }
+        super::why::suggest_rerun(&jobs, client, printer).await;
     }
     let is_good = |job: &JobView| job.state == JobStatus::Succeeded && !lacks_results(job);
     Ok(match jobs.as_slice() {

@@ -2,14 +2,19 @@
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
+use super::stderr;
 use crate::api::client::Client;
-use crate::api::{JobReason, JobView, messages};
+use crate::api::{JobReason, JobStatus, JobView, messages};
+use crate::client::history::advice;
 use crate::model::text::printable;
+
+/// Most jobs for which one command names `gpuvine rerun`.
+const HINTS_MAX: usize = 3;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine why 3f9k")]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name
+    /// The job: its name, number, or the start of its id
     #[arg(value_name = "JOB")]
     job: String,
 }
@@ -17,7 +22,22 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     let why = client.at_home(&args.job, async |home, job| home.why(job).await).await?;
     warn_if_expelled(std::slice::from_ref(&why.job), client, printer).await;
-    printer.value(&why, |why| printable(&why.why))
+    let exit = printer.value(&why, |why| printable(&why.why))?;
+    suggest_rerun(&[why.job], client, printer).await;
+    Ok(exit)
+}
+
+/// Says how to repeat the first of these jobs that have failed.
+pub(super) async fn suggest_rerun(jobs: &[JobView], client: &Client, printer: &Printer) {
+    if printer.json {
+        return;
+    }
+    let mut hints: Vec<String> = Vec::new();
+    for job in jobs.iter().filter(|job| job.state != JobStatus::Succeeded).take(HINTS_MAX) {
+        let hint = advice::after_failure(job, client).await.filter(|hint| !hints.contains(hint));
+        hints.extend(hint);
+    }
+    hints.iter().for_each(|hint| stderr::hint(hint));
 }
 
 /// On an expelled machine, all other nodes seem to be down.

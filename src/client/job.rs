@@ -15,12 +15,14 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
+use serde_bytes::ByteBuf;
 
 pub(crate) use self::merge::{Merge, merge_fields};
 use self::notify::NotifyOptions;
 use self::output::OutputOptions;
 use self::processes::Shares;
 use self::time_limit::{duration, restart_on, warning};
+use super::history::Submission;
 use super::when;
 use crate::api::{ExpectedEnd, SubmitAfter};
 use crate::model::array::Array;
@@ -61,15 +63,16 @@ pub(crate) struct Job {
     pub(crate) details: Details,
     /// What Slurm would do differently, for the user.
     pub(crate) differences: Vec<String>,
+    /// Set if `gpuvine rerun` should be able to repeat it.
+    pub(crate) submission: Option<Box<Submission>>,
 }
 
 // What one source says about a job. All fields are optional, so that sources can be merged. No
 // documentation: clap would show it as that of the command.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct JobOptions {
-    /// Number of GPUs, all on one node; 0 for none. With a model or a minimum memory: a100:2,
-    /// a100:80G:2. 2..8 starts with 2, or up to 8 if they are free. With --nodes, on each node
-    /// [default: 1]
+    /// Number of GPUs per node; 0 for none. Add a model or a minimum memory as in a100:2 or
+    /// a100:80G:2. The range 2..8 takes at least 2 GPUs, and up to 8 if they are free [default: 1]
     #[arg(short = 'G', long, aliases = ["gres", "gpus-per-node"])]
     #[arg(value_name = "[MODEL:][SIZE:]N")]
     pub(crate) gpus: Option<GpuSpec>,
@@ -77,8 +80,8 @@ pub(crate) struct JobOptions {
     #[arg(short = 'N', long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: Option<u32>,
-    /// Start so many processes of the command on each node, with RANK, LOCAL_RANK and WORLD_SIZE;
-    /// `gpu` for one for each GPU
+    /// Start N processes of the command on each node, with RANK, LOCAL_RANK and WORLD_SIZE set;
+    /// `gpu` starts one per GPU
     #[arg(long, value_name = "N|gpu")]
     pub(crate) ntasks_per_node: Option<Processes>,
     #[command(flatten)]
@@ -92,13 +95,14 @@ pub(crate) struct JobOptions {
     /// Minimum memory of each GPU, e.g. 40G (GiB)
     #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
     pub(crate) gpu_mem: Option<u64>,
-    /// Share each GPU with other jobs, and get only --gpu-mem of it
+    /// Share each GPU with other jobs; --gpu-mem sets how much of its memory this job gets
     #[arg(long)]
     pub(crate) share: bool,
     /// Minimum CUDA compute capability of each GPU, e.g. 8.0
     #[arg(long, value_name = "VERSION")]
     pub(crate) gpu_cap: Option<Capability>,
-    /// Condition on the GPUs and their node, e.g. 'memory >= 80G & rack = a'; see docs/jobs/gpus.md
+    /// Condition on the GPUs and their node, e.g. 'memory >= 80G & rack = a' or 'model ~ a100 |
+    /// model ~ h100'
     #[arg(long = "where", alias = "constraint", short_alias = 'C', value_name = "CONDITION")]
     pub(crate) filter: Option<Filter>,
     /// Run only on this node: a name or id
@@ -111,14 +115,14 @@ pub(crate) struct JobOptions {
     /// Run on a node without other jobs, with all its GPUs
     #[arg(long)]
     pub(crate) exclusive: bool,
-    /// Keep N CPUs of the node for the job
+    /// Reserve N CPUs for the job
     #[arg(short, long, alias = "cpus-per-task", value_name = "N")]
     pub(crate) cpus: Option<u32>,
-    /// Keep this much memory of the node for the job, e.g. 32G. The job is ended if it uses more
+    /// Reserve this much RAM for the job, e.g. 32G. The job is killed if it uses more
     #[arg(long, value_parser = memory_size::parse, value_name = "SIZE")]
     pub(crate) mem: Option<u64>,
-    /// End the command after this time: 12h, 90m, or as in Slurm 90 (minutes), 1:30:00, 2-12:00
-    /// (days-hours:minutes); 0 for no limit
+    /// Time limit: 12h, 90m, or as in Slurm 90 (minutes), 1:30:00, 2-12:00 (days-hours:minutes); 0
+    /// for no limit
     #[arg(short, long, value_parser = duration, value_name = "TIME")]
     pub(crate) time: Option<u64>,
     /// Send a signal this many seconds before the time limit, e.g. USR1@90 [default: 60 seconds];
@@ -131,26 +135,26 @@ pub(crate) struct JobOptions {
     /// Hold the job: it does not start before `gpuvine release`
     #[arg(short = 'H', long)]
     pub(crate) hold: bool,
-    /// Start only after another job has succeeded; any:JOB after it has ended, not:JOB after it has
-    /// failed; can be repeated
+    /// Start only after JOB has succeeded. any:JOB waits until it has ended in any way, and not:JOB
+    /// until it has failed; can be repeated
     #[arg(long, value_parser = awaited, value_name = "[any:|not:]JOB")]
     pub(crate) after: Vec<SubmitAfter>,
     /// Run the command once for each index, as in Slurm: 0-99, 1,3,5 or 0-20:4; 0-99%10 runs at
     /// most 10 at the same time. Implies -d
     #[arg(long, value_name = "INDEXES")]
     pub(crate) array: Option<Array>,
-    /// Start the job again if it fails, up to N times; not after its time limit; needs -d
+    /// Restart the job up to N times if it fails, unless it has reached its time limit; needs -d
     #[arg(long, value_name = "N")]
     pub(crate) retries: Option<u32>,
-    /// Start the job again if its node is lost; needs -d. The node ends the command itself after a
-    /// time without contact [default: 5m]
+    /// Restart the job if its node is lost; needs -d. A node that has had no contact for TIME stops
+    /// the command [default: 5m]
     #[arg(long, value_parser = restart_on, value_name = "node-loss[:TIME]")]
     pub(crate) restart_on: Option<ContactLimit>,
-    /// Let other jobs interrupt this one: it gets SIGTERM, and continues later with what it has
-    /// saved in --out. It may then use lent and reserved GPUs, and more than your limit
+    /// Let other jobs preempt this job: it gets SIGTERM, and restarts later with the files that it
+    /// has saved in --out. In return it may use lent and reserved GPUs, and exceed your GPU limit
     #[arg(long)]
     pub(crate) preemptible: bool,
-    /// Time that a preemptible job has to save after the signal, e.g. 90s or 5m [default: 1m]
+    /// Time that a preempted job gets to save its work, e.g. 90s or 5m [default: 1m]
     #[arg(long, value_parser = time_limit::grace, value_name = "TIME")]
     pub(crate) grace: Option<u32>,
     /// Jobs with a higher priority come first, as in Slurm; from -20 to 20 [default: 0]
@@ -170,18 +174,18 @@ pub(crate) struct JobOptions {
     /// Send no files: the command starts in an empty directory
     #[arg(long)]
     pub(crate) no_upload: bool,
-    /// Give the job this directory, too, also if git ignores it, or a file that the node downloads;
-    /// read-only. The node keeps it for your next jobs. `node:/PATH` names a directory that nodes
-    /// have, and hf://ORG/NAME[@REVISION][/FILE] a model or data set of Hugging Face. Can be
-    /// repeated
+    /// Give the job read-only input: a directory (even if git ignores it), a URL that the node
+    /// downloads, `node:/PATH` for a directory on the nodes, or hf://ORG/NAME[@REVISION][/FILE]
+    /// from Hugging Face. The node caches it for later jobs; can be repeated
     #[arg(long, value_name = "DIR|URL")]
     pub(crate) data: Vec<PathBuf>,
-    /// Share this directory or file with the job: it finds what is there, and its changes come
-    /// back; may have wildcards, can be repeated
+    /// Directory or file for results: the job starts with your copy, and its changes are
+    /// downloaded; may have wildcards, can be repeated. To save what the job prints, use --output
+    /// instead
     #[arg(long, value_name = "PATH")]
     pub(crate) out: Vec<String>,
-    /// Like --out, but all your jobs and elements that name it work in one copy, on one node. A
-    /// SQLite database in --out is shared by itself; can be repeated
+    /// Like --out, but all your jobs and array elements that name this path use one copy, on one
+    /// node. A SQLite database in --out is shared automatically; can be repeated
     #[arg(long, value_name = "PATH")]
     pub(crate) out_shared: Vec<String>,
     // The data and the image that only the project has named, so that they must be public.
@@ -193,19 +197,25 @@ pub(crate) struct JobOptions {
     // Whether the job is only explained and not submitted, so that nothing is downloaded for it.
     #[arg(skip)]
     pub(crate) is_explained: bool,
-    /// Start without what is in the --out paths. Those files stay: new ones get other names
+    // The script from standard input, once that has been read.
+    #[arg(skip)]
+    pub(crate) piped_script: Option<ByteBuf>,
+    /// Start without the existing files in the --out paths. Your local files are kept, and new
+    /// files with the same names are renamed
     #[arg(long)]
     pub(crate) fresh: bool,
-    /// Ask before sending more than this of the project, or downloading more for its gpuvine.toml
-    /// [default: 200MB], and leave out larger earlier results [default: 5GB]
+    /// Ask before uploading more than this of the project, or downloading more data for its
+    /// gpuvine.toml [default: 200MB]. Earlier results above this size are not uploaded [default:
+    /// 5GB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) upload_max: Option<ByteSize>,
     /// Install the Python packages of this file on the node: uv.lock, requirements.txt,
     /// pyproject.toml, poetry.lock, environment.yml, pixi.toml, or a script with inline metadata;
-    /// `none` uses the node's own Python [default: the one that is there]
+    /// `none` uses the node's own Python [default: detected in the project]
     #[arg(long, value_name = "FILE")]
     pub(crate) deps: Option<PathBuf>,
-    /// Install the latest packages that fit, instead of using those of an earlier job
+    /// Install the latest allowed versions of the packages, instead of reusing an earlier job's
+    /// environment
     #[arg(long)]
     pub(crate) refresh: bool,
     /// Run the command in a container, e.g. pytorch/pytorch, with your project in it
@@ -217,17 +227,17 @@ pub(crate) struct JobOptions {
     /// Let the job call this service, at the address in GPUVINE_SERVICE_NAME; can be repeated
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub(crate) service: Vec<String>,
-    /// Let other users' services get the API keys in the job's requests
+    /// Pass the API keys in the job's requests on to other users' services
     #[arg(long)]
     pub(crate) pass_key: bool,
-    /// Set an environment variable; without a value, copy it from here; can be repeated
+    /// Set an environment variable; NAME alone copies its value from your shell; can be repeated
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<OsString>,
     #[command(flatten)]
     pub(crate) files: OutputOptions,
     #[command(flatten)]
     pub(crate) notifications: NotifyOptions,
-    /// Return when the job is accepted, and print its id; it continues without this command
+    /// Run the job in the background, and print its id
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// Run the command in a terminal, as `ssh -t` does; Ctrl-C goes to the command
@@ -247,7 +257,7 @@ merge_fields!(JobOptions:
     exclude exclusive cpus mem time signal begin hold after array retries restart_on priority
     preemptible grace
     name chdir project no_upload data out out_shared named_by_project variables_of_project
-    is_explained
+    is_explained piped_script
     fresh upload_max deps refresh image shm_size env files
     notifications detach tty service pass_key only_in_slurm; command
 );

@@ -58,7 +58,12 @@ pub(crate) fn complete(
     let first = options.command.first().cloned().unwrap_or_default();
     let is_sent = only_here && project.as_ref().is_some_and(|it| it.has(Path::new(&first)));
     let mut job = Job { starts_steps, ..Job::default() };
-    match Script::read(&first, only_here && !is_sent)? {
+    let script = match first == STDIN {
+        true => Script::piped(&mut typed.piped_script)?,
+        false => Script::read(&first, only_here && !is_sent)?,
+    };
+    options.piped_script.clone_from(&typed.piped_script);
+    match script {
         Some(script) if script.is_for_slurm() => {
             let mut slurm = script.options()?;
             // A directory in the copy of the project contradicts no other option.
@@ -195,7 +200,7 @@ fn tell_lost(script: &Script, slurm: &SlurmOptions, progress: &dyn Progress) -> 
         let variables = script.named_variables();
         let sent: String = variables.iter().map(|name| format!("{name} and ")).collect();
         let told = format!("{path}: only {sent}what -e names is sent from your environment");
-        progress.message(&told);
+        progress.news(&told);
     }
     script.lines_of_site(&std::env::current_dir()?).iter().for_each(|line| progress.message(line));
     Ok(())

@@ -1,6 +1,7 @@
 //! Sends a job to the daemon: checks it, sends its files, and submits it.
 
 mod interactive;
+mod recording;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use futures::future::OptionFuture;
 
+use super::history::{Submission, advice};
 use super::job::{Job, JobOptions};
 use super::links::Links;
 use super::pipeline::{self, OtherJobs, Planner};
@@ -31,7 +33,7 @@ use crate::slurm::limits::own_umask;
 use crate::spawn;
 
 /// The default of `--upload-max` for the project.
-const UPLOAD_MAX: u64 = 200_000_000;
+pub(super) const UPLOAD_MAX: u64 = 200_000_000;
 
 /// The daemon and the user of a submission.
 #[derive(Clone, Copy)]
@@ -56,6 +58,7 @@ pub(crate) struct Draft {
     is_plain: bool,
     is_named: bool,
     is_fresh: bool,
+    submission: Option<Box<Submission>>,
 }
 
 /// A job whose files the daemon has.
@@ -67,6 +70,8 @@ pub(crate) struct Ready {
     pub(crate) repository: Option<PathBuf>,
     /// Locks that keep its shared paths on their node until the daemon knows the job.
     pub(crate) held: Vec<std::fs::File>,
+    /// To be saved when the job has an id.
+    pub(crate) submission: Option<Box<Submission>>,
 }
 
 impl Sender<'_> {
@@ -120,10 +125,13 @@ impl Sender<'_> {
         let packages = packages::on_node(options.deps.as_deref(), has_folder)?;
         let (options, is_plain) = (options.clone(), interactive::is_plain(&job));
         let service = job.details.service.as_ref().map(|it| it.spec.name.clone());
+        let mut submission = job.submission.take();
         let mut submit = job.request()?;
         let open_files = open_files::of_user();
         submit.add_options(&TaskOptions { open_files, registry_login, ..TaskOptions::default() });
+        recording::continue_array(submission.as_deref(), &mut submit);
         let after = find_awaited(&mut submit, self.client).await?;
+        submission.iter_mut().for_each(|it| recording::note_options(it, &options, &submit));
         let user = (self.client, self.progress, self.quiet);
         let find = |project| Box::pin(OtherJobs::find(project, &after, results.is_some(), user));
         let others = OptionFuture::from(project.as_ref().map(find)).await.transpose()?;
@@ -139,6 +147,7 @@ impl Sender<'_> {
             others,
             packages,
             is_plain,
+            submission,
         })
     }
 
@@ -159,7 +168,7 @@ impl Sender<'_> {
                 let nodes = self.client.until_answered(async |it| it.nodes().await).await?;
                 let Some(why) = image::login::obstacle(name, options, &nodes) else {
                     if !self.quiet && !options.is_explained {
-                        self.progress.message(&format!("the node gets {what}, only for the pull"));
+                        self.progress.news(&format!("the node gets {what}, only for the pull"));
                     }
                     return Ok(login);
                 };
@@ -208,12 +217,13 @@ impl Sender<'_> {
         {
             let lacks = if has_project { "--out" } else { "a project" };
             self.progress.message(&format!(
-                "without {lacks}, the job begins from the start after each interruption"
+                "without {lacks}, the job starts from scratch each time it is preempted"
             ));
         }
         if job.is_for_slurm && options.has_several_nodes() && !options.out.is_empty() {
             self.progress.message(
-                "each of the --nodes has its own copy of the project, and only files of the first come back",
+                "each of the --nodes has its own copy of the project, and only the first node's \
+                 files are downloaded",
             );
         }
     }
@@ -285,7 +295,7 @@ impl Sender<'_> {
 
     /// Sends the project, the data and the installer of a job.
     pub(crate) async fn send_files(&self, draft: Draft) -> Result<Ready, Error> {
-        let Draft { mut submit, start, others, command, is_fresh, .. } = draft;
+        let Draft { mut submit, start, others, command, is_fresh, mut submission, .. } = draft;
         let (project, data, mut results) =
             (start.project(), start.data(), start.results().cloned());
         let upload = Upload {
@@ -299,6 +309,7 @@ impl Sender<'_> {
             sends_directly: false,
         };
         let sent = upload.send_all(&mut submit).await?;
+        self.note_code(submission.as_deref_mut(), &sent, &command);
         if let Some((results, earlier)) = results.as_mut().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);
             results::note_earlier(results, earlier, chosen, upload);
@@ -339,23 +350,39 @@ impl Sender<'_> {
         let results = results.and_then(|results| add_results(&mut submit, results));
         let repository =
             project.map(|it| it.root.clone()).filter(|root| root.join(".git").exists());
-        Ok(Ready { submit, results, repository, held })
+        if !self.quiet {
+            self.progress.save_notes();
+        }
+        Ok(Ready { submit, results, repository, held, submission })
+    }
+
+    /// Submits a detached job. It is an error if its home rejects it at once.
+    pub(crate) async fn detach(&self, ready: &Ready) -> Result<JobView, Error> {
+        let job = self.submit(ready).await?;
+        if job.state != JobStatus::Rejected {
+            return Ok(job);
+        }
+        let mut error =
+            Code::Rejected.error(messages::with_reason(&messages::job_state(&job), &job));
+        if !ready.submit.after.is_empty() {
+            error.hints.extend(advice::after_failure(&job, self.client).await);
+        }
+        Err(error.into())
     }
 
     /// Submits a detached job, and tells its home the commit of its repository.
-    pub(crate) async fn detach(&self, ready: &Ready) -> Result<JobView, Error> {
+    pub(crate) async fn submit(&self, ready: &Ready) -> Result<JobView, Error> {
         let repository: Option<&Path> = ready.repository.as_deref();
-        let (job, revision) =
-            tokio::join!(self.accepted(&ready.submit), revision::find(repository));
+        let (job, revision) = tokio::join!(self.accepted(ready), revision::find(repository));
         let job = job?;
-        if let Some(revision) = revision {
+        if let Some(revision) = revision.filter(|_| job.state != JobStatus::Rejected) {
             // An earlier daemon does not know this request.
             let _ = self.client.keep_revision(&job.id, &revision).await;
         }
         Ok(job)
     }
 
-    async fn accepted(&self, submit: &Submit) -> Result<JobView, Error> {
+    async fn accepted(&self, Ready { submit, submission, .. }: &Ready) -> Result<JobView, Error> {
         let send = async |client: &Client| client.submit(submit).await;
         let accepted = when_ready(self.notice(), async || self.client.until_answered(send).await);
         let what = match submit.data.is_empty() {
@@ -366,9 +393,8 @@ impl Sender<'_> {
         };
         let mut notice = Notice::new(self.progress, self.quiet || submit.files.is_none());
         let job = notice.during(|| what.into(), Box::pin(accepted)).await?;
-        if job.state == JobStatus::Rejected {
-            let told = messages::with_reason(&messages::job_state(&job), &job);
-            return Err(Code::Rejected.error(told).into());
+        if let Some(submission) = submission.clone() {
+            submission.save(&job, self.progress);
         }
         Ok(job)
     }

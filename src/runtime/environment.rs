@@ -111,6 +111,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     }
     variables.extend(network::inherited(user));
     let calls_services = user.iter().any(|(name, _)| name.starts_with(ADDRESS_PREFIX.as_bytes()));
+    let ours = ours(context, user);
     // They would choose other GPUs. CUDA_VISIBLE_DEVICES works for AMD, too.
     let chooses = |name: &[u8]| AMD_CHOICES.iter().any(|choice| choice.as_bytes() == name);
     let user = user.iter().filter(|(name, _)| !chooses(name) && !is_for_node(name));
@@ -118,7 +119,7 @@ pub(crate) fn environment(context: &TaskContext<'_>, user: &[Variable]) -> Vec<V
     variables.extend_from_slice(context.account);
     let of_node = context.node_variables.iter().filter(|(name, _)| *name != "PATH");
     variables.extend(of_node.map(|(name, value)| pair(name, value)));
-    variables.extend(user.cloned().chain(ours(context)).chain(name));
+    variables.extend(user.cloned().chain(ours).chain(name));
     if calls_services {
         network::reach_loopback_directly(&mut variables);
     }
@@ -174,7 +175,7 @@ fn path(context: &TaskContext<'_>) -> Variable {
 }
 
 /// Variables that the user cannot override.
-fn ours(context: &TaskContext<'_>) -> Vec<Variable> {
+fn ours(context: &TaskContext<'_>, user: &[Variable]) -> Vec<Variable> {
     // Users see only the array, not the jobs that run its batches.
     let job = context.batch.map(|batch| batch.array);
     let job = job.or_else(|| Some(context.team?.team.job)).unwrap_or(context.task.job);
@@ -215,6 +216,8 @@ fn ours(context: &TaskContext<'_>) -> Vec<Variable> {
     ];
     variables.extend(gpus::variables(context.gpus, context.gpu_facts, context.share_bytes));
     if let Some(Batch { indexes, .. }) = context.batch {
+        let whole = TaskOptions::read(user.iter().map(|(name, value)| (name, value))).whole_array;
+        let indexes = whole.as_ref().unwrap_or(indexes);
         variables.extend([
             pair("GPUVINE_ARRAY_ID", &job),
             pair("SLURM_ARRAY_JOB_ID", &job.number()),

@@ -9,6 +9,7 @@ use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::Ports;
 use crate::cli::output::Printer;
+use crate::cli::sync::Following;
 use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
@@ -22,6 +23,7 @@ use crate::signals::Signals;
 pub(super) struct Attached {
     pub(super) files: OutputOptions,
     pub(super) ports: Vec<Ports>,
+    pub(super) edits: Option<Following>,
     pub(super) quiet: bool,
     pub(super) has_labels: bool,
     pub(super) rejection_hint: Option<String>,
@@ -31,12 +33,12 @@ impl Attached {
     /// Submits the job, and follows it to its end.
     pub(super) async fn run(
         self,
-        Ready { mut submit, results, repository, held }: Ready,
+        Ready { mut submit, results, repository, held, submission }: Ready,
         globals: &Globals,
         client: &Client,
         printer: &Printer,
     ) -> Result<Exit, Failure> {
-        let Self { files, ports, quiet, has_labels, rejection_hint } = self;
+        let Self { files, ports, edits, quiet, has_labels, rejection_hint } = self;
         // The supervisor's message saves a request. But it does not belong into a file, several
         // nodes would repeat it, and it would name the results, too.
         let asks_node = !quiet && (files.is_some() || submit.nodes.is_some() || results.is_some());
@@ -47,13 +49,22 @@ impl Attached {
         let mut session = Session::new(client, folder, printer, quiet, files, signals);
         session.ranks.lines.has_labels = has_labels;
         session.rejection_hint = rejection_hint;
+        session.submission = submission;
         let results = results.map(Arriving::new).transpose()?;
         let pipeline = *submit.details.pipeline.clone().unwrap_or_default();
         let results = results.map(|own| Returning { own, pipeline, held: held.into() });
         let running = session.running();
         let revision = repository.map(|root| revision::keep(root, client.clone(), running.clone()));
         let revision = revision.map(crate::spawn::task);
-        let exit = session.run(&submit, ports, results.as_ref()).await;
+        let send_edits = async {
+            let (edits, mut running) = (edits?, running.clone());
+            let job = running.wait_for(Option::is_some).await.ok()?.as_ref()?.id.clone();
+            Some(Box::pin(edits.run(&job, client, printer)).await)
+        };
+        let exit = tokio::select! {
+            exit = session.run(&submit, ports, results.as_ref()) => exit,
+            Some(never) = send_edits => match never {},
+        };
         let job = running.borrow().as_ref().map(|job| job.id.clone());
         if let Some(job) = job.filter(|_| asks_node && exit.is_ok()) {
             tell_left_files(client, &job, printer).await;

@@ -30,6 +30,7 @@ use crate::cli::ranks::Ranks;
 use crate::cli::stderr;
 use crate::cli::terminal::{RawMode, UserInput};
 use crate::cli::usage;
+use crate::client::history::Submission;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
 use crate::client::progress::when_ready;
@@ -72,6 +73,8 @@ pub(in crate::cli) struct Session<'a> {
     incomplete: bool,
     /// Printed if no node could ever run the job.
     pub(super) rejection_hint: Option<String>,
+    /// Saved as soon as the id of the job is known.
+    pub(super) submission: Option<Box<Submission>>,
     has_printed_all: bool,
     interrupts: Interrupts,
     shown_reason: Option<String>,
@@ -125,6 +128,7 @@ impl<'a> Session<'a> {
             tail: None,
             incomplete: false,
             rejection_hint: None,
+            submission: None,
             has_printed_all: false,
             interrupts: Interrupts::default(),
             shown_reason: None,
@@ -212,6 +216,7 @@ impl<'a> Session<'a> {
                     }
                     if let Some(job) = self.job.as_ref().filter(|_| !self.quiet) {
                         usage::tell(&self.client, std::slice::from_ref(job), self.printer).await;
+                        self.suggest_rerun(job).await;
                     }
                     return Ok(exit);
                 }
@@ -359,6 +364,11 @@ impl<'a> Session<'a> {
         if self.next.advance(&frame) {
             self.tail = None;
         }
+        if let Frame::Job(job) | Frame::Ended(job) = &frame
+            && let Some(submission) = self.submission.take()
+        {
+            submission.save(job, self.printer);
+        }
         match frame {
             Frame::Stdout(bytes) => self.print(0, Output::Stdout, bytes),
             Frame::Stderr(bytes) => self.print(0, Output::Stderr, bytes),
@@ -421,12 +431,7 @@ impl<'a> Session<'a> {
             self.running.send_replace(Some(job.clone()));
             self.tell_place(job);
         }
-        let explain = matches!(job.state, JobStatus::Rejected | JobStatus::Lost)
-            || (job.state == JobStatus::Cancelled && self.place_shown.is_none())
-            // The exit code does not say on which node.
-            || (job.state == JobStatus::Failed && job.gang.is_some())
-            || job.cause.as_ref().is_some_and(JobReason::is_from_node);
-        if explain {
+        if self.explains_end(job) {
             self.message(&messages::with_reason(&messages::job_state(job), job));
         }
         if let (Some(JobReason::Infeasible { .. }), Some(hint)) = (&job.cause, &self.rejection_hint)

@@ -141,11 +141,6 @@ pub(super) fn nodes(job: &JobView) -> Vec<&str> {
     }
 }
 
-pub(super) fn own_account() -> String {
-    let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
-    user.map(|user| user.name).unwrap_or_default()
-}
-
 pub(super) fn wall(time: Option<&String>) -> Option<WallTime> {
     time?.parse().ok()
 }

@@ -10,6 +10,7 @@ use crate::api::client::{Client, ClientError};
 use crate::api::{Code, JobReason, JobStatus, JobView};
 use crate::cli::exit::Failure;
 use crate::cli::stderr;
+use crate::client::user;
 use crate::model::array::{Array, ELEMENTS_MAX};
 use crate::slurm::hostlist;
 
@@ -232,11 +233,8 @@ pub(super) struct Filter {
 impl Filter {
     pub(super) async fn new(options: &Options, client: &Client) -> Result<Self, Failure> {
         let mut users = options.list(&["user", "users"]);
-        let account = fields::own_account();
-        if options.has("me") || users.contains(&account) {
-            // The membership of this machine may give its jobs another name than the account has.
-            let me = client.nodes().await?.into_iter().find(|node| node.me);
-            users.push(me.and_then(|node| node.user).unwrap_or(account));
+        if options.has("me") || users.contains(&user::account()) {
+            users.push(user::owner(client).await?);
         }
         let states = options.list(&["state", "states"]);
         let states = states.iter().map(|name| fields::states_named(name));

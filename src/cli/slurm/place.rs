@@ -12,7 +12,7 @@ use crate::client::sources::Script;
 
 /// Set to `0`, jobs get a copy of the project also if a node sees its directory. Set to `1`, they
 /// wait for such a node.
-const IN_PLACE: &str = "GPUVINE_IN_PLACE";
+pub(super) const IN_PLACE: &str = "GPUVINE_IN_PLACE";
 
 /// Programs that exchange files with their running jobs, and the words by which their scripts are
 /// known. All hide the warnings of `sbatch`, so only a refusal reaches their users.

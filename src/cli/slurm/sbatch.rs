@@ -4,12 +4,17 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use serde_bytes::ByteBuf;
+
 use super::allocation::{self, wrong_option};
 use super::{Context, place, print};
 use crate::api::{JobStatus, JobView};
+use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Printer;
 use crate::cli::run::detached::follow;
 use crate::cli::{secret, wait};
+use crate::client::history::Submission;
 use crate::client::in_place::redirection;
 use crate::client::job::{Job, JobOptions};
 use crate::client::project::Project;
@@ -25,15 +30,18 @@ const LAST_HAS_ID_OF_ARRAY: &str = "[ $SLURM_ARRAY_TASK_ID != $SLURM_ARRAY_TASK_
 
 pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, Failure> {
     let (typed, command) = allocation::parse(&SBATCH, "SBATCH_", words)?;
-    let script = read(&typed, command)?;
+    let mut later = JobOptions { command: command.to_vec(), ..JobOptions::default() };
+    let script = read(&typed, command, &mut later.piped_script)?;
     let slurm = script.options().map_err(|error| wrong_option(error.into()))?;
     let slurm = slurm.with(&typed).map_err(Failure::usage)?;
     let (quiet, waits) = (slurm.get("quiet").is_some(), slurm.get("wait").is_some());
     let answer = if slurm.get("parsable").is_some() { "" } else { "Submitted batch job " };
-    let is_nameless =
-        command.is_empty() && ["job-name", "wrap"].iter().all(|it| slurm.get(it).is_none());
-    let mut job = describe(&script, &slurm, command, context).await?;
-    job.setup.variables.extend(is_nameless.then(|| ("SLURM_JOB_NAME".to_owned(), None)));
+    let mut job = describe(&script, &slurm, later, &|_| {}, context).await?;
+    job.submission = Submission::here().map(|mut submission| {
+        submission.sbatch = Some(words.to_vec());
+        note_defaults(&mut submission);
+        Box::new(submission)
+    });
     if job.is_test {
         job.request()?;
         context.printer.message("the job can run here; it was not submitted");
@@ -53,7 +61,44 @@ pub(super) async fn run(words: &[OsString], context: &Context) -> Result<Exit, F
     if waits { Ok(exit(&wait::ended(client, &job.id).await?)) } else { Ok(Exit::Done) }
 }
 
-fn read(typed: &SlurmOptions, command: &[OsString]) -> Result<Script, Failure> {
+/// The job of an earlier `sbatch` with these arguments, for `gpuvine rerun`. `later` overrides its
+/// options, and `adjust` changes them after the merge.
+pub(in crate::cli) async fn again(
+    words: &[OsString],
+    mut later: JobOptions,
+    adjust: &dyn Fn(&mut JobOptions),
+    globals: &Globals,
+) -> Result<Job, Failure> {
+    let (typed, command) = allocation::parse(&SBATCH, "SBATCH_", words)?;
+    if later.command.is_empty() {
+        later.command = command.to_vec();
+    }
+    let script = read(&typed, &later.command, &mut later.piped_script)?;
+    let mut slurm = script.options()?.with(&typed).map_err(Failure::usage)?;
+    let (client, printer) = (globals.client()?, Printer::new(globals));
+    slurm.job.give_way(&later).tell(&script.path, &printer, false);
+    let context = Context { globals: globals.clone(), client, printer };
+    let mut job = describe(&script, &slurm, later, adjust, &context).await?;
+    sources::add_secrets(&mut job.options, secret::all()?);
+    Ok(job)
+}
+
+/// Whether a variable changes what `sbatch` submits.
+pub(in crate::cli) fn is_default(name: &str) -> bool {
+    name.starts_with("SBATCH_") || name == place::IN_PLACE
+}
+
+/// Notes those variables, so that a rerun notices if they have changed.
+pub(in crate::cli) fn note_defaults(submission: &mut Submission) {
+    let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
+    submission.note_variables(names.iter().filter(|name| name.to_str().is_some_and(is_default)));
+}
+
+fn read(
+    typed: &SlurmOptions,
+    command: &[OsString],
+    piped: &mut Option<ByteBuf>,
+) -> Result<Script, Failure> {
     if let Some(wrapped) = typed.get("wrap") {
         if !command.is_empty() {
             return Err(Failure::usage("Script arguments not permitted with --wrap option"));
@@ -61,7 +106,7 @@ fn read(typed: &SlurmOptions, command: &[OsString]) -> Result<Script, Failure> {
         return Ok(Script::new("wrap".into(), [b"#!/bin/sh\n:\n", wrapped.as_bytes()].concat())?);
     }
     let Some(file) = command.first() else {
-        let script = Script::read(&STDIN.into(), true)?;
+        let script = Script::piped(piped)?;
         let mut script = script.ok_or_else(|| Failure::usage("cannot read standard input"))?;
         script.path = "sbatch".into();
         return Ok(script);
@@ -71,21 +116,28 @@ fn read(typed: &SlurmOptions, command: &[OsString]) -> Result<Script, Failure> {
         return Err(Failure::usage(format!("Unable to open file {name}")));
     }
     let told = || format!("{name} is not a batch script: its first line has to begin with `#!`");
-    Script::read(file, true)?.ok_or_else(|| Failure::usage(told()))
+    let script = if file == STDIN { Script::piped(piped) } else { Script::read(file, true) };
+    script?.ok_or_else(|| Failure::usage(told()))
 }
 
 /// The job in its submitter's directory if nodes see that, and otherwise with a copy of it.
 async fn describe(
     script: &Script,
     slurm: &SlurmOptions,
-    command: &[OsString],
+    mut later: JobOptions,
+    adjust: &dyn Fn(&mut JobOptions),
     context: &Context,
 ) -> Result<Job, Failure> {
-    let command = if command.is_empty() { vec![script.name().into()] } else { command.to_vec() };
+    let is_named = later.name.is_some() || slurm.has("job-name") || slurm.has("wrap");
+    let is_nameless = later.command.is_empty() && !is_named;
+    if later.command.is_empty() {
+        later.command.push(script.name().into());
+    }
     let restarts = slurm.has("requeue") && !slurm.has("no-requeue");
-    let restart_on = restarts.then_some(ContactLimit::DEFAULT);
-    let later = JobOptions { command, restart_on, detach: true, ..JobOptions::default() };
+    let restart_on = later.restart_on.or_else(|| restarts.then_some(ContactLimit::DEFAULT));
+    let later = JobOptions { restart_on, detach: true, ..later };
     let mut job = sources::for_slurm(script.clone(), slurm, later)?;
+    adjust(&mut job.options);
     job.setup.is_slurm = true;
     allocation::resolve(&mut job, &context.client).await?;
     job.differences.iter().for_each(|warning| context.printer.message(warning));
@@ -115,7 +167,7 @@ async fn describe(
             anchor_files(&mut job.options);
             use_copy(&mut job, project.as_ref());
             if let Some(project) = project.filter(|_| job.options.chdir.is_none()) {
-                job.options.out = vec![".".into()];
+                job.options.out.insert(0, ".".into());
                 if !job.start_in.as_os_str().is_empty() {
                     // Scripts also write into `$SLURM_SUBMIT_DIR`.
                     job.options.out.push(project.start_as_result());
@@ -125,13 +177,17 @@ async fn describe(
         }
     }
     job.prelude.splice(..0, is_array.then(|| LAST_HAS_ID_OF_ARRAY.into()));
+    job.setup.variables.extend(is_nameless.then(|| ("SLURM_JOB_NAME".to_owned(), None)));
     Ok(job)
 }
 
 /// Says what is different because the job gets a copy, and which lines cannot work then.
 fn tell_not_in_place(why: &str, script: &Script, job: &Job, Context { printer, .. }: &Context) {
     let gets = match job.options.out.is_empty() {
-        false => "gets a copy of the project, and what it writes here comes back",
+        false => {
+            "gets a copy of the project, and the files that it writes in this directory are \
+             downloaded"
+        }
         true => "starts without your files, because its directory is in no project",
     };
     let sent: String = script.named_variables().iter().map(|name| format!(", {name}")).collect();

@@ -31,15 +31,19 @@ pub(crate) struct NotifyOptions {
     // Parsed later, because clap prints the values that it cannot parse.
     #[arg(long, value_name = "URL")]
     notify: Option<String>,
-    /// When to notify, with commas: start, end (of any kind), fail [default: start,end]
+    /// When to notify, as a comma-separated list: start, end (with any result), fail [default:
+    /// start,end]
     #[arg(long, value_parser = events, value_name = "EVENTS")]
     notify_on: Option<Events>,
     /// The secret with the name [`VARIABLE`].
     #[arg(skip)]
     pub(crate) stored: Option<OsString>,
+    /// See [`Self::restore`].
+    #[arg(skip)]
+    restored: Option<String>,
 }
 
-merge_fields!(NotifyOptions: notify notify_on stored);
+merge_fields!(NotifyOptions: notify notify_on stored restored);
 
 impl fmt::Debug for NotifyOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -71,7 +75,7 @@ impl NotifyOptions {
     pub(crate) fn chosen(self) -> Result<Option<SubmitNotify>, Error> {
         let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
         let is_asked = self.notify.is_some() || self.notify_on.is_some();
-        let typed = self.notify.filter(|value| value != DEFAULT);
+        let typed = self.notify.filter(|value| value != DEFAULT).or(self.restored);
         let source = if typed.is_some() { "--notify" } else { VARIABLE };
         let default = variable(VARIABLE).or(self.stored);
         let url = match typed.or_else(|| Some(default?.to_string_lossy().into_owned())) {
@@ -90,6 +94,19 @@ impl NotifyOptions {
             (None, None) => Events(Vec::new()),
         };
         Ok(Some(SubmitNotify { url, on: on.0 }))
+    }
+
+    /// The URL that [`Self::hide`] has moved from the command line.
+    pub(crate) fn hidden(&self) -> Option<String> {
+        match self.notify.as_deref() {
+            Some(DEFAULT) => self.restored.clone().or_else(|| env::var(VARIABLE).ok()),
+            _ => None,
+        }
+    }
+
+    /// Uses the URL that was [hidden](Self::hidden) when an earlier job was submitted.
+    pub(crate) fn restore(&mut self, url: Option<&String>) {
+        self.restored = url.filter(|_| self.notify.as_deref() == Some(DEFAULT)).cloned();
     }
 
     /// Removes a URL from this process's command line, which all users of the machine can read:

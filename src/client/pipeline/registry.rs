@@ -116,11 +116,9 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn of(root: &Path, client: &Client) -> Self {
-        let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-        let home = || std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state");
         let socket = client.socket().canonicalize().unwrap_or_else(|_| client.socket().into());
         let name = hash(&[root.as_os_str().as_bytes(), socket.as_os_str().as_bytes()].join(&0));
-        let all = path("XDG_STATE_HOME").unwrap_or_else(home).join("gpuvine-shared");
+        let all = crate::client::state_home().join("gpuvine-shared");
         Self { folder: all.join(&name.to_string()[..16]) }
     }
 

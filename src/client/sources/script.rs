@@ -7,6 +7,8 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use serde_bytes::ByteBuf;
+
 use crate::client::Error;
 use crate::client::project::packages::has_environment_for;
 use crate::client::slurm::{SBATCH, SlurmOptions, getopt};
@@ -91,6 +93,16 @@ impl Script {
             true => Err(too_long(&script.path)),
             false => Ok(Some(script)),
         }
+    }
+
+    /// Reads standard input, unless a script was `kept` from there. Keeps it for a rerun.
+    pub(crate) fn piped(kept: &mut Option<ByteBuf>) -> Result<Option<Self>, Error> {
+        if let Some(content) = kept {
+            return Self::new(STDIN.into(), content.to_vec()).map(Some);
+        }
+        let script = Self::read(&STDIN.into(), true)?;
+        *kept = script.as_ref().map(|script| script.content.clone().into());
+        Ok(script)
     }
 
     pub(crate) fn text(&self) -> std::borrow::Cow<'_, str> {

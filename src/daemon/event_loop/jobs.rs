@@ -415,6 +415,7 @@ fn lacks(report: Option<&Report>, is_batch: bool, command: &TaskSpec) -> Option<
     let names_offer = options.serves.as_ref().is_some_and(ServiceSpec::names_offer);
     let needs = [
         (is_batch, Feature::Arrays, "arrays"),
+        (options.whole_array.is_some(), Feature::PartialArrays, "reruns of a part of an array"),
         (command.files.is_some(), Feature::Files, "the files of jobs"),
         (!command.data.is_empty(), Feature::Data, "the data of jobs"),
         (data().any(|data| data.packed), Feature::PackedData, "data with many files"),

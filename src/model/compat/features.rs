@@ -31,6 +31,8 @@ pub(crate) enum Feature {
     Pages,
     /// It can be one of two holders, and follows a job that has two.
     Pairs,
+    /// It tells repeated elements the size of their first array.
+    PartialArrays,
     /// It lets preemptible tasks give way.
     Preemption,
     /// As a home, it ends the services and the waiting jobs of an expelled machine.
@@ -77,6 +79,7 @@ impl Report {
             Feature::Departures
             | Feature::GraceCaps
             | Feature::OfferedPaths
+            | Feature::PartialArrays
             | Feature::Preflight
             | Feature::RegistryLogins => Release::of(&self.software) > Release::V0_2,
             Feature::Pages

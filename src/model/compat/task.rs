@@ -12,6 +12,7 @@ use super::variables::{
     CALLS, DATA_PATHS, LATER, PLAN, PREEMPTIBLE, PROJECT_DIR, REFRESH, RESULTS, SERVES,
     TELL_WRITTEN, USES_STEPS, VENV, option_name,
 };
+use crate::model::array::Indexes;
 use crate::model::cbor;
 use crate::model::image::RegistryLogin;
 use crate::model::pipeline::Plan;
@@ -53,6 +54,10 @@ pub(crate) struct TaskOptions {
     /// The user's login at the registry of the task's image. It is a secret.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) registry_login: Option<RegistryLogin>,
+    /// Set if the job repeats some elements of an array: all indexes of that array. Scripts divide
+    /// their work by the number of elements, so the task's variables describe the whole array.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) whole_array: Option<Indexes>,
     /// The path that the project has on the user's machine, as the job claims.
     #[serde(skip)]
     pub(crate) project_dir: Option<ByteBuf>,

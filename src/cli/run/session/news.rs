@@ -3,6 +3,8 @@
 
 use super::{Session, ranks};
 use crate::api::{JobReason, JobStatus, JobView, messages};
+use crate::cli::stderr;
+use crate::client::history::advice;
 use crate::clock;
 use crate::model::time::{Duration, Instant};
 
@@ -49,6 +51,24 @@ impl Session<'_> {
         let lacks = lacks.filter(|_| matches!(job.cause, Some(JobReason::NotEnforced { .. })));
         let lacks = lacks.map_or_else(String::new, |lacks| format!("; {lacks}"));
         self.message(&format!("job {} runs on {on}{limit}{lacks}", job.id));
+    }
+
+    /// Whether the user is told how a job has ended, because its exit code says too little.
+    pub(super) fn explains_end(&self, job: &JobView) -> bool {
+        matches!(job.state, JobStatus::Rejected | JobStatus::Lost)
+            || (job.state == JobStatus::Cancelled && self.place_shown.is_none())
+            // The exit code does not say on which node.
+            || (job.state == JobStatus::Failed && job.gang.is_some())
+            || job.cause.as_ref().is_some_and(JobReason::is_from_node)
+    }
+
+    /// Names `gpuvine rerun`, except after a foreground command that has failed by itself.
+    pub(super) async fn suggest_rerun(&self, job: &JobView) {
+        if (job.detached || self.explains_end(job))
+            && let Some(hint) = advice::after_failure(job, &self.client).await
+        {
+            stderr::hint(&hint);
+        }
     }
 
     /// When to print why the job waits. `None` if the user knows the reason already.

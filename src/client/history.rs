@@ -1,0 +1,251 @@
+//! The user's own record of how each job was submitted, from which `gpuvine rerun` repeats it.
+//!
+//! The command line that a home keeps would not do. It lacks options and the values of variables,
+//! and another node could choose with it which files and variables leave this machine.
+
+pub(crate) mod advice;
+pub(crate) mod code;
+pub(crate) mod elements;
+pub(crate) mod graph;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::progress::{Progress, TRY_AGAIN};
+use crate::api::{JobView, SubmitAfter};
+use crate::clock;
+use crate::content::hash;
+use crate::model::array::Indexes;
+use crate::model::cbor;
+use crate::model::id::JobId;
+use crate::model::time::{Duration, WallTime};
+
+/// How many submissions stay, and for how long.
+const KEPT_MAX: usize = 10_000;
+const KEPT_FOR: Duration = Duration::from_hours(90 * 24);
+
+/// The shortest time between two searches for old submissions.
+const PRUNED_EVERY: Duration = Duration::from_hours(1);
+
+/// How one job was submitted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Submission {
+    pub(crate) directory: OsString,
+    /// The arguments of `sbatch`, if that has submitted the first job.
+    pub(crate) sbatch: Option<Vec<OsString>>,
+    /// Whole command lines of `gpuvine`. Each overrides those before it.
+    pub(crate) lines: Vec<Vec<OsString>>,
+    /// The value of `--file`.
+    pub(crate) job_file: Option<OsString>,
+    /// The script, if it came from standard input.
+    pub(crate) piped_script: Option<ByteBuf>,
+    /// The URL of `--notify`, which is removed from the command line.
+    pub(crate) notify: Option<String>,
+    /// The variables that were copied from the environment, with the hashes of their values.
+    pub(crate) variables: BTreeMap<String, [u8; 3]>,
+    /// Whether the job read a pipe or a file as its standard input.
+    pub(crate) has_input: bool,
+    /// The jobs of `--after`, by id, because a name may mean another job later.
+    pub(crate) after: Vec<SubmitAfter>,
+    /// The time of `--begin`, which may have been typed as `+2h`.
+    pub(crate) begin: Option<WallTime>,
+    /// What `gpuvine update` can change, as it was at first.
+    pub(crate) name: String,
+    pub(crate) priority: i8,
+    pub(crate) time_limit_secs: Option<u64>,
+    /// When it was submitted, by the clock that gives files their times.
+    pub(crate) at: WallTime,
+    pub(crate) code: code::Fingerprint,
+    /// The id of the job that this one repeats.
+    pub(crate) repeats: Option<String>,
+    /// Set if the job repeats only some elements of an array.
+    pub(crate) part: Option<Part>,
+    /// See [`lock`]. It is held at least until this submission is saved.
+    #[serde(skip)]
+    pub(crate) lock: Option<Arc<File>>,
+}
+
+/// The array of which a job repeats some elements.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Part {
+    /// The indexes of the first array.
+    pub(crate) whole: Indexes,
+    /// The elements that have not succeeded, and that the job does not repeat.
+    pub(crate) left: Vec<u32>,
+}
+
+impl Submission {
+    /// Begins the record of a job that is submitted now. `None` if the directory was removed.
+    pub(crate) fn here() -> Option<Self> {
+        let directory = std::env::current_dir().ok()?.into();
+        Some(Self { directory, at: clock::file_time(), ..Self::default() })
+    }
+
+    /// Notes the present values of the variables that these values of `-e` copy.
+    pub(crate) fn note_variables<'a>(&mut self, words: impl Iterator<Item = &'a OsString>) {
+        for word in words.filter_map(|word| word.to_str()) {
+            match word.split_once('=') {
+                Some((name, _)) => _ = self.variables.remove(name),
+                None => self.variables.extend(value_hash(word).map(|hash| (word.to_owned(), hash))),
+            }
+        }
+    }
+
+    /// The copied variables that have another value now or none, and those that only `new` has.
+    pub(crate) fn changed_variables<'a>(&'a self, new: &'a Self) -> impl Iterator<Item = &'a str> {
+        let changed = self.variables.iter().filter(|(name, old)| value_hash(name) != Some(**old));
+        let added = new.variables.iter().filter(|(name, _)| !self.variables.contains_key(*name));
+        changed.chain(added).map(|(name, _)| name.as_str())
+    }
+
+    /// The job file, if it was temporary or a pipe, or has been removed.
+    pub(crate) fn missing_job_file(&self) -> Option<PathBuf> {
+        let path = Path::new(&self.directory).join(self.job_file.as_ref()?);
+        (!is_lasting_file(&path)).then_some(path)
+    }
+
+    /// Whether elements of its array have failed that the job does not repeat.
+    pub(crate) fn leaves_elements(&self) -> bool {
+        self.part.as_ref().is_some_and(|part| !part.left.is_empty())
+    }
+
+    /// Reads the submission of a job. A file that is damaged, or that another account may have
+    /// written, counts as missing.
+    pub(crate) fn read(job: &str) -> Option<Self> {
+        let mut file = File::open(path_of(job).ok()?).ok()?;
+        if file.metadata().ok()?.uid() != rustix::process::geteuid().as_raw() {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes).ok()?;
+        cbor::decode(&bytes).ok()
+    }
+
+    /// Saves it for the job that the daemon has made of it. A user without a home directory can
+    /// still run jobs, so only a rerun reports a failure.
+    pub(crate) fn save(mut self, job: &JobView, progress: &dyn Progress) {
+        self.name.clone_from(&job.name);
+        self.time_limit_secs = job.details.time_limit_secs.or(self.time_limit_secs);
+        if let (Err(error), Some(old)) = (self.write(&job.id), &self.repeats) {
+            progress.message(&format!(
+                "cannot note in {} that job {old} was repeated, so no jobs follow it: {error}",
+                folder().display()
+            ));
+        }
+        // The next submission tries again.
+        let _ = prune(&folder(), KEPT_MAX);
+        drop(self.lock);
+    }
+
+    fn write(&self, job: &str) -> io::Result<()> {
+        create_folder()?;
+        let path = path_of(job)?;
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        file.write_all(&cbor::encode(self))
+    }
+}
+
+/// Whether standard input is a pipe or a file.
+pub(crate) fn has_input() -> bool {
+    use rustix::fs::FileType;
+    let kind = rustix::fs::fstat(io::stdin()).map(|found| FileType::from_raw_mode(found.st_mode));
+    matches!(kind, Ok(FileType::Fifo | FileType::RegularFile))
+}
+
+/// Waits until no other process repeats a job, so that two of them do not repeat the same one.
+pub(crate) async fn lock() -> io::Result<Arc<File>> {
+    let path = folder().join("lock");
+    let lock = File::options().append(true).create(true).open(&path);
+    let lock = lock
+        .map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))?;
+    while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+        tokio::time::sleep(TRY_AGAIN).await;
+    }
+    Ok(Arc::new(lock))
+}
+
+/// Long enough to notice a change, and too short to identify a password.
+fn value_hash(name: &str) -> Option<[u8; 3]> {
+    hash(std::env::var_os(name)?.as_encoded_bytes()).0.first_chunk().copied()
+}
+
+/// Whether another process would find the same file at a path.
+fn is_lasting_file(path: &Path) -> bool {
+    path.is_file() && !["/dev/stdin", "/dev/fd", "/proc"].iter().any(|it| path.starts_with(it))
+}
+
+fn folder() -> PathBuf {
+    super::state_home().join("gpuvine-history")
+}
+
+fn create_folder() -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder())
+}
+
+/// The id comes from another node, so it is checked before it becomes a path.
+fn path_of(job: &str) -> io::Result<PathBuf> {
+    let id: JobId = job.parse().map_err(|_| io::Error::other("the job has no valid id"))?;
+    Ok(folder().join(id.to_string()))
+}
+
+/// The ids of the jobs that have a file in a folder.
+fn ids_in(folder: &Path) -> impl Iterator<Item = String> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.parse::<JobId>().is_ok())
+}
+
+/// Removes old submissions and all but the latest `most`, unless that was done recently.
+fn prune(folder: &Path, most: usize) -> io::Result<()> {
+    let age = |path: &Path| path.metadata().ok()?.modified().ok()?.elapsed().ok();
+    let mark = folder.join("pruned");
+    if age(&mark).is_some_and(|age| age < PRUNED_EVERY) {
+        return Ok(());
+    }
+    fs::write(mark, "\n")?;
+    let paths = ids_in(folder).map(|id| folder.join(id));
+    let mut files: Vec<_> = paths.map(|path| (age(&path).unwrap_or_default(), path)).collect();
+    files.sort_unstable();
+    for (rank, (age, path)) in files.into_iter().enumerate() {
+        if rank >= most || age > KEPT_FOR {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_latest_submissions_stay() {
+        let id = |days: u64| JobId::from_bits(days).to_string();
+        for (most, expected) in [(9, vec![id(1), id(89)]), (1, vec![id(1)])] {
+            let folder = tempfile::tempdir().unwrap();
+            for days in [1, 89, 91] {
+                let file = File::create(folder.path().join(id(days))).unwrap();
+                let now = file.metadata().unwrap().modified().unwrap();
+                file.set_modified(now - Duration::from_hours(days * 24)).unwrap();
+            }
+            prune(folder.path(), most).unwrap();
+            let mut left: Vec<_> = ids_in(folder.path()).collect();
+            left.sort();
+            assert_eq!(left, expected);
+        }
+    }
+
+    #[test]
+    fn the_id_of_a_job_cannot_name_another_file() {
+        assert!(path_of("../../.netrc").is_err());
+    }
+}

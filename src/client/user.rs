@@ -1,0 +1,16 @@
+//! Who the user of this process is.
+
+use crate::api::client::{Client, ClientError};
+
+/// The name of the user's account on this machine.
+pub(crate) fn account() -> String {
+    let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
+    user.map(|user| user.name).unwrap_or_default()
+}
+
+/// The owner of the user's jobs. The membership of this machine may give them another name than
+/// the account has.
+pub(crate) async fn owner(client: &Client) -> Result<String, ClientError> {
+    let me = client.nodes().await?.into_iter().find(|node| node.me);
+    Ok(me.and_then(|node| node.user).unwrap_or_else(account))
+}
