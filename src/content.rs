@@ -14,6 +14,7 @@ mod chunks;
 mod collect;
 mod copy;
 mod destination;
+pub(crate) mod edits;
 mod fetch;
 mod incoming;
 mod inherit;

@@ -14,6 +14,8 @@ pub(crate) mod compat;
 pub mod contact;
 pub mod control;
 pub mod data;
+#[cfg(feature = "daemon")]
+pub(crate) mod edits;
 pub mod enforced;
 pub mod exit_status;
 pub mod files;
@@ -38,6 +40,8 @@ pub mod notify;
 pub mod outbox;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "the simulator has no files"))]
 pub(crate) mod pipeline;
+#[cfg(feature = "daemon")]
+pub(crate) mod redraws;
 #[doc(hidden)]
 pub mod renewal;
 pub mod replica;

@@ -28,6 +28,7 @@ pub(crate) use self::disk::Presence;
 pub use self::explain::{Explained, ExplainedNode};
 pub(crate) use self::homes::keep_one_of_each;
 pub use self::output::{OutputReader, Wanted};
+pub(crate) use self::revision::Edited;
 pub use self::revision::Revision;
 use super::attach::Position;
 use super::process::Process;
@@ -96,6 +97,8 @@ pub struct Client {
     /// Tells the user what the client is waiting for.
     tell: fn(&str),
     task_key: Option<changes::TaskKey>,
+    /// Whether a tail has only the latest state of each progress bar.
+    skip_redraws: bool,
 }
 
 impl Client {
@@ -108,6 +111,7 @@ impl Client {
             as_admin: false,
             tell: |_| (),
             task_key: None,
+            skip_redraws: false,
         }
     }
 
@@ -358,7 +362,7 @@ impl Client {
     ) -> Result<Attached, ClientError> {
         let mut path = self.jobs_path(&format!("/{}/attach?{}", escape(job), query(next)));
         if let Some(lines) = tail {
-            path.push_str(&format!("&tail={lines}"));
+            path.push_str(&self.tail_query(lines));
         }
         if let Some(from) = input {
             path.push_str(&format!("&stdin={from}"));

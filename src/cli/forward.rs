@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
-pub(super) use self::background::start as in_background;
+pub(super) use self::background::{ended as job_ended, start as in_background};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
@@ -46,7 +46,7 @@ const NOT_OWN: &str =
 pub(crate) struct Args {
     /// The job: its name, number, or the start of its id
     job: String,
-    /// A port on localhost in the job; 9000:8888 makes it port 9000 here
+    /// A port on localhost in the job; 9000:8888 makes the job's port 8888 available as port 9000
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
     ports: Vec<Ports>,
     /// Return at once; the ports are forwarded in the background until the job has ended

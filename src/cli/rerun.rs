@@ -314,7 +314,7 @@ impl Rerun<'_> {
         let Rebuilt { mut job, mut view, .. } = rebuilt;
         let Self { globals, client, printer, .. } = *self;
         super::run::resolve(&mut job, &mut view, client, printer).await?;
-        let edits = Following::of(&job.options, &view)?;
+        let edits = Following::of(&job.options, view.syncs())?;
         let files = job.options.files.clone();
         let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));
         let sender = Sender { client, progress: printer, quiet: view.quiet };

@@ -85,6 +85,13 @@ pub(super) struct View {
 merge_fields!(Args: job file view);
 merge_fields!(View: label port sync no_sync explain quiet);
 
+impl View {
+    /// Whether the job follows edits, if an option says that.
+    pub(super) fn syncs(&self) -> Option<bool> {
+        (self.sync || self.no_sync).then_some(!self.no_sync)
+    }
+}
+
 impl Args {
     /// The record from which `gpuvine rerun` can repeat the job of this command line.
     pub(super) fn submission(&self, line: &[OsString]) -> Option<Box<Submission>> {
@@ -162,7 +169,7 @@ pub(super) async fn run(
         terminal::require("--tty")?;
     }
     resolve(&mut job, &mut view, client, printer).await?;
-    let edits = Following::of(&job.options, &view)?;
+    let edits = Following::of(&job.options, view.syncs())?;
     let (quiet, ports) = (view.quiet, take(&mut view.port));
     let files = job.options.files.clone();
     let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));

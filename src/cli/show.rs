@@ -8,7 +8,7 @@ use super::exit::{Exit, Failure};
 use super::jobs::{nodes, state};
 use super::output::Printer;
 use super::usage;
-use crate::api::client::Client;
+use crate::api::client::{Client, Edited};
 use crate::api::{AttemptView, JobView, Revision, messages};
 use crate::model::id::split_element;
 use crate::model::text::{is_printable, printable};
@@ -16,7 +16,7 @@ use crate::model::text::{is_printable, printable};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine show llama")]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name
+    /// The job: its name, number, or the start of its id
     #[arg(value_name = "JOB")]
     job: String,
 }
@@ -27,6 +27,8 @@ struct Shown {
     #[serde(flatten)]
     job: JobView,
     revision: Option<Revision>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    edited: Option<Edited>,
     /// How well it has used its GPUs, as text for the user.
     #[serde(skip_serializing_if = "Option::is_none")]
     gpu_use: Option<String>,
@@ -42,11 +44,12 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         Ok(Some(revision)) => Some(revision),
         _ => client.revision(whole).await.ok().flatten(),
     };
+    let edited = home.edited(whole).await.ok().flatten();
     let gpu_use = usage::of_long_job(client, &job).await;
-    printer.value(&Shown { job, revision, gpu_use }, |shown| text(shown).join("\n"))
+    printer.value(&Shown { job, revision, edited, gpu_use }, |shown| text(shown).join("\n"))
 }
 
-fn text(Shown { job, revision, gpu_use }: &Shown) -> Vec<String> {
+fn text(Shown { job, revision, edited, gpu_use }: &Shown) -> Vec<String> {
     let line = |name: &str, value: &str| format!("{name:<11}{}", printable(value));
     let some = |name: &str, value: &Option<String>| value.as_ref().map(|value| line(name, value));
     let (verb, state) = match job.details.service {
@@ -100,6 +103,7 @@ fn text(Shown { job, revision, gpu_use }: &Shown) -> Vec<String> {
     lines.extend(some("results", &messages::results(job)));
     lines.extend(messages::notifications(job).iter().map(|told| line("notify", told)));
     lines.extend(some("files", &job.files_removed));
+    lines.extend(some("edited", &edited.as_ref().map(edit_times)));
     lines.extend(revision.iter().flat_map(changes));
     lines
 }
@@ -143,6 +147,13 @@ fn times(started: Option<&str>, ended: Option<&str>) -> String {
     let started = started.map(|at| format!(", from {at}"));
     let ended = ended.map(|at| format!(" to {at}"));
     started.into_iter().chain(ended).collect()
+}
+
+fn edit_times(Edited { first, last }: &Edited) -> String {
+    match first == last {
+        true => format!("the code was changed at {last}, while the job ran"),
+        false => format!("the code was changed while the job ran, from {first} to {last}"),
+    }
 }
 
 /// The git commit, and what was not committed.

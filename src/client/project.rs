@@ -3,10 +3,12 @@
 mod cache;
 pub(super) mod data;
 mod direct_data;
+pub(super) mod editable;
 mod git;
 mod hashes;
 pub(super) mod hub;
 pub(super) mod image;
+pub(crate) mod news;
 pub(super) mod packages;
 mod packs;
 pub(crate) mod revision;

@@ -149,29 +149,13 @@ impl<'a> TaskFiles<'a> {
                 FromFolder::Ready => {}
                 answer => return Err(refusal(answer)),
             }
-            loop {
-                match serve.next(ends).await? {
-                    Request::Contents(contents) => {
-                        if let Err(error) = serve.send(contents, ends).await? {
-                            return Err(FetchError::Refused(error.to_string()));
-                        }
-                    }
-                    Request::Changed(index) => {
-                        let why =
-                            format!("`{}` has changed meanwhile", serve.manifest.shown(index));
-                        return Err(FetchError::Refused(why));
-                    }
-                    Request::Borrowed => return Err(FetchError::Refused("nothing is lent".into())),
-                    Request::Done => return Ok(()),
-                    Request::Failed(why) => return Err(FetchError::Refused(why)),
-                }
-            }
+            give(serve, ends).await
         };
         self.repeat(put).await
     }
 
     /// Connects to the node of the job. Again if the connection is lost or a file has changed.
-    async fn repeat<T>(
+    pub(super) async fn repeat<T>(
         &self,
         talk: impl AsyncFn(&mut Ends) -> Result<T, FetchError>,
     ) -> Result<T, Error> {
@@ -206,6 +190,26 @@ impl<'a> TaskFiles<'a> {
                 return Err(error);
             }
             clock::sleep_until(Some(clock::now() + TRY_AGAIN)).await;
+        }
+    }
+}
+
+/// Sends what the node asks for, until it has all files.
+pub(super) async fn give(serve: &Serve, ends: &mut Ends) -> Result<(), FetchError> {
+    loop {
+        match serve.next(ends).await? {
+            Request::Contents(contents) => {
+                if let Err(error) = serve.send(contents, ends).await? {
+                    return Err(FetchError::Refused(error.to_string()));
+                }
+            }
+            Request::Changed(index) => {
+                let why = format!("`{}` has changed meanwhile", serve.manifest.shown(index));
+                return Err(FetchError::Refused(why));
+            }
+            Request::Borrowed => return Err(FetchError::Refused("nothing is lent".into())),
+            Request::Done => return Ok(()),
+            Request::Failed(why) => return Err(FetchError::Refused(why)),
         }
     }
 }
@@ -247,7 +251,7 @@ pub(crate) fn not_copied(left_out: &LeftOut) -> impl Iterator<Item = String> {
 /// What has arrived, for the user.
 pub(crate) fn received(receipt: &Receipt) -> String {
     let received = format!("received {}, {}", files_of(receipt.files), size(receipt.bytes));
-    let deleted = format!("deleted {} as the job has", files_of(receipt.deleted));
+    let deleted = format!("deleted {} that the job has deleted", files_of(receipt.deleted));
     let done = match (receipt.files, receipt.deleted) {
         (0, 0) if receipt.open == 0 => "nothing to copy: all files are here".into(),
         (_, 0) => received,

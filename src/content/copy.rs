@@ -400,7 +400,7 @@ fn copied(manifest: &Manifest) -> Vec<Option<Copied>> {
 }
 
 /// The content and the permissions of the copy of a file.
-fn copied_as(kind: &Kind) -> Option<Copied> {
+pub(super) fn copied_as(kind: &Kind) -> Option<Copied> {
     let Kind::File { hash, executable, private, .. } = kind else { return None };
     let mode = if *executable { 0o755 } else { 0o644 };
     Some((*hash, if *private { mode & 0o700 } else { mode }))

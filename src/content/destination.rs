@@ -31,7 +31,7 @@ use self::aliases::Aliases;
 pub(crate) use self::guard::{Guard, Kept};
 use self::own::Own;
 use super::collect::WhileWanted;
-use super::fetch::{FetchError, manifest, receive_all, while_wanted};
+use super::fetch::{FetchError, manifest, receive_all, tell_end, while_wanted};
 use super::hash_file;
 use super::incoming::{Incoming, Target};
 use super::private_folders::PrivateFolders;
@@ -178,16 +178,7 @@ impl Destination {
         disk: &Lane,
     ) -> Result<(), FetchError> {
         let fetched = self.fetch_all(hash, ends, disk).await;
-        let last = match &fetched {
-            Ok(()) => ToSource::Done,
-            Err(FetchError::Stream(_) | FetchError::Refused(_) | FetchError::Unreadable(_)) => {
-                return fetched;
-            }
-            Err(FetchError::Changed(index, _)) => ToSource::Changed(*index),
-            Err(error) => ToSource::Failed { why: error.to_string() },
-        };
-        // If it is gone, it does not need the answer.
-        let _ = ends.1.message(&last).await;
+        tell_end(fetched.as_ref().err(), ends).await;
         fetched
     }
 
@@ -430,7 +421,7 @@ fn check_room(bytes: u64, room: u64) -> io::Result<()> {
         return Ok(());
     }
     let [bytes, room] = [bytes, room].map(|it| ByteSize(it).display().si());
-    let why = format!("{bytes} do not fit: the disk has room for only {room}");
+    let why = format!("{bytes} do not fit: the disk has only {room} free");
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 

@@ -223,6 +223,18 @@ pub(super) async fn receive_all<T: Target>(
     Ok(())
 }
 
+/// Tells the other end how such a transfer has ended, unless it knows that.
+pub(super) async fn tell_end(error: Option<&FetchError>, ends: &mut Ends) {
+    let last = match error {
+        None => ToSource::Done,
+        Some(FetchError::Stream(_) | FetchError::Refused(_) | FetchError::Unreadable(_)) => return,
+        Some(FetchError::Changed(index, _)) => ToSource::Changed(*index),
+        Some(error) => ToSource::Failed { why: error.to_string() },
+    };
+    // If it is gone, it does not need the answer.
+    let _ = ends.1.message(&last).await;
+}
+
 /// Receives the contents that were asked for, which have so many bytes. `incoming` is kept if the
 /// connection is lost.
 async fn receive<T: Target>(

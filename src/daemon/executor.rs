@@ -8,6 +8,7 @@ mod access;
 mod accompany;
 mod change;
 pub(super) mod disk_watch;
+mod edits;
 mod folder;
 pub(super) mod gate;
 pub(super) mod gpu_watch;
@@ -325,7 +326,7 @@ impl Executor {
 
     /// A home asks for a task whose outcome is not kept any more.
     async fn report_given_up(&self, task: TaskId, (mut reader, mut writer): Ends) -> Served {
-        let why = "its outcome was kept for its home for as long as there was room".to_owned();
+        let why = "its outcome was kept for its home for as long as there was space".to_owned();
         let ended = ToHome::Ended { outcome: Outcome::Lost { why }, at: clock::wall() };
         writer.message(&ended).await?;
         // Orders for the task may come before the acknowledgement.

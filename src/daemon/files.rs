@@ -166,18 +166,25 @@ impl Files {
                 let first = ToSource::ForTask(task);
                 let sent = self.manifest(first, files.manifest, home, home_name, starting).await?;
                 let mut manifest =
-                    self.with_inputs((files, sent), (places, sharing), owner).await?;
+                    self.with_inputs((files, Arc::clone(&sent)), (places, sharing), owner).await?;
                 data::make_places(&mut manifest, places)?;
                 let carried = self.carried(&mut earlier, home, home_name, starting).await?;
                 if !manifest.has_folder(&files.folder) {
-                    return Err(refuse("the folder to start in is not one of its files", false));
+                    return Err(refuse("the directory to start in is not one of its files", false));
                 }
                 if manifest.bytes() >= SLOW_BYTES {
                     starting.tell("copying the files of the job".into());
                 }
+                let has_results =
+                    carried.is_some() || owner.inherited.changes != Manifest::default();
                 let name = task.to_string();
                 match self.store.copy(files, manifest, carried, name, owner.clone()).await {
-                    Ok(project) => return Ok(project),
+                    Ok(mut project) => {
+                        if has_results {
+                            content::edits::note_sent(&mut project.copies, &sent);
+                        }
+                        return Ok(project);
+                    }
                     Err(CopyError::Missing { path, is_carried: false }) if home == self.me => {
                         let why =
                             format!("`{path}` is damaged on {home_name}: submit the job again");

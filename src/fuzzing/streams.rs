@@ -24,6 +24,7 @@ use crate::core::mesh::message::Message;
 use crate::daemon::ToStage;
 use crate::model::access::{ToTask, ToUser};
 use crate::model::cbor;
+use crate::model::edits::{EditAnswer, EditRequest};
 use crate::model::folder::{FromFolder, ToFolder};
 use crate::model::grant::Grant;
 use crate::model::limits::{LINK_FRAME_MAX, PRESENCE_MAX};
@@ -85,6 +86,8 @@ pub(super) fn ends(parts: &[Part]) -> Ends {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Reader {
     Attached,
+    Edits,
+    EditsClient,
     Executor,
     Fetcher,
     Folder,
@@ -173,6 +176,8 @@ pub(super) fn run(input: &[u8]) -> bool {
     block_on(async {
         match reader {
             Reader::Attached => read_as_attached(&parts),
+            Reader::Edits => read::<EditRequest>(&parts, drop).await,
+            Reader::EditsClient => read::<EditAnswer>(&parts, drop).await,
             Reader::Executor => read_as_executor(&parts).await,
             Reader::Fetcher => read::<ToFetcher>(&parts, drop).await,
             Reader::Folder => read::<ToFolder>(&parts, drop).await,
@@ -314,7 +319,17 @@ fn file_seeds() -> Vec<Vec<u8>> {
         {"Listed": {"entries": [entry], "is_cut": false}}, {"Reading": 4}, {"Written": ["a"]},
         {"Found": {"manifest": hash, "left_out": [["a", "a link"]]}},
     ]);
+    let to_editor = json!([
+        {"DescribeProject": {"tag": 5}}, {"ApplyEdits": {"manifest": hash, "bytes_max": 9}},
+    ]);
+    let from_editor = json!([
+        {"Common": [["a", {"File": [hash, 420]}], ["b", "Folder"]]}, "Ready",
+        {"Project": {"tag": 5, "root": "/a", "start": "", "results": ["runs"], "places": ["d"]}},
+        {"Applied": {"tags": [5, 6], "written": 1, "bytes": 2, "deleted": 0, "skipped": []}},
+    ]);
     [
+        streams::<EditRequest>(Reader::Edits, &to_editor),
+        streams::<EditAnswer>(Reader::EditsClient, &from_editor),
         streams::<ToSource>(Reader::Source, &to_source),
         streams::<ToStage>(Reader::Stage, &to_stage),
         streams::<ToFetcher>(Reader::Fetcher, &to_fetcher),

@@ -1,4 +1,4 @@
-"""Measures the way of a result to the next step, an array in this repository, and an idle node."""
+"""Measures the way of a result to the next step, an array, edits, and an idle node."""
 
 import shutil
 import statistics
@@ -8,12 +8,22 @@ import tempfile
 import time
 from pathlib import Path
 
+import psutil
 from mesh import LAPTOP, Mesh
 
 ROUNDS = 3
 ELEMENTS = 3000
 WRITE = "mkdir -p work; head -c 1000000000 /dev/urandom >work/big; sync work/big; date +%s.%N"
 MANY_FILES = "for d in $(seq 1000); do mkdir $d; (cd $d; seq 1000 | xargs touch); done"
+# Prints how long ago the time in each new version of a file was taken.
+READ_EDITS = """
+import time
+for number in range(22):
+    while (words := open("edited").read().split())[:1] != [str(number)]:
+        time.sleep(0.002)
+    print(f"edit {number}:", time.time() - float(words[1]), flush=True)
+time.sleep(1000)
+"""
 
 
 def timed(work):
@@ -60,12 +70,40 @@ def idle(mesh):
     )
 
 
+def edits(mesh):
+    """From the saving of one of 5,000 files until a job reads it; `rsync -a` between two folders.
+    Then the processor time of watching, over a minute."""
+    folder, copy = (Path(tempfile.mkdtemp(dir=mesh.root)) for _ in range(2))
+    for number in range(5000):
+        (folder / str(number // 20)).mkdir(exist_ok=True)
+        (folder / str(number // 20) / f"{number}.py").write_text(f"x = {number}\n" * 400)
+    (folder / "edited").touch()
+    job = mesh.gpuvine("run", "--sync", "--", "python3", "-c", READ_EDITS, folder=folder)
+    rsync, baseline = ["rsync", "-a", f"{folder}/", copy], []
+    for number in range(22):
+        (folder / "edited").write_text(f"{number} {time.time()}")
+        job.until_printed(f"edit {number}:")
+        baseline.append(timed(lambda: subprocess.run(rsync, check=True)))
+    # The first two edits have waited for the start of the job and of the watcher.
+    own = [float(line.split()[2]) for line in job.stdout.splitlines()[2:]]
+    medians = statistics.median(own), statistics.median(baseline[2:])
+    print(f"edits: {medians[0]:.3f} s, at most {max(own):.3f} s; baseline {medians[1]:.3f} s")
+    processes = {name: mesh.daemon(name) for name in ("laptop", "alpha")}
+    processes["command"] = psutil.Process(job.popen.pid)
+    for process in processes.values():
+        process.cpu_percent()
+    time.sleep(60)
+    print("watching, % of a core:", {name: it.cpu_percent() for name, it in processes.items()})
+
+
 def main(names):
     with Mesh.temporary(prints_logs=False) as mesh:
         mesh.add("alpha", "--gpus", "sim:8xA100-80G")
         mesh.add("laptop", *LAPTOP)
         if "idle" in names:
             idle(mesh)
+        if "edits" in names:
+            edits(mesh)
         for work in [it for it in (array, step) if it.__name__ in names]:
             own, baseline = zip(*(work(mesh) for _ in range(ROUNDS)))
             rounds = ", ".join(f"{it:.2f}" for it in own)

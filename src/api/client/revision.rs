@@ -1,4 +1,4 @@
-//! The git commits of jobs' projects.
+//! The git commits of jobs' projects, and the times of later edits.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -21,7 +21,26 @@ pub struct Revision {
     pub untracked: Vec<String>,
 }
 
+/// `PUT` and `GET /v1/jobs/{job}/edited`: when `gpuvine sync` has changed the code of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Edited {
+    /// The time of the first edit, such as `2027-01-01T12:00:00Z`.
+    pub(crate) first: String,
+    /// The time of the last edit.
+    pub(crate) last: String,
+}
+
 impl Client {
+    pub(crate) async fn keep_edited(&self, job: &str, edited: &Edited) -> Result<(), ClientError> {
+        let body = serde_json::to_vec(edited).map_err(lost)?;
+        let path = self.jobs_path(&format!("/{}/edited", escape(job)));
+        self.exchange(Method::PUT, &path, body.into()).await
+    }
+
+    pub(crate) async fn edited(&self, job: &str) -> Result<Option<Edited>, ClientError> {
+        self.get(&self.jobs_path(&format!("/{}/edited", escape(job)))).await
+    }
+
     /// Keeps the revision with a job of this node.
     ///
     /// # Errors

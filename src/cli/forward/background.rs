@@ -69,7 +69,11 @@ pub(super) async fn serve(
 }
 
 /// Waits until a job has ended, or its daemon is gone for good.
-async fn ended(job: &str, globals: &Globals, client: &Client) -> Result<Exit, Failure> {
+pub(in crate::cli) async fn ended(
+    job: &str,
+    globals: &Globals,
+    client: &Client,
+) -> Result<Exit, Failure> {
     let (folder, mut answered) = (globals.own_folder(client)?, clock::now());
     loop {
         match client.at_home(job, async |home, job| home.wait(job).await).await {

@@ -57,7 +57,36 @@ fn version(path: &[u8], Stamp { size, inode, modified, changed }: &Stamp) -> Ver
 /// The manifest of a project. `root` is its folder.
 pub(in crate::client) fn hashed(root: &Path, scan: Scan) -> Result<Manifest, Error> {
     let (cache, known) = remembered(root, &scan);
-    let contents = map_parallel(&scan.found, |(), _, found| content(root, found, &known))?;
+    let (manifest, fresh, is_new) = read(root, scan, &known)?;
+    if let Some(cache) = cache.filter(|_| is_new) {
+        // Only the next time takes longer if this fails.
+        let _ = remember(&cache, fresh.as_flattened().as_flattened());
+    }
+    Ok(manifest)
+}
+
+/// The hashes of a project that one process reads again and again.
+pub(in crate::client) struct Hashes(Known);
+
+impl Hashes {
+    pub(in crate::client) fn of(root: &Path) -> Self {
+        Self(known(cache(root).as_deref()))
+    }
+
+    pub(super) fn manifest(&mut self, root: &Path, scan: Scan) -> Result<Manifest, Error> {
+        let (manifest, fresh, _) = read(root, scan, &self.0)?;
+        self.0 = fresh.into_iter().map(|[version, hash]| (version, FileHash(hash))).collect();
+        Ok(manifest)
+    }
+}
+
+/// The manifest, the versions and hashes that may be remembered, and whether one of those is new.
+fn read(
+    root: &Path,
+    scan: Scan,
+    known: &Known,
+) -> Result<(Manifest, Vec<[Version; 2]>, bool), Error> {
+    let contents = map_parallel(&scan.found, |(), _, found| content(root, found, known))?;
     let (mut fresh, mut is_new) = (Vec::new(), false);
     let mut manifest = Manifest::default();
     for (Found { path, what, modified }, content) in scan.found.into_iter().zip(contents) {
@@ -73,11 +102,7 @@ pub(in crate::client) fn hashed(root: &Path, scan: Scan) -> Result<Manifest, Err
         };
         manifest.entries.push(Entry { path: path.into(), kind, modified });
     }
-    if let Some(cache) = cache.filter(|_| is_new) {
-        // Only the next time takes longer if this fails.
-        let _ = remember(&cache, fresh.as_flattened().as_flattened());
-    }
-    Ok(manifest)
+    Ok((manifest, fresh, is_new))
 }
 
 /// What is in a file.

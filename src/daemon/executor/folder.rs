@@ -11,8 +11,9 @@ use tokio::time::timeout;
 use super::Caller;
 use super::kept::unnamed_files;
 use super::local_tasks::LocalTask;
-use super::{Executor, FIRST_MESSAGE_WITHIN, Served};
+use super::{Executor, FIRST_MESSAGE_WITHIN, Served, edits};
 use crate::clock;
+use crate::content::edits::note_returned;
 use crate::content::{
     self, Checksums, CollectError, Destination, Request, Selection, Serve, Source, Writers,
     while_wanted,
@@ -22,6 +23,7 @@ use crate::daemon::files::{FolderLanes, ToStage};
 use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
 use crate::model::compat::folder_id::FolderId;
+use crate::model::edits::EditRequest;
 use crate::model::files::{FileHash, split};
 use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
@@ -33,7 +35,7 @@ use crate::model::task::Outcome;
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::model::transfer::ToSource;
-use crate::runtime::{Keeping, WorkFolder};
+use crate::runtime::{Copies, Keeping, WorkFolder};
 use crate::wire::stream::{Ends, StreamError, TaskStream, Writer, split as split_stream};
 
 /// How often a client hears how much is left to read. It gives up after a minute of silence.
@@ -51,6 +53,14 @@ type Refused = String;
 enum First {
     Files(ToSource),
     Stage(ToStage),
+}
+
+/// What a client asks of a folder.
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum Asked {
+    Files(ToFolder),
+    Edits(EditRequest),
 }
 
 /// The folder of a task or of a shared path.
@@ -100,6 +110,14 @@ impl Executor {
         let answered = match self.folder((from, caller.user.as_deref()), of).await? {
             Ok(Opened { folder, owner, ended, keeping }) => {
                 let lanes = self.launcher.job_files.folders.of(from, &owner);
+                let request = match request {
+                    Asked::Files(request) => request,
+                    Asked::Edits(request) => {
+                        let is_task = matches!(FolderId::read(of.task), FolderId::Task(_));
+                        let running = folder.filter(|_| is_task && ended.is_none());
+                        return edits::serve(request, (running, keeping), ends, &lanes.files).await;
+                    }
+                };
                 match request {
                     ToFolder::List(path) => list_folder(folder, &path, &lanes.files).await?,
                     ToFolder::Get(wanted) => {
@@ -244,7 +262,7 @@ async fn take_files(
     let (top, name) = match open_below(&folder.top.folder, &path) {
         Ok(inside) => (Ok(inside), None),
         Err(_) if to.ends_with(b"/") => {
-            return Ok(Err(format!("there is no folder `{}`", printable_bytes(&path))));
+            return Ok(Err(format!("there is no directory `{}`", printable_bytes(&path))));
         }
         Err(_) => (open_below(&folder.top.folder, split(&path).0), Some(split(&path).1.to_vec())),
     };
@@ -297,6 +315,11 @@ fn prepare(
         true => Writers::Running { takes_idle: false },
         false => writers(ended.as_ref(), &folder, wanted),
     };
+    // An edit that is not in the list would be taken for a result.
+    let no_edits = folder.copies.as_ref().and_then(|_| Copies::pause_edits(&folder.path));
+    if no_edits.is_some() {
+        folder.copies = Copies::load(&folder.path).map_err(|error| error.to_string())?;
+    }
     // A lost task may have been between deleting a file and writing it again.
     let tells_removed =
         wanted.changed && path.is_empty() && !matches!(writers, Writers::Lost { .. });
@@ -315,6 +338,7 @@ fn prepare(
     };
     let explain = |error: CollectError| error.to_string();
     let mut found = source.find(selection).map_err(explain)?;
+    drop(no_edits);
     if found.bytes > wanted.bytes_max {
         let [all, disk] = [found.bytes, wanted.bytes_max].map(|it| ByteSize(it).display().si());
         return Err(format!("the files have {all}, but the disk for them has only {disk}"));
@@ -344,6 +368,9 @@ fn prepare(
         found.replaced = Some(folder.replaced(&manifest));
         if ended.is_none() {
             folder.note_served(&manifest);
+        }
+        if ended.is_none() && reader == Reader::OfTask {
+            note_returned(&folder.path, &manifest);
         }
     }
     let (hash, serve) = source.serve(found, manifest, disk);
@@ -427,7 +454,7 @@ fn listed(name: &[u8], about: &Stat) -> Listed {
 }
 
 fn outside(path: &[u8]) -> Refused {
-    format!("`{}` is not in the folder of the job", printable_bytes(path))
+    format!("`{}` is not in the directory of the job", printable_bytes(path))
 }
 
 #[cfg(test)]

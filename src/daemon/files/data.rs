@@ -155,7 +155,7 @@ fn or_elsewhere(refusal: Refusal) -> Refusal {
 
 /// Where a task finds one folder with data among its files.
 pub(crate) struct DataPlace {
-    pub(super) at: ByteBuf,
+    pub(crate) at: ByteBuf,
     /// Set if it is a link, and not a folder on which the data is mounted.
     link: Option<ByteBuf>,
 }

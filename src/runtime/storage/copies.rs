@@ -8,7 +8,10 @@
 //! If a task has changed a link or the file behind it, both stay: a link in the results of a job
 //! travels as its file.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+mod edits;
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -23,6 +26,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use self::edits::Edits;
+pub(crate) use self::edits::Placed;
+use self::survey::Survey;
 use super::spare_copies::{Collecting, Spare};
 use super::task_folders::{START, WORK, remove};
 use super::task_state::{open_read, save};
@@ -30,7 +36,7 @@ use crate::clock;
 use crate::fs::below::{Top, open_below};
 use crate::fs::stamp::{SECOND, Stamp};
 use crate::model::cbor;
-use crate::model::files::{FileHash, is_in_or_at, join, split};
+use crate::model::files::{FileHash, is_in_or_at, split};
 use crate::model::folder::resolve;
 
 /// Where the copies are, in the private folder of the task.
@@ -148,6 +154,8 @@ pub(crate) struct Copies {
     /// The place that stands for the user's virtual environment. Nothing in it is a result.
     #[serde(default)]
     pub(crate) environment: Option<ByteBuf>,
+    #[serde(default)]
+    pub(crate) edits: Edits,
 }
 
 impl Project {
@@ -202,6 +210,10 @@ impl Copies {
 
     /// What the job was given at this path.
     pub(super) fn content_at(&self, path: &ByteBuf) -> Option<FileHash> {
+        // It may have got the edit or not, so no file of the user is replaced.
+        if self.edits.pending.contains_key(path) {
+            return None;
+        }
         self.replaced_before.get(path).copied().or_else(|| {
             let copied = self.spare.as_ref()?.copied.get(self.index(path)?)?;
             Some(copied.map_or(NO_FILE, |(content, _)| content))
@@ -217,9 +229,9 @@ impl Copies {
             None if self.numbered => found.st_mtime == self.time && number == index as i64,
             None => found.st_mtime == self.time && number < NUMBERS,
         };
-        has_its_time
-            && self.entries.get(index).is_some_and(|(_, inode)| *inode == found.st_ino)
-            && self.made.is_none_or(|made| changed <= made)
+        let Some((path, inode)) = self.entries.get(index) else { return false };
+        let made = self.edits.written.get(path).copied().or(self.made);
+        has_its_time && *inode == found.st_ino && made.is_none_or(|made| changed <= made)
     }
 
     /// The paths that the job has deleted, of those that are `asked`. A file that has become a
@@ -247,56 +259,6 @@ impl Copies {
         removed
     }
 
-    /// Looks at what an ended task has left in a folder. A task can create any number of folders,
-    /// so only those above the present one are in memory.
-    fn survey(&self, project: &Top, folder: &[u8], depth: usize, survey: &mut Survey) {
-        let Ok(open) = open_below(&project.folder, folder) else { return };
-        for entry in Dir::read_from(&open).into_iter().flatten().flatten() {
-            let name = entry.file_name().to_bytes();
-            if matches!(name, b"." | b"..") {
-                continue;
-            }
-            let path = join(folder, name);
-            if let Some(index) = self.index(&path)
-                && (entry.file_type() == FileType::Directory)
-                    == (self.given.get(index) == Some(&Given::Folder))
-            {
-                survey.present.insert(index);
-            }
-            if entry.file_type() == FileType::RegularFile {
-                // The log of SQLite is of no use without its database.
-                survey
-                    .linked
-                    .extend(path.strip_suffix(b"-wal").filter(|it| self.has(it)).map(Vec::from));
-                continue;
-            }
-            let about = statat(&open, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
-            let Ok(about) = about else { continue };
-            if is_folder(&about) {
-                if depth < DEPTH_MAX {
-                    self.survey(project, &path, depth + 1, survey);
-                }
-            } else if let Some((file, found)) = project.linked_file(&path) {
-                match (self.has_unchanged(&path, &about), self.has_unchanged(&file, &found)) {
-                    (true, false) => _ = survey.linked.insert(path),
-                    (false, true) => _ = survey.linked.insert(file),
-                    _ => {}
-                }
-            }
-        }
-    }
-}
-
-/// See [`Copies::survey`].
-#[derive(Default)]
-struct Survey {
-    /// The unchanged links to files that were changed, and the unchanged files behind other links.
-    linked: BTreeSet<Vec<u8>>,
-    /// The indexes of the entries that are still there.
-    present: HashSet<usize>,
-}
-
-impl Copies {
     /// Removes the unchanged copies from a folder, or keeps them for the next task, and removes the
     /// folders that are empty then. Not those that are `linked`.
     ///
@@ -428,6 +390,7 @@ pub(crate) fn removed(
 /// Removes the copies that an ended task has not changed, and the folders that are empty then.
 /// Symbolic links that the task has put in the place of folders are not followed.
 pub(crate) fn remove_unchanged(folder: &Path) -> io::Result<()> {
+    let _no_edits = Copies::pause_edits(folder);
     let Some(copies) = Copies::load(folder)? else { return Ok(()) };
     let is_first_try = folder.join(COPIES).exists();
     let work = open_below(&File::open(folder)?.into(), WORK.as_bytes())?;
@@ -481,7 +444,7 @@ pub(super) fn remove_below(folder: &OwnedFd, name: &[u8]) {
 }
 
 /// Removes what Python has compiled in a folder. It would keep the folders of most jobs.
-fn remove_bytecode(folder: &OwnedFd) -> io::Result<()> {
+pub(crate) fn remove_bytecode(folder: &OwnedFd) -> io::Result<()> {
     let compiled = open_below(folder, BYTECODE.as_bytes())?;
     for entry in Dir::read_from(&compiled)? {
         let entry = entry?;

@@ -1,13 +1,14 @@
 //! What the receiver of a task's results has to know about other versions of those files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::io::ErrorKind::{NotADirectory, NotFound};
 
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, statat};
 use serde_bytes::ByteBuf;
 
-use super::copies::{REPLACED, Replaced, load_if_there};
+use super::copies::{Placed, REPLACED, Replaced, load_if_there};
 use super::task_state::save;
 use super::work_folder::WorkFolder;
 use crate::fs::below::open_below;
@@ -54,9 +55,21 @@ impl WorkFolder {
         }
     }
 
-    /// Those of them that the task has deleted since.
+    /// An edit has replaced these files, so their removal after the task's end is no deletion.
+    pub(crate) fn forget_served(&self, placed: &Placed) -> io::Result<()> {
+        let _alone = NOTING.lock();
+        let mut served = self.served();
+        let before = served.len();
+        served.retain(|path| !placed.contains_key(path));
+        if served.len() == before { Ok(()) } else { save(&self.path.join(SERVED), &served) }
+    }
+
+    /// The served results that the task has deleted since.
     pub(crate) fn withdrawn(&self) -> impl Iterator<Item = ByteBuf> {
         self.served().into_iter().filter(|path| {
+            if self.copies.as_ref().is_some_and(|copies| copies.has(path)) {
+                return false;
+            }
             let (above, name) = split(path);
             open_below(&self.top.folder, above)
                 .and_then(|above| Ok(statat(above, name, AtFlags::SYMLINK_NOFOLLOW)?))

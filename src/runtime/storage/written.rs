@@ -27,7 +27,8 @@ const NAMED_MAX: usize = 5;
 const SEEN_MAX: usize = 1_000_000;
 
 /// The caches that tools write into a project.
-const TOOL_CACHES: [&[u8]; 4] = [b"__pycache__", b".mypy_cache", b".pytest_cache", b".ruff_cache"];
+const TOOL_CACHES: [&[u8]; 5] =
+    [b"__pycache__", b".ipynb_checkpoints", b".mypy_cache", b".pytest_cache", b".ruff_cache"];
 
 /// How the files with the outcomes of Python calls begin. The Python package fetches them itself.
 const CALL_OUTCOME: &[u8] = b".call-result-";
@@ -142,8 +143,8 @@ impl WrittenFiles<'_> {
         };
         let (all, also) = if *has_out { (" --all", " also") } else { ("", "") };
         Some(format!(
-            "the job has written {}{more} on its node; to get that: gpuvine pull {job}{all} (or \
-             next time{also}: {options})",
+            "the job has written {}{more} on its node; to get the files: gpuvine pull {job}{all} \
+             (or next time{also}: {options})",
             names.join(", "),
         ))
     }

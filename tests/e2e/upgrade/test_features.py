@@ -168,3 +168,18 @@ def test_an_admin_hears_what_an_older_daemon_does_not_enforce(lab):
     job = lab.run("laptop", "submit", "--no-upload", "--hold", "true").strip()
     until("the server has it", lambda: lab.view("laptop", "show", job)["home"] == OLD, PATIENCE)
     assert f"gpuvine cancel {job}" in told("expel", "laptop")
+
+
+def test_edits_reach_a_job_on_a_new_node_and_name_an_old_one(pair):
+    script = 'until [ -e "$0/go" ]; do sleep 0.1; done; cat input'
+    job = pair.submit(script)
+    until("the job runs", lambda: pair.lab.view(NEW, "show", job)["state"] == "running", PATIENCE)
+    (pair.project / "input").write_text("edited\n")
+    sync = pair.lab.on(NEW, "sync", job, folder=pair.project)
+    code = sync.wait()
+    (pair.lab.witness / "go").touch()
+    if pair.executor == NEW:
+        assert (code, pair.output(job)) == (0, "edited\n"), sync
+    else:
+        assert (code, pair.output(job)) == (1, f"{pair.token}\n"), sync
+        assert f"edits need gpuvine 0.3, but {OLD} has" in sync.stderr

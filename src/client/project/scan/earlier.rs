@@ -89,6 +89,11 @@ impl Earlier {
         self.specific.has(path)
     }
 
+    /// Whether a path that git does not ignore belongs to the code, and not to the results.
+    pub(in crate::client) fn is_code(&self, path: &[u8]) -> bool {
+        !self.is_result(path) || is_script(path)
+    }
+
     pub(super) fn names(&self, path: &[u8]) -> bool {
         self.all.names(path)
     }
@@ -101,8 +106,7 @@ impl Earlier {
 
     /// Removes the earlier results from a scan if they are not sent.
     pub(super) fn choose(&self, root: &Path, scan: &mut Scan, are_too_many: bool) {
-        let is_earlier =
-            |path: &[u8]| scan.ignored.contains(path) || self.is_result(path) && !is_script(path);
+        let is_earlier = |path: &[u8]| scan.ignored.contains(path) || !self.is_code(path);
         let earlier = scan.found.iter().filter(|found| is_earlier(&found.path));
         let sizes = earlier.filter_map(|found| Some((&found.path, found.stamp()?.size)));
         let bytes = sizes.clone().map(|(_, size)| size).sum();

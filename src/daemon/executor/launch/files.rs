@@ -49,6 +49,10 @@ impl Launcher {
         let copied = self.job_files.prepare(files, (&places, &sharing), home, &owner, starting);
         let mut project = Box::pin(copied).await?;
         project.seen_at.clone_from(root);
+        let edits = &mut project.copies.edits;
+        edits.root = Some(root.clone());
+        edits.data = places.iter().map(|place| place.at.clone()).collect();
+        edits.tag = rand::random();
         project.copies.shared =
             shared.iter().map(|it| it.path.clone().into_bytes().into()).collect();
         project.copies.environment =

@@ -7,6 +7,7 @@ use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limi
 use crate::api::admin::{Continued, Lost};
 use crate::api::admin::{ReservationChange, Reservations};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
+use crate::api::client::Edited;
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
 use crate::api::events::{Events, EventsQuery};
@@ -77,6 +78,10 @@ fn jobs() -> Vec<Route> {
         post("/v1/jobs/{job}/release", "Let a held job start").gives::<JobView>(),
         post("/v1/jobs/{job}/requeue", "Start a running job again").gives::<JobView>(),
         post("/v1/jobs/{job}/update", "Change a job").takes::<JobChange>().gives::<JobView>(),
+        get("/v1/jobs/{job}/edited", "When edits have changed a job's code, or null").gives_json(),
+        Route::new(Put, "/v1/jobs/{job}/edited", "Record when edits have changed a job's code")
+            .takes::<Edited>()
+            .gives_json(),
         get("/v1/jobs/{job}/revision", "The git commit of a job, or null").gives_json(),
         Route::new(Put, "/v1/jobs/{job}/revision", "Keep a git commit with a job")
             .takes::<Revision>()
@@ -97,10 +102,11 @@ fn streams() -> Vec<Route> {
         get("/v1/jobs/{job}/logs", "Read the output of a job")
             .with::<u64>(&offsets)
             .with::<u64>(&["attempt", "last"])
-            .with::<bool>(&["follow"])
+            .with::<bool>(&["follow", "skip_redraws"])
             .with::<String>(&["stream", "since"]),
         post("/v1/jobs/{job}/attach", "Attach to a job")
             .with::<u64>(&offsets)
+            .with::<bool>(&["skip_redraws"])
             .with::<u64>(&["stdin"]),
         post("/v1/jobs/{job}/access", "Connect to a port or a new process in a job")
             .with::<u16>(&["port"]),

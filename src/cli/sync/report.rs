@@ -1,0 +1,166 @@
+//! Tells the user what has become of their edits. While they watch, each problem is told once.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::cli::exit::{Exit, Failure};
+use crate::cli::output::Printer;
+use crate::cli::show::quoted;
+use crate::client::Error;
+use crate::client::edits::{Synced, Syncer};
+use crate::client::progress::size;
+use crate::client::task_files::files_of;
+use crate::model::edits::Skipped;
+use crate::model::text::printable_bytes;
+use crate::model::time::Duration;
+
+/// Most files that one round names.
+const NAMED_MAX: usize = 10;
+
+/// After this time, the user should know that the job may lack an edit.
+const SLOW: Duration = Duration::from_secs(10);
+
+pub(super) struct Report<'a> {
+    printer: &'a Printer,
+    /// Whether the job has the terminal, so that only warnings are printed.
+    quiet: bool,
+    /// The files of the last round that the user was warned of.
+    warned: BTreeSet<Vec<u8>>,
+    /// How many rounds in a row have failed.
+    failures: u64,
+    /// Whether the user was told that edits do not arrive.
+    is_interrupted: bool,
+}
+
+impl<'a> Report<'a> {
+    pub(super) const fn new(printer: &'a Printer, quiet: bool) -> Self {
+        Self { printer, quiet, warned: BTreeSet::new(), failures: 0, is_interrupted: false }
+    }
+
+    /// Waits for a round, and says so if that takes long.
+    pub(super) async fn unless_slow<T>(
+        &mut self,
+        job: &str,
+        mut round: impl Future<Output = T> + Unpin,
+    ) -> T {
+        if let Ok(done) = timeout(SLOW, &mut round).await {
+            return done;
+        }
+        if !std::mem::replace(&mut self.is_interrupted, true) {
+            self.printer.message(&format!("edits for job {job} are delayed; still trying"));
+        }
+        round.await
+    }
+
+    /// A single failure is usual: the job has just ended, or a file was saved during its transfer.
+    pub(super) fn failure(&mut self, mut failure: Error, job: &str) {
+        self.failures += 1;
+        if self.failures == 2 {
+            self.is_interrupted = true;
+            let why = &failure.error.message;
+            failure.error.message = format!("your edits do not reach job {job}: {why}");
+            self.printer.error(&failure.into());
+        }
+    }
+
+    /// Reports one of many rounds.
+    pub(super) fn round(&mut self, mut synced: Synced, syncer: &Syncer, job: &str) {
+        self.failures = 0;
+        if std::mem::take(&mut self.is_interrupted) {
+            self.printer.message(&format!("your edits reach job {job} again"));
+        }
+        // The next round offers such a file again.
+        synced.skipped.retain(|_, why| *why != Skipped::Changing);
+        let has_warned = self.warn(&synced, syncer, job);
+        let is_news = synced.written + synced.deleted > 0 || has_warned && self.printer.json;
+        if is_news && !self.quiet {
+            // Edits are wanted even if nobody reads this.
+            let _ = self.summarize(&synced, job);
+        }
+    }
+
+    /// Names the files that were skipped for the first time. Returns whether there are any.
+    pub(super) fn warn(&mut self, synced: &Synced, syncer: &Syncer, job: &str) -> bool {
+        let before = std::mem::replace(&mut self.warned, synced.skipped.keys().cloned().collect());
+        let new: Vec<_> = synced.skipped.iter().filter(|(it, _)| !before.contains(*it)).collect();
+        for (path, why) in new.iter().take(NAMED_MAX) {
+            self.printer.message(&warning(&printable_bytes(path), why, syncer, job));
+        }
+        if new.len() > NAMED_MAX {
+            let more = new.len() - NAMED_MAX;
+            let told = format!("{more} more were skipped; to list them: gpuvine sync --json {job}");
+            self.printer.message(&told);
+        }
+        !new.is_empty()
+    }
+
+    pub(super) fn summarize(&self, synced: &Synced, job: &str) -> Result<Exit, Failure> {
+        let Synced { written, bytes, deleted, skipped } = synced;
+        if self.printer.json {
+            let describe = |(path, why): (&Vec<u8>, &Skipped)| json!({ "path": String::from_utf8_lossy(path), "reason": reason(why) });
+            let skipped: Vec<_> = skipped.iter().map(describe).collect();
+            let value = json!({
+                "job": job, "sent": written, "bytes": bytes, "deleted": deleted, "skipped": skipped,
+            });
+            return self.printer.line(&value.to_string());
+        }
+        let sent = format!("sent {}, {}", files_of(*written), size(*bytes));
+        let removed = format!("deleted {} in the job", files_of(*deleted));
+        self.printer.message(&match (written, deleted) {
+            (0, 0) if skipped.is_empty() => "nothing to send: the job has all your edits".into(),
+            (0, 0) => "nothing else to send".into(),
+            (_, 0) => sent,
+            (0, _) => removed,
+            _ => format!("{sent}, and {removed}"),
+        });
+        Ok(Exit::Done)
+    }
+}
+
+const fn reason(why: &Skipped) -> &'static str {
+    match why {
+        Skipped::Conflict => "conflict",
+        Skipped::NotDeleted => "not_deleted",
+        Skipped::TooLarge(_) => "too_large",
+        Skipped::Changing => "changing",
+        Skipped::WasIgnored => "was_ignored",
+        Skipped::Failed(_) => "failed",
+    }
+}
+
+fn warning(path: &str, why: &Skipped, syncer: &Syncer, job: &str) -> String {
+    match why {
+        Skipped::Conflict => {
+            let file = syncer.source.root.join(path);
+            let current = std::env::current_dir().unwrap_or_default();
+            let here = match file.strip_prefix(current) {
+                Ok(inside) => format!("./{}", inside.display()),
+                Err(_) => file.display().to_string(),
+            };
+            let depth = syncer.start().split(|it| *it == b'/').filter(|it| !it.is_empty()).count();
+            let there = format!("{job}:{}{path}", "../".repeat(depth));
+            format!(
+                "{path} was not sent, because the job has changed it; to overwrite the job's \
+                 version: gpuvine cp {} {}",
+                quoted(&here),
+                quoted(&there)
+            )
+        }
+        Skipped::NotDeleted => format!("{path} was not deleted in the job, which has written it"),
+        Skipped::TooLarge(bytes) => format!(
+            "{path} ({}) was not sent, because the edits are larger than {}: add it to \
+             .gpuvineignore, or raise --upload-max",
+            size(*bytes),
+            size(syncer.source.bytes_max)
+        ),
+        Skipped::Changing => format!("{path} has changed while it was sent: run the command again"),
+        Skipped::WasIgnored => {
+            format!(
+                "{path} was not sent, because it was ignored before; to send it: gpuvine sync {job}"
+            )
+        }
+        Skipped::Failed(why) => format!("cannot write {path} in the job: {why}"),
+    }
+}

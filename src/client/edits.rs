@@ -1,0 +1,197 @@
+//! Sends the edits in a project to a running job. The node keeps all state, so any process can
+//! continue where another has stopped.
+
+mod task;
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use self::task::Task;
+use self::watcher::Watcher;
+use super::Error;
+use super::job::JobOptions;
+use super::project::editable::{Editable, Memory, path_of};
+use super::project::{NO_PROJECT, Project};
+use super::submit::UPLOAD_MAX;
+use super::task_files::TaskFiles;
+use crate::api::client::{Client, Edited};
+use crate::api::{Code, JobView, NodeView};
+use crate::model::compat::features::Release;
+use crate::model::edits::Skipped;
+use crate::model::files::Manifest;
+use crate::model::text::printable_bytes;
+use crate::model::time::{Duration, WallTime};
+use crate::{clock, spawn};
+
+/// A project whose edits go to a job.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    pub(crate) root: PathBuf,
+    /// Whether the job may have been submitted from another directory.
+    pub(crate) is_chosen: bool,
+    /// Most bytes that are sent at once.
+    pub(crate) bytes_max: u64,
+}
+
+impl Source {
+    /// The project that a job with these options would get.
+    pub(crate) fn find(options: &JobOptions) -> Result<Self, Error> {
+        let project = Project::locate(options)?.ok_or_else(|| Error::usage(NO_PROJECT))?;
+        let bytes_max = options.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64());
+        Ok(Self { root: project.root, is_chosen: options.project.is_some(), bytes_max })
+    }
+}
+
+/// What one round has changed in a job. On several nodes, each file counts once.
+#[derive(Debug, Default)]
+pub(crate) struct Synced {
+    pub(crate) written: usize,
+    pub(crate) bytes: u64,
+    pub(crate) deleted: usize,
+    /// By their paths from the top of the project.
+    pub(crate) skipped: BTreeMap<Vec<u8>, Skipped>,
+}
+
+/// Sends the edits of one project to one job.
+pub(crate) struct Syncer {
+    pub(crate) source: Source,
+    /// One for each node of the job.
+    tasks: Vec<Task>,
+    /// The attempt whose nodes were checked.
+    attempt: Option<u64>,
+    memory: Option<Memory>,
+    watcher: Option<Watcher>,
+    scan_time: Duration,
+    /// The times of edits that the home of the job has got.
+    reported: Option<(WallTime, WallTime)>,
+}
+
+impl Syncer {
+    pub(crate) fn new(source: Source, watches: bool) -> Self {
+        Self {
+            watcher: watches.then(|| Watcher::new(&source.root)),
+            source,
+            tasks: Vec::new(),
+            attempt: None,
+            memory: None,
+            scan_time: Duration::ZERO,
+            reported: None,
+        }
+    }
+
+    /// Returns when the project may have changed.
+    pub(crate) async fn changed(&self) {
+        if let Some(watcher) = &self.watcher {
+            watcher.due(self.scan_time).await;
+        }
+    }
+
+    /// The folder of the project in which the job has started.
+    pub(crate) fn start(&self) -> &[u8] {
+        self.tasks.first().map_or(&[], |task| task.state.start.as_slice())
+    }
+
+    /// Sends what has changed to a job that runs.
+    pub(crate) async fn send(
+        &mut self,
+        [client, home]: [&Client; 2],
+        job: &JobView,
+    ) -> Result<Synced, Error> {
+        let ids: Vec<String> = match &job.gang {
+            Some(gang) => {
+                let running = (0_u32..).zip(&gang.tasks).filter(|(_, task)| !task.state.is_ended());
+                running.map(|(rank, _)| format!("{}.{rank}", job.id)).collect()
+            }
+            None => vec![job.id.clone()],
+        };
+        if self.attempt != Some(job.attempt) {
+            check_nodes(client, job).await?;
+            self.attempt = Some(job.attempt);
+        }
+        let files: Vec<_> = ids.iter().map(|id| TaskFiles::new(home, id)).collect();
+        self.tasks.resize_with(files.len(), Task::default);
+        for (task, files) in self.tasks.iter_mut().zip(&files) {
+            task.refresh(files).await?;
+        }
+        self.check_project(job)?;
+        let (project, changes) = self.scan().await?;
+        let mut synced = Synced::default();
+        for ((task, files), changes) in self.tasks.iter_mut().zip(&files).zip(changes) {
+            if changes == Manifest::default() {
+                continue;
+            }
+            let offered = (self.source.root.as_path(), changes, &project.private_folders);
+            let applied = task.offer(offered, self.source.bytes_max, files).await?;
+            synced.written = synced.written.max(applied.written);
+            synced.bytes = synced.bytes.max(applied.bytes);
+            synced.deleted = synced.deleted.max(applied.deleted);
+            let skipped = applied.skipped.into_iter();
+            synced.skipped.extend(skipped.map(|(path, why)| (path.into_vec(), why)));
+        }
+        synced.skipped.extend(project.held_back.into_iter().map(|it| (it, Skipped::WasIgnored)));
+        self.report(home, job).await;
+        Ok(synced)
+    }
+
+    /// Refuses another project, which would replace all files of the job.
+    fn check_project(&self, job: &JobView) -> Result<(), Error> {
+        let Source { root, is_chosen, .. } = &self.source;
+        let other = self.tasks.iter().map(|task| &task.state.root).find(|it| path_of(it) != root);
+        let Some(other) = other.filter(|_| !is_chosen) else { return Ok(()) };
+        let other =
+            if other.is_empty() { "another directory".into() } else { printable_bytes(other) };
+        let told = format!("job {} has the project in {other}, not {}", job.id, root.display());
+        Err(Error::usage(told).hint("run the command there, or name a copy with --project DIR"))
+    }
+
+    /// Reads the project on another thread. Returns it with the changes for each task.
+    async fn scan(&mut self) -> Result<(Editable, Vec<Manifest>), Error> {
+        let (root, tasks) = (self.source.root.clone(), std::mem::take(&mut self.tasks));
+        let (memory, mut watcher) = (self.memory.take(), self.watcher.take());
+        let began = clock::now();
+        let scan = spawn::blocking(move || {
+            let mut memory = memory.unwrap_or_else(|| Memory::of(&root));
+            let none = Task::default();
+            let Task { state, common, .. } = tasks.first().unwrap_or(&none);
+            let read = Editable::read(root, state, common, &mut memory).map(|project| {
+                if let Some(watcher) = &mut watcher {
+                    watcher.watch(&project.folders, &project.left_out);
+                }
+                let changes = tasks.iter().map(|task| project.changes(&task.common)).collect();
+                (project, changes)
+            });
+            (tasks, Some(memory), watcher, read)
+        });
+        let read;
+        (self.tasks, self.memory, self.watcher, read) =
+            scan.await.map_err(std::io::Error::other)?;
+        self.scan_time = clock::now().since(began);
+        read
+    }
+
+    /// Tells the home when the job's code was changed, for `gpuvine show`.
+    async fn report(&mut self, home: &Client, job: &JobView) {
+        let edited = self.tasks.iter().find_map(|task| task.state.edited);
+        if let Some((first, last)) = edited.filter(|_| edited != self.reported) {
+            let times = Edited { first: first.to_string(), last: last.to_string() };
+            // A home of 0.2 does not know this request. After other errors, the next round asks.
+            if !home.keep_edited(&job.id, &times).await.is_err_and(|error| error.is_temporary()) {
+                self.reported = edited;
+            }
+        }
+    }
+}
+
+/// A node of 0.2 would close the stream without a reason.
+async fn check_nodes(client: &Client, job: &JobView) -> Result<(), Error> {
+    let runs_it = |node: &&NodeView| {
+        let mut tasks = job.gang.iter().flat_map(|gang| &gang.tasks);
+        job.node.as_ref() == Some(&node.id) || tasks.any(|task| task.node_name == node.name)
+    };
+    let nodes = client.nodes().await?;
+    let old = nodes.iter().filter(runs_it).find(|node| Release::of(&node.version) <= Release::V0_2);
+    let Some(NodeView { name, version, .. }) = old else { return Ok(()) };
+    let told = format!("edits need gpuvine 0.3, but {name} has {version}");
+    Err(Code::OldDaemon.error(told).hint("use `gpuvine cp`, or run `gpuvine upgrade`").into())
+}

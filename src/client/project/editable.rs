@@ -1,0 +1,160 @@
+//! Lists the files of a project whose edits a running job gets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::io::ErrorKind::{NotADirectory, NotFound};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use serde_bytes::{ByteBuf, Bytes};
+
+use super::hashes::Hashes;
+use super::rules::{GIT, OWN};
+use super::scan::{Earlier, Scan, What, scan};
+use crate::client::Error;
+use crate::content::PrivateFolders;
+use crate::content::edits::version_of;
+use crate::model::edits::{ProjectState, Version};
+use crate::model::files::{Entry, Kind, Manifest, ancestors, is_in_or_at, split};
+
+/// What one scan leaves for the next.
+pub(in crate::client) struct Memory {
+    hashes: Hashes,
+    /// What a rule has ignored. It is not sent unasked when the rule goes, as it may with a
+    /// `git checkout`: it may be a secret.
+    ignored: BTreeSet<Vec<u8>>,
+}
+
+impl Memory {
+    pub(in crate::client) fn of(root: &Path) -> Self {
+        Self { hashes: Hashes::of(root), ignored: BTreeSet::new() }
+    }
+
+    /// Removes from a scan what was ignored before, unless the job has it. Returns those paths.
+    fn hold_back(
+        &mut self,
+        root: &Path,
+        scan: &mut Scan,
+        common: &BTreeMap<ByteBuf, Version>,
+    ) -> BTreeSet<Vec<u8>> {
+        let mut held = std::mem::take(&mut self.ignored);
+        held.retain(|path| {
+            !common.contains_key(Bytes::new(path))
+                && scan.found.binary_search_by(|found| found.path.cmp(path)).is_ok()
+        });
+        if !held.is_empty() {
+            scan.found.retain(|found| !ancestors(&found.path).any(|path| held.contains(path)));
+        }
+        let ignored = scan.left_out.iter().filter(|it| it.why == GIT || it.why == OWN);
+        let paths = ignored.filter_map(|it| it.at.strip_prefix(root).ok());
+        self.ignored = paths.map(|it| it.as_os_str().as_bytes().to_vec()).collect();
+        self.ignored.extend(held.iter().cloned());
+        held
+    }
+}
+
+/// The project as it is.
+pub(in crate::client) struct Editable {
+    root: PathBuf,
+    manifest: Manifest,
+    results: Option<Earlier>,
+    pub(in crate::client) private_folders: PrivateFolders,
+    /// The folders in which an edit can appear.
+    pub(in crate::client) folders: BTreeSet<PathBuf>,
+    /// What is in those folders, and is not sent.
+    pub(in crate::client) left_out: BTreeSet<PathBuf>,
+    /// See [`Memory::ignored`].
+    pub(in crate::client) held_back: BTreeSet<Vec<u8>>,
+}
+
+impl Editable {
+    /// Scans a project with the rules of its first upload. What the node says in `state` can only
+    /// leave more out. Blocks.
+    pub(in crate::client) fn read(
+        root: PathBuf,
+        state: &ProjectState,
+        common: &BTreeMap<ByteBuf, Version>,
+        memory: &mut Memory,
+    ) -> Result<Self, Error> {
+        let places: Vec<&Path> = state.places.iter().map(|place| path_of(place)).collect();
+        let mut found = scan(&root, &places, None)?;
+        // The folder may have been moved, or its disk unmounted.
+        if found.is_empty() && found.left_out.is_empty() {
+            let told = format!("{} has no files, so the job keeps its own", root.display());
+            return Err(Error::usage(told));
+        }
+        let held_back = memory.hold_back(&root, &mut found, common);
+        let results = Earlier::new(&state.results, path_of(&state.start), true, None);
+        let mut folders = BTreeSet::from([root.clone()]);
+        let mut left_out: BTreeSet<_> = found.left_out.iter().map(|it| it.at.clone()).collect();
+        found.found.retain(|it| {
+            let is_in_place = state.places.iter().any(|place| is_in_or_at(&it.path, place));
+            let is_sent = !is_in_place && is_code(&it.path, results.as_ref());
+            if it.what == What::Folder && !is_in_place {
+                folders.insert(root.join(path_of(&it.path)));
+            } else if !is_sent {
+                left_out.insert(root.join(path_of(&it.path)));
+            }
+            is_sent
+        });
+        let private_folders = std::mem::take(&mut found.private_folders);
+        let manifest = memory.hashes.manifest(&root, found)?;
+        Ok(Self { root, manifest, results, private_folders, folders, left_out, held_back })
+    }
+
+    /// What differs from the common versions, with the folders above it. Blocks.
+    pub(in crate::client) fn changes(&self, common: &BTreeMap<ByteBuf, Version>) -> Manifest {
+        let differs = |entry: &&Entry| common.get(&entry.path) != Some(&version_of(&entry.kind));
+        let changed = self.manifest.entries.iter().filter(differs);
+        let paths: BTreeSet<&[u8]> = changed.flat_map(|entry| ancestors(&entry.path)).collect();
+        let entry = |path: &[u8]| {
+            self.manifest.find(path).cloned().unwrap_or_else(|| Entry::new(path, Kind::Folder))
+        };
+        Manifest {
+            entries: paths.into_iter().map(entry).collect(),
+            removed: common.keys().filter(|path| self.is_deleted(path)).cloned().collect(),
+            growing: Vec::new(),
+        }
+    }
+
+    /// A file that a rule leaves out is not deleted.
+    fn is_deleted(&self, path: &[u8]) -> bool {
+        let is_gone = || {
+            let found = self.root.join(path_of(path)).symlink_metadata();
+            found.is_err_and(|error| matches!(error.kind(), NotFound | NotADirectory))
+        };
+        let is_link = |above: &[u8]| {
+            self.manifest.find(above).is_some_and(|it| matches!(it.kind, Kind::Link(_)))
+        };
+        self.manifest.find(path).is_none()
+            && is_code(path, self.results.as_ref())
+            && !ancestors(path).any(|above| self.left_out.contains(&self.root.join(path_of(above))))
+            && (is_gone() || ancestors(path).any(is_link))
+    }
+}
+
+pub(in crate::client) fn path_of(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+fn is_code(path: &[u8], results: Option<&Earlier>) -> bool {
+    // A notebook is code and a result at once.
+    let is_result = results.is_some_and(|it| !it.is_code(path)) && !path.ends_with(b".ipynb");
+    !is_result && !is_by_product(split(path).1)
+}
+
+/// Whether a file is one that an editor keeps beside the edited one, or a result that was saved
+/// under another name, such as `notes.txt.job-1408231977`.
+fn is_by_product(name: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(name);
+    let is_swap =
+        name.starts_with('.') && [".swo", ".swp", ".swx"].iter().any(|it| name.ends_with(it));
+    let is_number = |text: &str| {
+        !text.is_empty() && text.chars().all(|it| it.is_ascii_digit() || it == '.' || it == '-')
+    };
+    is_swap
+        || name.ends_with('~')
+        || name.starts_with(".#")
+        || name == ".DS_Store"
+        || name.rsplit_once(".job-").is_some_and(|(_, number)| is_number(number))
+}

@@ -1,0 +1,107 @@
+//! Brings the edits of a user into the project of a running task.
+//!
+//! The contents first arrive beside the project. They are then renamed into it together, so a lost
+//! connection never leaves half of a `git checkout`.
+
+mod decision;
+mod editor;
+mod returned;
+mod staging;
+
+use std::io;
+use std::sync::Arc;
+
+use serde_bytes::ByteBuf;
+
+use self::editor::Editor;
+pub(crate) use self::returned::note_returned;
+use self::staging::Staging;
+use super::copy::copied_as;
+use super::fetch::{FetchError, manifest, receive_all, tell_end};
+use super::incoming::Incoming;
+use super::{PrivateFolders, hash};
+use crate::fs::lane::Lane;
+use crate::fs::space::Space;
+use crate::model::edits::{Applied, ProjectState, Version};
+use crate::model::files::{FileHash, Kind, Manifest};
+use crate::model::transfer::ToSource;
+use crate::runtime::{Copies, WorkFolder};
+use crate::wire::stream::Ends;
+
+pub(crate) fn version_of(kind: &Kind) -> Version {
+    match (kind, copied_as(kind)) {
+        (Kind::Link(target), _) => Version::Link(hash(target)),
+        (_, Some((content, mode))) => Version::File(content, mode),
+        (_, None) => Version::Folder,
+    }
+}
+
+/// Records what the user has `sent`, for a task that also starts with results of other tasks. Those
+/// are missing on the user's machine, although the user has not deleted them.
+pub(crate) fn note_sent(copies: &mut Copies, sent: &Manifest) {
+    for (path, _) in copies.common_versions() {
+        copies.set_common(&path, None);
+    }
+    for entry in &sent.entries {
+        copies.set_common(&entry.path, Some(version_of(&entry.kind)));
+    }
+}
+
+/// The project of a task, and its common versions unless they have the `known` tag. Blocks.
+pub(crate) fn describe(
+    folder: &WorkFolder,
+    results: Vec<String>,
+    known: Option<u64>,
+) -> io::Result<(ProjectState, Vec<(ByteBuf, Version)>)> {
+    let editor;
+    let copies = match folder.copies.as_ref().filter(|it| it.edits.pending.is_empty()) {
+        Some(copies) => copies,
+        None => {
+            editor = Editor::open(folder)?;
+            &editor.copies
+        }
+    };
+    let state = ProjectState {
+        tag: copies.edits.tag,
+        root: copies.edits.root.clone().unwrap_or_default(),
+        start: folder.start.clone().into(),
+        results,
+        places: copies.places().cloned().collect(),
+        edited: copies.edits.edited,
+    };
+    let common = if known == Some(state.tag) { Vec::new() } else { copies.common_versions() };
+    Ok((state, common))
+}
+
+/// Gets the edits in a manifest from the other end, and applies them. Tells the other end how the
+/// transfer has ended.
+pub(crate) async fn apply(
+    folder: WorkFolder,
+    (hash, bytes_max): (FileHash, u64),
+    ends: &mut Ends,
+    disk: &Lane,
+) -> Result<Applied, FetchError> {
+    let applied = async {
+        ends.1.message(&ToSource::Manifest(hash)).await?;
+        let (bytes, offered) = manifest(&mut ends.0, hash, disk).await?;
+        let prepare = move || {
+            let wanted = Editor::open(&folder)?.wanted(&offered)?;
+            let staging = Arc::new(Staging::new(&folder, &offered, &wanted, bytes_max)?);
+            let incoming = Incoming::new(Arc::clone(&staging), Arc::clone(&offered))?;
+            Space::of(&folder.path)?.check_room(incoming.left)?;
+            Ok((folder, offered, staging, incoming))
+        };
+        let (folder, offered, staging, incoming) = disk.run(prepare).await?;
+        let received = receive_all(incoming, ends, disk).await;
+        // The staged files are removed on that thread, also after a failure.
+        let finish = move || {
+            let private = PrivateFolders::read(&bytes);
+            Ok(received
+                .and_then(|()| Ok(Editor::open(&folder)?.apply(&offered, &private, &staging)?)))
+        };
+        disk.run(finish).await?
+    };
+    let applied: Result<Applied, FetchError> = applied.await;
+    tell_end(applied.as_ref().err(), ends).await;
+    applied
+}
