@@ -45,8 +45,8 @@ pub enum Frame {
     StdinTaken(Option<u64>),
     /// To the user: bytes of standard output.
     Stdout(Bytes),
-    /// To the user: the output that follows starts here. Only its last lines were asked for, or the
-    /// job was started again.
+    /// To the user: the output that follows starts here. Only its last lines were asked for,
+    /// redraws in those lines were left out, or the job was started again.
     OutputStart(Position),
     /// To the user: why the rest of the output is not available now.
     OutputUnavailable(String),

@@ -105,7 +105,7 @@ pub(crate) fn state_phrase(state: JobStatus) -> &'static str {
 pub fn results(job: &JobView) -> Option<String> {
     match job.results.as_ref()? {
         DeliveryState::Coming => {
-            job.state.is_ended().then(|| "its results are on their way".into())
+            job.state.is_ended().then(|| "its results are being downloaded".into())
         }
         DeliveryState::Late(why) => Some(format!("its results are not here yet: {why}")),
         DeliveryState::Arrived(told)
@@ -389,6 +389,7 @@ fn infeasible(best: &Best, wanted: &Need, has_several: bool) -> String {
     if wanted.model.is_none() && gpus::has_both_makers(&best.models) {
         start.push_str(" (for GPUs of AMD, add --gpu-model amd)");
     }
+    start.extend(gpus::spelling_hint(best, wanted));
     match &best.node {
         _ if wanted.machine.is_some() => {
             format!("{start}; `gpuvine nodes` shows what each of them has")

@@ -17,12 +17,15 @@ use crate::client::job::output::OutputOptions;
 use crate::client::results::unnamed::tell_left_files;
 use crate::signals::Signals;
 
+/// The tail of a job that is followed from its start.
+const ALL_LINES: u64 = u32::MAX as u64;
+
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Example:\n  gpuvine attach llama\n\nThe exit code is that of the command.\nCtrl-C asks whether to cancel the job; otherwise it continues without you."
 )]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name
+    /// The job: its name, number, or the start of its id
     #[arg(value_name = "JOB")]
     job: String,
     /// Begin with the last N lines of the output
@@ -34,14 +37,14 @@ pub(crate) struct Args {
     /// `gpuvine run --detach --output`
     #[arg(long, hide = true)]
     background: bool,
-    /// Do not print where the job runs
+    /// Print only warnings and the job's output
     #[arg(short, long)]
     quiet: bool,
 }
 
 impl Args {
     pub(super) const fn from_start(job: String, files: OutputOptions, quiet: bool) -> Self {
-        Self { job, tail: u32::MAX as u64, files, background: false, quiet }
+        Self { job, tail: ALL_LINES, files, background: false, quiet }
     }
 }
 
@@ -78,6 +81,7 @@ pub(crate) async fn run(
     let files = OutputFiles::new(args.files, args.background);
     let quiet = args.quiet || args.background;
     let (id, has_results) = (job.id.clone(), job.results.is_some());
+    let home = home.skipping_redraws(args.tail != ALL_LINES);
     let session = Session::new(&home, folder, printer, quiet, files, signals);
     let followed = session.attach(job, tail).await;
     if tail.is_none()

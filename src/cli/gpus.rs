@@ -1,7 +1,7 @@
 //! `gpuvine gpus`
 
 use super::exit::{Exit, Failure};
-use super::output::{Printer, ago};
+use super::output::{Narrow, Printer, ago};
 use crate::api::client::Client;
 use crate::api::messages::gib;
 use crate::api::{GpuStatus, GpuView, ShareView};
@@ -13,7 +13,7 @@ pub(crate) struct Args {
     /// Show only free GPUs
     #[arg(long)]
     free: bool,
-    /// Include GPUs of nodes that have left the mesh
+    /// Include GPUs of nodes whose daemon was stopped
     #[arg(short, long)]
     all: bool,
 }
@@ -65,5 +65,6 @@ pub(crate) fn table(gpus: &[GpuView], now: u64, printer: &Printer) -> String {
     if gpus.is_empty() {
         return "no GPUs; run `gpuvine nodes` to see why".into();
     }
-    printer.table(&header, gpus.iter().map(row).collect())
+    let narrow = Narrow { optional: &["SINCE", "FREE", "NAME", "UTIL"], cuts_notes: false };
+    printer.table_with(narrow, &header, gpus.iter().map(row).collect())
 }

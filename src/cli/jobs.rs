@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _};
 
 use self::filter::Filter;
 use super::exit::{Exit, Failure};
-use super::output::{Printer, ago};
+use super::output::{Narrow, Printer, ago};
 use crate::api::client::{Client, ClientError, keep_one_of_each};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::clock;
@@ -64,7 +64,10 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let now = clock::wall().secs();
     printer.value(&jobs, |jobs| match jobs.len() {
         0 if known > 0 => format!("no matching jobs ({known} others)"),
-        _ => table(jobs, now, printer),
+        _ if args.all || jobs.iter().any(|job| job.owner != jobs[0].owner) => {
+            table(jobs, now, printer)
+        }
+        _ => table_with(&["HOME", "OWNER"], jobs, now, printer),
     })
 }
 
@@ -167,6 +170,11 @@ pub(super) fn nodes(job: &JobView) -> String {
 }
 
 pub(crate) fn table(jobs: &[JobView], now: u64, printer: &Printer) -> String {
+    table_with(&["HOME"], jobs, now, printer)
+}
+
+/// A narrow terminal does not get the `optional` columns, and cuts the reasons.
+fn table_with(optional: &[&str], jobs: &[JobView], now: u64, printer: &Printer) -> String {
     let header = ["JOB", "NAME", "OWNER", "STATE", "AGE", "GPUS", "NODE", "HOME", "REASON"];
     let row = |job: &JobView| {
         let since = job.ended.as_ref().or(job.started.as_ref()).or(job.submitted.as_ref());
@@ -185,22 +193,8 @@ pub(crate) fn table(jobs: &[JobView], now: u64, printer: &Printer) -> String {
     if jobs.is_empty() {
         return "no jobs".into();
     }
-    let table = printer.table(&header, jobs.iter().map(row).collect());
-    match rustix::termios::tcgetwinsize(io::stdout()) {
-        Ok(size) if size.ws_col > 0 => fitted(&table, size.ws_col.into()),
-        _ => table,
-    }
-}
-
-/// Cuts the reasons at the edge of a terminal. `gpuvine why` has the rest.
-fn fitted(table: &str, width: usize) -> String {
-    let (header, rows) = table.split_once('\n').unwrap_or_default();
-    let width = width.max(header.find("REASON").unwrap_or(0) + "REASON".len());
-    let cut = |row: &str| match row.chars().count() > width {
-        true => row.chars().take(width - 1).chain(['…']).collect(),
-        false => row.to_owned(),
-    };
-    rows.lines().map(cut).fold(header.to_owned(), |all, row| all + "\n" + &row)
+    let narrow = Narrow { optional, cuts_notes: true };
+    printer.table_with(narrow, &header, jobs.iter().map(row).collect())
 }
 
 #[cfg(test)]
@@ -257,11 +251,5 @@ mod tests {
     fn a_long_reason_does_not_fill_the_screen() {
         let job = JobView { reason: Some("é".repeat(500)), ..ended(0, JobStatus::Failed) };
         assert_eq!(reason(&job), format!("{}…; ran 60m", "é".repeat(120)));
-    }
-
-    #[test]
-    fn a_long_reason_ends_at_the_edge_of_the_terminal() {
-        let table = format!("ID  REASON\na   {}\nb   short", "ä".repeat(392));
-        assert_eq!(fitted(&table, 12), "ID  REASON\na   äääääää…\nb   short");
     }
 }

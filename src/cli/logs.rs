@@ -1,19 +1,21 @@
 //! `gpuvine logs`
 
+mod array;
+
 use std::io;
 use std::os::fd::BorrowedFd;
 
 use data_encoding::BASE64;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::stdio::{stderr, stdout};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::ranks::Ranks;
 use super::terminal;
 use crate::api::attach::{Frame, Position};
-use crate::api::client::{Client, OutputReader, Wanted};
+use crate::api::client::{Client, ClientError, OutputReader, Wanted};
 use crate::api::{Code, JobStatus, JobView, messages};
 use crate::client::when;
 use crate::model::stream::{Latest, Output};
@@ -22,16 +24,17 @@ use crate::model::time::WallTime;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Example:\n  gpuvine logs -f 3f9k\n\nWith --json, prints one array: pieces of output in base64, then the job."
+    after_help = "Examples:\n  gpuvine logs -f 3f9k\n  gpuvine logs --tail 1 sweep    # the last line of each element of an array\n  gpuvine logs sweep.7           # one element\n\nWith --json, prints one array: pieces of output in base64, then the job."
 )]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name
+    /// The job: its name, number, or the start of its id
     #[arg(value_name = "JOB")]
     job: String,
     /// Follow the output until the job ends
     #[arg(short, long)]
     follow: bool,
-    /// Print only the last N lines of each output; with -f, also everything that follows
+    /// Print only the last N lines of each output; with -f, also everything that follows. A
+    /// progress bar is one line
     #[arg(short = 'n', long, value_name = "N")]
     tail: Option<u64>,
     /// Print only what was written since this time, or up to ten seconds before: 10m, 18:00,
@@ -57,6 +60,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
+    let client = &client.skipping_redraws(!printer.json);
     let only = match (args.stdout, args.stderr) {
         (true, _) => Some(Output::Stdout),
         (_, true) => Some(Output::Stderr),
@@ -69,7 +73,13 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
         Some(rank) => format!("{}.{rank}", args.job),
         None => args.job,
     };
-    let mut reader = OutputReader::open(client, &job, wanted.clone()).await?;
+    let mut reader = match OutputReader::open(client, &job, wanted.clone()).await {
+        // Each element counts its own attempts, so --attempt needs one element.
+        Err(ClientError::Api(error)) if error.is(Code::IsArray) && args.attempt.is_none() => {
+            return Box::pin(array::run(&job, &wanted, client, printer)).await;
+        }
+        reader => reader?,
+    };
     if let Some(gang) = &reader.job().gang {
         if printer.json {
             let told = "--json prints the output of one node: add --node-rank 0";
@@ -141,26 +151,19 @@ async fn of_all(mut ranks: Ranks<'_>, printer: &Printer) -> Result<Exit, Failure
 /// Prints a JSON array while the output arrives: pieces of output, missing ranges, and last the job
 /// or an error.
 async fn pieces(mut reader: OutputReader, printer: &Printer) -> Result<Exit, Failure> {
-    let data =
-        |stream: &str, bytes: &[u8]| json!({ "stream": stream, "base64": BASE64.encode(bytes) });
     let (mut before, mut exit, mut is_missing) = ("[", None, false);
     while exit.is_none() {
         let piece = match reader.next().await {
-            Ok(Frame::Stdout(bytes)) => data("stdout", &bytes),
-            Ok(Frame::Stderr(bytes)) => data("stderr", &bytes),
-            Ok(Frame::Gap(gap)) => {
-                is_missing = true;
-                json!({ "missing": gap })
-            }
-            Ok(Frame::OutputUnavailable(why)) => {
-                exit = Some(Exit::Failed);
-                json!({ "error": Code::OutputIncomplete.error(why) })
-            }
             Ok(Frame::Ended(job)) => {
                 exit = Some(if is_missing { Exit::Failed } else { Exit::Done });
                 json!({ "job": job })
             }
-            Ok(_) => continue,
+            Ok(frame) => {
+                is_missing |= matches!(frame, Frame::Gap(_));
+                exit = matches!(frame, Frame::OutputUnavailable(_)).then_some(Exit::Failed);
+                let Some(piece) = json_piece(&frame) else { continue };
+                piece
+            }
             Err(_) => {
                 exit = Some(Exit::Failed);
                 let told = "the connection to the daemon failed: the output is incomplete";
@@ -172,6 +175,21 @@ async fn pieces(mut reader: OutputReader, printer: &Printer) -> Result<Exit, Fai
     }
     printer.line("]")?;
     Ok(exit.unwrap_or(Exit::Failed))
+}
+
+/// A frame as an item of the JSON array, if it has output or says that output is missing.
+fn json_piece(frame: &Frame) -> Option<Value> {
+    let data =
+        |stream: &str, bytes: &[u8]| json!({ "stream": stream, "base64": BASE64.encode(bytes) });
+    Some(match frame {
+        Frame::Stdout(bytes) => data("stdout", bytes),
+        Frame::Stderr(bytes) => data("stderr", bytes),
+        Frame::Gap(gap) => json!({ "missing": gap }),
+        Frame::OutputUnavailable(why) => {
+            json!({ "error": Code::OutputIncomplete.error(why.clone()) })
+        }
+        _ => return None,
+    })
 }
 
 /// Reports incomplete output as an error, so that it is not mistaken for the whole.

@@ -1,7 +1,7 @@
 //! `gpuvine nodes`
 
 use super::exit::{Exit, Failure};
-use super::output::Printer;
+use super::output::{Narrow, Printer};
 use crate::api::client::Client;
 use crate::api::messages::{gib, list, not_enforced};
 use crate::api::{NodeStatus, NodeView};
@@ -15,7 +15,7 @@ pub(crate) struct Args {
     /// Wait until N nodes are alive; also waits for the daemon to start
     #[arg(long, value_name = "N")]
     wait: Option<usize>,
-    /// Include nodes that have left the mesh
+    /// Include nodes whose daemon was stopped
     #[arg(short, long)]
     all: bool,
 }
@@ -94,5 +94,6 @@ pub(crate) fn table(nodes: &[NodeView], printer: &Printer) -> String {
             notes.join("; "),
         ]
     };
-    printer.table(&header, nodes.iter().map(row).collect())
+    let narrow = Narrow { optional: &["CPUS", "MEMORY", "VERSION"], cuts_notes: false };
+    printer.table_with(narrow, &header, nodes.iter().map(row).collect())
 }

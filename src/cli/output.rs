@@ -1,19 +1,27 @@
 //! All printing of the command line: data to standard output, messages to standard error.
 
+mod narrow;
+
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::{LazyLock, Mutex};
 
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
+pub(super) use self::narrow::Narrow;
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::stderr;
 use crate::api::ErrorBody;
 use crate::client::progress::Progress;
+use crate::client::project::news::News;
 use crate::model::text::{printable, printable_json};
 
 const BOLD: &str = "\x1b[1m";
 const PLAIN: &str = "\x1b[0m";
+
+/// All copies of the printer share this, as they share standard error.
+static NEWS: LazyLock<Mutex<News>> = LazyLock::new(|| Mutex::new(News::load()));
 
 /// Prints data and messages.
 #[derive(Clone, Copy, Debug)]
@@ -21,11 +29,16 @@ pub(crate) struct Printer {
     /// Whether `--json` was given.
     pub(crate) json: bool,
     pub(super) color: bool,
+    pub(super) is_verbose: bool,
 }
 
 impl Printer {
     pub(crate) fn new(globals: &Globals) -> Self {
-        Self { json: globals.json, color: globals.color.on(&io::stdout()) }
+        Self {
+            json: globals.json,
+            color: globals.color.on(&io::stdout()),
+            is_verbose: globals.verbose > 0,
+        }
     }
 
     /// Prints a value: with `--json` as JSON, otherwise as the text that `words` returns.
@@ -90,21 +103,34 @@ impl Printer {
 
     /// A table. With colour, the header is bold.
     pub(crate) fn table(&self, header: &[&str], rows: Vec<Vec<String>>) -> String {
+        self.table_with(Narrow::default(), header, rows)
+    }
+
+    /// The same, for a table that says what it gives up in a narrow terminal.
+    pub(super) fn table_with(
+        &self,
+        narrow: Narrow<'_>,
+        header: &[&str],
+        mut rows: Vec<Vec<String>>,
+    ) -> String {
         let mut table = Table::new();
         table.load_style(presets::NOTHING);
         table.set_header(header.iter().copied());
-        for row in rows {
+        for row in &mut rows {
             let last = row.len().saturating_sub(1);
-            // Programs such as awk count the columns.
-            let is_missing = |at: usize, cell: &String| cell.is_empty() && at < last;
-            let cells = row.iter().enumerate();
-            table.add_row(cells.map(|(at, cell)| match is_missing(at, cell) {
-                true => "-".to_owned(),
-                false => printable(cell),
-            }));
+            for (at, cell) in row.iter_mut().enumerate() {
+                // Programs such as awk count the columns.
+                *cell = if cell.is_empty() && at < last { "-".to_owned() } else { printable(cell) };
+            }
+            table.add_row(row.iter());
         }
         table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
-        let text = table.trim_fmt();
+        let mut text = table.trim_fmt();
+        if let Some(room) = terminal_width()
+            && text.lines().any(|line| narrow::width(line) > room)
+        {
+            text = narrow.lay_out(header, &rows, room);
+        }
         match text.split_once('\n') {
             Some((head, rest)) if self.color => format!("{BOLD}{head}{PLAIN}\n{rest}"),
             _ => text,
@@ -112,9 +138,26 @@ impl Printer {
     }
 }
 
+/// The columns of standard output, if it is a terminal. Unit tests do not depend on their terminal.
+fn terminal_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    (size.ws_col > 0 && !cfg!(test)).then_some(usize::from(size.ws_col))
+}
+
 impl Progress for Printer {
     fn message(&self, text: &str) {
         stderr::message(text);
+    }
+
+    fn note(&self, fact: &str) -> bool {
+        let is_known = NEWS.lock().is_ok_and(|mut news| !news.insert(fact));
+        !is_known || self.is_verbose
+    }
+
+    fn save_notes(&self) {
+        if let Ok(news) = NEWS.lock() {
+            news.save();
+        }
     }
 
     fn can_ask(&self) -> bool {
@@ -148,7 +191,7 @@ mod tests {
 
     #[test]
     fn no_escape_sequence_is_printed_but_that_of_a_header() {
-        let printer = Printer { json: false, color: true };
+        let printer = Printer { json: false, color: true, is_verbose: false };
         let table = printer.table(&["X"], vec![vec!["a".into()]]);
         assert_eq!(printer.clean(&table), table);
         let told = printer.clean("a\x1b[2J failed\n\x1b[1mb\x1b[0m\r\u{9b}");

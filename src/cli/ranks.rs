@@ -28,17 +28,7 @@ impl Ranks<'_> {
 
     /// Reads the output of a task until its end.
     pub(crate) fn read(&mut self, client: &Client, job: &str, rank: u32, wanted: Wanted) {
-        let client = match wanted.follow {
-            // The daemon may just be restarting.
-            true => client.clone().retry_for(RESTARTS_WITHIN),
-            false => client.clone(),
-        };
-        let source = Source::New(client, format!("{job}.{rank}"), wanted);
-        let frames = unfold(Some(source), async |source| match next(source?).await {
-            Ok((frame @ Frame::Ended(_), _)) => Some((frame, None)),
-            Ok((frame, reader)) => Some((frame, Some(Source::Open(reader)))),
-            Err(error) => Some((Frame::OutputUnavailable(error.to_string()), None)),
-        });
+        let frames = task_frames(client, job, rank, wanted);
         self.outputs.push(frames.map(move |frame| (rank, frame)).boxed_local());
     }
 
@@ -46,6 +36,28 @@ impl Ranks<'_> {
     pub(crate) async fn next(&mut self) -> Option<(u32, Frame)> {
         self.outputs.next().await
     }
+}
+
+/// The output of the task with this rank, or of the element of an array with this index. The last
+/// frame is [`Frame::Ended`] or [`Frame::OutputUnavailable`].
+pub(super) fn task_frames(
+    client: &Client,
+    job: &str,
+    rank: u32,
+    wanted: Wanted,
+) -> LocalBoxStream<'static, Frame> {
+    let client = match wanted.follow {
+        // The daemon may just be restarting.
+        true => client.clone().retry_for(RESTARTS_WITHIN),
+        false => client.clone(),
+    };
+    let source = Source::New(client, format!("{job}.{rank}"), wanted);
+    let frames = unfold(Some(source), async |source| match next(source?).await {
+        Ok((frame @ Frame::Ended(_), _)) => Some((frame, None)),
+        Ok((frame, reader)) => Some((frame, Some(Source::Open(reader)))),
+        Err(error) => Some((Frame::OutputUnavailable(error.to_string()), None)),
+    });
+    frames.boxed_local()
 }
 
 /// Where the output of a task comes from.
@@ -90,12 +102,20 @@ impl Lines {
 
     /// The next line that was never completed, after the end of all output.
     pub(crate) fn rest(&mut self) -> Option<(Output, Bytes)> {
-        let rest = self.begun.iter_mut().find_map(|(rank, begun)| {
-            let output =
-                Output::ALL.into_iter().find(|output| !begun[*output as usize].is_empty())?;
-            Some((*rank, output, begun[output as usize].split().freeze()))
-        });
-        let (rank, output, line) = rest?;
+        loop {
+            let rank = *self.begun.keys().next()?;
+            if let Some(rest) = self.rest_of(rank) {
+                return Some(rest);
+            }
+        }
+    }
+
+    /// The same for one task, which is forgotten when it has no such line.
+    pub(crate) fn rest_of(&mut self, rank: u32) -> Option<(Output, Bytes)> {
+        let mut begun = self.begun.remove(&rank)?;
+        let output = Output::ALL.into_iter().find(|output| !begun[*output as usize].is_empty())?;
+        let line = begun[output as usize].split().freeze();
+        self.begun.insert(rank, begun);
         let mut line = BytesMut::from(self.label(rank, line));
         // Otherwise the next one would continue it.
         line.put_u8(b'\n');

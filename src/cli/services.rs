@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::exit::{Exit, Failure};
-use super::output::Printer;
+use super::output::{Narrow, Printer};
 use super::secret;
 use crate::api::attach::Frame;
 use crate::api::client::{Client, OutputReader, Wanted};
@@ -28,7 +28,9 @@ const LAST_LINES: u64 = 10;
 const READ_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  gpuvine services\n  gpuvine services stop chat")]
+#[command(after_help = "Examples:\n  gpuvine services\n  gpuvine services stop chat\n\n\
+    This command manages the services that `gpuvine serve` has started. `gpuvine service` is \
+    unrelated: it installs the daemon as a system service.")]
 pub(crate) struct Args {
     #[command(subcommand)]
     action: Option<Action>,
@@ -42,7 +44,7 @@ enum Action {
         /// Your service; OWNER/NAME for admins
         name: String,
     },
-    /// Let the name of a model or of a service mean that of this user from now on
+    /// Choose whose model or service a name refers to
     #[command(after_help = "Example:\n  gpuvine services choose llama ada")]
     Choose {
         /// The name, as you call it
@@ -53,12 +55,12 @@ enum Action {
     /// List your keys for `gpuvine connect --listen` on this machine
     #[command(after_help = "Example:\n  gpuvine services keys")]
     Keys,
-    /// Create such a key, and print it this one time
+    /// Create a key for `gpuvine connect --listen`; it is printed only once
     #[command(after_help = "Example:\n  gpuvine services add-key robot --service ada/chat")]
     AddKey {
-        /// Who or what gets it
+        /// A name for the key, such as the person or program that uses it
         name: String,
-        /// A service that the key opens; can be repeated [default: all of your own]
+        /// A service that the key gives access to; can be repeated [default: all of your own]
         #[arg(long, value_delimiter = ',', value_name = "[OWNER/]NAME")]
         service: Vec<String>,
     },
@@ -188,7 +190,9 @@ async fn list(client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     };
     let header =
         ["NAME", "OWNER", "STATE", "READY", "OPEN", "NODES", "ALLOW", "MODELS", "JOB", "REASON"];
-    printer.value(&all, |all| printer.table(&header, all.iter().map(row).collect()))?;
+    let narrow = Narrow { optional: &["ALLOW", "OPEN", "MODELS"], cuts_notes: false };
+    printer
+        .value(&all, |all| printer.table_with(narrow, &header, all.iter().map(row).collect()))?;
     for service in
         all.iter().filter(|service| service.own && service.state != "ready" && !printer.json)
     {
@@ -204,7 +208,8 @@ pub(super) async fn last_lines(name: &str, replica: &str, client: &Client, print
     let mut bytes = Vec::new();
     let read = async {
         let wanted = Wanted { latest: Latest::new(Some(LAST_LINES), None), ..Wanted::default() };
-        let mut reader = OutputReader::open(client, replica, wanted).await.ok()?;
+        let client = client.skipping_redraws(true);
+        let mut reader = OutputReader::open(&client, replica, wanted).await.ok()?;
         loop {
             match reader.next().await.ok()? {
                 Frame::Stdout(more) | Frame::Stderr(more) => bytes.extend_from_slice(&more),

@@ -6,7 +6,7 @@ use std::io;
 
 pub(super) use self::summary::{of_long_job, summary, tell};
 use super::exit::{Exit, Failure};
-use super::output::Printer;
+use super::output::{Narrow, Printer};
 use crate::api::client::Client;
 use crate::api::history::{Usage, UsageBy, UsageQuery, UsageRow};
 use crate::api::messages;
@@ -26,7 +26,7 @@ const CLOCK_CHANGES_WITHIN: u64 = 800;
     after_help = "Examples:\n  gpuvine usage --by user --since 30d\n  gpuvine usage --by job --user alice --since yesterday\n  gpuvine usage --by day --since 2026-12-01 --until 2027-01-01 --csv > december.csv"
 )]
 pub(crate) struct Args {
-    /// What a row stands for
+    /// Group the rows by this field
     #[arg(long, value_enum, default_value_t = By::User, value_name = "WHAT")]
     by: By,
     /// Start of the period: 30d (ago), 18:00, yesterday, 2026-12-01
@@ -210,7 +210,9 @@ fn table(usage: &Usage, by: By, printer: &Printer) -> String {
             .collect::<Vec<_>>()
     };
     let total = (usage.rows.len() > 1).then_some(&total);
-    printer.table(&header, usage.rows.iter().chain(total).map(cells).collect())
+    let narrow =
+        Narrow { optional: &["MAX-WAIT", "MEAN-WAIT", "GAVE-WAY", "STARTS"], cuts_notes: false };
+    printer.table_with(narrow, &header, usage.rows.iter().chain(total).map(cells).collect())
 }
 
 fn longest_wait_secs(row: &UsageRow) -> Option<f64> {

@@ -93,6 +93,9 @@ impl FromStr for GpuSpec {
 
 /// Whether it can be a part of a model name. `0.5` cannot, and neither can `2..8`.
 fn is_model(text: &str) -> bool {
+    // Modal has the names `H100!` and `B200+`.
+    let name = text.strip_suffix(['!', '+']).filter(|name| name.starts_with(char::is_alphabetic));
+    let text = name.unwrap_or(text);
     let is_part = |c: char| c.is_alphanumeric() || " -_.".contains(c);
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     text.chars().all(is_part)
@@ -132,6 +135,10 @@ mod tests {
             ("H100:8", "H100:8"),
             // A number can be a model, too.
             ("4090:2", "4090:2"),
+            // Modal
+            ("A100-80GB:2", "A100-80GB:2"),
+            ("H100!:8", "H100!:8"),
+            ("B200+", "B200+:1"),
             // dstack
             ("A100:80GB:2", "A100:80G:2"),
             ("24GB", "24G:1"),

@@ -55,7 +55,7 @@ use super::storage::task_state::SOCKET;
 use crate::clock;
 use crate::model::change::TaskChange;
 use crate::model::grant::Refusal;
-use crate::model::stream::{Offsets, Output};
+use crate::model::stream::Offsets;
 use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::model::time::{Duration, Instant, earliest};
@@ -128,14 +128,13 @@ fn run_tasks(
         let started = context
             .enter_folder(&mut start)
             .map_err(|error| Refusal::CannotStart {
-                why: format!("the node cannot prepare the task's folder: {error}"),
+                why: format!("the node cannot prepare the task's directory: {error}"),
                 elsewhere: true,
             })
             .and_then(|entered| {
                 context.limit(&start).map_err(node_failure)?;
                 open_files::allow(start.command.options().open_files);
-                let [stdout, stderr] = Output::ALL.map(|it| Drain::new(it, start.output_max));
-                let mut outputs = [stdout.map_err(node_failure)?, stderr.map_err(node_failure)?];
+                let mut outputs = Drain::both(start.output_max).map_err(node_failure)?;
                 for notice in entered.notice.iter().chain(&start.notices) {
                     let end = if start.command.terminal { "\r\n" } else { "\n" };
                     outputs[1].append(&format!("gpuvine: {}{end}", printable(notice)));

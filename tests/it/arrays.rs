@@ -102,8 +102,9 @@ async fn each_element_runs_once_and_has_its_own_output_and_exit_code() {
     }
     assert_eq!(code(&gpuvine(alpha, &["wait", &format!("{id}.9")], b"").await), 0);
     assert_eq!(code(&gpuvine(beta, &["wait", &format!("{id}.10")], b"").await), 10);
-    let all = gpuvine(alpha, &["logs", &id], b"").await;
-    assert!(text(&all.stderr).contains(&format!("gpuvine logs {id}.")), "{}", text(&all.stderr));
+    let all = gpuvine(beta, &["logs", &id], b"").await;
+    let errors: String = (0..20).map(|index| format!("{index}: err {index}\n")).collect();
+    assert_eq!(text(&all.stderr), errors);
     let unknown = gpuvine(alpha, &["logs", "sweep.20"], b"").await;
     assert!(text(&unknown.stderr).contains("has no element"), "{}", text(&unknown.stderr));
     mesh.stop().await.unwrap();

@@ -91,7 +91,7 @@ def job_error(daemon: Daemon, job: View) -> JobError:
         reason = "it has left no result: the process exited before the function returned"
     elif may_have_outcome(job):
         with contextlib.suppress(Error):
-            if last := read_logs(daemon, job["id"], "stderr", tail=1).strip():
+            if last := read_logs(daemon, job["id"], "stderr", tail=1, skip_redraws=True).strip():
                 reason += f" ({' '.join(last.split())[-500:]})"
     said = reason if reason.startswith(state) else f"{state}: {reason}"
     message = f"job {job['id']} {said}; see `gpuvine logs {job['id']}`"

@@ -114,10 +114,13 @@ def cancel(job: str | int, *, now: bool = False) -> None:
     daemon.post(f"{home}/{view['id']}/cancel", now=str(now).lower())
 
 
-def read_logs(daemon: Daemon, job: str | int, stream: str, tail: int | None = None) -> str:
+def read_logs(
+    daemon: Daemon, job: str | int, stream: str, tail: int | None = None, skip_redraws: bool = False
+) -> str:
     home, view = daemon.locate(job)
     output = bytearray()
-    for kind, content in daemon.frames(f"{home}/{view['id']}/logs", stream=stream, tail=tail):
+    query = {"stream": stream, "tail": tail, "skip_redraws": str(skip_redraws).lower()}
+    for kind, content in daemon.frames(f"{home}/{view['id']}/logs", **query):
         if kind in (STDOUT, STDERR):
             output += content
         elif kind == MISSING:

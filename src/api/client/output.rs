@@ -26,6 +26,16 @@ pub struct Wanted {
 }
 
 impl Client {
+    /// A client whose tails are for people: they have only the latest state of each progress bar.
+    pub(crate) fn skipping_redraws(&self, skip_redraws: bool) -> Self {
+        Self { skip_redraws, ..self.clone() }
+    }
+
+    /// The parameters that ask for the last lines. Earlier daemons ignore `skip_redraws`.
+    pub(super) fn tail_query(&self, lines: u64) -> String {
+        format!("&tail={lines}&skip_redraws={}", self.skip_redraws)
+    }
+
     /// Reads the output of a job.
     ///
     /// # Errors
@@ -36,7 +46,7 @@ impl Client {
         let query = format!("stream={stream}&follow={follow}&{}", query(*from));
         let mut path = self.jobs_path(&format!("/{}/logs?{query}", escape(job)));
         if let Some(lines) = latest.and_then(|latest| latest.lines) {
-            path.push_str(&format!("&tail={lines}"));
+            path.push_str(&self.tail_query(lines));
         }
         if let Some(time) = latest.and_then(|latest| latest.since) {
             path.push_str(&format!("&since={time:.3}"));

@@ -3,8 +3,10 @@
 use super::{count, gib, list};
 use crate::core::executor::gpu_watch::Condition;
 use crate::core::node::snapshot::{GpuStatus, NodeSnapshot};
+use crate::core::scheduler::placement::is_later_spelling;
 use crate::model::card::{card_memory, is_amd};
 use crate::model::report::{Gpu, GpuHealth, GpuProcess, Report};
+use crate::model::request::{Best, Need};
 
 /// The part of a GPU that a job gets.
 pub fn share(bytes: u64) -> String {
@@ -76,6 +78,16 @@ pub fn gpu_reason(node: &NodeSnapshot, gpu: &Gpu, processes: &[GpuProcess]) -> O
         (GpuStatus::Unreachable, _) => "its node does not answer".into(),
         _ => return shared(gpu),
     })
+}
+
+/// What to write if the controller has found no GPU although this version knows the model's name.
+pub(super) fn spelling_hint(best: &Best, wanted: &Need) -> Option<String> {
+    let has_other_cause =
+        wanted.memory_bytes.is_some() || wanted.filter.is_some() || wanted.machine.is_some();
+    let asked = wanted.model.as_ref().filter(|_| best.gpus == 0 && !has_other_cause)?;
+    let model = best.models.iter().find(|model| is_later_spelling(asked, model))?;
+    let name = model.replace(' ', "-");
+    Some(format!(" (a controller with gpuvine 0.2 or earlier needs the spelling {name})"))
 }
 
 #[cfg(test)]

@@ -202,7 +202,7 @@ impl Feed {
             self.send(Update::LogEnd(told)).await;
             return Ok(());
         }
-        let client = self.client.clone().retry_for(RESTARTS_WITHIN);
+        let client = self.client.skipping_redraws(true).retry_for(RESTARTS_WITHIN);
         let latest = Latest::new(Some(TAIL), None);
         let wanted = Wanted { follow: true, latest, ..Wanted::default() };
         let index = tasks(&found.job).and_then(|tasks| tasks.get(task));
@@ -210,12 +210,15 @@ impl Feed {
         let mut reader = OutputReader::open(&client, &id, wanted).await?;
         self.send(Update::LogStart).await;
         let mut missing = None;
+        let mut has_output = false;
         loop {
-            match reader.next().await? {
+            let frame = reader.next().await?;
+            has_output |= matches!(frame, Frame::Stdout(_) | Frame::Stderr(_));
+            match frame {
                 Frame::Stdout(bytes) => self.send(Update::Log(Output::Stdout, bytes)).await,
                 Frame::Stderr(bytes) => self.send(Update::Log(Output::Stderr, bytes)).await,
                 // The output of an element may begin behind that of others.
-                Frame::OutputStart(start) if found.job.array.is_none() => {
+                Frame::OutputStart(start) if found.job.array.is_none() && !has_output => {
                     for output in Output::ALL.into_iter().filter(|it| start.next.get(*it) > 0) {
                         self.send(Update::LogCut(output)).await;
                     }

@@ -1,7 +1,7 @@
 //! The output of a job, on emulated terminals. Only their cells are drawn, so no escape sequence of
 //! a job reaches the user's terminal.
 //!
-//! Each stream has a terminal of its own. The order between the two is not stored, so on a shared
+//! Each stream has a terminal of its own. The order between the two is not exact, so on a shared
 //! one, the cursor movements of progress bars would overwrite the wrong lines.
 
 use std::num::NonZeroU16;
@@ -12,6 +12,7 @@ use ratatui::style::{Color, Modifier, Style};
 
 use crate::api::JobView;
 use crate::model::array::{Array, Indexes};
+use crate::model::redraws::{BACKSPACE, Redraws};
 use crate::model::stream::Output;
 use crate::model::text::is_printable;
 
@@ -102,6 +103,8 @@ pub(super) struct Stream {
     /// of output is skipped.
     unseen: usize,
     fed: usize,
+    /// Whether lines may have been redrawn since `bytes` was last reduced.
+    has_redraws: bool,
     emulator: Option<vt100::Parser>,
     /// Most rows that it has needed as the small pane, which would flicker if it could shrink.
     rows_needed: u16,
@@ -109,6 +112,34 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn push(&mut self, output: &[u8]) {
+        self.has_redraws |= output.contains(&b'\r') || output.contains(&BACKSPACE);
+        self.append(output);
+        if self.bytes.len() <= 2 * KEPT {
+            return;
+        }
+        if std::mem::take(&mut self.has_redraws) {
+            self.drop_redraws();
+        }
+        if self.bytes.len() > KEPT {
+            let cut = self.bytes.len() - KEPT;
+            let line_end = self.bytes[cut..].iter().take(KEPT / 2).position(|it| *it == b'\r');
+            self.bytes.drain(..cut + line_end.unwrap_or(0));
+            self.is_cut = true;
+        }
+    }
+
+    /// Keeps a progress bar from pushing out the lines above it.
+    fn drop_redraws(&mut self) {
+        let mut redraws = Redraws::new(false);
+        redraws.push(0, &std::mem::take(&mut self.bytes));
+        for (_, line) in redraws.finish(true) {
+            self.append(&line);
+        }
+        // The next picture needs a new emulator.
+        self.fed = FED_MAX;
+    }
+
+    fn append(&mut self, output: &[u8]) {
         let before = self.bytes.len();
         for line in output.split_inclusive(|byte| *byte == b'\n') {
             self.bytes.extend_from_slice(line);
@@ -118,12 +149,6 @@ impl Stream {
             }
         }
         self.unseen += self.bytes.len() - before;
-        if self.bytes.len() > 2 * KEPT {
-            let cut = self.bytes.len() - KEPT;
-            let line_end = self.bytes[cut..].iter().take(KEPT / 2).position(|it| *it == b'\r');
-            self.bytes.drain(..cut + line_end.unwrap_or(0));
-            self.is_cut = true;
-        }
     }
 
     /// How many lines the view is above the end.
@@ -212,4 +237,18 @@ fn style(cell: &vt100::Cell) -> Style {
     modifier.set(Modifier::UNDERLINED, cell.underline());
     modifier.set(Modifier::REVERSED, cell.inverse());
     Style::new().fg(color(cell.fgcolor())).bg(color(cell.bgcolor())).add_modifier(modifier)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_progress_bar_does_not_push_out_the_warning_above_it() {
+        let mut stream = Stream::default();
+        stream.push(b"warning\n");
+        (0..=18_000).for_each(|step| stream.push(format!("\r{step:#>70}").as_bytes()));
+        assert!(!stream.is_cut);
+        assert_eq!(stream.lay_out(24, 80).contents(), format!("warning\n{:#>70}", 18_000));
+    }
 }

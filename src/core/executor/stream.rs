@@ -149,6 +149,13 @@ impl ExecutorStream {
         self.follow && self.wanted.iter().all(Option::is_some)
     }
 
+    /// The next offsets, if both outputs are wanted and the first answer was sent.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn position(&self) -> Option<Offsets> {
+        let [stdout, stderr] = self.wanted;
+        self.answer.is_none().then_some(Offsets { stdout: stdout?, stderr: stderr? })
+    }
+
     /// What to do next, when the task is so far.
     pub fn next(&mut self, task: &Progress) -> Next {
         if let Some(answer) = self.answer.take() {
@@ -171,7 +178,7 @@ impl ExecutorStream {
         let next = match task.ended {
             // First what is further behind, so that one output does not starve the other.
             None => Output::ALL.into_iter().max_by_key(behind),
-            // The order in which the task wrote is not known.
+            // A caller that knows their order offers only one output at a time.
             Some(_) => Output::ALL.into_iter().find(|output| behind(output).is_some()),
         };
         if let Some(output) = next.filter(|output| behind(output).is_some())

@@ -359,7 +359,7 @@ impl Node {
             control::Message::Request(_)
             | control::Message::Present { .. }
             | control::Message::Withdraw { .. } => self.for_controller(from, message, turn),
-            _ if self.contradicts(&message) => {}
+            _ if self.contradicts(from, &message) => {}
             _ if self.withdraws_misplaced(&message, turn) => {}
             control::Message::NoNodeLeft { .. }
             | control::Message::Forbidden { .. }

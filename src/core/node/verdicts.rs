@@ -3,6 +3,8 @@
 
 use super::Node;
 use crate::core::policy::Action;
+use crate::core::scheduler::placement::has_later_spelling;
+use crate::model::compat::features::Feature;
 use crate::model::control::Message;
 use crate::model::grant::{Grant, Refusal};
 use crate::model::id::{JobId, NodeId};
@@ -13,7 +15,7 @@ use crate::model::text::is_printable;
 
 impl Node {
     /// Whether this node knows that this is wrong. The job then asks again.
-    pub(super) fn contradicts(&self, message: &Message) -> bool {
+    pub(super) fn contradicts(&self, from: NodeId, message: &Message) -> bool {
         match message {
             Message::Forbidden { attempt } => {
                 let origin = self.jobs.find(attempt.job).and_then(|record| record.spec.origin);
@@ -22,7 +24,7 @@ impl Node {
             }
             Message::Infeasible { attempt, best } => match best.user_limit {
                 Some(limit) => !self.limits_somebody_to(limit),
-                None => self.could_run(attempt.job, &[]),
+                None => self.could_run(attempt.job, &[]) && !self.lacks_spelling(from, attempt.job),
             },
             Message::NoNodeLeft { attempt } => {
                 let refused = self.jobs.refusals(attempt.job);
@@ -55,6 +57,16 @@ impl Node {
         };
         let has_lost_majority = self.replicas.has_lost_majority(self.jobs.stored_with(attempt.job));
         (has_lost_majority || !grants.iter().map(Signed::value).all(is_wanted)).then_some(attempt)
+    }
+
+    /// Whether a controller is too old to know the name by which a job asks for its GPUs. Asking
+    /// that controller again would never help.
+    fn lacks_spelling(&self, controller: NodeId, job: JobId) -> bool {
+        let Some(record) = self.jobs.find(job) else { return false };
+        let report = self.directory.get(controller).map(|entry| entry.report());
+        let mut gpus = self.directory.alive().flat_map(|report| &report.gpus);
+        report.is_some_and(|report| !report.supports(Feature::CloudGpuNames))
+            && gpus.any(|gpu| has_later_spelling(&record.spec.need, gpu))
     }
 
     /// Whether an admin or the founder of the mesh has set such a limit for users.

@@ -42,6 +42,10 @@ pub(super) use self::explain::explain_among;
 pub use self::explain::{Choice, explain};
 use self::filter::{is_true, names};
 pub use self::gang::{count_able_nodes, count_nodes, feasible_on, place_on_each};
+pub(crate) use self::names::has_later_spelling;
+#[cfg(feature = "daemon")]
+pub(crate) use self::names::is_later_spelling;
+use self::names::matches_gpu;
 pub use self::names::matches_model;
 use crate::model::card::card_memory;
 use crate::model::compat::features::Feature;
@@ -416,7 +420,7 @@ fn is_wanted_node(need: &Need, report: &Report) -> bool {
 fn is_wanted(need: &Need, gpu: &Gpu) -> bool {
     (need.gpus <= 1 || !gpu.uuid.is_slice())
         && need.memory_bytes.is_none_or(|least| card_memory(gpu.memory_bytes) >= least)
-        && need.model.as_deref().is_none_or(|model| matches_model(model, &gpu.model))
+        && need.model.as_deref().is_none_or(|model| matches_gpu(model, gpu))
 }
 
 /// The closest match to a need that no node can fill, on the requested node if there is one.

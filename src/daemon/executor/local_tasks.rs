@@ -308,6 +308,7 @@ impl Table {
         let Some((outcome, at)) = ended else { return };
 
         let record = Record {
+            round_ends: Vec::new(),
             task: local.task,
             keeping: local.keeping(),
             home: *local.home.lock(),

@@ -1,10 +1,11 @@
 //! Moves a task's output and input over one stream, as [`ExecutorStream`] decides.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::watch;
 
 use super::accompany::Early;
@@ -33,6 +34,10 @@ pub(super) struct Transfer {
     progress: watch::Receiver<Progress>,
     /// Output that is being read from a file.
     reading: Option<(Output, u64, Read)>,
+    /// Where the next rounds end. In each, standard output was written before standard error.
+    round_ends: VecDeque<Offsets>,
+    /// The same, while it is being read from a file.
+    reading_rounds: Option<BoxFuture<'static, Vec<Offsets>>>,
     /// While this reader is here, a task whose output cannot be written waits for it.
     _reads_on: Option<Reading>,
 }
@@ -55,6 +60,8 @@ impl Transfer {
             early: Early::default(),
             progress,
             reading: None,
+            round_ends: VecDeque::new(),
+            reading_rounds: None,
             _reads_on,
         }
     }
@@ -77,10 +84,11 @@ impl Transfer {
         let mut is_live = true;
         loop {
             let mut waits = false;
-            if self.writer.is_idle() && self.reading.is_none() {
-                let mut progress = self.progress.borrow_and_update().clone();
-                progress.written =
-                    self.to.map_or(progress.written, |to| progress.written.up_to(to));
+            if self.writer.is_idle()
+                && self.reading.is_none()
+                && self.reading_rounds.is_none()
+                && let Some(progress) = self.progress_in_order()
+            {
                 let question = self.stream.question(clock::now()).map(Next::Send);
                 match question.unwrap_or_else(|| self.stream.next(&progress)) {
                     Next::Send(message) => self.writer.put(&Frame::Control(message)),
@@ -101,6 +109,10 @@ impl Transfer {
                     self.outputs = Some(outputs);
                     self.on_read(output, at, chunk, buffer).await;
                 }
+                Some(ends) = OptionFuture::from(self.reading_rounds.as_mut()) => {
+                    self.round_ends = ends.into();
+                    self.reading_rounds = None;
+                }
                 frame = self.reader.next() => return Ok(Some(self.stream.receive(frame?)?)),
                 () = clock::sleep_until(question_at), if waits => {}
                 changed = self.progress.changed(), if waits && is_live => {
@@ -112,6 +124,31 @@ impl Transfer {
                 }
             }
         }
+    }
+
+    /// The task's progress, without output whose turn has not come. `None` if the order must be
+    /// read first, which is only necessary when both outputs have unsent bytes.
+    fn progress_in_order(&mut self) -> Option<Progress> {
+        let progress = self.progress.borrow_and_update().clone();
+        let mut written = self.to.map_or(progress.written, |to| progress.written.up_to(to));
+        if let Some(at) = self.stream.position()
+            && at.stdout < written.stdout
+            && at.stderr < written.stderr
+        {
+            while self.round_ends.front().is_some_and(|end| end.up_to(at) == *end) {
+                self.round_ends.pop_front();
+            }
+            let Some(end) = self.round_ends.front() else {
+                let read = self.task.files.clone().round_ends(self.task.task, at, written);
+                self.reading_rounds = Some(read.boxed());
+                return None;
+            };
+            written = match at.stdout < end.stdout {
+                true => Offsets { stdout: end.stdout, ..at },
+                false => Offsets { stderr: end.stderr, ..at },
+            };
+        }
+        Some(Progress { written, ..progress })
     }
 
     /// Starts to read an output into the writer's buffer.

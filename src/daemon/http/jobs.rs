@@ -376,7 +376,7 @@ pub(super) async fn submit(
         Some(queue) => Pieces { queue, is_complete: true },
         None => {
             let wanted = (Some(1), [Some(0); 2]);
-            let queue = viewer(&api, submitted.changes.clone(), wanted, None, true);
+            let queue = viewer(&api, submitted.changes.clone(), wanted, (None, false), true);
             Pieces { queue, is_complete: false }
         }
     };
@@ -433,6 +433,8 @@ pub(super) struct From {
     stdin: Option<u64>,
     /// Only this many of the last lines of each output, instead of the offsets.
     tail: Option<u64>,
+    /// Whether those lines have only the latest state of each progress bar.
+    skip_redraws: bool,
 }
 
 /// Attaches to a detached job, or again to another one after a restart of this daemon. Output
@@ -455,7 +457,7 @@ pub(super) async fn attach(
     let place = if is_attached { None } else { Some(api.reader()?) };
     let wanted = [Some(from.stdout), Some(from.stderr)];
     let (wanted, latest) = ((from.from_attempt, wanted), Latest::new(from.tail, None));
-    let queue = viewer(&api, found.changes.clone(), wanted, latest, true);
+    let queue = viewer(&api, found.changes.clone(), wanted, (latest, from.skip_redraws), true);
     let user = is_attached.then(|| CancelOnDrop::new(job, api.inbox.clone()));
     let (input, stdin, taken) = user_input();
     if is_attached {

@@ -11,6 +11,8 @@ pub(crate) enum Feature {
     AskingAlways,
     /// It asks the home before it starts a task that has a contact limit.
     AskingBeforeStart,
+    /// As controller, it knows names of GPUs such as `A100-80GB` and `H100-SXM`.
+    CloudGpuNames,
     /// It gets the data of jobs, and keeps the files of the jobs that it holds.
     Data,
     /// It copies the files of jobs.
@@ -76,7 +78,8 @@ impl Report {
             Feature::SharedGpus => self.shares_gpus,
             Feature::Steps => self.runs_steps,
             Feature::Terminals => self.gives_terminals,
-            Feature::Departures
+            Feature::CloudGpuNames
+            | Feature::Departures
             | Feature::GraceCaps
             | Feature::OfferedPaths
             | Feature::PartialArrays

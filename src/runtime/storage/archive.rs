@@ -80,6 +80,9 @@ pub(crate) struct Record {
     pub(crate) files: Files,
     #[serde(default)]
     pub(crate) keeping: Keeping,
+    /// The [order](super::output::order) of the two outputs, if they are in the database.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) round_ends: Vec<Offsets>,
 }
 
 /// Where the files of an ended task are.
@@ -298,6 +301,7 @@ mod tests {
             acknowledged: true,
             files: Files::Packed,
             keeping: Keeping::default(),
+            round_ends: Vec::new(),
         }
     }
 

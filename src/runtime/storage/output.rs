@@ -8,6 +8,7 @@
 //!
 //! Readers need no lock, and can finish a segment that is deleted while they have it open.
 
+pub(crate) mod order;
 mod sums;
 mod tail;
 mod times;

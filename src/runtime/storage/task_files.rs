@@ -11,7 +11,7 @@ use super::archive::{Archive, Files, Notice, Outputs, Record};
 use super::blank_folder::BlankFolder;
 use super::copies::{Project, remove_unchanged};
 use super::needs::Needs;
-use super::output::Chunk;
+use super::output::{Chunk, order};
 use super::task_folders::{WORK, remove};
 use super::task_outputs::TaskOutputs;
 use super::task_state::{ABOUT, About, HOME, make_dir, save};
@@ -49,7 +49,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Gives up a short request to the disk of the state folder if there is no answer.
 pub(crate) async fn in_time<T>(request: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let hangs = |_| io::Error::other("the state folder's disk does not respond");
+    let hangs = |_| io::Error::other("the state directory's disk does not respond");
     timeout(ANSWERS_WITHIN, request).await.map_err(hangs).flatten()
 }
 
@@ -212,11 +212,37 @@ impl TaskFiles {
         self.disk.run(move || outputs.latest(written, part)).await
     }
 
+    /// Where the next rounds of a task's output end, for a reader at `from`; see [`order`]. There
+    /// is at least one, and none ends after `written`. An order that cannot be read is one round.
+    pub(crate) async fn round_ends(
+        self,
+        task: TaskId,
+        from: Offsets,
+        written: Offsets,
+    ) -> Vec<Offsets> {
+        let (archive, folder) = (Arc::clone(&self.archive), self.folder(task));
+        let read = move || match order::round_ends(&folder, from) {
+            Err(_) if !folder.join(WORK).exists() => {
+                let record = archive.record(task).map_err(io::Error::other)?;
+                Ok(record.map(|record| record.round_ends).unwrap_or_default())
+            }
+            ends => ends,
+        };
+        let stored = self.disk.run(read).await.unwrap_or_default();
+        let is_all = stored.len() < order::ROUNDS_AT_ONCE;
+        let ends = stored.into_iter().map(|end| end.up_to(written));
+        let mut ends: Vec<Offsets> = ends.filter(|end| end.up_to(from) != *end).collect();
+        if is_all || ends.is_empty() {
+            ends.push(written);
+        }
+        ends
+    }
+
     /// Removes all files of an ended task. There may be hundreds of thousands.
     pub(crate) async fn forget(&self, task: TaskId) {
         let folder = self.folder(task);
         if let Err(error) = self.removal.run(move || remove(&folder)).await {
-            tracing::warn!(%task, %error, "cannot remove a task's folder");
+            tracing::warn!(%task, %error, "cannot remove a task's directory");
         }
     }
 

@@ -8,6 +8,7 @@
 //! | `sock` | supervisor, without a daemon | socket for the next daemon |
 //! | `stdout`, `stderr`, `stdout.N` | supervisor | the output, capped, from offset N |
 //! | `stdout.sums` and so on | supervisor | checksums of that output |
+//! | `stdout.order` | supervisor | the order between the two outputs |
 //! | `checksums`, `removed` | daemon | what an ended task has written, and deleted |
 //! | `outcome.new` | supervisor, at the start | disk space for `outcome` |
 //! | `outcome` | supervisor, at the end | how the task ended, and how much output there was |

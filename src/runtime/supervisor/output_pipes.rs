@@ -3,7 +3,9 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::ioctl_fionbio;
@@ -12,6 +14,7 @@ use super::WRITE_MAX;
 use super::unsaved::Unsaved;
 use crate::model::stream::Output;
 use crate::runtime::storage::output::OutputWriter;
+use crate::runtime::storage::output::order::OrderWriter;
 
 /// Size of an output pipe in bytes. A task can write this much without waiting.
 #[cfg(target_os = "linux")]
@@ -25,17 +28,26 @@ pub(super) struct Drain {
     /// Both ends of the command's pipe. The writing end stays open here, so that the end of a
     /// command wakes the supervisor only once.
     pipe: Option<(OwnedFd, OwnedFd)>,
+    output: Output,
     writer: OutputWriter,
+    /// Both outputs share this.
+    order: Arc<Mutex<OrderWriter>>,
     pub(super) unsaved: Unsaved,
     buffer: Vec<u8>,
 }
 
 impl Drain {
-    /// Creates the file, in the current folder. `max` is how many bytes are kept.
-    pub(super) fn new(output: Output, max: u64) -> io::Result<Self> {
+    /// Creates the files of both outputs, in the current folder. `max` is how many bytes are kept.
+    pub(super) fn both(max: u64) -> io::Result<[Self; 2]> {
+        let order = Arc::new(Mutex::new(OrderWriter::new(Path::new("."), max)));
+        let [stdout, stderr] = Output::ALL.map(|it| Self::new(it, max, Arc::clone(&order)));
+        Ok([stdout?, stderr?])
+    }
+
+    fn new(output: Output, max: u64, order: Arc<Mutex<OrderWriter>>) -> io::Result<Self> {
         let writer = OutputWriter::create(Path::new("."), output, max)?;
         let unsaved = Unsaved::new(output);
-        Ok(Self { pipe: None, writer, unsaved, buffer: vec![0; WRITE_MAX] })
+        Ok(Self { pipe: None, output, writer, order, unsaved, buffer: vec![0; WRITE_MAX] })
     }
 
     /// Returns the writing end of the pipe, for the next command. All processes of the one before
@@ -60,6 +72,7 @@ impl Drain {
     /// Adds a message of the supervisor.
     pub(super) fn append(&mut self, message: &str) {
         let offset = self.writer.total();
+        self.order.lock().note(self.output, message.len());
         if !self.writer.append(message.as_bytes()) {
             self.unsaved.push(offset, message.as_bytes());
         }
@@ -89,6 +102,7 @@ impl Drain {
         match rustix::io::read(pipe, &mut self.buffer[..]) {
             Ok(len) if len > 0 => {
                 let (offset, bytes) = (self.writer.total(), &self.buffer[..len]);
+                self.order.lock().note(self.output, len);
                 if !self.writer.append(bytes) {
                     self.unsaved.push(offset, bytes);
                 }

@@ -183,3 +183,12 @@ def test_edits_reach_a_job_on_a_new_node_and_name_an_old_one(pair):
     else:
         assert (code, pair.output(job)) == (1, f"{pair.token}\n"), sync
         assert f"edits need gpuvine 0.3, but {OLD} has" in sync.stderr
+
+
+def test_a_gpu_name_that_an_old_controller_does_not_know_does_not_hang(pair):
+    run = pair.lab.on(NEW, "run", "--no-upload", "--gpus", "H100-SXM", "true")
+    code = run.wait()
+    if any(it["controller"] and it["name"] == OLD for it in pair.lab.view(NEW, "nodes")):
+        assert code != 0 and "needs the spelling H100" in run.stderr, run
+    else:
+        assert code == 0, run

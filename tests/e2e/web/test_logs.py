@@ -49,8 +49,9 @@ def test_a_stream_without_output_has_no_pane(shared, page):
 
 def test_redraws_do_not_erase_the_note_that_earlier_output_is_left_out(shared, page):
     bars = r"for n in $(seq 3000); do printf '\r\033[A\033[2Ktrain %s\neval' $n; done"
-    job = shared.submit("desk", "redraws", "", "sh", "-c", bars)
+    job = shared.submit("desk", "redraws", "", "sh", "-c", f"seq 3000; {bars}")
     shared.on("desk", "wait", job).output()
     open_job(page, shared.web("desk"), job)
     left_out = "[earlier output is left out; see `gpuvine logs`]"
-    expect(lines_of(page, "stdout")).to_have_text([left_out, "train 3000", "eval"])
+    lines = [left_out, *map(str, range(1002, 3000)), "train 3000", "eval"]
+    expect(lines_of(page, "stdout")).to_have_text(lines)

@@ -75,9 +75,12 @@ async fn send(
     to: &mpsc::Sender<Value>,
 ) -> Result<(), ClientError> {
     let mut next = wanted.from;
-    let mut reader = OutputReader::open(client, job, wanted).await?;
+    let client = client.skipping_redraws(true);
+    let mut reader = OutputReader::open(&client, job, wanted).await?;
+    let mut has_output = false;
     loop {
         let frame = reader.next().await?;
+        has_output |= matches!(frame, Frame::Stdout(_) | Frame::Stderr(_));
         let mut before = next;
         next.advance(&frame);
         let of = |output: Output, key: &str, value: String| {
@@ -88,6 +91,10 @@ async fn send(
             Frame::Stdout(bytes) => vec![of(Output::Stdout, "base64", BASE64.encode(bytes))],
             Frame::Stderr(bytes) => vec![of(Output::Stderr, "base64", BASE64.encode(bytes))],
             Frame::Gap(gap) => vec![of(gap.output, "note", messages::gap(gap))],
+            // Only the redraws of progress bars were left out.
+            Frame::OutputStart(_) if has_output && next.attempt == before.attempt => {
+                vec![json!({ "next": next })]
+            }
             Frame::OutputStart(_) if next.next != Offsets::default() && next != before => {
                 let mut start = next.next;
                 if next.attempt != before.attempt {

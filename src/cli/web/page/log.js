@@ -1,6 +1,6 @@
 // The live log of a job.
 //
-// Each stream has a terminal of its own. The order between the two is not stored, so on a shared
+// Each stream has a terminal of its own. The order between the two is not exact, so on a shared
 // one, the cursor movements of progress bars would overwrite the wrong lines.
 
 /** @import { Job } from "./types.js" */

@@ -1,6 +1,6 @@
 //! Whether a condition that users write is true of GPUs and their node.
 
-use super::names::{contains, matches_model};
+use super::names::{contains, matches_gpu};
 use crate::model::card::card_memory;
 use crate::model::filter::{Comparison, Filter, Number, Text};
 use crate::model::id::NodeId;
@@ -22,7 +22,9 @@ pub(super) fn is_true(filter: &Filter, report: &Report, gpu: Option<&Gpu>) -> bo
         }
         Filter::Text(what, how, text) => {
             let is_it = |found: &String| match how {
-                Comparison::Contains if *what == Text::Model => matches_model(text, found),
+                Comparison::Contains if *what == Text::Model => {
+                    gpu.is_some_and(|gpu| matches_gpu(text, gpu))
+                }
                 Comparison::Contains => contains(text, found),
                 _ => text == found,
             };
@@ -34,7 +36,7 @@ pub(super) fn is_true(filter: &Filter, report: &Report, gpu: Option<&Gpu>) -> bo
         }
         Filter::Word(word) => {
             report.labels.iter().any(|(key, value)| word == key || word == value)
-                || gpu.is_some_and(|gpu| matches_model(word, &gpu.model))
+                || gpu.is_some_and(|gpu| matches_gpu(word, gpu))
         }
     }
 }
@@ -48,7 +50,7 @@ pub(super) fn names(filter: &Filter, report: &Report, gpu: &Gpu, node_counts: bo
         }
         Filter::Text(Text::Model, ..) => is_true(filter, report, Some(gpu)),
         Filter::Text(Text::Node, ..) => node_counts && is_true(filter, report, Some(gpu)),
-        Filter::Word(word) => matches_model(word, &gpu.model),
+        Filter::Word(word) => matches_gpu(word, gpu),
         Filter::Not(_) | Filter::Number(..) | Filter::Text(Text::Label(_), ..) => false,
     }
 }

@@ -34,6 +34,8 @@ pub(in crate::daemon::http) struct Which {
     stderr: u64,
     /// Only this many of the last lines of each output.
     tail: Option<u64>,
+    /// Whether those lines have only the latest state of each progress bar.
+    skip_redraws: bool,
     /// Only what was written since this time, or up to a little earlier.
     since: Option<String>,
     /// The number of an attempt, instead of the latest.
@@ -114,7 +116,8 @@ pub(in crate::daemon::http) async fn logs(
     };
     let place = api.reader()?;
     let wanted = (which.from_attempt, wanted);
-    let mut frames = viewer(&api, changes, wanted, Latest::new(which.tail, since), which.follow);
+    let latest = (Latest::new(which.tail, since), which.skip_redraws);
+    let mut frames = viewer(&api, changes, wanted, latest, which.follow);
     Ok(upgrade.accept(async move |stream| {
         if let Some((mut reader, mut writer)) = stream.map(tokio::io::split) {
             let show = async {

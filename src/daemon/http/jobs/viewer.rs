@@ -5,11 +5,15 @@
 //! those cases the viewer reconnects and continues at its last offset. If the node stays away, the
 //! user is told from which byte on output is missing.
 
+mod last_lines;
+
 use std::future::Future;
+use std::ops::Range;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::last_lines::LastLines;
 use crate::api::attach::{self, Position};
 use crate::core::jobs::stream::Piece;
 use crate::core::node::snapshot::{JobSnapshot, JobStatus};
@@ -42,6 +46,8 @@ pub(in crate::daemon::http) struct Viewer<O> {
     /// The part of the output that is wanted. `None` if `wanted` says where to start, and from the
     /// first output on: a stream that is resumed continues at its offsets.
     pub(in crate::daemon::http) latest: Option<Latest>,
+    /// Whether the last lines have only the latest state of each progress bar.
+    skip_redraws: bool,
     /// Whether to continue until the job has ended.
     pub(in crate::daemon::http) follow: bool,
     /// Receives the output; closed when the user disconnects.
@@ -164,19 +170,57 @@ where
         }
     }
 
-    /// Reads from one stream until the node says that there is no more output. Returns why the node
-    /// does not have the rest, if so.
+    /// Reads until the node says that there is no more output. Returns why the node does not have
+    /// the rest, if so.
     async fn read(
         &mut self,
         job: &JobSnapshot,
         node: NodeId,
+    ) -> Result<Option<String>, StreamError> {
+        let lines = self.latest.and_then(|latest| latest.lines);
+        if self.skip_redraws && lines.is_some_and(|lines| lines > 0) {
+            // The last lines have a stream of their own, whose end says that they are complete.
+            let mut last = Some(LastLines::new([false; 2]));
+            let end = self.read_stream(job, node, &mut last).await;
+            let is_complete = matches!(end, Ok(None));
+            let more_follows = end.is_err() || self.follow && !job.state.is_ended();
+            self.send_last_lines(last, more_follows).await;
+            if !is_complete || !more_follows {
+                return end;
+            }
+        }
+        self.read_stream(job, node, &mut None).await
+    }
+
+    /// Sends the collected lines. If redraws were left out, the client then gets the true offsets.
+    async fn send_last_lines(&self, last: Option<LastLines>, more_follows: bool) {
+        let Some((pieces, has_other_length)) = last.map(|last| last.finish(more_follows)) else {
+            return;
+        };
+        for piece in pieces {
+            // Fails only if the user is gone; then `run` ends.
+            let _ = self.pieces.send(piece.into()).await;
+        }
+        if has_other_length {
+            let [stdout, stderr] = self.wanted.map(Option::unwrap_or_default);
+            self.tell_start(Offsets { stdout, stderr }).await;
+        }
+    }
+
+    /// Reads from one stream. With `last`, it collects the output there, and does not follow.
+    async fn read_stream(
+        &mut self,
+        job: &JobSnapshot,
+        node: NodeId,
+        last: &mut Option<LastLines>,
     ) -> Result<Option<String>, StreamError> {
         let (task, secret, in_array) = (job.task, job.secret, job.element.as_ref());
         let to = in_array.and_then(|element| element.output_to);
         let element = in_array.and_then(|element| element.number);
         let stream = (self.open)(node).await.map_err(std::io::Error::other)?;
         let (mut reader, mut writer) = split(stream);
-        let ([stdout, stderr], follow, latest) = (self.wanted, self.follow, self.latest);
+        let ([stdout, stderr], latest) = (self.wanted, self.latest);
+        let follow = self.follow && last.is_none();
         let (tail, since) = latest.map_or((None, None), |latest| (latest.lines, latest.since));
         let view =
             ToExecutor::View { task, stdout, stderr, follow, tail, since, to, element, secret };
@@ -185,14 +229,25 @@ where
             match reader.next::<ToHome>().await? {
                 Frame::Data { output: Some(output), offset, bytes } => {
                     let end = offset + bytes.len() as u64;
-                    self.pass(Piece::Data(output, bytes), output, offset, end).await?;
+                    self.pass(Piece::Data(output, bytes), output, offset..end, last).await?;
                 }
                 Frame::Control(ToHome::Gap { output, from, to, damaged }) => {
-                    self.pass(Piece::missing(output, from, to, damaged), output, from, to).await?;
+                    let before =
+                        last.as_mut().map(|it| std::mem::replace(it, LastLines::new([true; 2])));
+                    self.send_last_lines(before, true).await;
+                    let gap = Piece::missing(output, from, to, damaged);
+                    self.pass(gap, output, from..to, last).await?;
                 }
                 Frame::Control(ToHome::TailStart(start))
                     if self.latest.take().is_some() || element.is_some() =>
                 {
+                    if let Some(last) = last.as_mut() {
+                        let first = in_array.map(|element| element.output_from).unwrap_or_default();
+                        *last = LastLines::new(Output::ALL.map(|output| {
+                            let at = start.get(output);
+                            at > first.get(output) && self.wanted[output as usize] == Some(at)
+                        }));
+                    }
                     let [stdout, stderr] = self.wanted;
                     let starts = [stdout.map(|_| start.stdout), stderr.map(|_| start.stderr)];
                     if std::mem::replace(&mut self.wanted, starts) != starts || latest.is_some() {
@@ -210,13 +265,13 @@ where
         }
     }
 
-    /// Passes on one piece. It must begin where the previous one ended.
+    /// Passes on one piece, or collects it. It must begin where the previous one ended.
     async fn pass(
         &mut self,
         piece: Piece,
         output: Output,
-        from: u64,
-        to: u64,
+        Range { start: from, end: to }: Range<u64>,
+        last: &mut Option<LastLines>,
     ) -> Result<(), StreamError> {
         let next = &mut self.wanted[output as usize];
         if *next != Some(from) || to < from {
@@ -224,9 +279,13 @@ where
         }
         // An older node sends everything, without `TailStart`.
         self.latest = None;
-        // Fails only if the user is gone; then `run` ends.
-        let _ = self.pieces.send(piece.into()).await;
         *next = Some(to);
+        match (last.as_mut(), piece) {
+            (Some(last), Piece::Data(_, bytes)) => last.push(output, &bytes),
+            // Fails only if the user is gone; then `run` ends.
+            (_, piece) => _ = self.pieces.send(piece.into()).await,
+        }
+        self.send_last_lines(last.take_if(|last| last.is_full()), true).await;
         Ok(())
     }
 
@@ -254,7 +313,7 @@ pub(in crate::daemon::http) fn viewer(
     api: &Api,
     changes: watch::Receiver<JobSnapshot>,
     (attempt, wanted): (Option<u64>, Wanted),
-    latest: Option<Latest>,
+    (latest, skip_redraws): (Option<Latest>, bool),
     follow: bool,
 ) -> mpsc::Receiver<attach::Frame> {
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
@@ -263,7 +322,7 @@ pub(in crate::daemon::http) fn viewer(
         let streams = streams.clone();
         async move { streams.open(node).await }
     };
-    let viewer = Viewer { open, wanted, attempt, latest, follow, pieces };
+    let viewer = Viewer { open, wanted, attempt, latest, skip_redraws, follow, pieces };
     spawn::task(viewer.run(changes));
     receiver
 }
@@ -300,7 +359,8 @@ mod tests {
         };
         let latest = Latest::new(tail, None);
         let wanted = [Some(0), None];
-        let viewer = Viewer { open, wanted, attempt: Some(1), latest, follow, pieces };
+        let viewer =
+            Viewer { open, wanted, attempt: Some(1), latest, skip_redraws: true, follow, pieces };
         tokio::spawn(viewer.run(changes));
         (receiver, streams)
     }
@@ -402,8 +462,8 @@ mod tests {
                 assert_eq!(pieces.recv().await, Some(starts_at(start)));
             }
             say(&mut writer, start_at, b"half").await;
-            assert_eq!(pieces.recv().await, Some(attach::Frame::Stdout("half".into())));
             drop((reader, writer));
+            assert_eq!(pieces.recv().await, Some(attach::Frame::Stdout("half".into())));
             assert_eq!(accept(&mut streams).await.2, (start_at + 4, None));
         }
     }

@@ -15,10 +15,11 @@ use crate::fs::space::Space;
 use crate::model::backoff::Backoff;
 use crate::model::compat::sentences::Sentence;
 use crate::model::replica::TaskHome;
+use crate::model::stream::Offsets;
 use crate::model::task::TaskId;
 use crate::model::time::{Duration, Instant};
 use crate::runtime::storage::keeping::{Keeping, Left};
-use crate::runtime::storage::output::are_intact;
+use crate::runtime::storage::output::{are_intact, order};
 use crate::runtime::storage::removal::Cause;
 use crate::runtime::storage::task_files::TaskFiles;
 use crate::runtime::storage::task_folders::{
@@ -244,11 +245,14 @@ impl Cleaner {
         }
         // Damaged output stays in the folder: the archive would give it a valid checksum.
         let outputs = pack(&folder, record.totals).filter(|outputs| are_intact(&folder, outputs));
+        let round_ends = order::round_ends(&folder, Offsets::default()).unwrap_or_default();
+        let outputs = outputs.filter(|_| round_ends.len() < order::ROUNDS_AT_ONCE);
+        let round_ends = if outputs.is_some() { round_ends } else { Vec::new() };
         let files = match outputs {
             Some(_) => Files::Packed,
             None => Files::Folder { bytes: bytes(&folder) },
         };
-        let mut record = Record { files, ..record };
+        let mut record = Record { files, round_ends, ..record };
         record.keeping.has_only_output = !self.files.has_written(task);
         if record.keeping.owed.has_filled_disk {
             self.wanted.get_or_insert(0);
@@ -320,7 +324,7 @@ impl Cleaner {
     /// Removes the folder of a task whose record says that it has none.
     fn discard(&self, task: TaskId) {
         if let Err(error) = remove(&self.files.folder(task)) {
-            tracing::warn!(%task, %error, "cannot remove a task's folder");
+            tracing::warn!(%task, %error, "cannot remove a task's directory");
         }
     }
 }

@@ -339,6 +339,7 @@ mod tests {
     /// A task that ended this many hours after `START`.
     fn record(job: u64, owner: &str, hours: u64, files: Files) -> Record {
         Record {
+            round_ends: Vec::new(),
             task: TaskId { job: JobId::from_bits(job), attempt: Attempt(1), rank: 0 },
             home: NodeId([1; 32]).into(),
             owner: owner.into(),

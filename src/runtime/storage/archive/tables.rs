@@ -170,7 +170,10 @@ pub(super) fn write(write: &WriteTransaction, changes: &[Change]) -> Result<(), 
             Change::Removed(task, why) => {
                 outputs.remove(key(*task))?;
                 let files = Files::Removed { why: why.clone() };
-                update(&mut rows, *task, |record| record.files = files)?;
+                update(&mut rows, *task, |record| {
+                    record.files = files;
+                    record.round_ends.clear();
+                })?;
             }
             Change::Forget(task) => {
                 rows.iter_mut().try_for_each(|table| table.remove(key(*task)).map(drop))?;

@@ -3,34 +3,84 @@
 use std::io;
 
 use super::{Chunk, OutputReader};
+use crate::model::redraws::{BACKSPACE, Control, ESCAPE, SEQUENCE_MAX};
 
 /// How far back from the end lines are searched, in bytes. What starts earlier is cut there.
-const SEARCH_MAX: u64 = 1024 * 1024;
+const SEARCH_MAX: u64 = 32 * 1024 * 1024;
+
+/// The same limit without the bytes that were overwritten by redraws.
+const TEXT_MAX: u64 = 1024 * 1024;
 
 /// Bytes that are read at once.
 const STEP: usize = 64 * 1024;
 
+/// Follows the cursor of a terminal backwards through an output.
+struct Search {
+    /// The line breaks between the cursor and the start of the last lines.
+    left: u64,
+    /// The value of `left` in the topmost line that the search has reached.
+    top: u64,
+    /// Whether the search has seen text of that line, and whether it has passed its last redraw.
+    has_text: bool,
+    is_overwritten: bool,
+    /// The bytes that count for [`TEXT_MAX`].
+    text_len: u64,
+}
+
+impl Search {
+    /// Steps back over the first of these bytes. Returns whether the last lines start after it.
+    fn step(&mut self, bytes: &[u8]) -> bool {
+        match bytes[0] {
+            b'\n' => self.left -= 1,
+            b'\r' | BACKSPACE => self.is_overwritten |= self.has_text,
+            ESCAPE => match Control::parse(bytes) {
+                Some(Control::Up(lines) | Control::PreviousLine(lines)) => {
+                    self.left += u64::from(lines);
+                    self.is_overwritten = true;
+                }
+                Some(Control::Down(lines)) => {
+                    self.left = self.left.saturating_sub(lines.into()).max(1);
+                }
+                Some(Control::LineStart | Control::EraseLine) => self.is_overwritten = true,
+                Some(Control::EraseRest) | None => {}
+            },
+            _ => self.has_text = true,
+        }
+        if self.left < self.top {
+            self.top = self.left;
+            self.has_text = false;
+            self.is_overwritten = false;
+        }
+        self.text_len += u64::from(!self.is_overwritten);
+        self.left == 0 || self.text_len > TEXT_MAX
+    }
+}
+
 impl OutputReader {
     /// The offset at which the last `lines` lines start. `total` is the length of the output. Lost
-    /// bytes count as part of a line.
+    /// bytes count as part of a line. A line counts once however often it was redrawn, and lines
+    /// below the cursor, such as inner progress bars, do not count.
     pub(in crate::runtime) fn tail(&mut self, total: u64, lines: u64) -> io::Result<u64> {
-        let Some(mut before) = lines.checked_sub(1) else { return Ok(total) };
+        if lines == 0 {
+            return Ok(total);
+        }
+        let left = lines.min(SEARCH_MAX);
+        let mut search =
+            Search { left, top: left, has_text: false, is_overwritten: false, text_len: 0 };
         let first = total.saturating_sub(SEARCH_MAX);
-        let (mut end, mut buffer) = (total, vec![0; STEP]);
+        let (mut end, mut buffer) = (total, Vec::new());
         while end > first {
             let start = end.saturating_sub(STEP as u64).max(first);
-            buffer.truncate(usize::try_from(end - start).unwrap_or(STEP));
+            let len = (end - start) as usize;
+            // An escape sequence may continue in the part that was searched before.
+            buffer.resize(len + (total - end).min(SEQUENCE_MAX as u64) as usize, 0);
             self.read_part(start, &mut buffer)?;
-            for (at, byte) in buffer.iter().enumerate().rev() {
-                let next = start + at as u64 + 1;
+            if end == total && buffer.ends_with(b"\n") {
                 // The last byte of the output ends the last line and starts none.
-                if *byte != b'\n' || next == total {
-                    continue;
-                }
-                match before.checked_sub(1) {
-                    Some(left) => before = left,
-                    None => return Ok(next),
-                }
+                search.left += 1;
+            }
+            if let Some(at) = (0..len).rfind(|at| search.step(&buffer[*at..])) {
+                return Ok(start + at as u64 + 1);
             }
             end = start;
         }
@@ -87,9 +137,17 @@ mod tests {
 
     #[test]
     fn a_line_without_end_is_cut_and_so_are_very_many_lines() {
-        let limit = usize::try_from(SEARCH_MAX).unwrap();
+        let limit = usize::try_from(TEXT_MAX).unwrap();
         assert_eq!(tail(&"x".repeat(3 * limit), 1).len(), limit);
         assert_eq!(tail(&"x\n".repeat(limit), u64::MAX).len(), limit);
+    }
+
+    #[test]
+    fn redraws_count_neither_as_lines_nor_as_text() {
+        for redraw in ["\r50%", "50%\x08\x08\x08", "\n\r50%\x1b[A", "a\r\nb\r\n\x1b[2A"] {
+            let wanted = format!("warning\n{}", redraw.repeat(300_000));
+            assert_eq!(tail(&format!("old\n{wanted}"), 2).len(), wanted.len(), "{redraw:?}");
+        }
     }
 
     /// The node keeps the beginning and the end of a long output.
