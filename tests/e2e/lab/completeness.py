@@ -3,6 +3,7 @@
 import re
 import subprocess
 
+import episodes
 import plan
 from commands import COMMANDS
 
@@ -48,12 +49,12 @@ def commands_of(program):
 def options_of(program, command):
     lines = printed(program, command, "--help")
     return set(
-        re.findall(r"^ +(?:-\w, )?(--[a-z][\w-]*)(?: [<\[].*|\.\.\.|  .*)?$", lines, re.MULTILINE)
+        re.findall(r"^ +(?:-\w, )?(--[a-z][\w-]*)(?: [<\[].*|\.\.\..*|  .*)?$", lines, re.MULTILINE)
     )
 
 
 def problems(program):
-    steps = [step for seed in SEEDS for step in plan.draw(seed, COMMANDS.values())]
+    steps = [step for seed in SEEDS for step in episodes.draw(seed, COMMANDS.values())]
     excluded = {name for names in NOT_GENERATED.values() for name in names.split()}
     lists = {
         "gpuvine": (
@@ -61,7 +62,7 @@ def problems(program):
             {it for step in steps for it in COMMANDS[step.command].types},
         )
     }
-    for command, typed_as in (("run", ("run", "submit")), ("serve", ("serve",))):
+    for command, typed_as in (("run", ("run", "submit", "session")), ("serve", ("serve",))):
         words = [word for step in steps if step.command in typed_as for word in step.options]
         lists[command] = options_of(program, command), {word.partition("=")[0] for word in words}
     for command, (existing, generated) in lists.items():

@@ -38,14 +38,17 @@ class Lab:
         for user in USERS:
             for machine in (f"{user}1", f"{user}2"):
                 make_project(self.machines.project(machine))
-        self.jobs = {}
+        self.jobs, self.sessions, self.chains = {}, {}, {}
         # The versions of each user's service, until it is stopped.
         self.services = {user: [] for user in USERS}
         self.ignored = {user: set() for user in USERS}
+        # The places that the last message about an upload has left out, on each machine.
+        self.left_out = {}
         self.connections = {}
         self.is_disk_short = False
         self.step_number = 0
         self.transcript = []
+        self.typed = set()
         self.counts = Counter()
         self.faults = []
 
@@ -66,17 +69,18 @@ class Lab:
         """Adds what is no command of gpuvine to the transcript."""
         self.transcript.append((f"({text})", None))
 
-    def start(self, machine, *words):
+    def start(self, machine, *words, project="project"):
         """Types a command, and does not wait for it."""
         self.machines.open(machine)
         # As any user would, this one removes what a flood has brought home.
         for junk in self.machines.project(machine).glob(f"*/{FLOOD}*"):
             junk.unlink(missing_ok=True)
+        self.typed.add("sync" if "--sync" in words else words[0])
         if words[0] == "sbatch":
             command = [self.root / "bin/sbatch", *words[1:]]
         else:
             command, words = self.machines.command(machine, *words), ("gpuvine", *words)
-        process = self.machines.start([*self.machines.inside(machine), *command])
+        process = self.machines.start([*self.machines.inside(machine, project), *command])
         self.transcript.append((f"{machine}$ {' '.join(map(str, words))}", process))
         self.counts["commands"] += 1
         return process

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import signal
 import socket
 import time
 
@@ -39,6 +40,7 @@ class Machines(AgingMesh):
         (root / "bin/sbatch").symlink_to(self.program)
         self.namespaces = {}
         self.closed = set()
+        self.options = {}
         for server in servers:
             self.mount(root / server, DISK, "700")
             # The daemon keeps a copy of the program here, which would be most of the disk.
@@ -55,8 +57,8 @@ class Machines(AgingMesh):
     def project(self, machine):
         return self.home(machine) / "project"
 
-    def inside(self, machine):
-        """The words before a command that run it in the project of a laptop."""
+    def inside(self, machine, project="project"):
+        """The words before a command that run it in a project of a laptop."""
         if machine in SERVERS:
             return []
         home = self.root / "home" / user_of(machine)
@@ -70,7 +72,7 @@ class Machines(AgingMesh):
             self.namespaces[machine] = f"/proc/{holder.popen.pid}/ns/mnt"
         variables = [f"HOME={home}", f"GPUVINE_DIR={self.root / machine}", "GPUVINE_IN_PLACE=0"]
         enter = ["nsenter", f"--mount={self.namespaces[machine]}"]
-        return [*enter, "env", f"--chdir={home}/project", *variables]
+        return [*enter, "env", f"--chdir={home}/{project}", *variables]
 
     def get(self, node, path):
         """Asks a daemon directly, which costs far less processor time than a command."""
@@ -82,6 +84,7 @@ class Machines(AgingMesh):
             return json.load(connection.getresponse())
 
     def join(self, name, options, user):
+        self.options[name] = options
         named = ["--user", user] if user else []
         if self.daemons:
             options += ("--join", self.on(SERVERS[0], "invite", *named).output().strip())
@@ -110,13 +113,26 @@ class Machines(AgingMesh):
             self.up(machine, *LAPTOP, before=self.inside(machine))
             self.until_connected(machine)
 
+    def restart(self, name, signal_number):
+        """Ends only the daemon of a machine, and starts it again."""
+        daemon, log = self.daemon(name), self.daemons[name]
+        daemon.send_signal(signal_number)
+        assert soon(lambda: not daemon.is_running()), f"the daemon of {name} does not end"
+        (self.root / f"{name}-{daemon.pid}.log").write_text(log.stderr)
+        self.up(name, *self.options[name], before=self.inside(name))
+        self.until_connected(name)
+
     def close(self, machine):
-        """Ends all processes of a laptop at once. Only the process that holds its namespace stays."""
+        """Ends all processes of a laptop at once."""
         self.closed.add(machine)
         self.daemons[machine].kill()
+        self.signal_all(machine, signal.SIGKILL)
+
+    def signal_all(self, machine, signal_number):
+        """Signals all processes of a laptop, except the process that holds its namespace."""
         namespace = os.readlink(self.namespaces[machine])
         for process in psutil.process_iter():
             path = f"/proc/{process.pid}/ns/mnt"
             with contextlib.suppress(OSError, psutil.Error):
                 if path != self.namespaces[machine] and os.readlink(path) == namespace:
-                    process.kill()
+                    process.send_signal(signal_number)

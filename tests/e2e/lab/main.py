@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import completeness
+import episodes
 import plan
 import trial
 from commands import COMMANDS
@@ -22,7 +23,7 @@ def plans_of(word):
     if not first.isdigit():
         return [(word, [plan.Step.parse(line) for line in Path(word).read_text().splitlines()])]
     seeds = range(int(first), int(last or first) + 1)
-    return [(f"seed {seed}", plan.draw(seed, COMMANDS.values())) for seed in seeds]
+    return [(f"seed {seed}", episodes.draw(seed, COMMANDS.values())) for seed in seeds]
 
 
 def report(name, verdict):
@@ -50,6 +51,9 @@ def summarize(verdicts):
         for kind in verdict.faults:
             by_kind[kind].append(name.removeprefix("seed "))
     print(", ".join(f"{count:.0f} {what}" for what, count in sorted(counts.items())))
+    for command in ("sync", "rerun"):
+        count = sum(command in verdict.typed for _, verdict in verdicts)
+        print(f"{count} of {len(verdicts)} plans have used {command}")
     for kind, names in sorted(by_kind.items()):
         print(f"{kind}: {' '.join(names)}")
     failed = sum(bool(verdict.faults) for _, verdict in verdicts)

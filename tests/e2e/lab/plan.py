@@ -109,8 +109,11 @@ def draw_step(drawing, commands, weights):
             return Step(drawing.machine, command.name, target, tuple(words))
 
 
-def draw(seed, commands):
+def draw(seed, commands, without=()):
+    """`without` names features and commands that the plan must not have."""
     drawing = Drawing(seed)
+    drawing.features = dict.fromkeys(without, False)
+    commands = [it for it in commands if it.draw and it.name not in without]
     if is_crowded := seed >= FIRST_CROWDED:
         drawing.features["second user"] = True
     commands = [it for it in commands if it.is_crowded == is_crowded]

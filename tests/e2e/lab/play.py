@@ -68,7 +68,7 @@ def main(root):
         if process and "panicked" in process.stderr:
             lab.fault("a command panics", repr(process))
     counts = {**lab.counts, "processor seconds": round(processor_seconds(), 1)}
-    verdict = {"faults": lab.faults, "story": lab.story(), "counts": counts}
+    verdict = {"faults": lab.faults, "story": lab.story(), "counts": counts, "typed": [*lab.typed]}
     (root / "verdict").write_text(json.dumps(verdict))
     for name, daemon in lab.machines.daemons.items():
         (root / f"{name}.log").write_text(daemon.stderr)

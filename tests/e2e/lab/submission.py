@@ -8,6 +8,8 @@ from machines import soon
 
 # Each of these sentences says that the job may not see the places that it names, or any place.
 WARNINGS = ("starts without", "will not see", "gets its own copy")
+# The line about the upload of a project. It is not printed again while nothing changes.
+RECEIPT = re.compile(r"^gpuvine: (sent \d|no files to send|nothing to send)", re.MULTILINE)
 
 
 def new_job(lab, step):
@@ -34,9 +36,16 @@ def places_in(text):
     return {place for place in PLACES if re.search(rf"\b{place}\b", text)}
 
 
-def note_warnings(lab, job):
+def note_left_out(lab, job):
     for line in job.process.stderr.splitlines():
         job.left_out |= places_in(line.partition("left out")[2])
+    if RECEIPT.search(job.process.stderr):
+        lab.left_out[job.machine] = set(job.left_out)
+    job.left_out |= lab.left_out.get(job.machine, set())
+
+
+def note_warnings(lab, job):
+    for line in job.process.stderr.splitlines():
         if any(warning in line for warning in WARNINGS):
             job.warned_of |= places_in(line) or set(PLACES)
     if job.step.values("--quiet") or job.step.command == "sbatch":
@@ -67,6 +76,7 @@ def submit(lab, job, words):
         soon(lambda: job.process.popen.poll() is not None or find_new(), pause=0.15)
     else:
         lab.finish(job.process)
+    note_left_out(lab, job)
     if not (new := find_new()):
         lab.counts["refused"] += 1
         return False

@@ -21,6 +21,8 @@ class Verdict:
     faults: dict
     story: str = ""
     counts: dict = dataclasses.field(default_factory=dict)
+    # The commands of gpuvine that were typed. `--sync` counts as `sync`.
+    typed: list = dataclasses.field(default_factory=list)
 
 
 def play(steps, keeps_failure=True):
@@ -38,7 +40,7 @@ def play(steps, keeps_failure=True):
     if (folder / "verdict").exists():
         found = json.loads((folder / "verdict").read_text())
         faults = dict(reversed(found["faults"]))
-        verdict = Verdict(steps, folder, faults, found["story"], found["counts"])
+        verdict = Verdict(steps, folder, faults, found["story"], found["counts"], found["typed"])
     else:
         details = f"exit code {ended.returncode}: {ended.stderr}"
         verdict = Verdict(steps, folder, {"the plan cannot be played": details})

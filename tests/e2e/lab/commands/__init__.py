@@ -12,7 +12,8 @@ COMMANDS = {}
 class Command:
     name: str
     # Takes the `Drawing`, and returns a step's target and words, or None if the command cannot be used.
-    draw: Callable
+    # The commands that `episodes.py` draws have no such function.
+    draw: Callable | None
     # Takes the `Lab` and the step.
     play: Callable
     # How often it is drawn, in the share of all seeds that use it.

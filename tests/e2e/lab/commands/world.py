@@ -1,5 +1,7 @@
 """What happens outside of gpuvine: edits, ignore rules, links, closed laptops, and days that pass."""
 
+import signal
+
 import files
 import options
 from jobs import Job
@@ -63,6 +65,19 @@ def close(lab, step):
         lab.machines.close(step.machine)
         for job in lab.jobs.values():
             job.may_fail |= job.is_attached and job.machine == step.machine
+        for session in lab.sessions.values():
+            if session.machine == step.machine:
+                session.lose_commands()
+
+
+@command("restart", None, types=())
+def restart(lab, step):
+    """No job may fail because of this."""
+    if lab.machines.is_on(step.target):
+        ending = signal.SIGTERM if "TERM" in step.words else signal.SIGKILL
+        lab.say(f"the daemon of {step.target} gets {ending.name}, and starts again")
+        lab.counts["restarts"] += 1
+        lab.machines.restart(step.target, ending)
 
 
 @command("days", lambda it: [str(it.choice([1, 8, 30]))], share=0.25, types=())

@@ -8,7 +8,7 @@ ADMIN = SERVERS[0]
 # Seconds until the mesh has to be at rest. A home repeats its requests after 15.
 RESTS_WITHIN = 40
 # What a job says while others are about to give way to it.
-UNDER_WAY = ("giving way", "least run time", "has not answered", "being stored")
+UNDER_WAY = ("being preempted", "minimum run time", "has not answered", "being stored")
 
 
 class Moment:

@@ -1,0 +1,160 @@
+"""The judge of a session: it follows the laptop's copy of a project and the job's copy.
+
+Each written text is unique and names its author. Both copies are read before each change. So a
+difference between two readings is the work of gpuvine, and needs a change on the other side.
+"""
+
+import re
+from collections import defaultdict
+
+from editing import overlap
+
+INITIAL = {
+    path: f"the first {path}\n"
+    for path in ("README", "main.py", "notes.txt", "lib/a.py", "runs/best.pt")
+}
+# A result gets such a suffix if the user's file has to stay.
+SUFFIX = re.compile(r"\.job-[\d-]+")
+
+
+class Copy:
+    """One side's files. A value is the text of a file, or None if there is no file."""
+
+    def __init__(self):
+        self.files = dict(INITIAL)
+        # The values that this side has written and should still have.
+        self.own = {}
+        # All values that this side has written, and those that may still reach the other side.
+        self.history = defaultdict(list)
+        self.under_way = defaultdict(list)
+        # Each text that this side has ever had, and those that it has overwritten or deleted itself.
+        self.seen = set(INITIAL.values())
+        self.discarded = set()
+
+    def write(self, path, value):
+        """Returns the new values of all paths that the change concerns."""
+        replaced = [it for it in self.files if overlap(it, path)]
+        if value is None:
+            replaced = [it for it in replaced if it.startswith(path)]
+        self.discarded.update(self.files[it] for it in replaced)
+        changes = dict.fromkeys(replaced) | {path: value}
+        for changed, new in changes.items():
+            self.put(changed, new)
+            self.own[changed] = new
+            self.history[changed].append(new)
+        return changes
+
+    def put(self, path, value):
+        self.files.pop(path, None)
+        if value is not None:
+            self.files[path] = value
+            self.seen.add(value)
+
+    def arrivals(self, found):
+        """Yields each changed path with its new value, and this side's own text that is gone."""
+        for path in sorted({*self.files, *found}):
+            value = found.get(path)
+            # A file that is written in place is empty for a moment, and may be sent like that.
+            if value not in (self.files.get(path), ""):
+                self.put(path, value)
+                yield path, value, self.own.pop(path, None)
+
+    def deliver(self, path, value):
+        """Returns whether a value was under way. No older value may arrive after it."""
+        values = self.under_way[path]
+        if value not in values:
+            return False
+        del values[: values.index(value) + 1]
+        return True
+
+    def touched(self, path):
+        """The paths at, above and below a path that this side has changed."""
+        return {it for it, values in self.history.items() if values and overlap(it, path)}
+
+    def has_written(self, text):
+        return text is not None and any(text in values for values in self.history.values())
+
+
+class Copies:
+    def __init__(self, out, fault, counts):
+        self.out, self.fault, self.counts = out, fault, counts
+        self.laptop, self.job = Copy(), Copy()
+        # The edits that nobody has asked to send yet.
+        self.unsent = []
+        # What the job must have after the next transfer.
+        self.due = {}
+        # What the laptop had at the last `sync`.
+        self.synced = {}
+
+    def is_result(self, path):
+        return self.out == "." or path.startswith(f"{self.out}/")
+
+    def takes_edits(self, path):
+        return self.out == "." or not self.is_result(path) or path.endswith(".py")
+
+    def edit(self, path, value):
+        is_new = value not in self.laptop.seen
+        for changed, new in self.laptop.write(path, value).items():
+            if not self.takes_edits(changed):
+                continue
+            self.unsent.append((changed, new))
+            touched = self.job.touched(changed)
+            # The job has deleted its file, or `sync` has found that file on the laptop.
+            is_free = self.job.own.get(changed) in (None, self.synced.get(changed))
+            if not touched or touched == {changed} and is_free and is_new and new:
+                self.due[changed] = new
+            else:
+                self.due.pop(changed, None)
+                self.counts["edits in conflict"] += 1
+
+    def work(self, path, value):
+        for changed, new in self.job.write(path, value).items():
+            self.due = {it: due for it, due in self.due.items() if not overlap(it, changed)}
+            if self.is_result(changed):
+                self.job.under_way[changed].append(new)
+
+    def allow_sending(self):
+        for path, value in self.unsent:
+            self.laptop.under_way[path].append(value)
+        self.unsent = []
+
+    def missing_edits(self):
+        return {path: due for path, due in self.due.items() if self.job.files.get(path) != due}
+
+    def refused_edits(self):
+        """The paths at which each side has written a text that the other side has never had."""
+        edited = [it for it, text in self.laptop.own.items() if text and text not in self.job.seen]
+        written = [it for it, text in self.job.own.items() if text and text not in self.laptop.seen]
+        return [path for path in edited if path in written and self.takes_edits(path)]
+
+    def is_download_blocked(self):
+        """Whether the user has put a file where the job has a directory of results."""
+        folders = {path.rpartition("/")[0] for path in self.job.history if self.is_result(path)}
+        return any(map(self.laptop.own.get, folders))
+
+    def see_job(self, found):
+        for path, value, replaced in self.job.arrivals(found):
+            details = f"{path} in the job has become {value!r}"
+            if replaced and replaced not in self.laptop.seen:
+                self.fault("a job loses a file that it has written", f"{details}: {replaced!r}")
+            elif self.laptop.deliver(path, value):
+                self.counts["edits arrived"] += 1
+            elif self.job.has_written(value):
+                self.fault("a result returns to its job", details)
+            else:
+                self.fault("a job does not keep its files", details)
+
+    def see_laptop(self, found):
+        for path, value, replaced in self.laptop.arrivals(found):
+            details, source = f"{path} on the laptop has become {value!r}", SUFFIX.sub("", path)
+            # A result may be downloaded again, and a renamed result may be removed.
+            is_current = self.is_result(source) and (source, value) in self.job.own.items()
+            is_removed_copy = source != path and value is None
+            if replaced and replaced not in self.job.seen:
+                self.fault("a user loses an edit", f"{details}: {replaced!r}")
+            elif is_removed_copy or self.job.deliver(source, value) or is_current:
+                self.counts["results of sessions arrived"] += 1
+            elif self.laptop.has_written(value):
+                self.fault("an edit returns to the laptop", details)
+            else:
+                self.fault("a laptop does not keep its files", details)

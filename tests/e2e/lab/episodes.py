@@ -1,0 +1,102 @@
+"""Mixes the steps of a session and of a chain into the plans of half of the seeds."""
+
+import plan
+from chain import SHAPES, elements_of
+from options import JOBS
+from plan import HURRY, SERVERS, Drawing, Step
+
+# A session uses few of these groups of paths, so that the user and the job meet often.
+PATHS = [
+    ["main.py"],
+    ["notes.txt", "new.py"],
+    ["lib", "lib/a.py", "lib/b.py"],
+    ["main.py", "main.py/c.py"],
+    ["runs/best.pt", "runs/last.pt", "runs/plot.py"],
+]
+VERBS = ["write", "write", "save", "delete"]
+# Each of these would excuse the loss of a job or of its files.
+EXCUSES = ("flood", "clean more", "days")
+# How many ordinary steps such a plan keeps, so that it takes little longer than other plans.
+ORDINARY_STEPS = 8
+
+
+def session(drawing, servers):
+    """Yields the command, the target and the words of each step."""
+    out = drawing.choice([[], ["--out=runs"], ["--out=."], ["--out=."]])
+    groups = drawing.random.sample(PATHS, 2) + PATHS[-1:] * (out == ["--out=runs"])
+    paths = [path for group in groups for path in group]
+
+    def actions(verbs, most):
+        count = drawing.random.randint(1, most)
+        return [f"{drawing.choice(verbs)}:{drawing.choice(paths)}" for _ in range(count)]
+
+    following = drawing.choice([[], [], ["--no-sync"], ["--sync"], ["--sync"]])
+    yield "session", "notebook", "--gpus=0", *out, *following, *["--detach"] * drawing.chance(0.6)
+    is_watched = following == ["--sync"]
+    for _ in range(drawing.random.randint(3, 6)):
+        steps = [("save", "notebook", *actions([*VERBS, "revert"], 3))]
+        steps += [("work", "notebook", *actions(VERBS, 2))] * drawing.chance(0.7)
+        yield from drawing.random.sample(steps, len(steps))
+        if drawing.chance(0.2):
+            seconds = drawing.choice([1, 1, 5, 25])
+            yield "sleep", "notebook", f"--seconds={seconds}", *actions(VERBS, 1)
+        elif drawing.chance(0.2):
+            yield restart(drawing, servers)
+        if not is_watched and drawing.chance(0.2):
+            is_watched = True
+            yield "sync", "notebook", "--watch"
+        elif drawing.chance(0.2 if is_watched else 0.7):
+            yield "sync", "notebook"
+
+
+def restart(drawing, servers):
+    return "restart", drawing.choice([drawing.machine, *servers]), drawing.choice(["KILL", "TERM"])
+
+
+def chain(drawing, servers):
+    shape = drawing.choice(list(SHAPES))
+    elements = [element for stage in SHAPES[shape] for element in elements_of(stage)]
+    bugs = sorted({f"bug:{drawing.choice(elements)}" for _ in range(2)})
+    out = drawing.choice(["--out=work", "--out=work", "--out=.", "--out-shared=work"])
+    yield "chain", "steps", shape, out, *bugs, *["gate"] * drawing.chance(0.6)
+    if drawing.chance(0.15):
+        yield "cancel-all", "-"
+    chances = {"mend": 0.8, "last": 0.5, "--detach": 0.6, "--env=RATE=2": 0.3, "--all": 0.15}
+    for _ in bugs:
+        yield "rerun", "steps", *(word for word, it in chances.items() if drawing.chance(it))
+        if drawing.chance(0.25):
+            yield drawing.choice([restart(drawing, servers), ("close", "-")])
+
+
+def with_syncs(drawing, steps):
+    """Adds `sync` for ordinary jobs that may be waiting at their gates."""
+    gated = []
+    for step in steps:
+        yield step
+        if gated and drawing.chance(0.5 if step.command == "edit" else 0.15):
+            job = drawing.choice(gated)
+            yield Step(job.machine, "sync-job", job.target)
+        if step.command in ("gate", "wait"):
+            gated = [job for job in gated if job.target != step.target]
+        elif step.command in JOBS and "gate" in step.actions:
+            gated.append(step)
+
+
+def draw(seed, commands):
+    """The plan of a seed."""
+    if seed >= plan.FIRST_CROWDED or seed % 4 < 2:
+        return plan.draw(seed, commands)
+    ordinary = plan.draw(seed, commands, without=EXCUSES)[:ORDINARY_STEPS]
+    drawing = Drawing(f"episodes of {seed}")
+    drawing.machine = drawing.choice(ordinary).machine
+    servers = SERVERS if any(SERVERS[1] in str(step) for step in ordinary) else SERVERS[:1]
+
+    def as_step(command, target, *words):
+        return Step(drawing.machine, command, target, (*words, *[HURRY] * drawing.chance(0.3)))
+
+    parts = [[as_step(*it) for it in episode(drawing, servers)] for episode in (session, chain)]
+    parts.append(list(with_syncs(drawing, ordinary)))
+    # The steps of each part keep their order.
+    turns = [part for part in parts for _ in part]
+    drawing.random.shuffle(turns)
+    return [part.pop(0) for part in turns]
