@@ -426,6 +426,35 @@ async fn a_trainer_saves_with_its_workers_whatever_has_started_it() {
     mesh.stop().await.unwrap();
 }
 
+/// Does what a supervisor does to end a job, while the keeper of the steps gets no processor time.
+const ENDS_ON_A_BUSY_NODE: &str = "import os, signal, sys, time
+keeper, shell = int(sys.argv[1]), os.getppid()
+os.kill(keeper, signal.SIGSTOP)
+os.kill(keeper, signal.SIGVTALRM)
+os.kill(shell, signal.SIGTERM)
+while os.getppid() == shell:
+    time.sleep(0.01)
+os.kill(keeper, signal.SIGCONT)
+time.sleep(1)
+print('saved')";
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_trainer_saves_if_the_end_of_its_shell_is_noticed_first() {
+    if !on_all_nodes("python3") {
+        return skipped("a test of stop signals: it needs python3");
+    }
+    let mesh = mesh(&[("alpha", "none")]).await;
+    let root = project(&mesh, "project", &[("train.py", ENDS_ON_A_BUSY_NODE)]);
+    let line = "[ $SLURM_PROCID = 1 ] || python3 train.py $PPID; true";
+    // The keeper takes the two events in any order.
+    for _ in 0..12 {
+        let output = script(&mesh.nodes[0], &root, &["--ntasks-per-node", "2"], line).await;
+        assert_eq!(text(&output.stdout), "saved\n");
+    }
+    mesh.stop().await.unwrap();
+}
+
 #[deadline::test]
 #[ignore = "slow"]
 async fn a_trainer_saves_at_its_time_limit_and_other_processes_are_asked_before_they_are_killed() {
