@@ -73,8 +73,8 @@ pub struct Options {
     /// Priority as controller: nodes with a higher value are preferred [default: 0]
     #[arg(long, allow_negative_numbers = true, value_name = "N")]
     pub priority: Option<i32>,
-    /// Whether this machine stays on, so that it keeps the jobs of laptops going [default: true,
-    /// unless it has a battery, or has no GPUs and is not the service of a server]
+    /// Whether this machine stays on, so that it can manage jobs while laptops are off [default:
+    /// true, unless it has a battery, or has no GPUs and is not the service of a server]
     #[arg(long, value_name = "true|false", env = "GPUVINE_ALWAYS_ON", hide_possible_values = true)]
     pub always_on: Option<bool>,
     /// Run only jobs of these users here; can be repeated [default: of all members]
@@ -90,13 +90,13 @@ pub struct Options {
     /// Keep at most this much of each user's files [default: a quarter of the disk]
     #[arg(long, value_name = "BYTES", env = "GPUVINE_KEEP_USER_BYTES")]
     pub keep_user_bytes: Option<u64>,
-    /// Delete the oldest files while less than this is free [default: 0]
+    /// Delete the oldest files while the disk has less free space than this [default: 0]
     #[arg(long, value_name = "BYTES", env = "GPUVINE_KEEP_FREE_BYTES")]
     pub keep_free_bytes: Option<u64>,
     /// End jobs that use more memory of a shared GPU than they have asked for
     #[arg(long, env = "GPUVINE_END_OVER_SHARE")]
     pub end_over_share: bool,
-    /// End jobs whose GPUs do nothing for this time; they are warned after half of it
+    /// End jobs whose GPUs are idle for this time; they get a warning after half of it
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(env = "GPUVINE_END_IDLE_AFTER")]
     pub end_idle_after: Option<Duration>,
@@ -305,7 +305,7 @@ impl Paths {
             None => {
                 let state = path("XDG_STATE_HOME")
                     .or_else(|| path("HOME").map(|home| home.join(".local/state")))
-                    .context("no state folder: set HOME or use --dir")?;
+                    .context("no state directory: set HOME or use --dir")?;
                 let dir = state.join("gpuvine");
                 let runtime = path("XDG_RUNTIME_DIR");
                 let socket = runtime.map(|runtime| runtime.join("gpuvine.sock"));
@@ -315,8 +315,8 @@ impl Paths {
         let socket = socket.unwrap_or(default);
         if socket.as_os_str().len() > SOCKET_PATH_MAX {
             bail!(
-                "the socket path {} is longer than {SOCKET_PATH_MAX} bytes: use a shorter folder, \
-                 or set the socket with --socket",
+                "the socket path {} is longer than {SOCKET_PATH_MAX} bytes: use a shorter \
+                 directory, or set the socket with --socket",
                 socket.display()
             );
         }

@@ -109,7 +109,7 @@ impl Machine {
         let (config, wrong_settings) = match read.ok().flatten() {
             Some(Ok(config)) => (config, None),
             Some(Err(error)) => (default, Some(format!("{error:#}"))),
-            None => (default, Some("the state folder does not answer".into())),
+            None => (default, Some("the state directory does not answer".into())),
         };
         let daemon = daemon.ok().flatten();
         Self { config, wrong_settings, client, daemon, inviters, kept_variables: None, began }
@@ -220,7 +220,7 @@ fn daemon(machine: &Machine) -> Vec<Finding> {
                 .fix(format!("{gpuvine} start --peer /ip4/ADDRESS/tcp/47600")),
             None if machine.is_of_other_user() => {
                 let found =
-                    format!("{about}; only root can check its settings and its state folder");
+                    format!("{about}; only root can check its settings and its state directory");
                 Finding::warning("daemon", found).fix("sudo gpuvine doctor")
             }
             None => Finding::ok("daemon", about),

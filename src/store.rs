@@ -74,8 +74,8 @@ pub enum StoreError {
     Busy(PathBuf),
     /// The folder is a copy, and the original is on this machine.
     #[error(
-        "{} is a copy of {}, but each node needs its own state folder: remove the copy and join \
-         with a new ticket, or rename the original if it is no longer used",
+        "{} is a copy of {}, but each node needs its own state directory: remove the copy and \
+         join with a new ticket, or rename the original if it is no longer used",
         folder.display(), original.display()
     )]
     Copy {

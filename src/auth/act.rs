@@ -173,7 +173,7 @@ impl Act {
 pub(crate) enum ActError {
     #[error("the signer's membership is not valid: {0}")]
     Credential(#[from] AuthError),
-    #[error("the mesh has no room for more than {0} acts of admins")]
+    #[error("the mesh cannot store more than {0} acts of admins")]
     Full(usize),
     #[error("an act cannot be read, or its signature is wrong")]
     Malformed(#[from] cbor::Error),

@@ -8,7 +8,7 @@ use crate::api::client::Client;
 #[command(after_help = "Example:\n  gpuvine adopt 4711\n\n\
     The process continues as it is, with its output. `gpuvine cancel` ends it.")]
 pub(crate) struct Args {
-    /// Id of the process, as `nvidia-smi` shows it: one of yours, or any as root
+    /// Process id, as `nvidia-smi` shows it; only root can adopt another user's process
     #[arg(value_name = "PID")]
     pid: u32,
     /// Name of the job [default: the program]

@@ -17,10 +17,14 @@ use crate::model::time::Duration;
 /// How long to wait for a daemon that is just starting.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// The heading of [`Globals`] in the help.
+pub(super) const GLOBAL_OPTIONS: &str = "Global options";
+
 /// Options that every subcommand accepts.
 #[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = GLOBAL_OPTIONS)]
 pub(crate) struct Globals {
-    /// State folder of the node: keys, database, tasks
+    /// State directory of the node: keys, database, tasks
     #[arg(long, global = true, value_name = "DIR", env = "GPUVINE_DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Socket of the daemon
@@ -32,7 +36,7 @@ pub(crate) struct Globals {
     /// Verbose output; repeat for more
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
-    /// When to use colour
+    /// When to use colour; auto means on a terminal, unless NO_COLOR is set
     #[arg(long, global = true, value_enum, default_value_t = Color::Auto, value_name = "WHEN")]
     pub(crate) color: Color,
 }
@@ -46,14 +50,11 @@ pub(crate) fn from_environment(option: Arg) -> Arg {
     }
 }
 
-/// When to use colour.
+/// When to use colour. Comments on the values would make `clap` use its long layout in every help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Color {
-    /// Always
     Always,
-    /// On a terminal, unless NO_COLOR is set
     Auto,
-    /// Never
     Never,
 }
 

@@ -10,7 +10,8 @@ use crate::model::time::WallTime;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  gpuvine audit\n  gpuvine audit --since yesterday --json")]
 pub(crate) struct Args {
-    /// Only what was done, or reached this node, after this time: 2h (ago), yesterday, 2026-12-01
+    /// Only actions that happened, or reached this node, after this time: 2h (ago), yesterday,
+    /// 2026-12-01
     #[arg(long, value_parser = when::past, value_name = "WHEN")]
     since: Option<WallTime>,
 }

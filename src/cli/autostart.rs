@@ -33,7 +33,10 @@ const GROUP: &str = "gpuvine";
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  sudo gpuvine service install\n  sudo gpuvine service install --group lab --join ticket.txt\n  gpuvine service install --user"
+    after_help = "Examples:\n  sudo gpuvine service install\n  sudo gpuvine service install --group lab --join ticket.txt\n  gpuvine service install --user\n\n\
+    This command manages the daemon's systemd or launchd service, which `gpuvine start` normally \
+    installs for you. To run a model server, use `gpuvine serve`. To list or stop such servers, \
+    use `gpuvine services`."
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -44,7 +47,7 @@ pub(crate) struct Args {
 enum Action {
     /// Install and enable the service, without starting it
     Install(Install),
-    /// Stop and remove the service; keeps running tasks and the state folder
+    /// Stop and remove the service; keeps running tasks and the state directory
     Uninstall {
         /// Remove the current user's service instead of the system service
         #[arg(long)]
@@ -217,7 +220,7 @@ fn uninstall(user: bool, globals: &Globals, printer: &Printer) -> Result<Exit, F
     let dir = paths(user, globals)?.dir;
     printer.value(&serde_json::json!({ "removed": file, "dir": dir }), |_| {
         let (file, dir) = (file.display(), dir.display());
-        format!("removed {file}\nrunning tasks continue; the state folder is still there: {dir}")
+        format!("removed {file}\nrunning tasks continue; the state directory is still there: {dir}")
     })
 }
 
@@ -233,7 +236,7 @@ fn unit_file(user: bool) -> Result<PathBuf, Failure> {
     let folder = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let config = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")));
     let config =
-        config.ok_or_else(|| Failure::usage("cannot find the systemd folder: set HOME"))?;
+        config.ok_or_else(|| Failure::usage("cannot find the systemd directory: set HOME"))?;
     Ok(config.join("systemd/user").join(NAME))
 }
 

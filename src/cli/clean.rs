@@ -11,7 +11,7 @@ use crate::client::progress::{Notice, Progress as _, size};
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine clean\n  gpuvine clean 3f9k\n  gpuvine clean --node alpha --user bob --all\n\nWithout JOB and --all, it removes only caches, and what was delivered and no job needs."
+    after_help = "Examples:\n  gpuvine clean\n  gpuvine clean 3f9k\n  gpuvine clean --node alpha --user bob --all\n\nWithout JOB and --all, it removes only caches, and downloaded results that no job needs."
 )]
 pub(crate) struct Args {
     /// Remove all files and the output of these jobs
@@ -26,7 +26,7 @@ pub(crate) struct Args {
     /// Also remove undelivered results, unread output, other files of jobs, and the home directory
     #[arg(short, long)]
     all: bool,
-    /// Do not ask before an only copy is removed
+    /// Do not ask before removing the only copy of a file
     #[arg(short, long)]
     yes: bool,
 }
@@ -65,10 +65,13 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     }
     let left = || nodes.iter().flat_map(|node| &node.items).filter(|_| !wants_all);
     if left().any(|item| item.is_needed) {
-        printer.message("what your unfinished jobs and services need stays: see `gpuvine disk`");
+        printer.message(
+            "kept the files that your unfinished jobs and services need: see `gpuvine disk`",
+        );
     }
     if left().any(|item| item.kind.is_only_copy() && !item.is_needed) {
-        printer.message("what you may have nowhere else stays: see `gpuvine disk`, or add --all");
+        printer
+            .message("kept the files that may be your only copy: see `gpuvine disk`, or add --all");
     }
     printer.value(&json!({ "freed_bytes": freed }), |_| format!("freed {}", size(freed)))?;
     Ok(if is_all { Exit::Done } else { Exit::Failed })

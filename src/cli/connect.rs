@@ -38,13 +38,13 @@ pub(crate) struct Args {
     /// The service [default: all models that you may call, as one OpenAI-compatible server]
     #[arg(value_name = "[OWNER/]NAME")]
     name: Option<String>,
-    /// The port on localhost; 0 for a free one [default: one that follows from the name]
+    /// The port on localhost; 0 for any free port [default: derived from the service's name]
     #[arg(short, long)]
     port: Option<u16>,
-    /// Accept HTTP requests of other machines, with a key of `gpuvine services add-key`
+    /// Accept HTTP requests from other machines; callers need a key from `gpuvine services add-key`
     #[arg(long, value_parser = address, value_name = "[IP:]PORT", conflicts_with = "port")]
     listen: Option<SocketAddr>,
-    /// Let the owner of the service get the API key in your requests
+    /// Pass the API key in your requests on to the service, whose owner can read it
     #[arg(long, requires = "name")]
     pass_key: bool,
     /// Let this web page call the address, e.g. http://localhost:3000; can be repeated
@@ -54,7 +54,7 @@ pub(crate) struct Args {
     /// Return at once; the address works until --stop, or until this machine is shut down
     #[arg(short, long)]
     detach: bool,
-    /// End what -d has started for this name; with --port or --listen, only that address
+    /// Close the background connections to this service; with --port or --listen, only that address
     #[arg(long, conflicts_with = "detach")]
     stop: bool,
     /// This is the process that -d starts

@@ -26,7 +26,9 @@ use crate::model::text::{escape_glob, printable};
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine cp llama:runs/model.pt .\n  gpuvine cp 'llama:runs/*.pt' models\n  gpuvine cp config.yaml llama:\n\nPaths in a job are relative to the directory in which it has started. They may have wildcards."
+    after_help = "Examples:\n  gpuvine cp llama:runs/model.pt .\n  gpuvine cp 'llama:runs/*.pt' models\n  gpuvine cp config.yaml llama:\n\nPaths in a job are relative to the directory in which it has started. They may have wildcards.\n\n\
+    This command copies the paths that you name, in either direction, even while the job runs. \
+    `gpuvine pull` downloads all results of a finished job into your project."
 )]
 pub(crate) struct Args {
     /// JOB:PATH for files of a job, or a path on this machine

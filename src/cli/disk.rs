@@ -195,7 +195,7 @@ pub(super) async fn remind(client: &Client, printer: &Printer) {
         if let Some((at, job)) = ending.filter_map(|it| Some((it.expires.as_ref()?, &it.id))).min()
         {
             printer.message(&format!(
-                "{name} removes what you have not got of {job} at {at}: see `gpuvine disk`"
+                "{name} removes the undownloaded files of {job} at {at}: see `gpuvine disk`"
             ));
         }
         if is_short && left().any(|item| item.bytes >= NOTABLE_BYTES) {

@@ -19,13 +19,13 @@ use crate::doctor::{Finding, Machine, State, jobs};
     after_help = "Examples:\n  gpuvine doctor\n  gpuvine doctor --gpus --image ubuntu:24.04\n  gpuvine doctor --report report.json\n\nThe exit code is 1 if there is a problem. Warnings do not count."
 )]
 pub(crate) struct Args {
-    /// Also use the memory of each free GPU in a job; needs the daemon
+    /// Also test the memory of each free GPU in a job; needs the daemon
     #[arg(long)]
     gpus: bool,
-    /// With --gpus: the image of the container that is tried [default: ubuntu:24.04]
+    /// With --gpus: the image for the container test [default: ubuntu:24.04]
     #[arg(long, value_name = "IMAGE", requires = "gpus")]
     image: Option<String>,
-    /// Also try to reach the mesh of this ticket, without using it: the ticket, a file, or -
+    /// Also check that a ticket's mesh is reachable, without joining it: the ticket, a file, or -
     #[arg(long, value_name = "TICKET")]
     ticket: Option<Join>,
     /// Write the results, versions and settings to this file, without secrets, for a bug report

@@ -13,7 +13,7 @@ pub(crate) struct Args {
     /// The node: a name or id [default: this node]
     #[arg(value_name = "NODE")]
     node: Option<String>,
-    /// Why, for other users
+    /// The reason, which other users see
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

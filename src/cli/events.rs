@@ -26,10 +26,10 @@ const REMEMBERED_MAX: usize = 4_000;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine events -f\n  gpuvine events -f --type job_ended --user alice --json\n\nWith --json, prints one object in each line."
+    after_help = "Examples:\n  gpuvine events -f\n  gpuvine events -f --type job_ended --user alice --json\n\nWith --json, prints one object per line."
 )]
 pub(crate) struct Args {
-    /// Continue with new events, also after a restart of the daemon
+    /// Keep printing new events, even after a restart of the daemon
     #[arg(short, long)]
     follow: bool,
     /// Only events of this type; can be repeated, or a list: job_started,job_ended

@@ -59,7 +59,7 @@ pub(crate) async fn run(
     notes.iter().flatten().chain(&expelled.warnings).for_each(|note| printer.message(note));
     printer.value(&expelled, |_| {
         let name = printable(&node);
-        format!("{name} is expelled for good: it can join only as a new node, with a new ticket")
+        format!("{name} is permanently expelled: it can join only as a new node, with a new ticket")
     })
 }
 

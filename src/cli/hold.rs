@@ -7,7 +7,7 @@ use crate::api::client::Client;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Job ids, the first characters of job ids, job numbers or names
+    /// The jobs: their names, numbers, or the starts of their ids
     #[arg(required = true, value_name = "JOB")]
     jobs: Vec<String>,
 }

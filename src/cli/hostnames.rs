@@ -11,7 +11,7 @@ const NODES: &str = "SLURM_JOB_NODELIST";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  gpuvine hostnames 3f9k")]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name [default: the job in which this runs]
+    /// The job: its name, number, or the start of its id [default: the job that runs this command]
     #[arg(value_name = "JOB")]
     job: Option<String>,
 }

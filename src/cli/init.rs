@@ -7,7 +7,10 @@ use super::output::Printer;
 use crate::daemon::setup;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  gpuvine init && gpuvine up")]
+#[command(after_help = "Example:\n  gpuvine init && gpuvine up\n\n\
+    This command only creates the mesh, and `gpuvine up` then runs the daemon in the foreground. \
+    Most users want `gpuvine start` with --new, which creates the mesh and runs the daemon in \
+    the background.")]
 pub(crate) struct Args {
     /// Make this user the owner of all jobs submitted on this machine
     #[arg(long, value_name = "NAME", value_parser = user)]

@@ -16,7 +16,9 @@ pub(crate) struct Args {}
 
 pub(crate) async fn run(_: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
     stop(client, printer).await?;
-    printer.value(&serde_json::json!({ "left": true }), |_| "left the mesh".into())
+    printer.value(&serde_json::json!({ "left": true }), |_| {
+        "stopped the daemon; this machine stays a member of the mesh".into()
+    })
 }
 
 /// Returns when the process of the daemon has ended.

@@ -36,13 +36,13 @@ pub(crate) struct Args {
     /// The longest time that jobs of others get to save their work [default: 1m]
     #[arg(long, value_parser = secs, value_name = "TIME", conflicts_with_all = ["status", "unset"])]
     max_grace: Option<u32>,
-    /// Whose workstation it is [default: the user of its ticket, or your account]
+    /// The owner of the workstation [default: the user of its ticket, or your account]
     #[arg(long, value_parser = user, value_name = "USER")]
     owner: Option<String>,
-    /// Change nothing: say whether it is lent
+    /// Only show whether this machine is lent
     #[arg(long, conflicts_with_all = ["hours", "idle", "always", "owner", "unset"])]
     status: bool,
-    /// Make it a server again, which takes all jobs of everybody
+    /// Make this machine a server again, which runs every user's jobs
     #[arg(long, conflicts_with_all = ["hours", "idle", "always", "owner"])]
     unset: bool,
 }
@@ -53,7 +53,7 @@ pub(crate) struct ReclaimArgs {
     /// Lend it again after this time [default: at the next `gpuvine lend`]
     #[arg(long = "for", value_parser = secs, value_name = "TIME")]
     secs: Option<u32>,
-    /// Kill the jobs of others, without their time to save
+    /// Kill other users' jobs immediately, without a grace period
     #[arg(long)]
     now: bool,
 }
@@ -95,8 +95,10 @@ pub(crate) async fn reclaim(
     let mut view = client.lending(Some(&LendingChange::Reclaim { secs, now })).await?;
     view.warnings.drain(..).for_each(|line| printer.message(&line));
     if !view.preemptible_jobs.is_empty() {
-        printer
-            .message(&format!("these jobs give way: {}", messages::list(&view.preemptible_jobs)));
+        printer.message(&format!(
+            "these jobs are being preempted: {}",
+            messages::list(&view.preemptible_jobs)
+        ));
     }
     let mut notice = Notice::new(printer, now);
     while !view.preemptible_jobs.is_empty() && view.closed_because.is_some() {

@@ -28,20 +28,20 @@ enum Action {
     /// Print the limits that apply; the same as `gpuvine limits`
     #[command(alias = "ls", after_help = "Example:\n  gpuvine limits list")]
     List,
-    /// Set the limits of a user or a group; what you leave out stays as it is
+    /// Set the limits of a user or a group; limits that you omit do not change
     #[command(after_help = "Example:\n  gpuvine limits set ada --gpus 8 --priority 5")]
     Set {
         /// A user, @ and the name of a group, or * for all users without a value of their own
         #[arg(value_parser = user)]
         user: String,
-        /// Most GPUs that the user, or the whole group, may have at once, or `any`
+        /// Maximum number of GPUs that the user, or the whole group, may use at once, or `any`
         #[arg(long, value_name = "N", value_parser = gpus)]
         #[arg(required_unless_present_any = OTHERS)]
         gpus: Option<u32>,
         /// Waiting jobs of users with a higher priority start first; the default is 0
         #[arg(long, value_name = "N", allow_negative_numbers = true)]
         priority: Option<i32>,
-        /// Get as much GPU time as N users, when all want more than there is
+        /// Fair-share weight: when GPUs are scarce, get as much GPU time as N users
         #[arg(long, value_name = "N")]
         share: Option<u32>,
         /// The highest --priority of jobs; 20 allows all

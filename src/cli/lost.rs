@@ -22,7 +22,8 @@ pub(crate) struct Args {
     /// The server: the name or id of its node
     #[arg(value_name = "NODE")]
     node: String,
-    /// It has run on without its network: hold its waiting jobs, which it may have started
+    /// The server kept running without a network: hold its waiting jobs, because it may have
+    /// started them
     #[arg(long)]
     cut_off: bool,
 }

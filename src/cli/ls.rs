@@ -15,7 +15,7 @@ use crate::model::text::printable_bytes;
     after_help = "Example:\n  gpuvine ls llama runs\n\nPaths are relative to the directory in which the job has started. Its files are there while it runs, and for some days after its end."
 )]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name
+    /// The job: its name, number, or the start of its id
     #[arg(value_name = "JOB")]
     job: String,
     /// A directory of the job

@@ -3,7 +3,7 @@
 mod narrow;
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{LazyLock, Mutex};
+use std::sync::Mutex;
 
 use comfy_table::{Table, presets};
 use serde::Serialize;
@@ -20,8 +20,9 @@ use crate::model::text::{printable, printable_json};
 const BOLD: &str = "\x1b[1m";
 const PLAIN: &str = "\x1b[0m";
 
-/// All copies of the printer share this, as they share standard error.
-static NEWS: LazyLock<Mutex<News>> = LazyLock::new(|| Mutex::new(News::load()));
+/// The notes of the submission in progress, which all copies of the printer share. They are loaded
+/// for each submission, because `rerun` submits jobs from several directories.
+static NEWS: Mutex<Option<News>> = Mutex::new(None);
 
 /// Prints data and messages.
 #[derive(Clone, Copy, Debug)]
@@ -150,13 +151,14 @@ impl Progress for Printer {
     }
 
     fn note(&self, fact: &str) -> bool {
-        let is_known = NEWS.lock().is_ok_and(|mut news| !news.insert(fact));
+        let is_known =
+            NEWS.lock().is_ok_and(|mut news| !news.get_or_insert_with(News::load).insert(fact));
         !is_known || self.is_verbose
     }
 
     fn save_notes(&self) {
-        if let Ok(news) = NEWS.lock() {
-            news.save();
+        if let Ok(mut news) = NEWS.lock() {
+            news.take().unwrap_or_else(News::load).save();
         }
     }
 

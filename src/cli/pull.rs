@@ -31,18 +31,21 @@ use crate::model::text::printable;
 use crate::runtime::task_of;
 
 #[derive(Debug, clap::Args)]
-#[command(
-    after_help = "Example:\n  gpuvine pull llama\n\nIt gets what --out has named. If the job has written none of that, it gets all that the job has written.\nIt replaces only files that the job was given as they are here. Otherwise the new one gets the job's id added.\nWith --to, it makes a backup of a service's data, also while the service runs."
-)]
+#[command(after_help = "Example:\n  gpuvine pull llama\n\n\
+    This command downloads the job's --out paths. If the job wrote nothing there, it downloads \
+    every file that the job wrote. It overwrites only files that you have not changed since you \
+    submitted the job. Otherwise the job's id is added to the name of the downloaded file. With \
+    --to, it backs up a service's data, even while the service runs. To copy single files, or \
+    files of a running job, use `gpuvine cp`.")]
 pub(crate) struct Args {
-    /// Job id, the first characters of it, job number or name
+    /// The job: its name, number, or the start of its id
     #[arg(value_name = "JOB")]
     job: String,
     /// The directory for the files [default: the job's project if you are in it, or else the
     /// current one]
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// Also get the files that --out has not named
+    /// Also download the files outside of the --out paths
     #[arg(short, long)]
     all: bool,
 }
@@ -80,7 +83,7 @@ pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Resul
     let sum = json!({ "job": pull.job, "files": pull.sum.files, "bytes": pull.sum.bytes });
     printer.value(&sum, |_| match pull.sum.files {
         0 if !is_all => "received no file".into(),
-        0 if pull.has_more => "nothing to copy: what --out names is here".into(),
+        0 if pull.has_more => "nothing to copy: the files in --out are already here".into(),
         _ => received(&pull.sum),
     })?;
     Ok(if is_all { Exit::Done } else { Exit::Failed })
@@ -135,8 +138,8 @@ async fn own_files(text: &str, pull: &mut Pull<'_>) -> Result<bool, Failure> {
     if pull.has_more {
         let quote = |to: &Path| Some(format!(" --to {}", shlex::try_quote(to.to_str()?).ok()?));
         let to = pull.to.and_then(quote).unwrap_or_default();
-        let how = format!("to get that: gpuvine pull {job} --all{to}");
-        printer.message(&format!("the job has written more than --out names; {how}"));
+        let how = format!("to get the files: gpuvine pull {job} --all{to}");
+        printer.message(&format!("the job has also written files outside of --out; {how}"));
     }
     Ok(is_all)
 }
@@ -317,7 +320,7 @@ impl Pull<'_> {
         left_out.append(&mut receipt.refused);
         not_copied(&left_out).for_each(|told| self.printer.message(&told));
         for (path, _) in &receipt.beside {
-            self.printer.message(&format!("kept your file; that of the job is {path}"));
+            self.printer.message(&format!("kept your file; the job's version is {path}"));
         }
         self.sum.files += receipt.files;
         self.sum.bytes += receipt.bytes;

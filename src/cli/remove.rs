@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// Also undo what the user's machines did as admins after this time: 2h (ago), yesterday
     #[arg(long, value_parser = when::past, value_name = "WHEN")]
     since: Option<WallTime>,
-    /// Remove the user although no known machine or ticket has that name
+    /// Remove the user even if no known machine or ticket has that name
     #[arg(long)]
     force: bool,
 }

@@ -17,7 +17,7 @@ use crate::model::time::WallTime;
   gpuvine reserve @vision --gpus a100:8 --from 2027-03-01 --until 2027-03-08
   gpuvine reserve --remove 5f03c2a9
 
-A date means the beginning of that day. Preemptible jobs of others fill what is unused.")]
+A date means the beginning of that day. Other users' preemptible jobs may use idle reserved GPUs.")]
 pub(crate) struct Args {
     /// The user, or @ and the name of a group; without one, the reservations are listed
     #[arg(value_parser = user, requires_all = ["gpus", "until"])]
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     /// The start: +2h, 18:00, tomorrow, 2027-03-01 [default: now]
     #[arg(long, value_parser = start, value_name = "WHEN", requires = "user")]
     from: Option<WallTime>,
-    /// The end
+    /// The end, in the same format as the start
     #[arg(long, alias = "to", value_parser = when::future, value_name = "WHEN", requires = "user")]
     until: Option<WallTime>,
     /// End the reservation with this id

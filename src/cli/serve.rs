@@ -29,7 +29,10 @@ Examples:
 \x20 gpuvine serve --name chat --port 8000 --allow all -- vllm serve Qwen/Qwen3-8B --host 127.0.0.1
 \x20 gpuvine serve --name smol --replicas 0-4 -- llama-server -m smol.gguf --port {port}
 
-It returns when the service has answered, or with -d at once. The same --name replaces a service.";
+It returns when the service has answered, or with -d at once. The same --name replaces a service.
+
+This command starts a service. `gpuvine services` lists and stops services. `gpuvine service` is \
+unrelated: it installs the daemon as a system service.";
 
 const IDLE: Duration = Duration::from_mins(10);
 const START_TIMEOUT: Duration = Duration::from_mins(20);
@@ -49,24 +52,25 @@ pub(crate) struct Args {
     /// Send no requests to a replica before it answers this HTTP path, e.g. /health
     #[arg(long, value_name = "PATH")]
     ready: Option<String>,
-    /// End a replica that was not needed for this time [default: 10m]
+    /// Stop a replica that has been idle for this time [default: 10m]
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     idle: Option<Duration>,
-    /// Number of replicas, or a range in which it follows the load [default: 0-1; 1 for a service
-    /// without GPUs and --idle]
+    /// Number of replicas, or a range for scaling with the load [default: 0-1; 1 for a service that
+    /// has neither GPUs nor --idle]
     #[arg(long, value_parser = replicas, value_name = "N|MIN-MAX")]
     replicas: Option<(u32, u32)>,
-    /// Open requests for which one replica is enough [default: 8]
+    /// Target number of concurrent requests per replica [default: 8]
     #[arg(long, value_name = "N")]
     concurrency: Option<u32>,
     /// Who may call it besides you: users, @groups, or all; can be repeated
     #[arg(long, value_delimiter = ',', value_name = "USER|@GROUP|all")]
     allow: Vec<String>,
-    /// The HTTP paths that others may call, with those below them; / for all [default: those for
-    /// inference if the server lists models, and otherwise all]
+    /// The HTTP paths that other users may call, including their subpaths; / for all [default: the
+    /// inference paths if the server lists models, otherwise all]
     #[arg(long, value_delimiter = ',', value_name = "PATH")]
     paths: Vec<String>,
-    /// A model of the service, if its server lists none without a key; can be repeated
+    /// Name of a model that the service offers, for servers that list their models only with an API
+    /// key; can be repeated
     #[arg(long, value_name = "NAME")]
     model: Vec<String>,
     /// A replica has failed if it is not ready after this time [default: 20m]
@@ -84,7 +88,7 @@ pub(crate) struct Args {
     /// Print only warnings
     #[arg(short, long)]
     quiet: bool,
-    #[command(flatten, next_help_heading = "Options of each replica, as in `gpuvine run`")]
+    #[command(flatten)]
     job: JobOptions,
 }
 
@@ -105,6 +109,17 @@ fn replicas(text: &str) -> Result<(u32, u32), String> {
 }
 
 impl Args {
+    /// Refuses `serve list` and the like, where `list` would be taken for the server's program.
+    fn refuse_subcommand(&self) -> Result<(), Failure> {
+        let word = self.job.command.first().and_then(|word| word.to_str()).unwrap_or_default();
+        let hints = super::synonyms::hints(&["serve", word]);
+        if hints.is_empty() || self.job.name.is_some() || self.file.is_some() {
+            return Ok(());
+        }
+        let told = format!("`gpuvine serve` starts a service, and has no subcommand `{word}`");
+        Err(hints.into_iter().fold(Failure::usage(told), Failure::hint))
+    }
+
     fn spec(&self, job: &JobOptions) -> Result<ServiceSpec, Failure> {
         let unfit = [
             ("--array", job.array.is_some(), "use --replicas"),
@@ -154,6 +169,8 @@ pub(super) async fn run(
     client: &Client,
     printer: &Printer,
 ) -> Result<Exit, Failure> {
+    args.refuse_subcommand()?;
+    run::require_daemon(&args.job, client).await?;
     if let Some(path) = args.file.take() {
         let mut merged: Args = job_file::read(&path, !args.job.command.is_empty())?;
         let quiet = args.quiet || merged.quiet;

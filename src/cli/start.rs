@@ -42,7 +42,9 @@ const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = args::from_environment,
-    after_help = "Examples:\n  gpuvine start --new --user ada      # on the first machine\n  gpuvine start --join gpuvine1...    # on the others, as `gpuvine invite` prints it\n  gpuvine start --label rack=b        # change a setting, and restart\n\nOptions of the daemon are kept in config.toml in its state folder."
+    after_help = "Examples:\n  gpuvine start --new --user ada      # on the first machine\n  gpuvine start --join gpuvine1...    # on the others, as `gpuvine invite` prints it\n  gpuvine start --label rack=b        # change a setting, and restart\n\nOptions of the daemon are kept in config.toml in its state directory.\n\n\
+    This command does the whole setup. `gpuvine init` only creates a mesh, and `gpuvine up` only \
+    runs the daemon in the foreground."
 )]
 pub(crate) struct Args {
     /// Create a mesh with this machine as its first node
@@ -55,10 +57,10 @@ pub(crate) struct Args {
     /// input
     #[arg(long, value_name = "TICKET", conflicts_with = "from")]
     join: Option<Join>,
-    /// As root: make the node with this state folder the service of the machine
+    /// As root: turn the node with this state directory into the machine's system service
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// With --from: also if the folder is that of another user, who can get root through it
+    /// With --from: accept another user's directory, although that user could gain root through it
     #[arg(long, requires = "from")]
     trust_owner: bool,
     /// Restart the daemon if it runs, for example after a change of config.toml

@@ -53,7 +53,7 @@ const PRINTED_WIDTH: u16 = 120;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine top\n  gpuvine top free a100\n\nPress ? for the keys. Without a terminal, or with --json, prints one picture."
+    after_help = "Examples:\n  gpuvine top\n  gpuvine top free a100\n\nPress ? for the keys. Without a terminal, or with --json, prints one snapshot."
 )]
 pub(crate) struct Args {
     /// Show only GPUs and jobs that match all these words: a user, job, node, model or state

@@ -21,7 +21,10 @@ use crate::model::time::Duration;
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = args::from_environment,
-    after_help = "Examples:\n  gpuvine up --join gpuvine1...       # the first time, with a ticket\n  gpuvine up --join -                 # paste the ticket: keeps it out of the shell history\n  gpuvine up                          # later\n  gpuvine up --gpus sim:4xA100-80G    # with simulated GPUs"
+    after_help = "Examples:\n  gpuvine up --join gpuvine1...       # the first time, with a ticket\n  gpuvine up --join -                 # paste the ticket: keeps it out of the shell history\n  gpuvine up                          # later\n  gpuvine up --gpus sim:4xA100-80G    # with simulated GPUs\n\n\
+    This command stays in the foreground, which suits containers and debugging. It needs a \
+    ticket, or a mesh from `gpuvine init`. `gpuvine start` runs the daemon in the background and \
+    at boot instead."
 )]
 pub(crate) struct Args {
     /// Join a mesh: a ticket from `gpuvine invite`, a file that contains it, or - for standard

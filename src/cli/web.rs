@@ -26,13 +26,13 @@ use crate::signals::Signals;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n  gpuvine web --port 8265 --url https://hub.example.org/user/ada/proxy/8265/\n\nOpen the link that it prints. Anybody on this machine who has the link can read and cancel your jobs, until you end the command."
+    after_help = "Examples:\n  gpuvine web\n  ssh -t -L 7070:localhost:7070 SERVER gpuvine web --port 7070\n  gpuvine web --port 8265 --url https://hub.example.org/user/ada/proxy/8265/\n\nOpen the link that it prints. Anyone on this machine who has the link can read and cancel your jobs, until you end the command."
 )]
 pub(crate) struct Args {
     /// Listen on this port of localhost; by default on any free one
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
-    /// The address at which a proxy shows that port, if its host is not localhost
+    /// The URL at which a proxy serves that port, if its host is not localhost
     #[arg(long, value_name = "URL", requires = "port")]
     url: Option<proxy::ProxyUrl>,
 }

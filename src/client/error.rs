@@ -72,7 +72,12 @@ impl From<ClientError> for Error {
                     "start it with `gpuvine start` or `gpuvine up`, or choose another node with \
                      --dir"
                 };
-                let error = Self::because(Code::DaemonUnreachable, error);
+                let error = match error.is_temporary() {
+                    true => Code::DaemonUnreachable
+                        .error(format!("{error}: no daemon is running"))
+                        .into(),
+                    false => Self::because(Code::DaemonUnreachable, error),
+                };
                 Self { kind: ErrorKind::Unreachable, ..error }.hint(hint)
             }
         }

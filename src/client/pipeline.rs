@@ -86,8 +86,8 @@ impl OtherJobs {
         tell_removed(&stages.drop_removed(&after, client).await, jobs, progress)?;
         for job in stages.partial(&after) {
             progress.message(&format!(
-                "the job starts without those results of job {job} that have not come here: see \
-                 `gpuvine why {job}`"
+                "the job starts without those results of job {job} that have not been \
+                 downloaded: see `gpuvine why {job}`"
             ));
         }
         Ok(Self { registry, stages, after, held, records })
@@ -162,7 +162,7 @@ impl Planner<'_> {
             self.others.after.clear();
         }
         if !quiet && stages.iter().any(|it| it.is_named) {
-            progress.message("the job starts with the results of the jobs that it waits for");
+            progress.news("the job starts with the results of the jobs that it waits for");
         }
         // Later jobs find the jobs before this one by `after`, also if their results are here.
         if !self.others.after.is_empty() || !shared.is_empty() {
@@ -292,13 +292,13 @@ impl Planner<'_> {
         }
         if !quiet {
             let paths: Vec<_> = all.iter().map(paths::shown).collect();
-            progress.message(&format!(
+            progress.news(&format!(
                 "your jobs share {} on {}, so this one runs there",
                 paths.join(", "),
                 printable(&node.name)
             ));
             if let Some(file) = all.iter().find(|it| !it.is_folder).map(paths::shown) {
-                progress.message(&format!("in the job, {file} is a link; copy it with `cp -L`"));
+                progress.news(&format!("in the job, {file} is a link; copy it with `cp -L`"));
             }
         }
         Ok(all)
@@ -368,7 +368,7 @@ impl Planner<'_> {
             }
         }
         if submit.after.len() > before && !self.upload.quiet {
-            progress.message(&format!("the job waits for those that write {path} elsewhere"));
+            progress.message(&format!("the job waits for the jobs that write {path} elsewhere"));
         }
         if let Some(changed) = self.others.registry.changed_here(record, sent)? {
             progress.message(&format!(

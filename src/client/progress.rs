@@ -21,6 +21,22 @@ pub(crate) trait Progress: Sync {
     /// Tells the user one line.
     fn message(&self, text: &str);
 
+    /// Notes a fact about this submission, and returns whether it is worth a line: it is not if the
+    /// last submission from this directory had the same fact. Warnings never depend on this.
+    fn note(&self, _fact: &str) -> bool {
+        true
+    }
+
+    /// Keeps the noted facts for the next submission.
+    fn save_notes(&self) {}
+
+    /// Tells the user one line, unless the last submission from this directory had the same line.
+    fn news(&self, text: &str) {
+        if self.note(text) {
+            self.message(text);
+        }
+    }
+
     /// Whether somebody can answer a question.
     fn can_ask(&self) -> bool;
 

@@ -87,7 +87,7 @@ impl Arriving {
             let root = results.root.display();
             Error::usage(match error.kind() {
                 std::io::ErrorKind::NotFound => {
-                    format!("{root} is gone; use `gpuvine pull` in another folder")
+                    format!("{root} is gone; use `gpuvine pull` in another directory")
                 }
                 _ => format!("cannot write results to {root}: {error}"),
             })
@@ -239,14 +239,14 @@ impl Arriving {
         let beside = receipt.beside.iter().map(|(path, why)| {
             let yours = path.rsplit_once(&suffix).map_or(path.as_str(), |(yours, _)| yours);
             if let (Kept::Changed, Some(element)) = (why, element) {
-                return format!("{yours} was already there; that of {element} is {path}");
+                return format!("{yours} was already there; the version of {element} is {path}");
             }
             let why = match why {
                 Kept::Changed => "which has changed meanwhile",
-                Kept::Unsent => "which the job has not got",
+                Kept::Unsent => "which was not sent to the job",
                 Kept::Longer => "because the job seems to have ended while it wrote a new one",
             };
-            format!("kept your {yours}, {why}; that of the job is {path}")
+            format!("kept your {yours}, {why}; the job's version is {path}")
         });
         let is_split = |(path, why): &&(String, Kept)| {
             *why == Kept::Changed
@@ -276,7 +276,7 @@ impl Arriving {
 /// Says how much has arrived of the results with these names.
 fn summary(receipt: &Receipt, is_all: bool, named: &str) -> String {
     match receipt.files + receipt.deleted {
-        0 if !is_all => format!("no new files have come: {named}"),
+        0 if !is_all => format!("no new files were downloaded: {named}"),
         _ => format!("{}: {named}", received(receipt)),
     }
 }

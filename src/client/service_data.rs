@@ -17,7 +17,7 @@ pub(super) async fn present_version(
     let found = client.until_answered(async |it| it.find(&version.job).await).await;
     let (_, job) = found.map_err(|error| {
         let how = format!(
-            "the present version of {name} may have data; to start without it, add --fresh"
+            "the current version of {name} may have data; to start without it, add --fresh"
         );
         Error::from(error).hint(how)
     })?;

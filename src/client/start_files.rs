@@ -152,7 +152,7 @@ impl StartFiles {
         };
         let in_data = self.data().iter().filter(is_among_results).map(|data| {
             format!(
-                "what the job writes into {} will not come back, because --data names it",
+                "what the job writes into {} will not be downloaded, because --data names it",
                 data.named
             )
         });

@@ -82,8 +82,8 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     let Some(recorded) = Machine::recorded(dir) else { return Ok(()) };
     if recorded.differs(&Machine::this(), is_on_nfs(dir)) {
         bail!(
-            "{} belongs to another machine ({}): give this one a folder on its own disk with \
-             --dir, or, if the node has moved here for good, delete {}",
+            "{} belongs to another machine ({}): give this one a directory on its own disk with \
+             --dir, or, if the node has moved here permanently, delete {}",
             dir.display(),
             printable(&recorded.name),
             dir.join(FILE).display()

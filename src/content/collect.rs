@@ -92,7 +92,7 @@ pub(crate) struct Collected {
 /// Why files cannot be collected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CollectError {
-    #[error("there are too many files: name a smaller folder")]
+    #[error("there are too many files: name a smaller directory")]
     TooMany,
     #[error(transparent)]
     Manifest(#[from] ManifestError),
@@ -156,7 +156,8 @@ impl Source {
                 };
                 if FileType::from_raw_mode(about.st_mode) == FileType::Directory {
                     let is_deep = path.iter().filter(|byte| **byte == b'/').count() >= DEPTH_MAX;
-                    match bad_name(name).or_else(|| is_deep.then_some("it is in too many folders"))
+                    match bad_name(name)
+                        .or_else(|| is_deep.then_some("it is in too many directories"))
                     {
                         Some(why) if selection.has(&path) => found.leave_out(&path, why),
                         None if selection.reaches(&path) => folders.push(path),
@@ -218,7 +219,7 @@ impl Source {
         let to = self
             .top
             .portable_link(path, to)
-            .ok_or_else(|| io::Error::other("a link that leads out of the folder"))?;
+            .ok_or_else(|| io::Error::other("a link that leads out of the directory"))?;
         let file = resolve(split(path).0, &to).unwrap_or_default();
         let is_named = selection.names(path);
         let is_other = self.follows && !selection.has(&file) && bad_name(&file).is_none();

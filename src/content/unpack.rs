@@ -211,7 +211,7 @@ mod tests {
         };
         assert_eq!(check(5 << 20, 2_000), Ok(()));
         assert!(check(3 << 20, 2_000).unwrap_err().starts_with("no storage space for 4 MiB"));
-        assert!(check(5 << 20, 900).unwrap_err().starts_with("no room for 1000 files"));
+        assert!(check(5 << 20, 900).unwrap_err().starts_with("cannot create 1000 files"));
     }
 
     #[test]

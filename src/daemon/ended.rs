@@ -27,4 +27,4 @@ pub fn is_duplicate(error: &anyhow::Error) -> bool {
 
 /// What to do about two machines with the same identity.
 pub(super) const REMEDY: &str =
-    "a state folder works on one machine only: remove the copy and join with a new ticket";
+    "a state directory works on one machine only: remove the copy and join with a new ticket";

@@ -56,7 +56,7 @@ pub fn init(paths: &Paths, user: Option<String>) -> Result<Founded> {
     if let Some(mesh) = mesh(paths)? {
         bail!(
             "{} already belongs to mesh {mesh}: start its daemon with `gpuvine up`, or choose \
-             another folder with --dir",
+             another directory with --dir",
             paths.dir.display()
         );
     }
@@ -149,8 +149,8 @@ pub fn join(paths: &Paths, ticket: &Ticket) -> Result<()> {
             tracing::debug!("this node is already a member; storing its new ticket");
         } else {
             bail!(
-                "{} belongs to mesh {mesh}, but the ticket is for mesh {}: choose another folder \
-                 with --dir",
+                "{} belongs to mesh {mesh}, but the ticket is for mesh {}: choose another \
+                 directory with --dir",
                 paths.dir.display(),
                 ticket.mesh
             );

@@ -142,7 +142,7 @@ impl Upgrades {
                 io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists => {
                     "is another upgrade running?"
                 }
-                io::ErrorKind::StorageFull => "make room there",
+                io::ErrorKind::StorageFull => "free some disk space there",
                 _ => "install the new version by hand",
             };
             failed(format!("cannot write beside {}: {error}; {hint}", self.installed.display()))

@@ -110,7 +110,7 @@ impl Space {
         let Some(left) = self.files.filter(|left| count > left.saturating_sub(FILES_MIN)) else {
             return Ok(());
         };
-        let why = format!("no room for {count} files: the disk has {left} free inodes");
+        let why = format!("cannot create {count} files: the disk has {left} free inodes");
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
@@ -126,7 +126,7 @@ impl Space {
 impl std::fmt::Display for Space {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.files {
-            Some(files) if files < 2 * FILES_MIN => write!(f, "room for only {files} more files"),
+            Some(files) if files < 2 * FILES_MIN => write!(f, "inodes for only {files} more files"),
             _ => write!(f, "{} MiB of {} MiB free", self.free / MIB, self.size / MIB),
         }
     }
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!([disk(10).room(), disk(900).room()], [5 * MIB, 880 * MIB]);
         let no_files = Space { files: Some(3), ..disk(900) };
         assert!(no_files.is_full(false));
-        assert_eq!(no_files.to_string(), "room for only 3 more files");
+        assert_eq!(no_files.to_string(), "inodes for only 3 more files");
         assert_eq!(disk(7).to_string(), "7 MiB of 1000 MiB free");
         assert!(!Space { files: None, ..disk(900) }.is_full(false));
     }

@@ -105,7 +105,7 @@ pub(crate) fn limited<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
         type Value = Vec<T>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("files and folders")
+            f.write_str("files and directories")
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<T>, A::Error> {
@@ -174,19 +174,19 @@ pub enum ManifestError {
     #[error("the list of files cannot be read: {0}")]
     Unreadable(String),
     /// There are too many entries.
-    #[error("{0} files and folders are more than the {ENTRIES_MAX} that a job can have")]
+    #[error("{0} files and directories are more than the {ENTRIES_MAX} that a job can have")]
     TooMany(usize),
     /// A path is absolute, leaves the folder, or cannot exist.
-    #[error("`{0}` is not a path inside of the folder")]
+    #[error("`{0}` is not a path inside of the directory")]
     Path(String),
     /// Entries are in the wrong order, or one is there twice.
     #[error("`{0}` is there twice or in the wrong place")]
     Order(String),
     /// The folder of an entry is missing, or it is no folder.
-    #[error("the folder of `{0}` is missing")]
+    #[error("the directory of `{0}` is missing")]
     NoFolder(String),
     /// A link leads out of the folder.
-    #[error("the link `{0}` leads out of the folder")]
+    #[error("the link `{0}` leads out of the directory")]
     Link(String),
     /// The sizes are too large to be true.
     #[error("the files have more bytes than any disk")]

@@ -419,7 +419,7 @@ impl Outcome {
     #[cfg(feature = "daemon")]
     pub(crate) fn shut_down(why: &str, is_preemptible: bool) -> Self {
         match is_preemptible {
-            true => Self::gave_way("gave way to a shutdown".into()),
+            true => Self::gave_way("preempted by a shutdown".into()),
             false => Self::Lost { why: why.into() },
         }
     }

@@ -83,7 +83,7 @@ async fn without_the_founders_machine_an_admin_invites_expels_and_sets_limits() 
     let [_, admin, sold, _, new] = &mesh.nodes[..] else { panic!() };
     assert_eq!(admin.output(&["run", "-q", "-G2", "--", "echo", "ran"]).await.unwrap(), "ran\n");
     let told = admin.output(&["expel", "sold"]).await.unwrap();
-    assert!(told.starts_with("sold is expelled for good"), "{told}");
+    assert!(told.starts_with("sold is permanently expelled"), "{told}");
     notes(sold, "it was expelled from the mesh").await;
     admin.output(&["limits", "set", "ada", "--gpus", "1", "--priority", "5"]).await.unwrap();
     has_act(new, "admin limit ada mesh").await;

@@ -186,7 +186,7 @@ async fn a_node_belongs_to_one_mesh() {
     alpha.kill().await.unwrap();
     let output = gpuvine(alpha, &["up", "--join", ticket.trim()], b"").await;
     assert_eq!(code(&output), 1);
-    assert!(text(&output.stderr).contains("choose another folder"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("choose another directory"), "{}", text(&output.stderr));
     let output = gpuvine(alpha, &["up", "--join", &ticket.trim()[..60]], b"").await;
     assert_eq!(code(&output), 2);
     assert!(text(&output.stderr).contains("cut off"), "{}", text(&output.stderr));
@@ -407,7 +407,7 @@ async fn an_expelled_machine_is_refused_everywhere() {
     mesh.node("gamma").unwrap().kill().await.unwrap();
     let alpha = mesh.node("alpha").unwrap();
     let told = gpuvine(alpha, &["expel", "beta"], b"").await;
-    assert!(text(&told.stdout).contains("beta is expelled for good"), "{}", text(&told.stderr));
+    assert!(text(&told.stdout).contains("beta is permanently expelled"), "{}", text(&told.stderr));
     let state = async |name: &str| {
         let nodes = alpha.client().nodes().await.unwrap();
         nodes.into_iter().find(|node| node.name == name).unwrap().state

@@ -269,7 +269,7 @@ async fn an_image_that_only_the_user_has_is_sent() {
     let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     fs::set_permissions(bin.join("docker"), executable).unwrap();
     for (digest, sent) in [("", "sent 5 files"), ("mine@sha256:ab12", "nothing to send")] {
-        let line = ["run", "-G0", "--node", "far", "--image", "no.registry/mine"];
+        let line = ["run", "-v", "-G0", "--node", "far", "--image", "no.registry/mine"];
         let line = [&line[..], &["--", "cat", "/secret", "file"]].concat();
         let mut run = mesh.nodes[1].gpuvine(&line);
         let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());

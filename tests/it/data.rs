@@ -42,7 +42,7 @@ async fn share(mesh: &Mesh) {
         ("main.py", ""),
     ];
     let root = project(mesh, "project", &files);
-    let spoil = ["--data", "data/set", "--", "sh", "-c", SPOIL];
+    let spoil = ["-v", "--data", "data/set", "--", "sh", "-c", SPOIL];
     let first = run(alpha, &root, &spoil).await;
     let told = text(&first.stderr);
     let lines = text(&first.stdout);
@@ -222,7 +222,7 @@ async fn a_node_downloads_data_once_and_continues_after_a_lost_connection() {
     let (server, mut requests) = web_server().await;
     let address = format!("{server}/set.bin?key=1");
     let root = project(&mesh, "project", &[("main.py", "")]);
-    let read = ["--data", &address, "--", "sh", "-c", "cat set/*; echo > set/new"];
+    let read = ["-v", "--data", &address, "--", "sh", "-c", "cat set/*; echo > set/new"];
     for _ in 0..2 {
         let output = run(&mesh.nodes[0], &root, &read).await;
         let told = text(&output.stderr);
@@ -297,7 +297,7 @@ async fn many_small_files_arrive_in_packs_and_are_repaired() {
     many_files(&root);
     let compare = async |laptop: &Node| {
         let here = std::process::Command::new("sh").args(["-c", LIST]).current_dir(&root).output();
-        let line = ["--node", "alpha", "--data", "set", "--", "sh", "-c", LIST];
+        let line = ["-v", "--node", "alpha", "--data", "set", "--", "sh", "-c", LIST];
         let output = run(laptop, &root, &line).await;
         assert_eq!(text(&output.stdout), text(&here.unwrap().stdout), "{output:?}");
         text(&output.stderr)
@@ -396,8 +396,8 @@ async fn data_that_nodes_have_is_named_and_not_sent() {
     std::fs::write(folder.join("x"), "1".repeat(12_345)).unwrap();
     let named = format!("node:{}", folder.display());
     for nodes in ["--nodes=1", "--nodes=2"] {
-        let read =
-            run(alpha, &root, &[nodes, "--data", &named, "--", "wc", "-c", "birds 2/x"]).await;
+        let line = ["-v", nodes, "--data", &named, "--", "wc", "-c", "birds 2/x"];
+        let read = run(alpha, &root, &line).await;
         assert!(text(&read.stdout).contains("12345 birds 2/x\n"), "{read:?}");
         assert!(text(&read.stderr).contains("is birds 2/ in the job"), "{read:?}");
         let missing = run(alpha, &root, &[nodes, "--data", "node:/no/such", "--", "true"]).await;

@@ -87,7 +87,7 @@ async fn a_job_has_the_packages_of_its_project() {
 
     let cases: [(&str, &[&str], &str); 5] = [
         ("src", &["main.py"], "../requirements.txt"),
-        ("src", &["--", "sh", "-c", "exec python -m main"], "../requirements.txt"),
+        ("src", &["-v", "--", "sh", "-c", "exec python -m main"], "../requirements.txt"),
         ("", &["script.py"], "./script.py"),
         ("locked", &["main.py"], "uv.lock"),
         ("", &["--deps", "locked/uv.lock", "src/main.py"], "locked/uv.lock"),

@@ -112,7 +112,7 @@ async fn files_that_were_changed_here_stay() {
     let number = alpha.client().jobs(false).await.unwrap()[0].number;
     let beside = format!("notes.job-{number}");
     let expected =
-        format!("kept your notes, which has changed meanwhile; that of the job is {beside}");
+        format!("kept your notes, which has changed meanwhile; the job's version is {beside}");
     assert!(told.contains(&expected), "{told}");
     let found = ["notes", "log", &beside].map(|name| read(root.join(name)));
     assert_eq!(found, ["mine", "job\n", "job\n"]);
@@ -224,7 +224,7 @@ async fn files_are_copied_between_a_job_and_any_machine_of_its_user() {
     assert!(output.status.success(), "{output:?}");
     for (line, expected) in [
         (["cp", "-", "llama:"], "standard input has no name"),
-        (["cp", "llama:../../x", "."], "is not in the folder of the job"),
+        (["cp", "llama:../../x", "."], "is not in the directory of the job"),
         (["cp", "llama:nothing", "."], "has no file nothing"),
         (["cp", "llama:runs", "missing/x"], "cannot write missing/x"),
         (["cp", "llama:runs/*.pt", "missing"], "missing: there is no such directory"),

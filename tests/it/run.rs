@@ -167,7 +167,7 @@ async fn a_run_whose_whole_node_is_gone_ends_with_one_line() {
     let is_early = |line: &str| line.contains("daemon has stopped") || line.contains("no daemon");
     let told: Vec<&str> = told.lines().filter(|line| !is_early(line)).collect();
     assert_eq!((code(&output), told.len()), (1, 1), "{told:?}");
-    assert!(told[0].contains("the state folder of its node was deleted"), "{told:?}");
+    assert!(told[0].contains("the state directory of its node was deleted"), "{told:?}");
 }
 
 /// Mistakes are reported in one line, with the right exit code.

@@ -76,10 +76,11 @@ async fn each_run_leaves_the_files_that_it_leaves_locally() {
     };
     let all = "find runs | sort; grep -r . runs | sort";
     for _ in 0..3 {
-        let (printed, told) = succeeds(&mesh.nodes[1], &root, &OUT, script).await;
+        let (printed, told) =
+            succeeds(&mesh.nodes[1], &root, &["-v", "--out", "runs"], script).await;
         assert_eq!(printed, list(&local, script), "{told}");
         assert_eq!(list(&root, all), list(&local, all), "{told}");
-        assert!(told.contains("the job starts with what is in runs: "), "{told}");
+        assert!(told.contains("the job starts with the files in runs: "), "{told}");
     }
     assert_eq!(read(root.join("runs/last.pt")), "20\n");
     mesh.stop().await.unwrap();
@@ -122,16 +123,16 @@ async fn a_file_that_the_job_could_not_see_is_never_replaced() {
     let too_large = "2.0 kB is more than the limit of 1.0 kB; to send it, add --upload-max";
     for (number, (options, why)) in (2..).zip([
         (&["--upload-max", "1kB", "-q"][..], too_large),
-        (&["--fresh"], "the job starts without what is in runs"),
+        (&["--fresh"], "the job starts without the files in runs"),
         (&["--no-upload"], "the job starts without runs"),
-        (&["--fresh", "-d", "-Jlater"], "the job starts without what is in runs"),
+        (&["--fresh", "-d", "-Jlater"], "the job starts without the files in runs"),
     ]) {
         let (printed, mut told) = succeeds(alpha, &root, &[&OUT, options].concat(), script).await;
         assert!(told.contains(why) && !printed.contains("model"), "{told}");
         if options.contains(&"-d") {
             told = text(&gpuvine(alpha, &root, &["wait", "later"]).await.stdout);
         }
-        assert!(told.contains("kept your runs/model, which the job has not got"), "{told}");
+        assert!(told.contains("kept your runs/model, which was not sent to the job"), "{told}");
         assert_eq!(read(root.join("runs/model")).len(), 2_000);
         assert_eq!(names(root.join("runs")).len(), number);
     }
@@ -145,7 +146,7 @@ async fn results_that_git_does_not_ignore_do_not_keep_the_next_job_from_starting
     let root = project(&mesh, &[("runs/model", &"x".repeat(2_000))]);
     let options = ["--out", "runs", "--upload-max", "1kB"];
     let (printed, told) = succeeds(&mesh.nodes[0], &root, &options, "ls runs").await;
-    assert!(printed.is_empty() && told.contains("starts without what is in runs"), "{told}");
+    assert!(printed.is_empty() && told.contains("starts without the files in runs"), "{told}");
     mesh.stop().await.unwrap();
 }
 
@@ -181,7 +182,7 @@ async fn a_link_out_of_the_results_is_named_and_no_failure() {
     let root = project(&mesh, &[]);
     let links = "mkdir runs; for n in $(seq 12); do ln -s /var/log/core.log runs/$n.log; done";
     let (_, told) = succeeds(&mesh.nodes[0], &root, &OUT, links).await;
-    assert!(told.contains(".log (a link that leads out of the folder)"), "{told}");
+    assert!(told.contains(".log (a link that leads out of the directory)"), "{told}");
     fs::remove_dir(root.join("runs")).unwrap();
     for (out, script) in
         [("runs", format!("{links}; mkfifo runs/z")), ("m", "ln -s /etc/hosts m".into())]
@@ -204,7 +205,7 @@ async fn results_are_not_sent_to_the_node_from_which_they_came() {
     mesh.nodes[0].start(None).await.unwrap();
     mesh.settle().await.unwrap();
     let laptop = &mesh.nodes[1];
-    let options = ["--out", "runs", "-d", "--hold", "-Jsecond"];
+    let options = ["-v", "--out", "runs", "-d", "--hold", "-Jsecond"];
     let (_, told) = succeeds(laptop, &root, &options, "cat runs/model").await;
     assert!(told.contains("nothing to send"), "{told}");
     let model = fs::read(root.join("runs/model")).unwrap();

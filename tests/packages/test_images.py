@@ -129,7 +129,7 @@ def test_a_driver_that_is_too_old_is_named(laptop, server):
 
 def test_the_login_serves_only_the_pull_of_its_user(laptop, server, run):
     look = "cat /proc/*/environ /proc/*/cmdline /proc/*/root/dev/shm/*.json 2>&-; ls /proc/$$/fd"
-    done = laptop.attempt(f"{run} --image {PRIVATE} -- sh -c '{look}'")
+    done = laptop.attempt(f"{run} -v --image {PRIVATE} -- sh -c '{look}'")
     assert f"gets your login at {REGISTRY}" in done.stderr
     assert "GPUVINE_JOB_ID" in done.stdout
     assert not [it for it in (PASSWORD, LOGIN, "GPUVINE_OPTIONS") if it in done.stdout]

@@ -56,7 +56,7 @@ impl Client {
         Ok(TokioIo::new(hyper::upgrade::on(response).await.map_err(lost)?))
     }
 
-    pub(super) async fn connect(&self) -> Result<UnixStream, ClientError> {
+    pub(crate) async fn connect(&self) -> Result<UnixStream, ClientError> {
         let connect = async || {
             let stream = UnixStream::connect(&self.socket).await;
             stream

@@ -23,7 +23,7 @@ pub(super) fn behind(job: &JobSnapshot, ahead: u32) -> String {
     if lacks_nodes(job) || ahead == 0 && has_note(job) {
         "it cannot start yet".into()
     } else if ahead == 0 {
-        "what is free is not for this job".into()
+        "the free resources are not available to this job".into()
     } else {
         format!("GPUs are free, but {} ahead in the queue", count(ahead, "job is"))
     }

@@ -62,7 +62,7 @@ pub fn explanation(job: &JobSnapshot, candidates: Option<&Candidates>) -> String
     parts.extend(job.array.as_ref().map(|array| array::progress(array, "cancelled")));
     let is_kept = matches!(job.reason, Some(JobReason::Behind { .. })) && is_open(nearest);
     if ahead > 0 && !super::queue::lacks_nodes(job) {
-        let kept = if is_kept { "what is free is kept for " } else { "" };
+        let kept = if is_kept { "the free resources are kept for " } else { "" };
         parts.push(format!("{kept}{} ahead in the queue", count(ahead, "job")));
     }
     let parts = parts.join("; ");
@@ -156,7 +156,7 @@ pub(crate) fn not_predicted(prediction: &Prediction, wanted: &Need) -> String {
     let note = Some(printable(&clip(&prediction.note))).filter(|note| !note.is_empty());
     let limit = prediction.user_limit.map(|limit| at_limit(limit, wanted.gpus, false));
     let told = limit.into_iter().chain(note).reduce(|limit, note| format!("{limit}; {note}"));
-    told.unwrap_or_else(|| "what is free is kept for jobs ahead in the queue".into())
+    told.unwrap_or_else(|| "the free resources are kept for jobs ahead in the queue".into())
 }
 
 /// Why a running job has got its GPUs and not others.

@@ -202,7 +202,8 @@ impl Follower {
                 Err(error) => error,
             };
             if folder.is_some_and(|folder| !folder.exists()) {
-                let told = format!("array {} is lost: its state folder was deleted", self.array.id);
+                let told =
+                    format!("array {} is lost: its state directory was deleted", self.array.id);
                 return Err(Code::Lost.error(told).into());
             }
             // Another node may be the home until this one has taken the array back.

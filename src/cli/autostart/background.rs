@@ -76,7 +76,7 @@ impl Manager {
         }
         let file = unit_file(!is_root())?;
         if fs::read_to_string(&file).is_ok_and(|unit| !is_for(&unit, paths)) {
-            let told = format!("{} is for another state folder or machine", file.display());
+            let told = format!("{} is for another state directory or machine", file.display());
             let hint =
                 "remove it with `gpuvine service uninstall`, or run this node with `gpuvine up`";
             return Err(Failure::usage(told).hint(hint));

@@ -67,13 +67,15 @@ pub(in crate::cli) fn tell_accepted(
     if let Some(results) = &submit.results {
         let named = printable(&results.named.join(", "));
         let when = if first.is_some() { "as its elements end" } else { "while it runs" };
-        printer.message(&format!("its results come here {when}: {named}"));
+        printer.message(&format!("its results are downloaded {when}: {named}"));
     }
     if let Some(warnings) = &job.warnings {
         warnings.iter().for_each(|warning| printer.message(warning));
     } else if submit.data.iter().any(|data| data.address.is_none()) {
-        printer
-            .message("keep this machine running until the job has started: it gets its data here");
+        printer.message(
+            "keep this machine running until the job has started: it gets its data from this \
+                 machine",
+        );
     } else if job.files_only_here {
         printer.message(
             "keep this machine running until the job has started: no other node could get \

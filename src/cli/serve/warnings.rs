@@ -47,7 +47,7 @@ pub(super) async fn warn(
         before.filter(|service| service.own && service.current && service.name == spec.name);
     for name in before.flat_map(|service| service.allow) {
         if !spec.allow.iter().any(|kept| *kept == name || kept == ALL) {
-            printer.message(&format!("unlike the present version, this one has no --allow {name}"));
+            printer.message(&format!("unlike the current version, this one has no --allow {name}"));
         }
     }
     let nodes = client.members().await?;

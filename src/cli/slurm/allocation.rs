@@ -74,6 +74,8 @@ pub(in crate::cli) async fn resolve(job: &mut Job, client: &Client) -> Result<()
     for binding in variables.filter_map(|variable| variable.strip_prefix("SLURM_GPU_BIND=")) {
         binding.parse::<Binding>().map_err(Failure::usage)?;
     }
+    // Without a daemon, nothing else about the job is worth a line.
+    client.connect().await?;
     resolve_dependencies(job, client).await?;
     if let Some(count) = fewest_nodes(&job.options, client).await? {
         match single_node_option(&job.options).or_else(|| job.options.tty.then_some("a terminal")) {

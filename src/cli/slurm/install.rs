@@ -24,7 +24,7 @@ enum Action {
     Install {
         #[command(flatten)]
         folder: Folder,
-        /// Also if this machine has the commands of a real Slurm, which the links may then hide
+        /// Create the links even if they may hide the commands of a real Slurm
         #[arg(long)]
         hide_slurm: bool,
     },
@@ -35,7 +35,7 @@ enum Action {
 
 #[derive(Debug, clap::Args)]
 struct Folder {
-    /// The folder of the links [default: ~/.local/bin; for root /usr/local/bin]
+    /// The directory for the links [default: ~/.local/bin; for root /usr/local/bin]
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
 }
@@ -46,7 +46,8 @@ impl Folder {
             true => Some("/usr/local/bin".into()),
             false => Some(std::env::home_dir()?.join(".local/bin")),
         };
-        let folder = self.to.or_else(usual).ok_or_else(|| Failure::usage("name a folder: --to"))?;
+        let folder =
+            self.to.or_else(usual).ok_or_else(|| Failure::usage("name a directory: --to"))?;
         Ok(std::path::absolute(folder)?)
     }
 }
@@ -59,7 +60,7 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
     let links = SLURM_COMMANDS.map(|name| folder.join(name));
     let failed = |error| {
         let told = Failure::usage(format!("cannot change {}: {error}", folder.display()));
-        told.hint("choose another folder with --to, or use sudo")
+        told.hint("choose another directory with --to, or use sudo")
     };
     let searched: Vec<PathBuf> =
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
@@ -88,7 +89,7 @@ pub(crate) fn run(args: Args, printer: &Printer) -> Result<Exit, Failure> {
 fn check(links: &[PathBuf], searched: &[PathBuf]) -> Result<(), Failure> {
     if let Some(other) = links.iter().find(|it| it.symlink_metadata().is_ok() && !is_ours(it)) {
         let told = Failure::usage(format!("{} exists and is not gpuvine's", other.display()));
-        return Err(told.hint("choose another folder with --to"));
+        return Err(told.hint("choose another directory with --to"));
     }
     let mut programs = searched.iter().flat_map(|it| SLURM_COMMANDS.map(|name| it.join(name)));
     match programs.find(|program| program.is_file() && !is_ours(program)) {

@@ -59,7 +59,7 @@ pub(super) async fn take_over(
     let is_moved = key(&from).is_none() && key(&old).is_some() && key(&old) == own_key;
     let source = if is_moved { &old } else { &from };
     let owner = source.join("mesh").metadata().and_then(|_| source.metadata()).map_err(|_| {
-        Failure::usage(format!("--from {name}: this is not the state folder of a node"))
+        Failure::usage(format!("--from {name}: this is not the state directory of a node"))
     })?;
     let user = User::from_uid(Uid::from_raw(owner.uid())).ok().flatten();
     // Settings and records name libraries, users and paths, which root's daemon then obeys.

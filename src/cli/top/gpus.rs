@@ -326,7 +326,7 @@ impl GpuLine<'_> {
         let (columns, now) = (self.columns, Some(clock::wall().secs()));
         let (name, style) = match self.gpu.state {
             state if is_broken(self.gpu) => (format!("{state}: {}", job.name), BAD),
-            _ if job.gives_way => (format!("gives way: {}", job.name), self.style(WARNING)),
+            _ if job.gives_way => (format!("preempted: {}", job.name), self.style(WARNING)),
             _ if job.preemptible => (format!("{} (preemptible)", job.name), self.style(PLAIN)),
             _ => (job.name.clone(), self.style(PLAIN)),
         };

@@ -12,8 +12,9 @@ use crate::slurm::patterns::{NO_INDEX, Piece, pieces};
 // Which files the user wants. No documentation: clap would show it as that of the command.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct OutputOptions {
-    /// Write the output to this file on this machine: %j is the job's number, %x its name, %u its
-    /// user, %N its node; for an array, %A is its number and %a the index
+    /// Write what the job prints to this local file: %j is the job's number, %x its name, %u its
+    /// user, %N its node; for an array, %A is its number and %a the index. To download files that
+    /// the job writes, use --out instead
     #[arg(short, long, value_parser = pattern, value_name = "FILE")]
     pub(crate) output: Option<String>,
     /// Write standard error to this file [default: the file of --output]

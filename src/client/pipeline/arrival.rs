@@ -132,7 +132,9 @@ impl Homecoming<'_> {
             listed => _ = listed?,
         }
         if record.after.iter().any(is_due) {
-            return Err(Code::NoResults.error("the results of earlier jobs come first").into());
+            return Err(Code::NoResults
+                .error("the results of earlier jobs are downloaded first")
+                .into());
         }
         let has_used = |job: &&JobView| job.started.is_some() && record.is_of(job);
         let last = jobs.iter().filter(has_used).max_by_key(|job| &job.ended);

@@ -20,6 +20,8 @@ pub(super) enum Cache {
     Images,
     /// Links to files in the cache of Hugging Face.
     Hub,
+    /// A file for each directory, with what its last submission has told the user.
+    News,
 }
 
 impl Cache {
@@ -32,13 +34,14 @@ impl Cache {
             Self::Git => "gpuvine-git",
             Self::Hub => "gpuvine-hub",
             Self::Images => "gpuvine-images",
+            Self::News => "gpuvine-news",
         }))
     }
 
     /// How many of the newest entries always stay, and for how long the others do.
     const fn keeps(self) -> (usize, Duration) {
         match self {
-            Self::Hashes | Self::Hub => (0, Duration::from_hours(90 * 24)),
+            Self::Hashes | Self::Hub | Self::News => (0, Duration::from_hours(90 * 24)),
             // A run may still be sending a recent summary.
             Self::Git => (32, Duration::from_mins(10)),
             Self::Images => (0, Duration::from_hours(7 * 24)),

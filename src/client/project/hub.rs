@@ -76,7 +76,7 @@ pub(in crate::client) async fn take(
     }
     separate_datasets_cache(&all, &mut options.env);
     if set_offline(&all, &mut options.env) && !quiet {
-        progress.message(&format!(
+        progress.news(&format!(
             "the job loads only what --data names; to let it reach the Hub, add -e {OFFLINE}=0"
         ));
     }
@@ -125,7 +125,7 @@ fn check_room(all: &[Listed]) -> Result<(), Error> {
         return Ok(());
     }
     let told = format!(
-        "--data {}: {} to download, but {} has room for {}",
+        "--data {}: {} to download, but {} has only {} free",
         named.join(", "),
         size(bytes),
         printable(&cache.to_string_lossy()),

@@ -310,7 +310,7 @@ pub(in crate::client) fn on_node(
     let chosen = option.filter(|path| *path != Path::new(NONE));
     if let (Some(path), false) = (chosen, has_folder) {
         let path = printable(&path.to_string_lossy());
-        let told = format!("--deps {path}: the file is not sent, because no project is");
+        let told = format!("--deps {path}: the file is not sent, because the job has no project");
         return Err(Error::usage(told).hint("run this in the directory of your project"));
     }
     Ok(chosen.map(Path::to_owned))
@@ -320,7 +320,7 @@ pub(in crate::client) fn on_node(
 pub(in crate::client) fn announce(list: &Path, progress: &dyn Progress, quiet: bool) -> String {
     if !quiet {
         let list = list.display();
-        progress.message(&format!("Python packages: {list}; without them: --deps none"));
+        progress.news(&format!("Python packages: {list}; to skip them: --deps none"));
     }
     BASE64.encode(list.as_os_str().as_bytes())
 }

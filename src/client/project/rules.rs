@@ -118,7 +118,7 @@ impl Rules {
                 return Decision::LeaveOut("virtual environment");
             }
             _ if is_folder && is_state(path) => {
-                return Decision::LeaveOut("state folder of gpuvine");
+                return Decision::LeaveOut("state directory of gpuvine");
             }
             _ => {}
         }

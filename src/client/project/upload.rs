@@ -3,7 +3,7 @@
 mod data;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -289,8 +289,26 @@ impl Upload<'_> {
     fn tell(&self, project: &Project, manifest: &Manifest, sent: &[u32], left_out: &[LeftOut]) {
         if !self.quiet {
             let receipt = receipt(manifest, Some(sent), left_out, |path| self.counts(path).into());
-            receipt.iter().for_each(|told| self.progress.message(told));
+            receipt.inspect(|receipt| receipt.tell("", self.progress));
             self.warn(&project.root, left_out);
+        }
+    }
+}
+
+/// The line about a transfer.
+pub(in crate::client) struct Receipt {
+    text: String,
+    /// The number of files and the paths that were left out. It has no sizes, because logs grow.
+    fact: String,
+    /// Whether the daemon had all files already.
+    is_unchanged: bool,
+}
+
+impl Receipt {
+    /// Prints the line after `prefix`, unless nothing has changed since the last submission.
+    fn tell(&self, prefix: &str, progress: &dyn Progress) {
+        if progress.note(&format!("{prefix}{}", self.fact)) || !self.is_unchanged {
+            progress.message(&format!("{prefix}{}", self.text));
         }
     }
 }
@@ -302,7 +320,7 @@ pub(in crate::client) fn receipt(
     sent: Option<&[u32]>,
     left_out: &[LeftOut],
     files_in: impl Fn(&[u8]) -> usize,
-) -> Option<String> {
+) -> Option<Receipt> {
     let counted = |entry: &Entry| {
         let (_, size) = entry.kind.content()?;
         Some((files_in(&entry.path), size)).filter(|(files, _)| *files > 0)
@@ -327,6 +345,8 @@ pub(in crate::client) fn receipt(
         (_, unchanged) => format!("sent {sent} {files}, {} ({unchanged} unchanged)", size(bytes)),
     };
     let (left, is_all) = LeftOut::measure(left_out);
+    let paths: BTreeSet<_> = left.iter().map(|(_, it)| &it.path).collect();
+    let (fact, is_unchanged) = (format!("{all} {paths:?}"), sent == 0 && !is_lent);
     let name =
         |(_, it): &(u64, &LeftOut)| format!("{} ({})", printable(&it.path), printable(&it.why));
     let (largest, rest) = left.split_at(NAMED.min(left.len()));
@@ -338,7 +358,7 @@ pub(in crate::client) fn receipt(
         names.push(format!("{} more", left.len() - names.len()));
     }
     if names.is_empty() {
-        return (all > 0).then_some(told);
+        return (all > 0).then_some(Receipt { text: told, fact, is_unchanged });
     }
     let bytes = match left.iter().map(|(bytes, _)| bytes).sum::<u64>() {
         // Links, for example.
@@ -346,7 +366,8 @@ pub(in crate::client) fn receipt(
         bytes if is_all => format!("{}: ", size(bytes)),
         bytes => format!("at least {}: ", size(bytes)),
     };
-    Some(format!("{told}, left out {bytes}{}", names.join(", ")))
+    let text = format!("{told}, left out {bytes}{}", names.join(", "));
+    Some(Receipt { text, fact, is_unchanged })
 }
 
 /// Whether a file that is left out may have settings or keys that the command reads. Such files are
@@ -406,7 +427,7 @@ mod tests {
         let receipt = |sent: &[u32]| {
             let found = scan(root, &[], None).unwrap();
             let left_out = found.left_out.clone();
-            receipt(&hashed(root, found).unwrap(), Some(sent), &left_out, |_| 1)
+            receipt(&hashed(root, found).unwrap(), Some(sent), &left_out, |_| 1).map(|it| it.text)
         };
         assert_eq!(receipt(&[]), None);
         std::os::unix::fs::symlink("/mnt/x", root.join("x")).unwrap();

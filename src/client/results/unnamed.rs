@@ -37,7 +37,9 @@ async fn describe(client: &Client, job: &str) -> Option<String> {
     let items = client.items_of(whole, job.node.as_deref().filter(|_| job.gang.is_none())).await;
     let has_out = items.iter().flat_map(|(_, item)| &item.tasks).any(|task| task.wanted.is_some());
     if job.details.brings_results && items.iter().any(|(_, it)| it.kind == DiskKind::Undelivered) {
-        return Some(format!("its node keeps what has not arrived: gpuvine pull {whole}"));
+        return Some(format!(
+            "its node keeps the files that were not downloaded: gpuvine pull {whole}"
+        ));
     }
     // A node looks for other files when it hears that the results have arrived.
     let may_have_some = |item: &DiskItem| match item.kind {

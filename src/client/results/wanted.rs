@@ -106,7 +106,7 @@ pub(in crate::client) fn note_earlier(
     chosen: Option<&Chosen>,
     Upload { progress, quiet, .. }: Upload<'_>,
 ) {
-    const KEPT: &str = "files that are there stay, and new ones with their names get other names";
+    const KEPT: &str = "existing files are kept, and new files with the same names are renamed";
     // Every file counts as changed then, also for a daemon that does not know `unsent`.
     const NEVER_REPLACED: (i64, i64) = (0, 0);
     let named = printable(&results.named.join(", "));
@@ -132,10 +132,14 @@ pub(in crate::client) fn note_earlier(
         ));
     }
     let all = format!("{}, {}", files_of(files.len()), size(*bytes));
+    // Noted even before there are any files: the results of the last run are no news to its user.
+    let has_all = *are_sent || files.is_empty();
+    let is_news = has_all && progress.note(&format!("--out {named}"));
     let (told, is_warning) = match earlier.bytes_max {
         _ if files.is_empty() && !are_too_many => return,
-        _ if *are_sent => (format!("the job starts with what is in {named}: {all}"), false),
-        None => (format!("the job starts without what is in {named}; {KEPT}"), false),
+        _ if *are_sent && !is_news => return,
+        _ if *are_sent => (format!("the job starts with the files in {named}: {all}"), false),
+        None => (format!("the job starts without the files in {named}; {KEPT}"), false),
         Some(max) => {
             let why = match are_too_many {
                 true => format!("it has more than {RESULTS_MAX} files; name a smaller directory"),
@@ -146,7 +150,7 @@ pub(in crate::client) fn note_earlier(
                     bytes.div_ceil(1_000_000_000),
                 ),
             };
-            (format!("the job starts without what is in {named}: {why}; {KEPT}"), true)
+            (format!("the job starts without the files in {named}: {why}; {KEPT}"), true)
         }
     };
     if is_warning || !quiet {
@@ -158,7 +162,9 @@ pub(in crate::client) fn note_earlier(
 pub(in crate::client) fn pattern(named: &str, root: &Path, folder: &Path) -> Result<String, Error> {
     let outside = || {
         let told = format!("--out {}: not in the directory that is sent", printable(named));
-        Error::usage(told).hint("results come back to where the job has them: use a path in it")
+        Error::usage(told).hint(
+            "results are downloaded to the same path as in the job: use a path inside the project",
+        )
     };
     let path = match Path::new(named).strip_prefix(root) {
         Ok(inside) => resolve(b"", inside.as_os_str().as_bytes()),

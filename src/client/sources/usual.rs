@@ -77,7 +77,7 @@ impl Usual {
 
     /// Tells the user which options the project has.
     pub(super) fn tell(&self, progress: &dyn Progress, quiet: bool) {
-        if !quiet && !self.keys.is_empty() {
+        if !quiet && !self.keys.is_empty() && progress.note(&format!("{:?}", self.options)) {
             let (path, keys) = (self.path.display(), self.keys.join(", "));
             progress.message(&format!("options of {path}: {keys}"));
         }

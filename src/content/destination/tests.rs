@@ -190,7 +190,7 @@ async fn files_that_would_fill_the_disk_are_refused() {
     let entry = Entry::new(b"a", kind);
     let mut to = destination(&place.to, &[""]);
     let refused = to.create(&entry).unwrap_err().to_string();
-    assert!(refused.contains("do not fit: the disk has room for only"), "{refused}");
+    assert!(refused.contains("do not fit: the disk has only"), "{refused}");
     let manifest = Manifest::from(vec![entry]);
     let bytes: Arc<[u8]> = cbor::encode(&manifest).into();
     let hash = hash(&bytes);

@@ -67,8 +67,8 @@ impl Node {
                 .any(|(lease, by)| lease.task == task && by.lease_terms().protected_secs == 0)
         {
             let why = match user {
-                "" => "gave way on another of its nodes".into(),
-                _ => format!("gave way to a job of {}", printable(&shorten(user.into(), 64))),
+                "" => "preempted on another of its nodes".into(),
+                _ => format!("preempted by a job of {}", printable(&shorten(user.into(), 64))),
             };
             self.giving_way.leaving.entry(task).or_insert((why, turn.now));
             self.watch_terms(turn);
@@ -90,7 +90,7 @@ impl Node {
             };
             let leaves = leaving
                 .remove(&task)
-                .or_else(|| Some((format!("gave way to {} of {}", cause()?, report.name), now)));
+                .or_else(|| Some((format!("preempted by {} of {}", cause()?, report.name), now)));
             let mut terms = LeaseTerms { gives_way: leaves.is_some(), ..by.lease_terms() };
             if let Some((why, at)) = leaves {
                 let effect = || LaterEffect::GiveWay { task, why: why.clone() };

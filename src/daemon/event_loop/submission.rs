@@ -160,14 +160,14 @@ impl EventLoop {
         if !jobs.has_room_for(&draft.owner) {
             let (all, own) = (jobs.unended(), jobs.unended_of(&draft.owner));
             return Err(not_taken_on(format!(
-                "this node has no room for another job of yours: it has {all} unfinished jobs, \
+                "this node cannot accept another job of yours: it has {all} unfinished jobs, \
                  {own} of them yours"
             ))
             .hint("wait until some have ended, or submit many similar jobs as one `--array`"));
         }
         if is_copied && !jobs.has_room_to_copy(&draft.owner, &draft.command) {
-            let told = "the commands and variables of your unfinished jobs take too much room on \
-                        the nodes that keep copies of them";
+            let told = "the commands and variables of your unfinished jobs take too much space \
+                        on the nodes that keep copies of them";
             return Err(not_taken_on(told)
                 .hint("wait until some have ended, or put long scripts and values into files"));
         }

@@ -54,7 +54,7 @@ impl EventLoop {
         } else if holders == [me] {
             "running until the job has ended: no always-on node can take it over now".into()
         } else if holders.contains(&me) && task.data.iter().any(|data| data.address.is_none()) {
-            "running until the job has started: it gets its data here".into()
+            "running until the job has started: it gets its data from this machine".into()
         } else {
             let job = awaited
                 .find(|job| is_here(job) && (!holders.contains(&me) || !job.spec.detached))?;

@@ -191,7 +191,7 @@ impl DiskGuard {
                 };
                 let why = format!(
                     "ended by {}: it was filling the disk; its user's running jobs had written \
-                     {}, and there was room for {} more; see `gpuvine disk`",
+                     {}, and there was disk space for {} more; see `gpuvine disk`",
                     self.node,
                     amount(writer.sum.in_all),
                     amount(free),

@@ -273,7 +273,7 @@ impl Deliveries {
                 () = self.retried(job), if is_late => {}
             }
         }
-        let why = format!("they have not come for a year; try `gpuvine pull {job}`");
+        let why = format!("they could not be downloaded for a year; try `gpuvine pull {job}`");
         self.set(job, DeliveryState::Failed(why));
     }
 
@@ -288,7 +288,7 @@ impl Deliveries {
                     let (own, waits) = match state(earlier) {
                         Some(DeliveryState::Late(why)) => (
                             DeliveryState::Late(format!(
-                                "those of job {earlier} come first: {why}"
+                                "the results of job {earlier} are downloaded first: {why}"
                             )),
                             true,
                         ),

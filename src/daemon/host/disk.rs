@@ -22,7 +22,8 @@ const SPARE_MAX: u64 = 8 << 20;
 /// Logs and returns a warning if the state folder is on NFS.
 pub(crate) fn network_warning(folder: &Path) -> Option<String> {
     let warning = format!(
-        "{} is on NFS, where podman cannot store images: use --dir with a folder on a local disk",
+        "{} is on NFS, where podman cannot store images: use --dir with a directory on a local \
+         disk",
         folder.display()
     );
     is_on_nfs(folder).then_some(warning).inspect(|warning| tracing::warn!("{warning}"))

@@ -94,7 +94,7 @@ async fn enter_namespaces(
         for folder in [dir.clone(), dir.join("tasks")] {
             let open = std::fs::Permissions::from_mode(0o711);
             if let Err(error) = std::fs::set_permissions(&folder, open) {
-                tracing::warn!(folder = %folder.display(), %error, "tasks cannot enter this folder");
+                tracing::warn!(folder = %folder.display(), %error, "tasks cannot enter this directory");
             }
         }
     }

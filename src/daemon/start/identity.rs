@@ -60,7 +60,7 @@ fn member(config: &Config) -> Result<Identity> {
              with `gpuvine up --join TICKET`"
         );
     };
-    let mesh: MeshId = mesh.parse().context("the mesh id in the state folder is damaged")?;
+    let mesh: MeshId = mesh.parse().context("the mesh id in the state directory is damaged")?;
     let seed = setup::seed(&config.paths)?;
     let key = Key::from_seed(&seed);
     let (mut store, mut loaded) = Store::open(&config.paths.dir)?;

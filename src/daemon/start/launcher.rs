@@ -34,7 +34,7 @@ pub(super) async fn launcher(
 ) -> Result<(Arc<Launcher>, Option<String>)> {
     if let Err(error) = machine::record(&config.paths.dir) {
         // The daemon must start also on a full disk.
-        tracing::warn!(%error, "cannot record that the state folder belongs to this machine");
+        tracing::warn!(%error, "cannot record that the state directory belongs to this machine");
     }
     let program =
         crate::runtime::installed_program().context("cannot find the path of this program")?;

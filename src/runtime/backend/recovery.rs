@@ -121,7 +121,7 @@ async fn recover(files: &TaskFiles, task: TaskId) -> Option<Recovered> {
         Ok(None) => {}
         Err(error) => {
             // The daemon was killed while it wrote this, or it is damaged: the home is unknown.
-            tracing::warn!(%task, %error, "cannot read a task's folder");
+            tracing::warn!(%task, %error, "cannot read a task's directory");
             end_leftovers(task, &files.folder(task)).await;
         }
     }

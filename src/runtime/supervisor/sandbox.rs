@@ -152,7 +152,7 @@ impl Sandbox {
             .map_err(with_context("cannot mount /proc"))?;
         let absent = empty(emptied.iter().map(PathBuf::from).collect())?;
         mount(Some("gpuvine"), covered, Some("tmpfs"), PLAIN, Some("size=1m,mode=755"))
-            .map_err(with_context("cannot hide the state folder"))?;
+            .map_err(with_context("cannot hide the state directory"))?;
         with_umask(|| fs::create_dir_all(tasks).and_then(|()| fs::create_dir_all(&program)))?;
         let shown = open_folder(tasks)?;
         // Cover it with a second mount of the same file system, which is read-only.
@@ -345,7 +345,7 @@ fn empty(folders: Vec<PathBuf>) -> io::Result<Vec<PathBuf>> {
     let (flags, options) = (PLAIN | MsFlags::MS_RDONLY, Some("size=4k,mode=555"));
     for folder in there {
         mount(Some("gpuvine"), &folder, Some("tmpfs"), flags, options)
-            .map_err(with_context("cannot hide a folder"))?;
+            .map_err(with_context("cannot hide a directory"))?;
     }
     Ok(absent)
 }
@@ -358,7 +358,7 @@ fn pin(folder: &Path) -> io::Result<()> {
     for folder in above.into_iter().rev().filter(|folder| folder.parent().is_some()) {
         let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
         mount(Some(folder), folder, None::<&str>, flags, None::<&str>)
-            .map_err(with_context("cannot protect the parents of the state folder"))?;
+            .map_err(with_context("cannot protect the parents of the state directory"))?;
     }
     Ok(())
 }

@@ -163,5 +163,5 @@ def test_a_model_of_the_hub_is_there_without_a_network(mesh, new_project):
     line = ["--", sys.executable, "-c", load]
     folder = new_project()
     for receipt in (": sent ", ": nothing to send"):
-        job = mesh.gpuvine("run", f"--data=hf://{name}", *line, folder=folder)
+        job = mesh.gpuvine("run", "-v", f"--data=hf://{name}", *line, folder=folder)
         assert job.output() == "22713216\n" and name + receipt in job.stderr

@@ -69,7 +69,7 @@ async fn a_job_gives_way_to_another_and_everybody_can_see_that() {
     assert_eq!((code(&output), other.as_str()), (0, "first\n"), "{}", text(&output.stderr));
     assert!(text(&output.stdout).ends_with("finished\n"));
     assert_eq!(read(&folder, "runs/log"), "saved\nfinished\n");
-    assert!(laptop.output(&["why", "sh"]).await.unwrap().contains("gave way to a job of ada"));
+    assert!(laptop.output(&["why", "sh"]).await.unwrap().contains("preempted by a job of ada"));
     assert!(alpha.output(&["events"]).await.unwrap().contains("interrupted"));
     assert!(alpha.output(&["usage"]).await.unwrap().contains("GAVE-WAY"));
     mesh.stop().await.unwrap();

@@ -130,7 +130,7 @@ async fn no_job_gives_way_to_one_that_the_node_would_refuse() {
     let job = team.0.nodes[ADA].client().job("training").await.unwrap();
     assert!(job.earlier.is_empty() && job.state == gpuvine::api::JobStatus::Running, "{job:?}");
     team.run(BOB, "run -D /usr true").await;
-    team.shows(ADA, "why training", "gave way to a job of bob").await;
+    team.shows(ADA, "why training", "preempted by a job of bob").await;
     team.stop().await;
 }
 

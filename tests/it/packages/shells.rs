@@ -33,7 +33,9 @@ async fn a_new_shell_and_a_command_that_joins_it_have_the_packages() {
     assert_eq!(text(&joined.stdout), "version 1.5\n", "{joined:?}");
     shell.types("exit\n").await;
     assert_eq!(shell.ends().await, 0);
-    for (line, has_packages) in [(&["bash", "-l"][..], true), (&["sh", "-c", "true"], false)] {
+    for (line, has_packages) in
+        [(&["-v", "bash", "-l"][..], true), (&["-v", "sh", "-c", "true"], false)]
+    {
         let (_, _, told) = lab.run(&root, line).await;
         assert_eq!(told.contains("Python packages"), has_packages, "{line:?}: {told}");
     }

@@ -138,7 +138,7 @@ async fn a_shared_folder_moves_when_its_jobs_have_ended() {
         ))
         .await;
     has(&told, "it runs only on beta, which has the shared live");
-    has(&told, "the job waits for those that write live/ elsewhere");
+    has(&told, "the job waits for the jobs that write live/ elsewhere");
     assert!(
         told.lines().any(|it| it.contains("shared live") && it.contains("undelivered")),
         "{told}"

@@ -32,7 +32,7 @@ async fn results_that_would_differ_from_local_ones_are_named_before_the_start() 
     let told =
         async |options| desk.run(&format!("gpuvine submit -qH {options} true >/dev/null")).await;
     for options in ["--data set --out .", "--data set --out '**/*.pt'"] {
-        has(&told(options).await, "what the job writes into set will not come back");
+        has(&told(options).await, "what the job writes into set will not be downloaded");
     }
     has(&told("--out latest").await, "latest leads to runs/3 here, but the job gets its own copy");
     assert_eq!(told("--data set --out '*.pt' --out runs/3").await, "");

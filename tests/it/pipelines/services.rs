@@ -39,7 +39,10 @@ async fn a_sleeping_service_keeps_its_data_after_a_backup_and_clean() {
     );
     // Commands of 0.2.0 tell the node that the user has the data.
     desk.run("for it in ../*/tasks/caches/live-*; do touch $it/delivered; done").await;
-    has(&desk.run("gpuvine clean").await, "what your unfinished jobs and services need stays");
+    has(
+        &desk.run("gpuvine clean").await,
+        "kept the files that your unfinished jobs and services need",
+    );
     has(&desk.ends(2, "gpuvine clean --all").await, "unfinished jobs need some of them");
     assert_eq!(desk.run(ROWS).await, "2 rows\n");
     desk.mesh.stop().await.unwrap();

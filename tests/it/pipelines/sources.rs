@@ -101,7 +101,7 @@ async fn files_that_a_mistyped_out_has_missed_are_named_and_can_be_pulled() {
     for out in ["--out output", "-q --out output", "--out output --out runs"] {
         let told = desk.run(&format!("rm -rf outputs runs; gpuvine run {out} {write}")).await;
         has(&told, "the job has written outputs/");
-        let advice = told.split("to get that: ").nth(1).unwrap().split(" (").next().unwrap();
+        let advice = told.split("to get the files: ").nth(1).unwrap().split(" (").next().unwrap();
         let plain = desk.run(&format!("gpuvine clean; {}", advice.replace(" --all", ""))).await;
         assert!(!plain.contains("all files are here"), "{plain}");
         assert_eq!(desk.folder.join("outputs/x").exists(), !out.ends_with("runs"));
@@ -203,7 +203,7 @@ async fn results_that_run_could_not_bring_reach_the_next_job_from_their_node() {
     let desk = Desk::new(&[]).await;
     // The link leads to a disk that is not mounted.
     desk.ends(1, &format!("ln -s /unmounted data; gpuvine run -J a --out data {PREPARE}")).await;
-    has(&desk.run("gpuvine wait a").await, "its node keeps what has not arrived");
+    has(&desk.run("gpuvine wait a").await, "its node keeps the files that were not downloaded");
     assert_eq!(desk.run("rm data; gpuvine run -q --after a cat data/x").await, "new\n");
     let told = desk.ends(2, "mkdir data; gpuvine run --after a --data data true").await;
     desk.run(told.split('`').nth(1).unwrap()).await;

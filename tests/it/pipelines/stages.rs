@@ -141,8 +141,8 @@ async fn a_rotated_checkpoint_goes_whole_also_if_its_job_fails() {
 async fn the_suggested_command_replaces_only_what_the_job_was_given() {
     let desk = Desk::new(&[(".gitignore", "history\n"), ("history", "six runs\n")]).await;
     let told = desk.run("gpuvine run -- sh -c 'echo one run >history; echo more >>code'").await;
-    let advice = told.split("to get that: ").nth(1).unwrap().split(" (").next().unwrap();
-    has(&desk.run(advice).await, "kept your file; that of the job is history.job-");
+    let advice = told.split("to get the files: ").nth(1).unwrap().split(" (").next().unwrap();
+    has(&desk.run(advice).await, "kept your file; the job's version is history.job-");
     assert_eq!(
         desk.run("cat history history.job-* code").await,
         "six runs\none run\nfirst\nmore\n"

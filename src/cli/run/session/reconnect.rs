@@ -29,7 +29,8 @@ impl Session<'_> {
         let mut tell_at = Some(clock::now() + if is_background { within } else { PATIENCE });
         loop {
             if self.folder.as_ref().is_some_and(|folder| !folder.exists()) {
-                let told = format!("job {job} is lost: the state folder of its node was deleted");
+                let told =
+                    format!("job {job} is lost: the state directory of its node was deleted");
                 return Err(Code::Lost.error(told).into());
             }
             if tell_at.take_if(|at| *at <= clock::now()).is_some() {

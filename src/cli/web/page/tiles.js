@@ -101,7 +101,7 @@ function takenBody(gpu, points) {
   const last = points.at(-1)?.[0] ?? 0;
   const lastUse = points.findLast(([, load]) => load > 0) ?? points[0];
   const isIdle = lastUse !== undefined && last - lastUse[0] >= IDLE_AFTER;
-  const warning = gpu.jobs.some((job) => job.gives_way) ? "gives way" : isIdle && "idle";
+  const warning = gpu.jobs.some((job) => job.gives_way) ? "preempted" : isIdle && "idle";
   const [{ name }, ...others] = gpu.jobs;
   const owners = [...new Set(gpu.jobs.map((job) => job.owner))].join(", ");
   return [

@@ -123,7 +123,7 @@ function results(by, rows) {
       (row) => measure(ratio(100 * row.busy_secs, row.measured_secs), "%"),
     ],
     ["Tasks", "optional number", (row) => number(row.starts)],
-    ["Gave way", "optional number", (row) => number(row.interruptions)],
+    ["Preempted", "optional number", (row) => number(row.interruptions)],
     [
       "Mean wait",
       "optional number",

@@ -20,7 +20,7 @@ pub(in crate::client) fn own(folder: &Path) -> Option<Gitignore> {
     file.symlink_metadata().ok()?;
     let rules = read(folder, &file).unwrap_or_else(|error| {
         warn_once(format!(
-            "nothing in its folder is sent: cannot read {}: {error}",
+            "nothing in its directory is sent: cannot read {}: {error}",
             file.display()
         ));
         everything(folder)

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{End, Sent, TRIES, Upload, not_sent, receipt};
+use super::{End, Receipt, Sent, TRIES, Upload, not_sent, receipt};
 use crate::api::{ApiError, Submit, SubmitData, SubmitFiles};
 use crate::client::Error;
 use crate::client::project::data::{Data, Source, without_packs};
@@ -17,7 +17,7 @@ use crate::model::task::IMAGE_FOLDER;
 use crate::model::text::printable;
 
 /// The manifest of what was sent, and what to tell the user. `None` if there were no files.
-type SentFolder = (FileHash, Option<String>);
+type SentFolder = (FileHash, Option<Receipt>);
 
 impl Upload<'_> {
     /// Sends the project of a new job, and what it reads. Returns what was sent of the project.
@@ -43,7 +43,7 @@ impl Upload<'_> {
     async fn may_pack(&self, named: &str) -> Result<bool, Error> {
         let Some(node) = without_packs(self.client).await? else { return Ok(true) };
         self.progress.message(&format!(
-            "{named}: its files travel one by one, and have a lower limit, because {} has an \
+            "{named}: its files are sent one by one, and have a lower limit, because {} has an \
              earlier version; update or expel that node",
             printable(&node)
         ));
@@ -60,7 +60,7 @@ impl Upload<'_> {
                     let (hash, receipt) =
                         self.send_folder(folder, || only_file(folder, name)).await?;
                     if let Some(receipt) = receipt.filter(|_| !self.quiet) {
-                        self.progress.message(&format!("{named}: {receipt}"));
+                        receipt.tell(&format!("{named}: "), self.progress);
                     }
                     submitted.push(one.submitted(hash, false));
                     continue;
@@ -69,7 +69,7 @@ impl Upload<'_> {
                     if !self.quiet {
                         let at = at.join(name_at(address).unwrap_or_default());
                         let at = printable(&at.to_string_lossy());
-                        self.progress.message(&format!("{named} is {at} in the job"));
+                        self.progress.news(&format!("{named} is {at} in the job"));
                     }
                     submitted.push(one.describe(false)?);
                     continue;
@@ -87,14 +87,14 @@ impl Upload<'_> {
             let is_told = submitted.last().is_some_and(|last| last.named == *named);
             if !self.quiet && !is_told {
                 let at = printable(&at.to_string_lossy());
-                let told = match named.trim_end_matches('/') == at {
-                    true => format!("{at}/: {receipt}"),
+                let prefix = match named.trim_end_matches('/') == at {
+                    true => format!("{at}/: "),
                     false if at == IMAGE_FOLDER || at.starts_with(HUB) => {
-                        format!("{named}: {receipt}")
+                        format!("{named}: ")
                     }
-                    false => format!("{named} is {at}/ in the job: {receipt}"),
+                    false => format!("{named} is {at}/ in the job: "),
                 };
-                self.progress.message(&told);
+                receipt.tell(&prefix, self.progress);
             }
             submitted.push(one.submitted(hash, is_packed));
         }

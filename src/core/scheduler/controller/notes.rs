@@ -16,9 +16,9 @@ const OBSTACLES_MAX: usize = 3;
 pub(super) const TOO_EARLY: &str =
     "no GPUs are kept empty for it yet, because the jobs in its way may run for long";
 pub(super) const LEAST_RUN: &str =
-    "preemptible jobs give way to it when they have had their least run time";
-pub(super) const NOT_WORTH: &str = "no preemptible job gives way to it yet, because it may run \
-                                    for long; with a --time of up to 15 minutes, they do";
+    "it will preempt other jobs once they have had their minimum run time";
+pub(super) const NOT_WORTH: &str = "it cannot preempt other jobs yet, because it may run for \
+                                    long; with a --time of up to 15 minutes, it could";
 pub(super) const BORROWS: &str =
     "it is beyond a limit on GPUs, so it gets only those that are free";
 
@@ -28,8 +28,8 @@ pub(super) fn overdue() -> String {
 
 pub(super) fn giving_way(jobs: &BTreeSet<JobId>) -> String {
     match (jobs.first(), jobs.len()) {
-        (Some(job), 1) => format!("job {job} is giving way to it"),
-        (_, count) => format!("{count} jobs are giving way to it"),
+        (Some(job), 1) => format!("job {job} is being preempted for it"),
+        (_, count) => format!("{count} jobs are being preempted for it"),
     }
 }
 

@@ -71,7 +71,8 @@ async fn connect(api: &Api, job: &JobSnapshot) -> Result<TaskStream, ApiError> {
     };
     if !job.directory.is_empty() {
         let directory = printable(&job.directory);
-        let message = format!("job {id} has no folder of its own: it uses {directory} on its node");
+        let message =
+            format!("job {id} has no directory of its own: it uses {directory} on its node");
         let hint = format!("while it runs: gpuvine exec {id} -- ls");
         return Err(Code::NoFolder.error(message).hint(hint));
     }

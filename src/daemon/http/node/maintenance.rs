@@ -155,7 +155,7 @@ async fn start(
 }
 
 fn not_stored(_: ApiError) -> ApiError {
-    Code::NotStored.error("the node cannot write to its state folder: is the disk full?")
+    Code::NotStored.error("the node cannot write to its state directory: is the disk full?")
 }
 
 /// Lets another node check a program, which runs it there, and records that.

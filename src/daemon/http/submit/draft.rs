@@ -192,15 +192,15 @@ pub(in crate::daemon::http) fn check_results(results: &Results) -> Result<(), Ap
     let count = wanted.patterns.len().max(named.len());
     if count > PATTERNS_MAX {
         let message = format!("{count} results are too many: the limit is {PATTERNS_MAX}");
-        return Err(Code::TooManyResults.error(message).hint("name the folder they are in"));
+        return Err(Code::TooManyResults.error(message).hint("name the directory they are in"));
     }
     let texts = wanted.patterns.iter().chain(named).map(String::len).sum::<usize>();
     let unsent = unsent.iter().map(|path| path.len() + 1).sum::<usize>();
     let size = texts + unsent + wanted.folder.len() + root.as_os_str().len();
     if size > RESULTS_MAX {
         let message = format!(
-            "the names of the results have {size} bytes, but the limit is {RESULTS_MAX}: name the \
-             folder they are in"
+            "the names of the results have {size} bytes, but the limit is {RESULTS_MAX}: name \
+             the directory they are in"
         );
         return Err(Code::ResultsTooLong.error(message));
     }
@@ -252,10 +252,10 @@ fn job_data(submit: &Submit) -> Result<Vec<JobData>, ApiError> {
     match submit.data.len() {
         0 => {}
         _ if submit.files.is_none() => {
-            return refused("the files of a job must have a folder for its data".into());
+            return refused("the files of a job must have a directory for its data".into());
         }
         count if count > DATA_MAX => {
-            return refused(format!("a job can read at most {DATA_MAX} folders with data"));
+            return refused(format!("a job can read at most {DATA_MAX} directories with data"));
         }
         _ => {}
     }

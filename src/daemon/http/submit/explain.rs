@@ -128,7 +128,7 @@ fn row(
             || choice == Choice::NotNow && prediction.user_limit.is_some()
     };
     let mut why = match (place, choice) {
-        (Some(_), _) if prediction.interrupts => "preemptible jobs would give way there".into(),
+        (Some(_), _) if prediction.interrupts => "jobs would be preempted there".into(),
         (Some(_), _) => messages::choice(Choice::Chosen, need, candidate),
         (None, Ok(choice)) if is_passed_over(choice) => messages::not_predicted(prediction, need),
         (None, Ok(choice)) => messages::choice(choice, need, candidate),

@@ -52,8 +52,8 @@ const CACHES: [&str; 6] =
 const UNFIT_STORAGE: [[&str; 2]; 2] =
     [["lsetxattr", "operation not supported"], ["overlay", "is not supported over"]];
 
-const UNFIT_STORAGE_HINT: &str = "the file system of its state folder cannot hold images, as with \
-                                  NFS: start its daemon with `--dir` on a local disk";
+const UNFIT_STORAGE_HINT: &str = "the file system of its state directory cannot hold images, as \
+                                  with NFS: start its daemon with `--dir` on a local disk";
 
 /// Gets the image if it is not there, and enters a container of it. Returns the command for this
 /// command line. `place` is a folder of the task.

@@ -75,7 +75,7 @@ impl UserFolder {
         let Some(permit) = may_remove(stored, cause) else { return Ok(false) };
         permit.remove(&self.path)?;
         let (path, kind) = (self.path.display(), self.kind);
-        tracing::info!(%path, ?kind, ?cause, "removed a folder that no task uses");
+        tracing::info!(%path, ?kind, ?cause, "removed a directory that no task uses");
         Ok(true)
     }
 }

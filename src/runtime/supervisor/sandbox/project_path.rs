@@ -60,7 +60,7 @@ pub(super) fn show(
         let real = without_links(wanted);
         check(&real)?;
         if state.starts_with(&real) || real.starts_with(state) {
-            return Err(io::Error::other("the state folder of the node is there"));
+            return Err(io::Error::other("the state directory of the node is there"));
         }
         check_needed(wanted, copy, needed)?;
         reach(&real, is_file)
