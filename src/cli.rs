@@ -326,16 +326,12 @@ fn dispatch(
     let submit = |args: run::Args, change: fn(&mut JobOptions)| {
         let mut changed = JobOptions::default();
         change(&mut changed);
-        let client = globals.client()?;
-        wait(async {
-            run::require_daemon(&args.job, &client).await?;
-            // A new shell has nothing to repeat.
-            let submission = args.submission(line).filter(|_| !changed.tty);
-            let (mut job, view) = args.complete(changed.detach, printer)?;
-            job.submission = submission;
-            change(&mut job.options);
-            run::run(job, view, globals, &client, printer).await
-        })
+        // A new shell has nothing to repeat.
+        let submission = args.submission(line).filter(|_| !changed.tty);
+        let (mut job, view) = args.complete(changed.detach, printer)?;
+        job.submission = submission;
+        change(&mut job.options);
+        wait(run::run(job, view, globals, &globals.client()?, printer))
     };
     match cli.command {
         Command::Adopt(args) => wait(adopt::run(args, &globals.client()?, printer)),

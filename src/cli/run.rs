@@ -126,14 +126,6 @@ impl Args {
     }
 }
 
-/// Fails if no daemon is running. To be called before anything about the job is printed.
-pub(super) async fn require_daemon(job: &JobOptions, client: &Client) -> Result<(), Failure> {
-    // The URL must not stay in the process list while this waits for a daemon that is starting.
-    job.notifications.hide();
-    client.connect().await?;
-    Ok(())
-}
-
 /// Whether options of a new job were typed.
 pub(super) fn are_typed(matches: &ArgMatches) -> bool {
     let matches = matches.subcommand().map_or(matches, |(_, matches)| matches);

@@ -170,7 +170,6 @@ pub(super) async fn run(
     printer: &Printer,
 ) -> Result<Exit, Failure> {
     args.refuse_subcommand()?;
-    run::require_daemon(&args.job, client).await?;
     if let Some(path) = args.file.take() {
         let mut merged: Args = job_file::read(&path, !args.job.command.is_empty())?;
         let quiet = args.quiet || merged.quiet;

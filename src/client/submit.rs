@@ -350,6 +350,10 @@ impl Sender<'_> {
         let results = results.and_then(|results| add_results(&mut submit, results));
         let repository =
             project.map(|it| it.root.clone()).filter(|root| root.join(".git").exists());
+        if submit.files.is_none() {
+            // Without a daemon, the submission would say that it waits for the nodes.
+            self.client.connect().await?;
+        }
         if !self.quiet {
             self.progress.save_notes();
         }

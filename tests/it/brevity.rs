@@ -52,8 +52,9 @@ async fn a_word_of_another_tool_names_the_command_that_is_meant() {
 }
 
 #[deadline::test]
-async fn a_submission_without_a_daemon_says_that_first() {
-    let says_it = |told: &str| told.lines().next().unwrap().ends_with("no daemon is running");
+async fn a_submission_without_a_daemon_says_that() {
+    let says_it = |told: &str| told.contains("no daemon is running") && !told.contains("waiting");
+    assert_eq!(without_daemon("run --label true").await.0, 2);
     let own = ["run true", "run --no-upload true", "submit true", "serve -J a true", "rerun a"];
     let own = own.map(async |line| {
         let (exit, told) = without_daemon(line).await;
