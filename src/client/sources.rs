@@ -25,6 +25,13 @@ use crate::slurm::limits::Limits;
 /// Options in a script that only `sbatch` follows.
 const OF_SBATCH: [&str; 5] = ["parsable", "partition", "requeue", "wait", "wrap"];
 
+/// Whether the program of a job is in its image or in its data.
+fn brings_program(typed: &JobOptions, usual: &JobOptions) -> bool {
+    let is_sent =
+        |data: &_| typed.command.first().is_some_and(|it| Path::new(it).starts_with(data));
+    [typed, usual].iter().any(|it| it.image.is_some() || it.data.iter().any(is_sent))
+}
+
 /// Adds the options of its script to those of a job, and puts a script that no node has into the
 /// command. `is_detached`: the subcommand detaches the job later.
 pub(crate) fn complete(
@@ -39,11 +46,7 @@ pub(crate) fn complete(
     of_project.tell(progress, quiet);
     of_project.give_way(&typed, progress, quiet);
     let usual = of_project.for_job(&typed, is_detached);
-    let is_sent =
-        |data: &_| typed.command.first().is_some_and(|it| Path::new(it).starts_with(data));
-    let has_own =
-        [&typed, &usual].iter().any(|it| it.image.is_some() || it.data.iter().any(is_sent));
-    if project.is_some() && !has_own {
+    if project.is_some() && !brings_program(&typed, &usual) {
         interpreter::leave_environment(&mut typed.command);
     }
     let mut options = usual;
