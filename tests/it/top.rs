@@ -289,7 +289,7 @@ async fn progress_bars_and_warnings_on_stderr_do_not_mix_with_stdout() {
 async fn bars_of_80_columns_are_redrawn_and_a_missing_start_is_named() {
     let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
     let bars = r"for n in $(seq 1500); do printf '\r\033[Atrain%75s\neval%76s' $n $n; done";
-    submit(&mesh.nodes[0], "wide", &[], bars).await;
+    submit(&mesh.nodes[0], "wide", &[], &format!("seq 1500; {bars}")).await;
     is_in_state(&mesh.nodes[0], "wide", JobStatus::Succeeded).await;
     let Some(tmux) = Tmux::open(&mesh, "").await else { return };
     tmux.sees(&["ENDED 1"]).await;

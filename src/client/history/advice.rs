@@ -17,8 +17,12 @@ const FOUND_WITHIN: Duration = Duration::from_secs(5);
 /// How to repeat a job. `None` if it has not failed, or if `gpuvine rerun` could not help here.
 pub(crate) async fn after_failure(job: &JobView, client: &Client) -> Option<String> {
     let has_failed = matches!(job.state, JobStatus::Failed | JobStatus::Lost | JobStatus::Rejected);
-    let would_recur =
-        matches!(job.cause, Some(JobReason::Infeasible { .. } | JobReason::MayNotSubmit));
+    let would_recur = matches!(
+        job.cause,
+        Some(
+            JobReason::Infeasible { .. } | JobReason::MayNotSubmit | JobReason::NoDirectory { .. }
+        )
+    );
     if !has_failed || would_recur {
         return None;
     }
