@@ -135,7 +135,7 @@ async fn a_script_activates_the_conda_environment_of_its_job() {
     let root = lab.project("project", &files);
     let (code, printed, told) = lab.run(&root, &["bash", "job.sh"]).await;
     assert_eq!((code, printed), (0, "version 1.5\n".repeat(5)), "{told}");
-    let (_, _, told) = lab.run(&root, &["-dH", "job.sh"]).await;
+    let (_, _, told) = lab.run(&root, &["-v", "-dH", "job.sh"]).await;
     assert!(told.contains("packages: environment.yml") && !told.contains("may not"), "{told}");
     let (code, _, told) = lab.run(&root, &["--deps=environment.yml", "sh", "other.sh"]).await;
     assert!(told.contains("is used in the place of other"), "{told}");
