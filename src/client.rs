@@ -30,12 +30,25 @@ pub(crate) mod task_files;
 pub(crate) mod user;
 pub(crate) mod when;
 
+use std::fs::{File, TryLockError};
 use std::path::PathBuf;
 
 pub(crate) use self::error::{Error, ErrorKind, explain_numbers};
+use crate::model::time::Duration;
+
+/// Time between two tries to take a lock. A thread that waited for it would block Ctrl-C.
+const LOCK_AGAIN: Duration = Duration::from_millis(20);
 
 /// The user's directory for the state of programs.
 fn state_home() -> PathBuf {
     let named = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
     named.unwrap_or_else(|| std::env::home_dir().unwrap_or_else(|| "/".into()).join(".local/state"))
+}
+
+/// Waits for the exclusive lock of a file. On a file system without locks, it returns at once.
+async fn locked(file: File) -> File {
+    while matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        tokio::time::sleep(LOCK_AGAIN).await;
+    }
+    file
 }

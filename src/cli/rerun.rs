@@ -14,8 +14,7 @@ use self::rebuild::{Changes, Rebuilt};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use super::run::detached::{follow, tell_accepted};
-use super::sync::Following;
+use super::run::detached::{Followers, tell_accepted};
 use super::{attach, cancel, stderr, wait};
 use crate::api::client::{Client, ClientError};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
@@ -314,9 +313,7 @@ impl Rerun<'_> {
         let Rebuilt { mut job, mut view, .. } = rebuilt;
         let Self { globals, client, printer, .. } = *self;
         super::run::resolve(&mut job, &mut view, client, printer).await?;
-        let edits = Following::of(&job.options, view.syncs())?;
-        let files = job.options.files.clone();
-        let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));
+        let followers = Followers::of(&job.options, &mut view)?;
         let sender = Sender { client, progress: printer, quiet: view.quiet };
         let ready = sender.send_files(sender.draft(job).await?).await?;
         let job = sender.submit(&ready).await?;
@@ -325,13 +322,10 @@ impl Rerun<'_> {
             return Ok(job);
         }
         match tells_accepted && !self.quiet {
-            true => tell_accepted(&ready.submit, &job, first, printer),
+            true => tell_accepted(&ready.submit, &job, printer),
             false => job.warnings.iter().flatten().for_each(|warning| self.tell(warning)),
         }
-        follow(&job.id, &files, &view.port, globals, client, printer).await?;
-        if let Some(edits) = edits {
-            edits.in_background(&job.id, globals, client, printer);
-        }
+        followers.start(&job.id, globals, client, printer).await?;
         Ok(job)
     }
 }

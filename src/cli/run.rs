@@ -11,20 +11,18 @@ mod printing;
 pub(super) mod session;
 
 use std::ffi::OsString;
-use std::mem::take;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args as _, Command};
 
 use self::attached::Attached;
-use self::detached::{follow, tell_accepted};
+use self::detached::{Followers, follow, tell_accepted};
 use super::args::Globals;
 use super::exit::{Exit, Failure};
 use super::forward::Ports;
 use super::output::Printer;
 use super::slurm::allocation;
-use super::sync::Following;
 use super::{attach, secret, terminal};
 use crate::api::Code;
 use crate::api::client::Client;
@@ -161,12 +159,10 @@ pub(super) async fn run(
         terminal::require("--tty")?;
     }
     resolve(&mut job, &mut view, client, printer).await?;
-    let edits = Following::of(&job.options, view.syncs())?;
-    let (quiet, ports) = (view.quiet, take(&mut view.port));
-    let files = job.options.files.clone();
-    let first = job.options.array.as_ref().and_then(|array| array.indexes.get(0));
+    let mut followers = Followers::of(&job.options, &mut view)?;
+    let quiet = view.quiet;
     // Only a detached job can start again, so `run` submits it and then attaches to it.
-    let attaches = job.options.preemptible && !job.options.detach && first.is_none();
+    let attaches = job.options.preemptible && !job.options.detach && job.options.array.is_none();
     job.options.detach |= attaches;
     let hint = job.is_for_slurm.then(|| rejection_hint(&job.options));
     let sender = Sender { client, progress: printer, quiet };
@@ -175,7 +171,7 @@ pub(super) async fn run(
         return explain::print(&sender.explain(draft).await?, printer);
     }
     let ready = sender.send_files(draft).await?;
-    let edits = edits.filter(|_| view.sync || ready.submit.files.is_some());
+    followers.edits = followers.edits.filter(|_| view.sync || ready.submit.files.is_some());
     if ready.submit.detached {
         let job = sender.detach(&ready).await.map_err(Failure::from);
         let job =
@@ -184,6 +180,7 @@ pub(super) async fn run(
                 None => failure,
             })?;
         if attaches {
+            let Followers { files, ports, edits } = followers;
             follow(&job.id, &Default::default(), &ports, globals, client, printer).await?;
             let args = attach::Args::from_start(job.id.clone(), files, quiet);
             let attached = Box::pin(attach::run(args, globals, client, printer));
@@ -193,14 +190,12 @@ pub(super) async fn run(
             };
         }
         if !quiet {
-            tell_accepted(&ready.submit, &job, first, printer);
+            tell_accepted(&ready.submit, &job, printer);
         }
-        follow(&job.id, &files, &ports, globals, client, printer).await?;
-        if let Some(edits) = edits {
-            edits.in_background(&job.id, globals, client, printer);
-        }
+        followers.start(&job.id, globals, client, printer).await?;
         return printer.value(&job, |job| job.id.clone());
     }
+    let Followers { files, ports, edits } = followers;
     let attached =
         Attached { files, ports, edits, quiet, has_labels: view.label, rejection_hint: hint };
     attached.run(ready, globals, client, printer).await

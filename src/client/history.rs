@@ -10,7 +10,7 @@ pub(crate) mod graph;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::progress::{Progress, TRY_AGAIN};
+use super::progress::Progress;
 use crate::api::{JobView, SubmitAfter};
 use crate::clock;
 use crate::content::hash;
@@ -167,10 +167,7 @@ pub(crate) async fn lock() -> io::Result<Arc<File>> {
     let lock = File::options().append(true).create(true).open(&path);
     let lock = lock
         .map_err(|error| io::Error::other(format!("cannot write {}: {error}", path.display())))?;
-    while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-        tokio::time::sleep(TRY_AGAIN).await;
-    }
-    Ok(Arc::new(lock))
+    Ok(Arc::new(super::locked(lock).await))
 }
 
 /// Long enough to notice a change, and too short to identify a password.

@@ -45,7 +45,9 @@ async fn submit(node: &Node, indexes: &str, script: &str, path: &str) -> String 
     let line = ["run", "--array", indexes, "--name", "sweep", "--", "sh", "-c", &script, path];
     let output = gpuvine(node, &line, b"").await;
     assert_eq!(code(&output), 0, "{}", text(&output.stderr));
-    text(&output.stdout).trim().to_owned()
+    let (id, told) = (text(&output.stdout).trim().to_owned(), text(&output.stderr));
+    assert!(told.contains(&format!("to see its output: gpuvine logs -f {id}\n")), "{told}");
+    id
 }
 
 /// Before the fix, elements that were being started on the node meanwhile ran again.

@@ -209,6 +209,7 @@ async fn the_name_of_a_job_stays_text_in_each_format() {
     let (job, request) = failure("slack", name).await;
     let (json, start) = (request.json(), r#"@a &lt;!channel&gt; &amp; "b" \n ü has failed (job "#);
     assert!(json["text"].as_str().unwrap().starts_with(&format!("{start}{job} of ")), "{json}");
+    assert!(json["text"].as_str().unwrap().ends_with(&format!("gpuvine rerun {job}")), "{json}");
     assert_eq!(json["mrkdwn"], false);
     request.answer(200);
 
@@ -221,7 +222,9 @@ async fn the_name_of_a_job_stays_text_in_each_format() {
         let (job, request) = failure("ntfy", name).await;
         assert_eq!((request.header("title"), request.header("priority")), (&*title, "high"));
         assert!(request.body.starts_with(&format!("job {job} of ")), "{}", request.body);
-        assert!(request.body.ends_with(" on alpha: exit code 3"), "{}", request.body);
+        let how = "if it came from run, submit or sbatch, repeat it where it was submitted";
+        let end = format!(" on alpha: exit code 3; {how}: gpuvine rerun {job}");
+        assert!(request.body.ends_with(&end), "{}", request.body);
         request.answer(200);
     }
 }

@@ -426,3 +426,21 @@ async fn without_a_terminal_one_picture_is_printed() {
     }
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_page_of_a_job_names_rerun_when_the_job_fails() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    submit(alpha, "llama", &["--hold"], "exit 3").await;
+    let history = format!("XDG_STATE_HOME={}", alpha.dir.with_extension("user").display());
+    let Some(tmux) = Tmux::open(&mesh, &history).await else { return };
+    tmux.sees(&["QUEUE 1", "llama"]).await;
+    tmux.presses("Tab");
+    tmux.presses("Enter");
+    assert!(!tmux.sees(&["esc back", "waited"]).await.contains("gpuvine rerun"));
+    let id = alpha.client().job("llama").await.unwrap().id;
+    alpha.output(&["release", &id]).await.unwrap();
+    tmux.sees_line(&["hint", &format!("to run it again: gpuvine rerun {id}")]).await;
+    mesh.stop().await.unwrap();
+}

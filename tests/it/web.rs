@@ -84,7 +84,7 @@ async fn all_but_the_files_of_the_page_need_the_key_of_this_start() {
     let job = submit(alpha, "sleep 600").await;
     let (web, other) = (Web::start(alpha).await, Web::start(alpha).await);
     let cookie = format!("Cookie: key={}", web.key);
-    let requests = ["command", "log", "files", "file?path=x", "ports"]
+    let requests = ["command", "hint", "log", "files", "file?path=x", "ports"]
         .map(|it| format!("GET /web/jobs/{job}/{it}"));
     let more = [
         format!("GET /v1/mesh?key={}", web.key),
@@ -200,4 +200,17 @@ async fn a_port_that_is_in_use_is_named() {
     let second = gpuvine(&mesh.nodes[0], &["web", "--port", &web.port.to_string()], b"").await;
     let told = text(&second.stderr);
     assert!(code(&second) == 1 && told.contains(&format!("port {}", web.port)), "{told}");
+}
+
+#[deadline::test]
+async fn only_a_failed_job_has_a_hint_that_names_rerun() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    let web = Web::start(alpha).await;
+    for (script, fails) in [("exit 3", true), ("true", false)] {
+        let job = submit(alpha, script).await;
+        alpha.client().wait(&job).await.unwrap();
+        let hint = fails.then(|| format!("to run it again: gpuvine rerun {job}"));
+        assert_eq!(web.ask(&format!("GET /web/jobs/{job}/hint")).await.json(), Value::from(hint));
+    }
 }

@@ -226,7 +226,8 @@ fn drop_overridden(variables: &mut Vec<OsString>) {
 fn summary(old: &JobView, job: &Job, new: &Submission, has_moved: bool) -> String {
     let mut parts = vec![format!("which {}", messages::state_phrase(old.state))];
     if let Some(array) = &job.options.array {
-        parts.push(format!("with the elements {}", shorten(array.to_string(), SHOWN_MAX)));
+        let noun = if array.indexes.len() == 1 { "element" } else { "elements" };
+        parts.push(format!("with the {noun} {}", shorten(array.to_string(), SHOWN_MAX)));
     }
     if let Some(part) = new.part.as_ref().filter(|part| !part.left.is_empty()) {
         parts.push(format!("leaving {} more for the next rerun", part.left.len()));

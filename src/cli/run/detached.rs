@@ -2,16 +2,48 @@
 
 use humantime::format_duration;
 
-use super::output_files;
+use super::{View, output_files};
 use crate::api::client::Client;
 use crate::api::{JobView, Submit};
 use crate::cli::args::Globals;
 use crate::cli::exit::Failure;
 use crate::cli::forward::{self, Ports};
 use crate::cli::output::Printer;
+use crate::cli::sync::Following;
+use crate::client::job::JobOptions;
 use crate::client::job::output::OutputOptions;
 use crate::model::text::printable;
 use crate::model::time::Duration;
+
+/// What this machine does for a job while that runs.
+pub(in crate::cli) struct Followers {
+    pub(super) files: OutputOptions,
+    pub(super) ports: Vec<Ports>,
+    pub(super) edits: Option<Following>,
+}
+
+impl Followers {
+    /// Takes the ports out of `view`.
+    pub(in crate::cli) fn of(options: &JobOptions, view: &mut View) -> Result<Self, Failure> {
+        let edits = Following::of(options, view.syncs())?;
+        Ok(Self { files: options.files.clone(), ports: std::mem::take(&mut view.port), edits })
+    }
+
+    /// Starts all of them in the background, for a detached job.
+    pub(in crate::cli) async fn start(
+        self,
+        job: &str,
+        globals: &Globals,
+        client: &Client,
+        printer: &Printer,
+    ) -> Result<(), Failure> {
+        follow(job, &self.files, &self.ports, globals, client, printer).await?;
+        if let Some(edits) = self.edits {
+            edits.in_background(job, globals, client, printer);
+        }
+        Ok(())
+    }
+}
 
 /// Starts what writes the output of a job to files, and forwards its ports. If that fails, the job
 /// is accepted nevertheless.
@@ -38,14 +70,8 @@ pub(in crate::cli) async fn follow(
     Ok(())
 }
 
-/// Tells the user that a detached job was accepted, and when it starts. `first` is the first index
-/// of an array.
-pub(in crate::cli) fn tell_accepted(
-    submit: &Submit,
-    job: &JobView,
-    first: Option<u32>,
-    printer: &Printer,
-) {
+/// Tells the user that a detached job was accepted, and when it starts.
+pub(in crate::cli) fn tell_accepted(submit: &Submit, job: &JobView, printer: &Printer) {
     let limit = job
         .details
         .time_limit_secs
@@ -59,14 +85,10 @@ pub(in crate::cli) fn tell_accepted(
     let gpus = (!is_plain).then(|| format!(" for --gpus {}{shared}", submit.gpu_spec()));
     let options: String = gpus.into_iter().chain(held).chain(begin).chain(limit).collect();
     let told = format!("job {} accepted{options}", job.id);
-    let output = match first {
-        Some(index) => format!("one output: gpuvine logs -f {}.{index}", job.id),
-        None => format!("its output: gpuvine logs -f {}", job.id),
-    };
-    printer.message(&format!("{told}; to see {output}"));
+    printer.message(&format!("{told}; to see its output: gpuvine logs -f {}", job.id));
     if let Some(results) = &submit.results {
         let named = printable(&results.named.join(", "));
-        let when = if first.is_some() { "as its elements end" } else { "while it runs" };
+        let when = if submit.array.is_some() { "as its elements end" } else { "while it runs" };
         printer.message(&format!("its results are downloaded {when}: {named}"));
     }
     if let Some(warnings) = &job.warnings {

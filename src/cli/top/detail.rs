@@ -91,6 +91,7 @@ fn job_facts(detail: &JobDetail) -> Vec<Fact> {
     let is_idle = detail.usage.as_ref().is_some_and(|line| line.starts_with("mostly idle"));
     let facts = [
         ("why", reason(job), PLAIN),
+        ("hint", detail.hint.clone(), PLAIN),
         ("time", Some(times(found)), PLAIN),
         ("GPUs", Some(place), PLAIN),
         ("GPU use", detail.usage.clone(), if is_idle { WARNING } else { PLAIN }),

@@ -17,6 +17,7 @@ use crate::api::client::{Client, ClientError, OutputReader, RESTARTS_WITHIN, Wan
 use crate::api::mesh::MeshView;
 use crate::api::messages;
 use crate::cli::{cancel, usage};
+use crate::client::history::advice;
 use crate::clock;
 use crate::model::stream::{Latest, Output};
 use crate::model::time::Duration;
@@ -134,6 +135,11 @@ impl Feed {
                 }
                 sleep(SAMPLED_EVERY).await;
             },
+            Subject::Hint(id) => {
+                if let Some(hint) = advice::look_up(&id, &client).await {
+                    self.send(Update::Hint(hint)).await;
+                }
+            }
             Subject::Cancel(id) => {
                 let result = match cancel::cancel(&client, &id, false).await {
                     Ok(job) => Ok(job),

@@ -92,6 +92,8 @@ pub(super) struct JobDetail {
     /// `None` until the daemon has answered.
     pub(super) job: Option<Result<MeshJob, String>>,
     pub(super) usage: Option<String>,
+    /// How to repeat the job, if it has failed.
+    pub(super) hint: Option<String>,
     pub(super) log: Log,
     /// Whose log it is: a position in [`Self::tasks`].
     pub(super) task: u32,
@@ -104,7 +106,7 @@ impl JobDetail {
     /// `is_opened` is false for a page that shows only the log.
     pub(super) fn new(target: Target, is_opened: bool) -> Self {
         let (log, is_log_only) = (Log::default(), !is_opened);
-        Self { target, job: None, usage: None, log, task: 0, is_log_only, is_opened }
+        Self { target, job: None, usage: None, hint: None, log, task: 0, is_log_only, is_opened }
     }
 
     pub(super) fn view(&self) -> Option<&JobView> {
@@ -144,6 +146,7 @@ pub(super) enum Subject {
     // These have the id of a job.
     Job(String),
     Usage(String),
+    Hint(String),
     Cancel(String),
     /// Also has [`JobDetail::task`].
     Log(String, u32),
@@ -156,6 +159,7 @@ pub(super) enum Update {
     History(HistoryQuery, Result<History, String>),
     Job(Result<MeshJob, String>),
     Usage(String),
+    Hint(String),
     Cancelled(String, Result<JobView, String>),
     LogStart,
     Log(Output, Bytes),
@@ -305,6 +309,8 @@ impl State {
                 subjects.push(Subject::Job(id()));
                 if !detail.is_log_only {
                     subjects.extend([history, Subject::Usage(id())]);
+                    let has_ended = detail.view().is_some_and(|job| job.state.is_ended());
+                    subjects.extend(has_ended.then(|| Subject::Hint(id())));
                 }
                 let task = detail.view().and_then(log::replicas).unwrap_or(detail.task);
                 subjects.push(Subject::Log(id(), task));
@@ -328,6 +334,7 @@ impl State {
             }
             (Update::Job(job), Page::Job(detail)) => detail.job = Some(job),
             (Update::Usage(line), Page::Job(detail)) => detail.usage = Some(line),
+            (Update::Hint(hint), Page::Job(detail)) => detail.hint = Some(hint),
             (Update::LogStart, Page::Job(detail)) => detail.log.clear(),
             (Update::Log(to, bytes), Page::Job(detail)) => detail.log.stream(to).push(&bytes),
             (Update::LogCut(of), Page::Job(detail)) => detail.log.stream(of).is_cut = true,

@@ -12,6 +12,7 @@ use super::answer::Refusal;
 use super::worker::Worker;
 use crate::api::{CommandLine, JobView};
 use crate::cli::cancel;
+use crate::client::history::advice;
 
 pub(super) fn routes(worker: Worker) -> Router {
     let ports = Router::new()
@@ -23,6 +24,7 @@ pub(super) fn routes(worker: Worker) -> Router {
         .route("/web/jobs/{job}/command", get(command))
         .route("/web/jobs/{job}/file", get(files::read))
         .route("/web/jobs/{job}/files", get(files::list))
+        .route("/web/jobs/{job}/hint", get(hint))
         .route("/web/jobs/{job}/log", get(log::follow))
         .with_state(worker)
         .merge(ports)
@@ -41,4 +43,12 @@ async fn command(
     Path(job): Path<String>,
 ) -> Result<Json<Option<CommandLine>>, Refusal> {
     worker.ask(|client| async move { Ok(Json(client.find(&job).await?.1.command_line)) }).await
+}
+
+/// How to repeat a failed job on the machine on which this server runs.
+async fn hint(
+    State(worker): State<Worker>,
+    Path(job): Path<String>,
+) -> Result<Json<Option<String>>, Refusal> {
+    worker.ask(|client| async move { Ok(Json(advice::look_up(&job, &client).await)) }).await
 }

@@ -29,6 +29,15 @@ pub(crate) async fn after_failure(job: &JobView, client: &Client) -> Option<Stri
     after_end(job, client).await
 }
 
+/// Like [`after_failure`], but asks the home for the job. `None` also if that does not answer.
+pub(crate) async fn look_up(id: &str, client: &Client) -> Option<String> {
+    if !can_repeat(id.split('.').next()?) {
+        return None;
+    }
+    let (_, job) = timeout(FOUND_WITHIN, Box::pin(client.find(id))).await.ok()?.ok()?;
+    after_failure(&job, client).await
+}
+
 /// How to repeat a job that has ended in any way. `None` if that is not possible here.
 pub(crate) async fn after_end(job: &JobView, client: &Client) -> Option<String> {
     let whole = job.id.split('.').next()?;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::client::Client;
 use crate::api::{JobView, Results};
-use crate::client::Error;
 use crate::client::results::Arriving;
+use crate::client::{Error, locked};
 use crate::content::sqlite::{Database, database_of};
 use crate::content::{hash, side_files};
 use crate::fs::stamp::Stamp;
@@ -27,7 +27,6 @@ use crate::model::id::JobId;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::text::{escape_glob, printable_bytes};
-use crate::model::time::Duration;
 use crate::runtime::Replaced;
 
 /// The extensions of a record, and of the list of the files that have come home.
@@ -39,9 +38,6 @@ const PULLED: &str = "pulled";
 
 /// The extension of an empty file that says that all files have come home.
 const HOME: &str = "home";
-
-/// Time between two tries to take the lock. A thread that waited for it would block Ctrl-C.
-const LOCK_AGAIN: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -166,10 +162,7 @@ impl Registry {
     /// Waits until no other process adds a record, or brings a path home.
     pub(super) async fn lock(&self) -> io::Result<File> {
         let lock = self.create(&self.folder.join("lock"))?;
-        while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-            tokio::time::sleep(LOCK_AGAIN).await;
-        }
-        Ok(lock)
+        Ok(locked(lock).await)
     }
 
     /// All records, each after those from which its path has moved.

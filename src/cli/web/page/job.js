@@ -71,6 +71,12 @@ function panels(latest, signal) {
     /** @returns {Promise<{ words: string[] } | null>} */ async (_, signal) =>
       latest.may_access ? api(jobPath(latest.id, "command"), { signal }) : null,
   );
+  const hint = follow(
+    signal,
+    () => [latest.state],
+    /** @returns {Promise<string | null>} */ async (_, signal) =>
+      latest.may_access && !isActive(latest) ? api(jobPath(latest.id, "hint"), { signal }) : null,
+  );
   const [log, files, ports] = [logCard(signal), filesCard(signal), portsCard(signal)];
   // An admin may read the log of another user's job, but not its files or ports.
   /** @type {(job: Job) => Child} */
@@ -99,7 +105,7 @@ function panels(latest, signal) {
     const about = card(
       "Details",
       false,
-      h("div.padded", {}, details(job, line.value?.words ?? [], now)),
+      h("div.padded", {}, details(job, line.value?.words ?? [], hint.value, now)),
     );
     const main = job.may_access ? h("div.log", {}, log(job)) : hidden;
     const side = h("div.stack", {}, about, job.may_access && inside(job));
@@ -111,9 +117,10 @@ function panels(latest, signal) {
 /**
  * @param {Job} job
  * @param {string[]} words Its options, `--` and its command.
+ * @param {string | null | undefined} hint How to repeat it, if it has failed.
  * @param {number} now
  */
-function details(job, words, now) {
+function details(job, words, hint, now) {
   const at = (/** @type {string | null} */ time) => time && clock(time, now);
   const ahead = (/** @type {string | null} */ time) =>
     time && `${at(time)}, in ${between(now, time)}`;
@@ -148,6 +155,8 @@ function details(job, words, now) {
     ["Time limit", !job.ends_by && job.time_limit_secs !== null && duration(job.time_limit_secs)],
     ["Ended", at(job.ended)],
     ["Exit code", job.exit_code],
+    // The browser may be on another machine.
+    ["Hint", hint && `${hint} (on the machine that runs gpuvine web)`],
     ["Attempt", job.attempt > 1 && job.attempt],
     ["Notifications", job.notify && [`to ${job.notify.host}`, job.notify.deliveries.map(delivery)]],
   ]);

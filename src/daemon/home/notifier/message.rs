@@ -3,7 +3,7 @@
 use data_encoding::BASE64;
 use serde_json::json;
 
-use crate::api::{JobView, messages};
+use crate::api::{JobStatus, JobView, messages};
 use crate::daemon::views::nodes_of;
 use crate::model::notify::{NotifyEvent, NotifyFormat, Receiver};
 use crate::model::text::{printable, shorten};
@@ -30,7 +30,8 @@ impl Message {
         let id = format!("{}-{event}", job.id);
         let mut headers = vec![format!("Idempotency-Key: {id}")];
         let (title, details) = (title(event, job), details(event, job));
-        let text = format!("{title} ({details})");
+        let hint = rerun_hint(event, job).unwrap_or_default();
+        let text = format!("{title} ({details}){hint}");
         let (kind, body) = match receiver.format {
             NotifyFormat::Json => {
                 let body = json!({ "id": id, "event": event, "text": text, "job": summary(job) });
@@ -39,7 +40,7 @@ impl Message {
             NotifyFormat::Ntfy => {
                 headers.push(format!("Title: {}", header_text(&title)));
                 headers.extend((event == NotifyEvent::Fail).then(|| "Priority: high".to_owned()));
-                ("text/plain; charset=utf-8", details)
+                ("text/plain; charset=utf-8", format!("{details}{hint}"))
             }
             NotifyFormat::Slack => {
                 // Slack reads mentions and links between `<` and `>`.
@@ -82,6 +83,15 @@ fn details(event: NotifyEvent, job: &JobView) -> String {
     let reason = job.reason.as_ref().filter(|_| event != NotifyEvent::Start);
     let rest: String = place.into_iter().chain(reason.map(|why| format!(": {why}"))).collect();
     short(&format!("job {} of {}{rest}", job.id, job.owner), DETAILS_MAX)
+}
+
+/// The end of the text for a failed job. A home does not know which program has submitted a job.
+/// A rejected job gets no hint: usually another job has to be repeated, or a rerun would not help.
+fn rerun_hint(event: NotifyEvent, job: &JobView) -> Option<String> {
+    let has_failed = matches!(job.state, JobStatus::Failed | JobStatus::Lost);
+    let how = "if it came from run, submit or sbatch, repeat it where it was submitted";
+    (has_failed && event != NotifyEvent::Start && job.details.service.is_none())
+        .then(|| format!("; {how}: gpuvine rerun {}", job.id))
 }
 
 /// The fields of a job that a receiver gets. The command is not among them: it may have secrets.
@@ -135,6 +145,15 @@ fn for_chat(host: &str, text: &str, mut body: serde_json::Value) -> serde_json::
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_end_of_a_failed_job_names_rerun() {
+        let hint = |event, state| rerun_hint(event, &JobView { state, ..JobView::default() });
+        assert!(hint(NotifyEvent::Fail, JobStatus::Lost).is_some());
+        assert_eq!(hint(NotifyEvent::Start, JobStatus::Failed), None);
+        assert_eq!(hint(NotifyEvent::Fail, JobStatus::Rejected), None);
+        assert_eq!(hint(NotifyEvent::End, JobStatus::Succeeded), None);
+    }
 
     #[test]
     fn discord_and_teams_get_the_text_as_text() {
