@@ -157,15 +157,20 @@ impl Arriving {
         let destination = self.guarded(phase);
         let wanted = Wanted { bytes_max: destination.size(), ..self.results.wanted.clone() };
         let missing = |(has_some, left_out): &(bool, LeftOut)| {
+            let mut deleted = BTreeSet::new();
+            // The user must not end up with neither the old checkpoint nor the new one.
+            if !has_some || !is_early && left_out.iter().any(|(_, why)| !is_link(why)) {
+                return deleted;
+            }
             // Without new results, the node may have lost them, or the job may have failed after
             // it had cleaned up.
-            let counts = has_succeeded || destination.has_got_files();
-            // The user must not end up with neither the old checkpoint nor the new one.
-            let counts = counts && (is_early || left_out.iter().all(|(_, why)| is_link(why)));
-            match *has_some && counts && deletes {
-                true => destination.deleted(attempt, has_succeeded, left_out),
-                false => BTreeSet::new(),
+            if deletes && (has_succeeded || destination.has_got_files()) {
+                deleted = destination.deleted(attempt, has_succeeded, left_out);
             }
+            if !is_early {
+                deleted.extend(destination.confirmed_deletions(left_out));
+            }
+            deleted
         };
         let got = files.get(&wanted, &destination).await?;
         let mut deleted = missing(&got);

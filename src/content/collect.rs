@@ -7,7 +7,7 @@
 mod backup;
 mod read;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -87,6 +87,8 @@ pub(crate) struct Collected {
     pub(crate) known: BTreeMap<ByteBuf, FileHash>,
     /// Sent after the manifest, where earlier versions ignore it.
     pub(crate) replaced: Option<Replaced>,
+    /// The paths that successful commands have deleted. They are sent after `replaced`.
+    pub(crate) confirmed_deletions: BTreeSet<ByteBuf>,
 }
 
 /// Why files cannot be collected.

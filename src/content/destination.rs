@@ -96,6 +96,8 @@ struct State {
     private_folders: PrivateFolders,
     /// What the job was given in the place of its results. Nodes of 0.1 do not say that.
     replaced: Option<Replaced>,
+    /// The paths that successful commands have deleted. Nodes of 0.2 do not say that.
+    confirmed_deletions: BTreeSet<ByteBuf>,
     /// The hashes of protected files, so that each version is read once.
     hashed: BTreeMap<Vec<u8>, (Stamp, Option<FileHash>)>,
     /// A database that a program here has kept from being written.

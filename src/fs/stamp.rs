@@ -105,6 +105,10 @@ pub(crate) fn is_special(about: &Stat) -> bool {
     !matches!(kind, FileType::RegularFile | FileType::Directory | FileType::Symlink)
 }
 
+pub(crate) fn is_folder(about: &Stat) -> bool {
+    FileType::from_raw_mode(about.st_mode).is_dir()
+}
+
 /// The present time of the file system on which a folder is.
 pub(crate) fn file_time(folder: &OwnedFd) -> io::Result<FileTime> {
     let name = new_name("time");

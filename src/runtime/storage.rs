@@ -5,6 +5,7 @@ pub(super) mod blank_folder;
 pub(super) mod caches;
 pub(super) mod copies;
 pub(super) mod data;
+pub(super) mod deletions;
 pub(super) mod growth;
 pub(super) mod keeping;
 pub(super) mod needs;

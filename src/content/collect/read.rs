@@ -201,9 +201,13 @@ impl Source {
         disk: Lane,
     ) -> (FileHash, Serve) {
         let mut bytes = found.private_folders.encode(&manifest);
-        let replaced = found.replaced.as_ref().map(cbor::encode).unwrap_or_default();
-        if (bytes.len() + replaced.len()) as u64 <= MANIFEST_MAX {
-            bytes.extend(replaced);
+        if let Some(replaced) = &found.replaced {
+            for list in [cbor::encode(replaced), cbor::encode(&found.confirmed_deletions)] {
+                if (bytes.len() + list.len()) as u64 > MANIFEST_MAX {
+                    break;
+                }
+                bytes.extend(list);
+            }
         }
         let bytes: Arc<[u8]> = bytes.into();
         let hash = hash(&bytes);

@@ -59,10 +59,12 @@ impl Destination {
         found.is_some_and(|found| self.protection(here, &found).is_some())
     }
 
-    /// Reads the list that follows a manifest.
+    /// Reads the lists that follow a manifest.
     pub(super) fn note_replaced(&self, mut bytes: &[u8]) {
         if self.guard.is_some() && cbor::next::<IgnoredAny>(&mut bytes).is_ok() {
-            self.state.lock().replaced = cbor::decode(bytes).ok();
+            let mut state = self.state.lock();
+            state.replaced = cbor::next(&mut bytes).ok();
+            state.confirmed_deletions = cbor::decode(bytes).unwrap_or_default();
         }
     }
 

@@ -166,6 +166,17 @@ impl Destination {
         deleted
     }
 
+    /// What successful commands have deleted, in a folder in which others may have failed.
+    pub(crate) fn confirmed_deletions(&self, left_out: &[(ByteBuf, String)]) -> BTreeSet<Vec<u8>> {
+        let state = self.state.lock();
+        let counts = |path: &&ByteBuf| {
+            state.confirmed_deletions.contains(*path)
+                && state.latest.find(path).is_none()
+                && !may_be_needed(path, left_out)
+        };
+        state.latest.removed.iter().filter(counts).map(|path| path.to_vec()).collect()
+    }
+
     /// Whether the last transfer had a file.
     pub(crate) fn has_got_files(&self) -> bool {
         self.state.lock().latest.entries.iter().any(|entry| entry.kind.content().is_some())

@@ -366,6 +366,7 @@ fn prepare(
             folder.copies = Some(copies);
         }
         found.replaced = Some(folder.replaced(&manifest));
+        found.confirmed_deletions = folder.confirmed_deletions();
         if ended.is_none() {
             folder.note_served(&manifest);
         }

@@ -34,7 +34,7 @@ use super::task_folders::{START, WORK, remove};
 use super::task_state::{open_read, save};
 use crate::clock;
 use crate::fs::below::{Top, open_below};
-use crate::fs::stamp::{SECOND, Stamp};
+use crate::fs::stamp::{SECOND, Stamp, is_folder};
 use crate::model::cbor;
 use crate::model::files::{FileHash, is_in_or_at, split};
 use crate::model::folder::resolve;
@@ -188,6 +188,12 @@ impl Copies {
     fn index(&self, path: &[u8]) -> Option<usize> {
         // Ordered as in the manifest.
         self.entries.binary_search_by(|(known, _)| known.as_slice().cmp(path)).ok()
+    }
+
+    /// The paths that the task was given and that can become results.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &ByteBuf> {
+        let paths = self.entries.iter().map(|(path, _)| path).chain(&self.removed_before);
+        paths.filter(|path| !is_in_or_at(path, GIT) && !self.is_aside(path))
     }
 
     /// Whether the task was given something with this path.
@@ -349,10 +355,6 @@ fn count(folder: &OwnedFd) -> io::Result<usize> {
         count += usize::from(!matches!(entry?.file_name().to_bytes(), b"." | b".."));
     }
     Ok(count)
-}
-
-fn is_folder(found: &Stat) -> bool {
-    FileType::from_raw_mode(found.st_mode) == FileType::Directory
 }
 
 /// The modification time of a file, in nanoseconds since 1970.

@@ -36,7 +36,7 @@ impl WorkFolder {
         paths.filter_map(|path| Some((path.clone(), given(path)?))).collect()
     }
 
-    fn served(&self) -> BTreeSet<ByteBuf> {
+    pub(super) fn served(&self) -> BTreeSet<ByteBuf> {
         load_if_there(&self.path.join(SERVED)).ok().flatten().unwrap_or_default()
     }
 

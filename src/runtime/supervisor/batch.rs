@@ -14,6 +14,7 @@ use crate::model::array::{BATCH_TIME, Batch, ElementEnd, LONG_BATCH_MIN};
 use crate::model::stream::{LastElement, Offsets};
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant};
+use crate::runtime::storage::deletions::Deletions;
 use crate::runtime::storage::task_folders::WORK;
 use crate::runtime::storage::task_state::SPARE;
 
@@ -49,6 +50,10 @@ impl Supervisor<'_> {
         let is_long = batch.count >= LONG_BATCH_MIN && self.start.command.has_long_batches();
         let until = clock::now() + BATCH_TIME * if is_long { 4 } else { 1 };
         self.elements.until = Some(until).filter(|_| batch.count > 1);
+        let mut deletions = self.shared_deletions();
+        if self.start.command.options().results.is_some() {
+            deletions.extend(Deletions::open(".".into()));
+        }
         for index in batch.iter() {
             if !self.elements.ended.is_empty() && !self.start_element(index, until) {
                 break;
@@ -64,6 +69,7 @@ impl Supervisor<'_> {
                     false => break,
                 }
             }
+            deletions.iter_mut().for_each(|it| it.note_end(outcome.exit_code() == 0));
             self.elements.empty = Some(folder_of(index)).filter(|folder| is_like_new(folder));
             self.outputs.iter_mut().for_each(Drain::read_rest);
             let Offsets { stdout, stderr } = self.totals();

@@ -10,6 +10,7 @@ use crate::model::exit_status::ExitStatus;
 use crate::model::task::Outcome;
 use crate::model::text::printable;
 use crate::runtime::protocol::ToDaemon;
+use crate::runtime::storage::deletions::Deletions;
 use crate::runtime::storage::task_state::{Ending, OUTCOME, SAVED, save};
 use crate::runtime::{WorkFolder, WrittenFiles};
 
@@ -26,6 +27,9 @@ impl Supervisor<'_> {
             if let Err(error) = kept.and_then(|()| flush::results(&live.folder("..".as_ref()))) {
                 outcome = failed_instead(outcome, &format!("cannot keep {}: {error}", live.path));
             }
+        }
+        if outcome == (Outcome::Exited { code: 0 }) && !self.elements.is_interrupted {
+            self.shared_deletions().iter_mut().for_each(|it| it.note_end(true));
         }
         for output in &mut self.outputs {
             output.read_rest();
@@ -70,6 +74,12 @@ impl Supervisor<'_> {
             self.control.lose();
         }
         saved.map(|()| self.control)
+    }
+
+    /// Watches for deletions in the shared paths of the task.
+    pub(super) fn shared_deletions(&self) -> Vec<Deletions> {
+        let folders = self.start.live.iter().map(|live| live.folder("..".as_ref()));
+        folders.filter_map(Deletions::open).collect()
     }
 
     /// Names the files that the task has written, if its user wants that.

@@ -2,7 +2,6 @@
 
 import subprocess
 
-import editing
 from lab import ENDED
 from machines import soon
 from witnesses import Witnesses
@@ -44,9 +43,6 @@ class Chain:
         self.left = {stage: elements_of(stage) for stage in self.parents}
         # The stages that run without a further command once their parents have succeeded.
         self.submitted = set(self.parents)
-        self.is_shared = bool(step.values("--out-shared"))
-        # The files that a job has deleted in a directory in which another job has failed.
-        self.deleted_beside_failure = set()
         self.is_settled = self.has_diverged = False
         self.write_script()
 
@@ -78,15 +74,10 @@ class Chain:
         return subprocess.run(line, cwd=self.local, env=env, check=False).returncode != 0
 
     def run_locally(self):
-        before, failed = editing.contents(self.local), set()
         for stage in self.parents:
             if stage in self.submitted and self.is_ready(stage):
                 self.submitted.remove(stage)
                 self.left[stage] = [it for it in self.left[stage] if self.fails_locally(stage, it)]
-                failed.update(element[0] for element in self.left[stage])
-        for path in before.keys() - editing.contents(self.local).keys():
-            if failed and self.is_shared or path.removeprefix("work/")[0] in failed:
-                self.deleted_beside_failure.add(path)
 
     def runs(self, witnesses):
         return sorted(event["text"] for event in witnesses.events("ran", self.name))

@@ -11,9 +11,7 @@ def check_files(lab, chain):
     differing |= {f"work/{path}" for path in read} - local.keys()
     for path in sorted(differing):
         details = f"{path} is {found.get(path)!r}, but locally {local.get(path)!r}"
-        if path in chain.deleted_beside_failure:
-            chain.diverge("a deletion is dropped because another job has failed", details)
-        elif path in found or path in local:
+        if path in found or path in local:
             chain.diverge("a chain leaves other files than locally", details)
         else:
             chain.diverge("a job reads a file that an earlier job has deleted", path)
