@@ -7,7 +7,9 @@ mod watcher;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use self::task::Task;
+use tokio::time::timeout;
+
+use self::task::{Task, results_of};
 use self::watcher::Watcher;
 use super::Error;
 use super::job::JobOptions;
@@ -17,12 +19,16 @@ use super::submit::UPLOAD_MAX;
 use super::task_files::TaskFiles;
 use crate::api::client::{Client, Edited};
 use crate::api::{Code, JobView, NodeView};
+use crate::content::edits::Returned;
 use crate::model::compat::features::Release;
 use crate::model::edits::Skipped;
-use crate::model::files::Manifest;
+use crate::model::files::{Entry, Kind, Manifest};
 use crate::model::text::printable_bytes;
 use crate::model::time::{Duration, WallTime};
 use crate::{clock, spawn};
+
+/// How long the next edit may wait for the report of the last one.
+const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A project whose edits go to a job.
 #[derive(Clone, Debug)]
@@ -60,6 +66,9 @@ pub(crate) struct Syncer {
     tasks: Vec<Task>,
     /// The attempt whose nodes were checked.
     attempt: Option<u64>,
+    /// The results of that attempt, which come from its first node, and those of earlier ones.
+    results: Returned,
+    earlier_results: Returned,
     memory: Option<Memory>,
     watcher: Option<Watcher>,
     scan_time: Duration,
@@ -74,6 +83,8 @@ impl Syncer {
             source,
             tasks: Vec::new(),
             attempt: None,
+            results: Returned::default(),
+            earlier_results: Returned::default(),
             memory: None,
             scan_time: Duration::ZERO,
             reported: None,
@@ -108,6 +119,7 @@ impl Syncer {
         if self.attempt != Some(job.attempt) {
             check_nodes(client, job).await?;
             self.attempt = Some(job.attempt);
+            self.earlier_results.add(&std::mem::take(&mut self.results).encode());
         }
         let files: Vec<_> = ids.iter().map(|id| TaskFiles::new(home, id)).collect();
         self.tasks.resize_with(files.len(), Task::default);
@@ -115,7 +127,8 @@ impl Syncer {
             task.refresh(files).await?;
         }
         self.check_project(job)?;
-        let (project, changes) = self.scan().await?;
+        let (project, mut changes) = self.scan().await?;
+        self.leave_out_results(&mut changes, &files).await?;
         let mut synced = Synced::default();
         for ((task, files), changes) in self.tasks.iter_mut().zip(&files).zip(changes) {
             if changes == Manifest::default() {
@@ -132,6 +145,29 @@ impl Syncer {
         synced.skipped.extend(project.held_back.into_iter().map(|it| (it, Skipped::WasIgnored)));
         self.report(home, job).await;
         Ok(synced)
+    }
+
+    /// Removes downloaded results from the changes for each task but the one that has made them.
+    /// That task learns which version the user has, so that the user can edit the file.
+    async fn leave_out_results(
+        &mut self,
+        changes: &mut [Manifest],
+        files: &[TaskFiles<'_>],
+    ) -> Result<(), Error> {
+        let has_results = self.tasks.first().is_some_and(|task| !task.state.results.is_empty());
+        let has_entries = changes.iter().any(|it| !it.entries.is_empty());
+        if let Some(first) = files.first().filter(|_| has_results && has_entries) {
+            // Only a list from after the scan has each result that the scan has found.
+            self.results = results_of(first).await?;
+        }
+        for (rank, changes) in changes.iter_mut().enumerate() {
+            let is_offered = |entry: &Entry| match self.results.has(entry) {
+                true => rank == 0,
+                false => !self.earlier_results.has(entry),
+            };
+            changes.entries.retain(|entry| entry.kind == Kind::Folder || is_offered(entry));
+        }
+        Ok(())
     }
 
     /// Refuses another project, which would replace all files of the job.
@@ -178,9 +214,18 @@ impl Syncer {
             // A home of 0.2 does not know this request. After other errors, the next round asks.
             if !home.keep_edited(&job.id, &times).await.is_err_and(|error| error.is_temporary()) {
                 self.reported = edited;
+                // The machine that has submitted a job answers for it, but other machines ask the
+                // server that has taken the job over.
+                let _ = timeout(REPORTED_WITHIN, report_to_server(home, job, &times)).await;
             }
         }
     }
+}
+
+async fn report_to_server(client: &Client, job: &JobView, times: &Edited) -> Result<(), Error> {
+    let nodes = client.nodes().await?;
+    let Some(server) = nodes.into_iter().find(|node| node.name == job.home) else { return Ok(()) };
+    Ok(client.of_home(server.id).keep_edited(&job.id, times).await?)
 }
 
 /// A node of 0.2 would close the stream without a reason.

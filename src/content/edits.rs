@@ -5,6 +5,7 @@
 
 mod decision;
 mod editor;
+mod git_index;
 mod returned;
 mod staging;
 
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use serde_bytes::ByteBuf;
 
 use self::editor::Editor;
-pub(crate) use self::returned::note_returned;
+pub(crate) use self::returned::{Returned, note_returned};
 use self::staging::Staging;
 use super::copy::copied_as;
 use super::fetch::{FetchError, manifest, receive_all, tell_end};
@@ -37,8 +38,11 @@ pub(crate) fn version_of(kind: &Kind) -> Version {
 }
 
 /// Records what the user has `sent`, for a task that also starts with results of other tasks. Those
-/// are missing on the user's machine, although the user has not deleted them.
-pub(crate) fn note_sent(copies: &mut Copies, sent: &Manifest) {
+/// are missing on the user's machine, although the user has not deleted them. The `carried`
+/// results of earlier attempts may arrive there, although the user has not written them.
+pub(crate) fn note_sent(copies: &mut Copies, sent: &Manifest, carried: Option<&Manifest>) {
+    let carried = carried.map(returned::fingerprints).unwrap_or_default();
+    copies.edits.carried = carried.into_flattened().into();
     for (path, _) in copies.common_versions() {
         copies.set_common(&path, None);
     }

@@ -178,10 +178,11 @@ impl Files {
                 let has_results =
                     carried.is_some() || owner.inherited.changes != Manifest::default();
                 let name = task.to_string();
-                match self.store.copy(files, manifest, carried, name, owner.clone()).await {
+                match self.store.copy(files, manifest, carried.clone(), name, owner.clone()).await {
                     Ok(mut project) => {
                         if has_results {
-                            content::edits::note_sent(&mut project.copies, &sent);
+                            let carried = carried.as_ref().map(|(_, results)| &**results);
+                            content::edits::note_sent(&mut project.copies, &sent, carried);
                         }
                         return Ok(project);
                     }

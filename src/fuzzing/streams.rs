@@ -321,9 +321,10 @@ fn file_seeds() -> Vec<Vec<u8>> {
     ]);
     let to_editor = json!([
         {"DescribeProject": {"tag": 5}}, {"ApplyEdits": {"manifest": hash, "bytes_max": 9}},
+        "ListResults",
     ]);
     let from_editor = json!([
-        {"Common": [["a", {"File": [hash, 420]}], ["b", "Folder"]]}, "Ready",
+        {"Common": [["a", {"File": [hash, 420]}], ["b", "Folder"]]}, "Ready", {"Results": "abc"},
         {"Project": {"tag": 5, "root": "/a", "start": "", "results": ["runs"], "places": ["d"]}},
         {"Applied": {"tags": [5, 6], "written": 1, "bytes": 2, "deleted": 0, "skipped": []}},
     ]);

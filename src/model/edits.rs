@@ -42,6 +42,8 @@ pub(crate) enum EditRequest {
     /// After [`EditAnswer::Ready`], the node asks for at most so many bytes of the manifest, with
     /// the messages of [`transfer`](super::transfer). [`EditAnswer::Applied`] follows.
     ApplyEdits { manifest: FileHash, bytes_max: u64 },
+    /// The node answers with [`EditAnswer::Results`] until one of those is empty.
+    ListResults,
 }
 
 /// From the node of a task.
@@ -50,6 +52,8 @@ pub(crate) enum EditAnswer {
     /// One page of the common versions.
     Common(Vec<(ByteBuf, Version)>),
     Project(ProjectState),
+    /// Some fingerprints of the task's results, which the user's machine may have downloaded.
+    Results(ByteBuf),
     Ready,
     Applied(Applied),
     /// Has the encoding of [`FromFolder::Refused`](super::folder::FromFolder::Refused).

@@ -247,6 +247,32 @@ async fn each_node_of_a_job_gets_the_edits() {
 }
 
 #[deadline::test]
+async fn results_reach_neither_another_node_nor_a_later_attempt() {
+    let mut desk = Desk::new(&[("code", "1"), ("state", "1")]).await;
+    let line = "submit -G0 --nodes 2 --out . -- tail -f /dev/null";
+    let job = desk.ok(&line.split(' ').collect::<Vec<_>>()).await.trim().to_owned();
+    desk.job = format!("{job}.0");
+    desk.until("printf j | tee state step-1", "j").await;
+    desk.until_here("state", "j").await;
+    desk.until_here("step-1", "j").await;
+    desk.write("code", "2");
+    desk.ok(&["sync", &job]).await;
+    desk.job = format!("{job}.1");
+    assert_eq!(desk.exec("cat *").await, "21");
+    desk.ok(&["cancel", &job]).await;
+
+    desk.job = desk.submit(&["--out", "."], "tail -f /dev/null").await;
+    desk.until("touch $TMPDIR/first; printf j | tee scratch", "j").await;
+    desk.until_here("scratch", "j").await;
+    desk.ok(&["requeue", &desk.job]).await;
+    desk.until("test ! -e $TMPDIR/first && rm scratch && printf gone", "gone").await;
+    desk.write("code", "3");
+    assert_eq!(desk.sync(&[]).await, json!([1, 0, []]));
+    assert_eq!(desk.exec("test -e scratch || cat code").await, "3");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_shell_follows_edits_but_gets_nothing_that_was_ignored() {
     let mut desk = Desk::new(&[(".gitignore", ".env"), (".env", "secret")]).await;
     let beta = &desk.mesh.nodes[1];

@@ -158,3 +158,26 @@ async fn files_with_rules_keep_files_at_home_in_any_encoding_or_are_named() {
     let named = format!("cannot read {}/sub/.gpuvineignore: No such file", project.display());
     assert!(text(&ran.stderr).contains(&named), "{ran:?}");
 }
+
+#[deadline::test]
+async fn git_in_a_job_sees_the_edits_that_were_sent() {
+    if lacks("git") {
+        return;
+    }
+    let (mesh, project) = start().await;
+    here(&project, "echo 3 > added; git add --intent-to-add added");
+    let gpuvine = async |line: &[&str]| {
+        let output = crate::results::gpuvine(&mesh.nodes[0], &project, line).await;
+        (code(&output) == 0).then(|| text(&output.stdout))
+    };
+    gpuvine(&["submit", "--name", "job", "--", "tail", "-f", "/dev/null"]).await.unwrap();
+    while gpuvine(&["exec", "job", "--", "true"]).await.is_none() {}
+    let questions = "git status --short; git diff; git describe --always --dirty";
+    for edit in ["echo two > train.py", "rm tracked.csv", "git checkout -q train.py"] {
+        here(&project, edit);
+        gpuvine(&["sync", "job"]).await.unwrap();
+        let answers = gpuvine(&["exec", "job", "--", "sh", "-ec", questions]).await;
+        assert_eq!(answers, Some(here(&project, questions)), "{edit}");
+    }
+    mesh.stop().await.unwrap();
+}

@@ -83,7 +83,7 @@ impl Following {
         };
         match start() {
             Ok(_) => printer.message(&format!(
-                "your edits are sent in the background; to see conflicts: gpuvine sync {job}"
+                "your edits are sent once the job has started; to see conflicts: gpuvine sync {job}"
             )),
             Err(failure) => {
                 printer.error(&failure.hint(format!("to send edits: gpuvine sync --watch {job}")));

@@ -26,8 +26,8 @@ pub(super) struct Report<'a> {
     printer: &'a Printer,
     /// Whether the job has the terminal, so that only warnings are printed.
     quiet: bool,
-    /// The files of the last round that the user was warned of.
-    warned: BTreeSet<Vec<u8>>,
+    /// The files of the last round that the user was warned of, with the reasons.
+    warned: BTreeSet<(Vec<u8>, &'static str)>,
     /// How many rounds in a row have failed.
     failures: u64,
     /// Whether the user was told that edits do not arrive.
@@ -81,10 +81,11 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// Names the files that were skipped for the first time. Returns whether there are any.
+    /// Names the files that were skipped for a new reason. Returns whether there are any.
     pub(super) fn warn(&mut self, synced: &Synced, syncer: &Syncer, job: &str) -> bool {
-        let before = std::mem::replace(&mut self.warned, synced.skipped.keys().cloned().collect());
-        let new: Vec<_> = synced.skipped.iter().filter(|(it, _)| !before.contains(*it)).collect();
+        let key = |(path, why): (&Vec<u8>, &Skipped)| (path.clone(), reason(why));
+        let before = std::mem::replace(&mut self.warned, synced.skipped.iter().map(key).collect());
+        let new: Vec<_> = synced.skipped.iter().filter(|it| !before.contains(&key(*it))).collect();
         for (path, why) in new.iter().take(NAMED_MAX) {
             self.printer.message(&warning(&printable_bytes(path), why, syncer, job));
         }
@@ -109,7 +110,7 @@ impl<'a> Report<'a> {
         let sent = format!("sent {}, {}", files_of(*written), size(*bytes));
         let removed = format!("deleted {} in the job", files_of(*deleted));
         self.printer.message(&match (written, deleted) {
-            (0, 0) if skipped.is_empty() => "nothing to send: the job has all your edits".into(),
+            (0, 0) if skipped.is_empty() => "nothing to send: you have no new edits".into(),
             (0, 0) => "nothing else to send".into(),
             (_, 0) => sent,
             (0, _) => removed,

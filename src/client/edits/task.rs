@@ -10,13 +10,16 @@ use serde_bytes::ByteBuf;
 use crate::client::Error;
 use crate::client::project::editable::path_of;
 use crate::client::task_files::{TaskFiles, give};
-use crate::content::edits::version_of;
+use crate::content::edits::{Returned, version_of};
 use crate::content::{FetchError, PrivateFolders, Serve, hash, in_time, opener};
 use crate::fs::lane::Lane;
 use crate::model::edits::{Applied, EditAnswer, EditRequest, PAGE, ProjectState, Skipped, Version};
 use crate::model::files::{ENTRIES_MAX, Manifest, is_path};
 use crate::model::stream::ProtocolError;
 use crate::wire::stream::{Ends, StreamError};
+
+/// Most pages in a list of results. A node needs far fewer.
+const RESULT_PAGES_MAX: usize = 1_000;
 
 /// What this machine knows of the project of a task.
 #[derive(Default)]
@@ -103,6 +106,23 @@ impl Task {
             self.common.insert(entry.path.clone(), version_of(&entry.kind));
         }
     }
+}
+
+/// The results of a task, which this machine may have downloaded.
+pub(super) async fn results_of(files: &TaskFiles<'_>) -> Result<Returned, Error> {
+    let list = async |ends: &mut Ends| {
+        ends.1.message(&EditRequest::ListResults).await?;
+        let (mut results, mut pages) = (Returned::default(), 0);
+        loop {
+            pages += 1;
+            match in_time(ends.0.message()).await? {
+                EditAnswer::Results(page) if page.is_empty() => return Ok(results),
+                EditAnswer::Results(page) if pages <= RESULT_PAGES_MAX => results.add(&page),
+                answer => return Err(refusal(answer)),
+            }
+        }
+    };
+    files.repeat(list).await
 }
 
 fn refusal(answer: EditAnswer) -> FetchError {

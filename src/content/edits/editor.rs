@@ -17,14 +17,15 @@ use serde_bytes::ByteBuf;
 use super::decision::{Decision, Facts, Present};
 use super::returned::Returned;
 use super::staging::Staging;
-use super::version_of;
+use super::{git_index, version_of};
 use crate::clock;
 use crate::content::private_folders::PRIVATE;
 use crate::content::{PrivateFolders, has_writer, hash, hash_file};
 use crate::fs::below::{open_below, open_file_below};
-use crate::fs::stamp::{SECOND, Stamp, timestamps};
+use crate::fs::stamp::{SECOND, Stamp, is_folder, timestamps};
 use crate::model::edits::{Applied, PAGE, Skipped, Version};
 use crate::model::files::{ENTRIES_MAX, Entry, Kind, Manifest, split};
+use crate::model::text::printable_bytes;
 use crate::runtime::{Copies, Placed, WorkFolder, modified, remove_bytecode};
 
 /// Most bytes of the job's files that are read for one request. The others count as different.
@@ -168,6 +169,7 @@ impl<'a> Editor<'a> {
     }
 
     fn save(&mut self) -> io::Result<()> {
+        git_index::show_edits(self.task, &self.copies, &self.placed);
         self.task.forget_served(&self.placed)?;
         self.copies.add_edits(&std::mem::take(&mut self.placed));
         self.copies.edits.pending.clear();
@@ -181,7 +183,7 @@ impl<'a> Editor<'a> {
             let why = "the job has too many files: leave some out with .gpuvineignore";
             return Err(io::Error::other(why));
         }
-        let returned = Returned::load(&self.task.path);
+        let returned = Returned::of(self.task);
         let deleted = offered.removed.iter().rev().map(|path| (path, None));
         let mut edits = Vec::new();
         for (path, entry) in deleted.chain(offered.entries.iter().map(|it| (&it.path, Some(it)))) {
@@ -327,7 +329,7 @@ impl<'a> Editor<'a> {
                 Err(Errno::EXIST) => false,
                 made => made.map(|()| true)?,
             };
-            folder = open_below(&folder, name)?;
+            folder = open_below(&folder, name).map_err(|error| explain(&path[..end], error))?;
             if is_new {
                 if let Some((user, group)) = self.task.owner {
                     fchown(&folder, Some(user), Some(group))?;
@@ -340,6 +342,11 @@ impl<'a> Editor<'a> {
     }
 }
 
-fn is_folder(found: &Stat) -> bool {
-    FileType::from_raw_mode(found.st_mode).is_dir()
+/// Says why a folder of the project cannot be opened.
+fn explain(folder: &[u8], error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::NotADirectory {
+        return error;
+    }
+    let folder = printable_bytes(folder);
+    io::Error::other(format!("the job's {folder} is not a directory; rename it there or here"))
 }

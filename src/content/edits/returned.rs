@@ -2,6 +2,9 @@
 //!
 //! A result arrives there with its modification time. If the user later saves the same content,
 //! that file has another time, and is an edit.
+//!
+//! The node of the task keeps the list. The client reads that list, so that the results reach
+//! neither the job's other nodes nor its next attempt.
 
 use std::collections::HashSet;
 use std::fs;
@@ -16,6 +19,7 @@ use crate::content::hash;
 use crate::fs::stamp::SECOND;
 use crate::model::cbor;
 use crate::model::files::{ENTRIES_MAX, Entry, Kind, Manifest};
+use crate::runtime::WorkFolder;
 
 /// The fingerprints of the results, in the folder of the task.
 const RETURNED: &str = "returned";
@@ -28,18 +32,42 @@ static NOTING: Mutex<()> = Mutex::new(());
 
 type Fingerprint = [u8; 8];
 
-pub(super) struct Returned(HashSet<Fingerprint>);
+/// The fingerprints of results.
+#[derive(Default)]
+pub(crate) struct Returned(HashSet<Fingerprint>);
 
 impl Returned {
-    /// Reads the list of the task with this folder. Blocks.
-    pub(super) fn load(folder: &Path) -> Self {
-        let bytes = fs::read(folder.join(RETURNED)).unwrap_or_default();
-        Self(bytes.as_chunks().0.iter().copied().collect())
+    /// The results that a task has sent, and those that it has got from earlier attempts. Blocks.
+    pub(crate) fn of(task: &WorkFolder) -> Self {
+        let mut returned = Self::load(&task.path);
+        task.copies.iter().for_each(|copies| returned.add(&copies.edits.carried));
+        returned
     }
 
-    pub(super) fn has(&self, entry: &Entry) -> bool {
-        self.0.contains(&fingerprint(entry))
+    fn load(folder: &Path) -> Self {
+        let mut returned = Self::default();
+        returned.add(&fs::read(folder.join(RETURNED)).unwrap_or_default());
+        returned
     }
+
+    /// Adds encoded fingerprints, up to a limit that no single task reaches.
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        let room = (2 * FINGERPRINTS_MAX).saturating_sub(self.0.len());
+        let fingerprints: &[Fingerprint] = bytes.as_chunks().0;
+        self.0.extend(fingerprints.iter().take(room));
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.0.iter().flatten().copied().collect()
+    }
+
+    pub(crate) fn has(&self, entry: &Entry) -> bool {
+        !self.0.is_empty() && self.0.contains(&fingerprint(entry))
+    }
+}
+
+pub(super) fn fingerprints(results: &Manifest) -> Vec<Fingerprint> {
+    results.entries.iter().map(fingerprint).collect()
 }
 
 fn fingerprint(Entry { path, kind, modified }: &Entry) -> Fingerprint {
@@ -51,7 +79,7 @@ fn fingerprint(Entry { path, kind, modified }: &Entry) -> Fingerprint {
 
 /// Remembers results before the task with this folder sends them. Blocks.
 pub(crate) fn note_returned(folder: &Path, results: &Manifest) {
-    let mut new: Vec<Fingerprint> = results.entries.iter().map(fingerprint).collect();
+    let mut new = fingerprints(results);
     let _alone = NOTING.lock();
     let Returned(known) = Returned::load(folder);
     let is_full = known.len() > FINGERPRINTS_MAX;

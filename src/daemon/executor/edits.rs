@@ -7,6 +7,9 @@ use crate::model::edits::{EditAnswer, EditRequest, PAGE};
 use crate::runtime::{Keeping, WorkFolder};
 use crate::wire::stream::Ends;
 
+/// Most bytes of fingerprints in one message.
+const RESULTS_PAGE: usize = 64 * 1024;
+
 /// `folder` is that of the task, if the task runs.
 pub(super) async fn serve(
     request: EditRequest,
@@ -30,6 +33,13 @@ pub(super) async fn serve(
                 }
                 Err(error) => EditAnswer::Refused { why: error.to_string() },
             }
+        }
+        EditRequest::ListResults => {
+            let all = disk.run(move || Ok(edits::Returned::of(&folder).encode())).await?;
+            for page in all.chunks(RESULTS_PAGE) {
+                ends.1.message(&EditAnswer::Results(page.to_vec().into())).await?;
+            }
+            EditAnswer::Results(Vec::new().into())
         }
         EditRequest::ApplyEdits { manifest, bytes_max } => {
             ends.1.message(&EditAnswer::Ready).await?;

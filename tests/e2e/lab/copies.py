@@ -98,6 +98,9 @@ class Copies:
             if not self.takes_edits(changed):
                 continue
             self.unsent.append((changed, new))
+            if new is None:
+                # The user has given up the job's version, so a later file is no edit of it.
+                self.synced.pop(changed, None)
             touched = self.job.touched(changed)
             # The job has deleted its file, or `sync` has found that file on the laptop.
             is_free = self.job.own.get(changed) in (None, self.synced.get(changed))

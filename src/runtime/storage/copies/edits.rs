@@ -30,6 +30,8 @@ pub(crate) struct Edits {
     pub(crate) root: Option<ByteBuf>,
     /// The places of the job's data.
     pub(crate) data: Vec<ByteBuf>,
+    /// The fingerprints of the results that the task has got from earlier attempts.
+    pub(crate) carried: ByteBuf,
     /// See [`ProjectState`](crate::model::edits::ProjectState) for this field and the next.
     pub(crate) tag: u64,
     pub(crate) edited: Option<(WallTime, WallTime)>,

@@ -1,0 +1,98 @@
+//! Lets git in a job see the files that edits have changed.
+//!
+//! The index that a job gets marks unchanged files as "assume unchanged". If an edited file kept
+//! that mark, an experiment tracker would record the edited code as a clean commit. The daemon must
+//! not run git in the folder of a task, so this module clears the mark itself.
+//! `man gitformat-index` describes the format.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::fchown;
+
+use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
+use serde_bytes::Bytes;
+
+use crate::fs::below::{open_below, open_file_below};
+use crate::model::files::{ancestors, join};
+use crate::runtime::{Copies, GIT, Placed, WorkFolder};
+
+const INDEX: &[u8] = b"index";
+const INDEX_MAX: u64 = 64 * 1024 * 1024;
+
+/// The new index has this name until it is complete. Git's own lock is not taken, because a killed
+/// daemon would leave it behind.
+const NEW_INDEX: &[u8] = b"index.edited";
+
+/// The lengths of the header, of the file's metadata in an entry, and of SHA-1 and SHA-256.
+const HEADER: usize = 12;
+const METADATA: usize = 40;
+const HASHES: [usize; 2] = [20, 32];
+
+/// Parts of the flags of an entry.
+const ASSUME_UNCHANGED: u16 = 0x8000;
+const HAS_MORE_FLAGS: u16 = 0x4000;
+const PATH_LENGTH: u16 = 0x0fff;
+
+/// Clears the marks of edited paths in the project's repository and its submodules. Blocks.
+pub(super) fn show_edits(task: &WorkFolder, copies: &Copies, placed: &Placed) {
+    let folders: BTreeSet<&[u8]> =
+        placed.keys().flat_map(|path| ancestors(path).chain([&b""[..]])).collect();
+    for repository in folders.into_iter().filter(|folder| copies.has(&join(folder, GIT))) {
+        if let Err(error) = rewrite(task, repository, placed) {
+            tracing::debug!(%error, "git in a job may not see an edit");
+        }
+    }
+}
+
+fn rewrite(task: &WorkFolder, repository: &[u8], placed: &Placed) -> io::Result<()> {
+    let folder = open_below(&task.top.folder, &join(repository, GIT))?;
+    let (file, _) = open_file_below(&folder, INDEX, task.owner.map(|(user, _)| user))?;
+    let mut index = Vec::new();
+    if file.take(INDEX_MAX).read_to_end(&mut index)? as u64 == INDEX_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let is_edited = |path: &[u8]| placed.contains_key(Bytes::new(&join(repository, path)));
+    let Some(index) = HASHES.into_iter().find_map(|hash| unmarked(&index, hash, is_edited)) else {
+        return Ok(());
+    };
+    let _ = unlinkat(&folder, NEW_INDEX, AtFlags::empty());
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let mut new = File::from(openat(&folder, NEW_INDEX, flags, Mode::from_raw_mode(0o644))?);
+    if let Some((user, group)) = task.owner {
+        fchown(&new, Some(user), Some(group))?;
+    }
+    new.write_all(&index)?;
+    Ok(renameat(&folder, NEW_INDEX, &folder, INDEX)?)
+}
+
+/// An index without the marks of the edited paths. `None` if they have no marks, or if the index
+/// has another format or another length of hashes.
+fn unmarked(index: &[u8], hash: usize, is_edited: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
+    let body = index.get(..index.len().checked_sub(hash)?)?;
+    let [b'D', b'I', b'R', b'C', 0, 0, 0, 2 | 3, count @ ..] = *body.first_chunk::<HEADER>()?
+    else {
+        return None;
+    };
+    let (mut new, mut entry) = (body.to_vec(), HEADER);
+    for _ in 0..u32::from_be_bytes(count) {
+        let flags_at = entry + METADATA + hash;
+        let flags = u16::from_be_bytes(*body.get(flags_at..)?.first_chunk()?);
+        let path_at = flags_at + if flags & HAS_MORE_FLAGS == 0 { 2 } else { 4 };
+        let path = body.get(path_at..)?.split(|byte| *byte == 0).next()?;
+        if path.len().min(PATH_LENGTH.into()) != usize::from(flags & PATH_LENGTH) {
+            return None;
+        }
+        if is_edited(path) {
+            *new.get_mut(flags_at..)?.first_chunk_mut()? =
+                (flags & !ASSUME_UNCHANGED).to_be_bytes();
+        }
+        entry += (path_at + path.len() + 1 - entry).next_multiple_of(8);
+    }
+    if new == body {
+        return None;
+    }
+    // Zeros say that the index has no checksum, as with git's `index.skipHash`.
+    new.resize(index.len(), 0);
+    Some(new)
+}
