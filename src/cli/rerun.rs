@@ -37,6 +37,9 @@ earlier ones. Of an array, only the elements that did not succeed run again. Job
 rejected because of the failure follow, with their own options.
 To restart a job that is still running, use `gpuvine requeue`.";
 
+/// Why a job can neither be repeated nor follow.
+const NO_RECORD: &str = "your account on this machine has no record of its options";
+
 /// What all submissions of one command have in common.
 struct Rerun<'a> {
     history: History,
@@ -109,6 +112,9 @@ pub(super) async fn run(
         }
         return Err(refusal);
     }
+    if !explains {
+        rerun.finish_interrupted(&old, &dependents).await?;
+    }
     if let Some(told) = messages::results(&old).filter(|_| wait::lacks_results(&old)) {
         printer.message(&format!("job {}: {told}", old.id));
     }
@@ -116,6 +122,7 @@ pub(super) async fn run(
     let changes = Changes { line: Some(line.to_vec()), typed: Some(typed), elements, detach };
     let Rebuilt { job, view, summary } = Box::pin(rerun.rebuild(&old, changes)).await?;
     rerun.tell(&format!("repeating {}, {summary}", describe(&old)));
+    let lacks_records = rerun.tell_unrecorded(&old, &dependents);
     if explains || !job.options.detach {
         if detach && !explains {
             printer.message("no jobs follow a job with --tty: rerun those that were rejected");
@@ -128,7 +135,12 @@ pub(super) async fn run(
     if new.state == JobStatus::Rejected {
         return Err(Code::Rejected.error(state_and_reason(&new)).into());
     }
-    let submitted = rerun.let_follow(new, &dependents).await;
+    let mut submitted = rerun.let_follow(new, &dependents).await;
+    // Without the record of the new job, no dependent has seen a reason to follow.
+    let is_unrecorded = detach && rerun.history.get(&submitted.job.id).is_none();
+    submitted.is_incomplete |= is_unrecorded || lacks_records;
+    // Other reruns must not wait for the end of this job.
+    drop(rerun);
     if !attaches {
         return submitted.print(printer);
     }
@@ -156,7 +168,14 @@ async fn find_named(text: &str, client: &Client) -> Result<(JobView, Option<u32>
         (found, _) => (found?, None),
     };
     if Submission::read(&job.id).is_none() {
-        return Err(not_submitted_here(&job));
+        let refusal = not_submitted_here(&job);
+        // A rerun that was killed during its submission leaves a cancelled job with the name.
+        return Err(match History::read().last_with_name(text) {
+            Some(id) => {
+                refusal.hint(format!("for the earlier job with that name: gpuvine rerun {id}"))
+            }
+            None => refusal,
+        });
     }
     if index.is_some() && job.array.is_none() {
         let told = format!("the nodes of a job can only run together: gpuvine rerun {}", job.id);
@@ -192,9 +211,9 @@ fn not_submitted_here(job: &JobView) -> Failure {
     }
     let refusal = match job.command_line.as_ref().and_then(|line| line.adopted) {
         Some(_) => refuse("it was adopted, so gpuvine has not started it"),
-        None => refuse("your account on this machine has no record of its options").hint(format!(
-            "the user {} can repeat it where it was submitted, if that was with run, submit or \
-             sbatch of gpuvine 0.3 or later",
+        None => refuse(NO_RECORD).hint(format!(
+            "rerun repeats only jobs of run, submit and sbatch since gpuvine 0.3, on the machine \
+             on which {} has submitted them",
             job.owner
         )),
     };
@@ -252,8 +271,42 @@ impl Rerun<'_> {
         Ok(jobs)
     }
 
-    /// Submits the dependents that can start after this job, and then releases the lock.
-    async fn let_follow(mut self, job: JobView, dependents: &[JobView]) -> Submitted {
+    /// Names the rejected jobs after these that have no record. Returns whether there are any.
+    fn tell_unrecorded(&self, old: &JobView, dependents: &[JobView]) -> bool {
+        let is_repeated = |id: &String| *id == old.id || dependents.iter().any(|it| it.id == *id);
+        let is_unrecorded = |job: &&JobView| {
+            (job.state, &job.owner) == (JobStatus::Rejected, &old.owner)
+                && job.details.pipeline.iter().flat_map(|it| &it.after).any(is_repeated)
+                && self.history.get(&job.id).is_none()
+        };
+        let unrecorded: Vec<_> = self.listed.iter().filter(is_unrecorded).collect();
+        for job in &unrecorded {
+            self.printer.message(&format!("{} does not follow: {NO_RECORD}", describe(job)));
+        }
+        !unrecorded.is_empty()
+    }
+
+    /// Submits the dependents that a killed rerun has left behind. If there are any, this refuses
+    /// to repeat the successful job of that rerun.
+    async fn finish_interrupted(
+        &mut self,
+        latest: &JobView,
+        dependents: &[JobView],
+    ) -> Result<(), Failure> {
+        let is_whole_rerun = |it: &Submission| it.repeats.is_some() && !it.leaves_elements();
+        if latest.state != JobStatus::Succeeded
+            || !self.history.get(&latest.id).is_some_and(is_whole_rerun)
+            || self.let_follow(latest.clone(), dependents).await.dependents.is_empty()
+        {
+            return Ok(());
+        }
+        let told = format!("{} has succeeded, so only the jobs after it run", describe(latest));
+        let hint = format!("to run it once more: gpuvine rerun {}", latest.id);
+        Err(Code::Failed.error(told).hint(hint).into())
+    }
+
+    /// Submits the dependents that can start after this job.
+    async fn let_follow(&mut self, job: JobView, dependents: &[JobView]) -> Submitted {
         let mut submitted = Submitted { job, dependents: Vec::new(), is_incomplete: false };
         for old in dependents {
             match Box::pin(self.repeat_dependent(old)).await {

@@ -125,7 +125,7 @@ impl Planner<'_> {
         }
         if let Some((saved, own)) = self.others.stages.saved_beside(&self.others.after, sent) {
             progress.message(&printable(&format!(
-                "a job of --after has left {saved} beside your {own}; if this job needs that \
+                "an earlier job has left {saved} beside your {own}; if this job needs that \
                  result, rename it first"
             )));
         }

@@ -143,10 +143,10 @@ async fn only_failed_elements_run_again_and_the_next_job_gets_all_results() {
         );
         desk.prints(&first, &["to run the failed elements again"]).await;
         let one = "gpuvine rerun sweep.4 -e V=new; gpuvine wait sweep";
-        desk.prints(one, &["elements 4%2, leaving 2 more", "(sum) does not follow yet"]).await;
+        desk.prints(one, &["element 4%2, leaving 2 more", "(sum) does not follow yet"]).await;
         let rest = "gpuvine rerun sweep; gpuvine wait sum sweep; gpuvine logs sum";
         let all = "old:6:0-5 new:6:0-5 new:6:0-5 old:6:0-5 new:6:0-5 old:6:0-5\n";
-        desk.prints(rest, &["elements 1-2%2:", all]).await;
+        desk.prints(rest, &["elements 1-2%2;", all]).await;
     }
     desk.prints("fails gpuvine rerun sweep", &["all elements have succeeded"]).await;
     desk.prints("fails gpuvine rerun sweep --array 4-6", &["has no element 6"]).await;
@@ -240,5 +240,34 @@ async fn cancel_all_ends_only_ones_own_jobs_and_no_service() {
     desk.prints("gpuvine cancel --all --json", &["keep running: chat", "[]"]).await;
     desk.prints("fails gpuvine rerun chat", &["it is a service"]).await;
     desk.run("gpuvine services stop chat").await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_failure_undoes_only_its_own_deletions() {
+    let desk = Desk::new(&[]).await;
+    let array = "mkdir work; for it in $(seq 0 40); do touch work/$it; done
+        echo 'it=$GPUVINE_ARRAY_INDEX; rm work/$it; test $((it % 13)) != 0' >step.sh
+        submit -J sweep --array 0-39%1 --out work -- sh step.sh
+        fails gpuvine wait sweep; echo left: $(ls work)";
+    desk.prints(array, &["left: 0 13 26 39 40\n"]).await;
+    let shared = "submit -J a -H --out-shared work -- rm work/13
+        submit -J b --after a --out-shared work -- sh -c 'rm work/26; false'
+        gpuvine release a; fails gpuvine wait a b; echo left: $(ls work)";
+    desk.prints(shared, &["left: 0 26 39 40\n"]).await;
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_job_that_could_not_follow_is_named_and_follows_the_next_time() {
+    let desk = Desk::new(&[]).await;
+    let script = r#"export XDG_STATE_HOME=$PWD/../state; records=$XDG_STATE_HOME/gpuvine-history
+        first=$(submit -J a -H -- sh step.sh); b=$(submit -J b --after a true)
+        gpuvine release a; fails gpuvine wait a b; echo true >step.sh
+        mv $records/$b ../record; second=$(fails gpuvine rerun -d a); gpuvine wait a
+        mv ../record $records/$b; fails gpuvine rerun a; gpuvine wait b
+        rm $records/$second; gpuvine rerun a 2>&1 | grep "name: gpuvine rerun $first""#;
+    desk.prints(script, &["(b) does not follow: your account", "only the jobs after it run"]).await;
+    assert_eq!(desk.states("a").await, "failed succeeded");
     desk.mesh.stop().await.unwrap();
 }

@@ -237,5 +237,5 @@ fn summary(old: &JobView, job: &Job, new: &Submission, has_moved: bool) -> Strin
     }
     let words = if job.typed.is_empty() { &job.options.command } else { &job.typed };
     let words: Vec<_> = words.iter().map(|it| quoted(&it.to_string_lossy()).into_owned()).collect();
-    format!("{}: {}", parts.join(", "), shorten(words.join(" "), SHOWN_MAX))
+    format!("{}; command: {}", parts.join(", "), shorten(words.join(" "), SHOWN_MAX))
 }

@@ -39,6 +39,12 @@ impl History {
         self.submissions.get(id)
     }
 
+    /// The id of the job that was submitted last with this name.
+    pub(crate) fn last_with_name(&self, name: &str) -> Option<&str> {
+        let named = self.submissions.iter().filter(|(_, submission)| submission.name == name);
+        named.max_by_key(|(_, submission)| submission.at).map(|(id, _)| id.as_str())
+    }
+
     /// The latest rerun of a job, or else the job itself.
     pub(crate) fn latest<'a>(&'a self, id: &'a str) -> &'a str {
         let next = |id: &&'a str| self.reruns.get(*id).map(String::as_str);
