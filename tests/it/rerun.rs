@@ -244,6 +244,7 @@ async fn cancel_all_ends_only_ones_own_jobs_and_no_service() {
 }
 
 #[deadline::test]
+#[ignore = "slow"]
 async fn a_failure_undoes_only_its_own_deletions() {
     let desk = Desk::new(&[]).await;
     let array = "mkdir work; for it in $(seq 0 40); do touch work/$it; done

@@ -24,7 +24,7 @@ use crate::fs::below::open_below;
 use crate::fs::lane::Lane;
 use crate::model::compat::folder_id::FolderId;
 use crate::model::edits::EditRequest;
-use crate::model::files::{FileHash, split};
+use crate::model::files::{FileHash, Manifest, split};
 use crate::model::folder::{
     FolderOf, FromFolder, LISTED_MAX, Listed, ListedKind, ToFolder, resolve,
 };
@@ -368,14 +368,19 @@ fn prepare(
         found.replaced = Some(folder.replaced(&manifest));
         found.confirmed_deletions = folder.confirmed_deletions();
         if ended.is_none() {
-            folder.note_served(&manifest);
-        }
-        if ended.is_none() && reader == Reader::OfTask {
-            note_returned(&folder.path, &manifest);
+            note_early_results(&folder, &manifest, reader);
         }
     }
     let (hash, serve) = source.serve(found, manifest, disk);
     Ok((FromFolder::Found { manifest: Some(hash), left_out }, Some(serve)))
+}
+
+/// Remembers results that are sent before the end of their task. Blocks.
+fn note_early_results(folder: &WorkFolder, results: &Manifest, reader: Reader) {
+    folder.note_served(results);
+    if reader == Reader::OfTask {
+        note_returned(&folder.path, results);
+    }
 }
 
 /// Waits for `work`, and tells the client how many bytes are left to read.
