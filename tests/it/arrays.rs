@@ -364,3 +364,19 @@ async fn the_elements_of_a_rejected_array_do_not_wait() {
     assert!(text(&ended.stdout).contains(&format!("{array}.1 rejected")), "{ended:?}");
     mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn the_rest_of_a_running_array_can_be_held() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    let id = submit(alpha, "0-2%1", "tail -f $0", "/dev/null").await;
+    let first = format!("{id}.0");
+    while code(&gpuvine(alpha, &["exec", &first, "--", "true"], b"").await) != 0 {}
+    assert_eq!(alpha.output(&["hold", &id]).await.unwrap(), format!("{id} held\n"));
+    alpha.output(&["cancel", &first]).await.unwrap();
+    let is_held = |view: &View| {
+        view.jobs.first()?.reason.as_ref().filter(|it| it.contains("held by its user")).cloned()
+    };
+    alpha.until("the other elements are held", is_held).await.unwrap();
+    mesh.stop().await.unwrap();
+}

@@ -247,13 +247,17 @@ pub(super) async fn cancel(
     changed.map(|job| Json(views::job(&job)))
 }
 
-/// Holds a waiting job.
+/// Holds a waiting job, or the waiting elements of an array.
 pub(super) async fn hold(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(job): Path<String>,
 ) -> Result<Json<JobView>, ApiError> {
-    let job = hold_or_release(&api, &peer, job, true).await?;
+    let mut job = hold_or_release(&api, &peer, job, true).await?;
+    // The running elements of an array continue, and no further element starts.
+    if !job.state.is_ended() && job.array.as_ref().is_some_and(|array| array.waiting > 0) {
+        job.reason = Some(JobReason::Held);
+    }
     if job.reason != Some(JobReason::Held) {
         let state = messages::job_state(&views::job(&job));
         let message = format!("{state}: only waiting jobs can be held");
