@@ -14,6 +14,7 @@ from mesh import LAPTOP
 from plan import SERVERS, user_of
 
 DISK = 20 << 20
+FIRST_PORT = 2000
 # The GPUs of each server.
 GPUS, CROWDED_GPUS = 8, 2
 # Seconds for anything that must happen.
@@ -41,6 +42,9 @@ class Machines(AgingMesh):
         self.namespaces = {}
         self.closed = set()
         self.options = {}
+        # A laptop that was off finds a restarted server at its old address. The mesh has a network
+        # namespace of its own, so these ports are free.
+        self.ports = {server: port for port, server in enumerate(servers, FIRST_PORT)}
         for server in servers:
             self.mount(root / server, DISK, "700")
             # The daemon keeps a copy of the program here, which would be most of the disk.

@@ -148,6 +148,8 @@ class Mesh:
         # The default depends on the battery of this machine. `--always-on` overrides the variable.
         self.env["GPUVINE_ALWAYS_ON"] = "true"
         self.daemons = {}
+        # The TCP ports of the nodes that keep theirs across restarts.
+        self.ports = {}
         self.processes = []
         for folder in ("home", "logs"):
             (root / folder).mkdir()
@@ -209,7 +211,7 @@ class Mesh:
 
     def up(self, name, *options, before=()):
         """Starts a node's daemon. `before` is a command that runs the words after it."""
-        up = self.command(name, *up_arguments(name, *options))
+        up = self.command(name, *up_arguments(name, *options, port=self.ports.get(name, 0)))
         self.daemons[name] = self.start([*before, sys.executable, "-c", MACHINE, *up])
         self.daemons[name].until_printed("}\n")
 

@@ -1,6 +1,7 @@
 """What a user and a running job do to the files of a session. Each file has one line of text."""
 
 import contextlib
+import errno
 import os
 
 import files
@@ -23,6 +24,16 @@ def contents(root):
     return found
 
 
+def delete(path):
+    """A download may put a file into a directory while the directory is being emptied."""
+    while os.path.lexists(path):
+        try:
+            return files.delete(path)
+        except OSError as error:
+            if error.errno not in (errno.ENOTEMPTY, errno.ENOENT):
+                raise
+
+
 def change(root, verb, path, text):
     """`delete` removes a path, `save` replaces it by a rename, and other verbs write in place.
 
@@ -31,7 +42,7 @@ def change(root, verb, path, text):
     full = f"{root}/{path}"
     folder, name = os.path.split(full)
     if verb == "delete" or os.path.isdir(full):
-        files.delete(full)
+        delete(full)
     if verb == "delete":
         return
     if os.path.isfile(folder):
