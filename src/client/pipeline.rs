@@ -84,6 +84,12 @@ impl OtherJobs {
         }
         stages.complete(client, &project.root).await?;
         tell_removed(&stages.drop_removed(&after, client).await, jobs, progress)?;
+        for job in stages.removed_unnamed(&after, client).await {
+            progress.message(&format!(
+                "the job starts without the files that job {job} has written, because its node \
+                 has removed them"
+            ));
+        }
         for job in stages.partial(&after) {
             progress.message(&format!(
                 "the job starts without those results of job {job} that have not been \

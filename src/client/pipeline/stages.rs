@@ -14,6 +14,7 @@ use crate::client::start_files::EarlierStage;
 use crate::clock;
 use crate::content::Selection;
 use crate::model::files::{Manifest, is_in_or_at};
+use crate::model::id::JobId;
 use crate::model::pipeline::{STAGES_MAX, SharedPath, Stage, overlap};
 use crate::model::text::escape_glob;
 use crate::model::time::WallTime;
@@ -64,6 +65,13 @@ pub(super) fn is_of(job: &JobView, root: &Path) -> bool {
     let is_current = |it: &Path| std::env::current_dir().is_ok_and(|current| current == it);
     directory(job).is_some_and(|it| it.starts_with(root) || is_current(it))
         && option(job, "--chdir=").next().is_none()
+}
+
+/// The ids of those of these stages whose files their nodes have removed.
+async fn removed(stages: Vec<Stage>, client: &Client) -> Vec<JobId> {
+    let ask = |stage: Stage| async move { is_removed(&stage, client).await.then_some(stage.id) };
+    let answers: Vec<_> = stream::iter(stages).map(ask).buffered(ASKED_AT_ONCE).collect().await;
+    answers.into_iter().flatten().collect()
 }
 
 impl Stages {
@@ -220,12 +228,21 @@ impl Stages {
         }
         let mut stages = self.ordered(last, &[]);
         stages.retain(|stage| stage.is_named && finished.contains_key(&stage.id));
-        let ask =
-            |stage: Stage| async move { is_removed(&stage, client).await.then_some(stage.id) };
-        let removed: Vec<_> = stream::iter(stages).map(ask).buffered(ASKED_AT_ONCE).collect().await;
-        self.removed.extend(removed.iter().flatten().map(ToString::to_string));
-        let jobs = removed.iter().flatten().filter_map(|id| finished.remove(id));
+        let removed = removed(stages, client).await;
+        self.removed.extend(removed.iter().map(ToString::to_string));
+        let jobs = removed.iter().filter_map(|id| finished.remove(id));
         jobs.filter(|(_, is_here)| !is_here).map(|(job, _)| job).collect()
+    }
+
+    /// Those of these jobs that had no `--out`, and whose files their nodes have removed.
+    pub(super) async fn removed_unnamed(
+        &self,
+        jobs: &BTreeSet<String>,
+        client: &Client,
+    ) -> Vec<JobId> {
+        let known = jobs.iter().filter_map(|id| self.known.get(id)?.as_ref());
+        let unnamed = known.filter(|it| it.has_finished && !it.stage.is_named);
+        removed(unnamed.map(|it| it.stage.clone()).collect(), client).await
     }
 
     /// These stages and all before them, each after its own.

@@ -279,3 +279,15 @@ async fn a_folder_that_is_too_deep_to_search_is_not_delivered() {
     has(&desk.run("gpuvine clean >/dev/null 2>&1; gpuvine disk").await, "without --out");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_submission_warns_if_the_files_of_a_job_without_out_were_removed() {
+    let desk = Desk::with_desktop(&[("code", "")]).await;
+    desk.run("gpuvine submit -J first touch made; gpuvine submit -J empty true").await;
+    desk.run("gpuvine wait first empty").await;
+    assert_eq!(desk.run("gpuvine run -q --after first --after empty ls made").await, "made\n");
+    desk.run("while gpuvine clean --yes first 2>&1 | grep -q unfinished; do sleep 0.1; done").await;
+    has(&desk.run("gpuvine submit --after first true").await, "starts without the files that job");
+    desk.mesh.stop().await.unwrap();
+}
