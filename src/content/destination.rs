@@ -331,6 +331,10 @@ impl Target for Destination {
                 if self.waits_for_end(&folder, &path, entry) {
                     continue;
                 }
+                if self.guard.is_some() {
+                    // An earlier transfer may have brought an empty folder with this name.
+                    let _ = unlinkat(&folder, split(&path).1, AtFlags::REMOVEDIR);
+                }
                 let free = self.free_name(&folder, &path, entry);
                 if free.as_ref().is_none_or(|name| self.has(&folder, name, kind)) {
                     self.note_inode(&folder, &path);

@@ -202,6 +202,35 @@ async fn results_and_edits_do_not_loop_back() {
 }
 
 #[deadline::test]
+async fn an_edit_in_a_directory_of_the_job_is_no_result() {
+    let mut desk = Desk::new(&[("code", "1")]).await;
+    desk.start(&["--out", "."]).await;
+    desk.exec("mkdir own").await;
+    desk.write("own/a", "2");
+    desk.write("own/deep/b", "2");
+    assert_eq!(desk.sync(&[]).await, json!([2, 0, []]));
+    desk.delete("own/a");
+    desk.delete("own/deep");
+    desk.end().await;
+    assert_eq!(fs::read_dir(desk.root.join("own")).unwrap().count(), 0);
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_result_replaces_the_empty_directory_that_its_job_had_before() {
+    let mut desk = Desk::new(&[("code", "1")]).await;
+    desk.start(&["--out", "runs"]).await;
+    desk.exec("mkdir -p runs/best").await;
+    while !desk.root.join("runs/best").exists() {
+        desk.ok(&["status"]).await;
+    }
+    desk.exec("rmdir runs/best; printf j > runs/best").await;
+    desk.end().await;
+    assert_eq!(read(desk.root.join("runs/best")), "j");
+    desk.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
 async fn a_result_that_the_user_has_edited_is_not_deleted_at_the_end() {
     let mut desk = Desk::new(&[("code", "1")]).await;
     desk.start(&["--out", "."]).await;

@@ -315,8 +315,9 @@ impl Copies {
                     is_whole
                 }
                 _ if !self.is_unchanged(index, &found) => false,
-                // Another name of the file may be a result.
-                _ if found.st_nlink > 1 => {
+                // Another name of the file may be a result. An edit may have put the file into a
+                // folder of the task's own, which is not cleared.
+                _ if found.st_nlink > 1 || self.is_edit_in_new_folder(path) => {
                     let _ = unlinkat(above, name, AtFlags::empty());
                     false
                 }

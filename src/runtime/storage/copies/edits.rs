@@ -16,7 +16,7 @@ use super::{COPIES, Copies, GIT, Given, load_if_there, modified};
 use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
 use crate::model::edits::Version;
-use crate::model::files::{ancestors, is_in_or_at};
+use crate::model::files::{ancestors, is_in_or_at, split};
 use crate::model::time::WallTime;
 use crate::runtime::storage::spare_copies::Copied;
 use crate::runtime::storage::task_folders::START;
@@ -109,6 +109,14 @@ impl Copies {
             (_, Some((content, mode))) => Some(Version::File(content, mode)),
             (_, None) => self.replaced_before.get(Bytes::new(path)).copied().map(Version::Link),
         }
+    }
+
+    /// Whether an edit has written a file into a folder that the task was not given.
+    pub(super) fn is_edit_in_new_folder(&self, path: &ByteBuf) -> bool {
+        let (folder, _) = split(path);
+        self.edits.written.contains_key(path)
+            && !folder.is_empty()
+            && self.given_version(folder) != Some(Version::Folder)
     }
 
     pub(crate) fn common_version(&self, path: &[u8]) -> Option<Version> {
