@@ -65,8 +65,9 @@ fn path_of(folder: &OwnedFd) -> Vec<u8> {
 /// Opens a folder below another one, without following links.
 pub(crate) fn open_below(top: &OwnedFd, path: &[u8]) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut folder = openat(top, ".", flags, Mode::empty())?;
-    for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+    let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    let mut folder = openat(top, names.next().unwrap_or(b"."), flags, Mode::empty())?;
+    for name in names {
         folder = openat(&folder, name, flags, Mode::empty())?;
     }
     Ok(folder)

@@ -68,6 +68,8 @@ pub(crate) struct TaskFiles {
     removal: Lane,
     /// Locked while the copies of an ended task are removed, or kept for the next one.
     collecting: Arc<Mutex<()>>,
+    /// Held for reading for each ended task whose copies wait to be collected.
+    uncollected: Arc<tokio::sync::RwLock<()>>,
     /// Wakes [`Self::data_removed`].
     pub(crate) data_removed: Arc<Notify>,
 }
@@ -88,6 +90,7 @@ impl TaskFiles {
             surveys: Lane::new(2),
             removal: Lane::new(REMOVAL_THREADS),
             collecting: Arc::default(),
+            uncollected: Arc::default(),
             data_removed: Arc::default(),
         })
     }
@@ -152,13 +155,14 @@ impl TaskFiles {
     /// The same at once, because the user may submit the next job. If it fails, the archive tries
     /// again.
     pub(crate) async fn collect_copies(&self, task: TaskId) {
+        let _uncollected = self.uncollected.read().await;
         let files = self.clone();
         let _ = self.removal.run(move || files.remove_copies(task)).await;
     }
 
-    /// Waits until the copies of the last task are there for the next one.
+    /// Waits until the copies of the tasks that have ended are there for the next one.
     pub(crate) async fn copies_collected(&self) {
-        let _ = timeout(COLLECTED_WITHIN, self.collecting.lock()).await;
+        let _ = timeout(COLLECTED_WITHIN, self.uncollected.write()).await;
     }
 
     /// Another node has become the home of a task's job. Stored, so that a later daemon does not

@@ -3,11 +3,14 @@
 //! Each batch is a job that users do not see. Other code handles it like any job; here its effects
 //! are changed into those of its array. The next batches are as large as the last one was fast.
 
+mod sizes;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use self::sizes::{Pace, Sizes};
 use super::{Effect, Entry, Jobs};
 use crate::core::jobs::{Blocked, JobRecord, JobState, Rejection};
-use crate::model::array::{BATCH_MAX, BATCH_TIME, Batch, LONG_BATCH_MIN};
+use crate::model::array::{BATCH_MAX, Batch};
 use crate::model::control::Message;
 use crate::model::id::JobId;
 use crate::model::outbox::Outbox;
@@ -18,17 +21,6 @@ use crate::model::time::{Duration, Instant, WallTime};
 
 /// Most batches of one array at the same time. They all have to fit into its record.
 const BATCHES_MAX: usize = 256;
-
-/// Batches of one array that wait for GPUs, at least. More do if many are running.
-const WAITING_MIN: usize = 8;
-
-/// The last batches of an array get smaller, but not below this part of the usual size. Each one
-/// needs a lease, a supervisor and the files of the project.
-const LEAST_PART: u32 = 4;
-
-/// That does not leave an array with fewer batches than this. Users of a small one want each end at
-/// once, and hear of it only when its batch has ended.
-const FEWEST_BATCHES: u32 = 32;
 
 /// Ended batches that a home remembers for each job that it may keep, to find the output of their
 /// elements.
@@ -52,8 +44,10 @@ struct OfArray {
     live: BTreeSet<JobId>,
     /// All, by the position of their first element.
     all: BTreeSet<(u32, JobId)>,
-    /// How long an element of the latest batch took.
-    pace: Option<Duration>,
+    /// That of the latest batch.
+    pace: Option<Pace>,
+    /// When this home has heard that each running batch has got its files.
+    prepared: BTreeMap<JobId, Instant>,
 }
 
 impl Batches {
@@ -129,7 +123,7 @@ impl Jobs {
                     out.push(Effect::Store(record));
                     return;
                 };
-                self.on_batch_changed(array, &record, at, more);
+                self.on_batch_changed(array, &record, (now, at), more);
                 out.extend(self.store_array(array));
                 if record.state.is_ended() {
                     // Only this home needs it, to find the output.
@@ -174,32 +168,20 @@ impl Jobs {
             let Some(entry) = self.jobs.get_mut(&array) else { return };
             let (spec, is_cancelled) = (&entry.record.spec, entry.record.cancelled);
             let may_restart = spec.may_restart();
-            // Each element then continues from its own results.
-            let pace = pace.filter(|_| spec.task.as_ref().is_none_or(|it| it.carried.is_none()));
-            let elements = spec.array.as_ref().map_or(0, |array| array.indexes.len());
-            let are_long = elements >= FEWEST_BATCHES * LONG_BATCH_MIN
-                && spec.task.as_ref().is_some_and(|task| task.has_long_batches());
+            let sizes = Sizes::of(spec, pace);
             let at_once = spec.array.as_ref().and_then(|array| array.at_once);
             let most = at_once.map_or(BATCHES_MAX, |at_once| BATCHES_MAX.min(at_once as usize));
             if !entry.may_start()
                 || is_cancelled
                 || spec.service().is_some()
                 || live >= most
-                || waiting >= WAITING_MIN.max(live - waiting)
+                || waiting >= sizes.waiting_max(live - waiting)
             {
                 return;
             }
             let Some(progress) = &mut entry.record.progress else { return };
-            // Enough for all to be busy until the end.
-            let share = progress.open() / (2 * live.max(WAITING_MIN) as u32);
             let room = if may_restart { progress.room_to_retry(taken) } else { BATCH_MAX };
-            let most = match batch_size(pace) {
-                // The pace of a small batch is mostly that of its files. A task returns the rest.
-                size @ 2.. if are_long => (size * LONG_BATCH_MIN / 2).min(BATCH_MAX),
-                size => size,
-            };
-            let least = (most / LEAST_PART).min(elements / FEWEST_BATCHES);
-            let size = share.clamp(least, most).min(room).max(1);
+            let size = sizes.next(progress.open(), live).min(room).max(1);
             let Some(elements) = progress.take(size) else { return };
             let id = progress.next_id(array);
             let Some(mut record) = entry.record.batch(id, elements) else { return };
@@ -241,7 +223,7 @@ impl Jobs {
         &mut self,
         array: JobId,
         record: &JobRecord,
-        at: WallTime,
+        (now, at): (Instant, WallTime),
         out: &mut Outbox<Effect>,
     ) {
         let Some(entry) = self.jobs.get_mut(&array) else { return };
@@ -252,17 +234,25 @@ impl Jobs {
         progress.key = progress.key.max(record.key);
         if let JobState::Running { since, .. } = record.state {
             progress.started.get_or_insert(since);
+            // A later record of the same batch may be the first that a new home sees.
+            let is_new = record.spec.batch.as_ref().is_some_and(|batch| batch.last_from.is_none());
+            if is_new && record.spec.task.as_ref().is_some_and(|task| task.files.is_some()) {
+                of_array.prepared.entry(record.spec.id).or_insert(now);
+            }
         }
         if !record.state.is_ended() || !of_array.live.remove(&record.spec.id) {
             return;
         }
         self.batches.ended.push_back(record.spec.id);
+        let prepared = of_array.prepared.remove(&record.spec.id);
         if let JobState::Ended { outcome: Outcome::Batch { ended }, started, at, .. } =
             &record.state
             && let (Some(started), ran @ 1..) = (started, ended.len() as u32)
         {
-            let time = Duration::from_millis(at.0.saturating_sub(started.0).max(1));
-            of_array.pace = Some(time / ran);
+            let leased = Duration::from_millis(at.0.saturating_sub(started.0).max(1));
+            // The copy of a large project would make each element look long.
+            let time = prepared.map_or(leased, |prepared| now.since(prepared).min(leased));
+            of_array.pace = Some(Pace { elements: ran, time });
         }
         entry.record.settle(record);
         self.finish_array(array, at, out);
@@ -434,6 +424,7 @@ impl Jobs {
             && let Some(of_array) = self.batches.arrays.get_mut(&array)
         {
             of_array.live.remove(&batch);
+            of_array.prepared.remove(&batch);
             of_array.all.remove(&(first, batch));
         }
     }
@@ -464,11 +455,4 @@ impl Jobs {
             out.push(Effect::Forget(batch));
         }
     }
-}
-
-/// How many elements take about as long as a batch may.
-fn batch_size(pace: Option<Duration>) -> u32 {
-    let Some(pace) = pace else { return 1 };
-    let fitting = BATCH_TIME.as_micros() / pace.as_micros().max(1);
-    u32::try_from(fitting).unwrap_or(u32::MAX).clamp(1, BATCH_MAX)
 }

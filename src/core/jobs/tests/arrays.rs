@@ -4,6 +4,7 @@ use super::*;
 use crate::model::array::{Array, ElementEnd, Tries};
 use crate::model::cbor::{decode, encode};
 use crate::model::exit_status::ExitStatus;
+use crate::model::files::{FileHash, JobFiles};
 use crate::model::stream::{LastElement, Offsets};
 
 /// A home with an array of this many elements, and the attempts of the first batches.
@@ -17,13 +18,17 @@ fn restartable_array(
     retries: u32,
     contact_limit: Option<ContactLimit>,
 ) -> (Home, Vec<AttemptId>) {
+    array_of(elements, retries, TaskSpec { contact_limit, ..TaskSpec::default() })
+}
+
+fn array_of(elements: u32, retries: u32, task: TaskSpec) -> (Home, Vec<AttemptId>) {
     let indexes = format!("0-{}", elements - 1).parse().unwrap();
     let array = Some(Array { indexes, at_once: None });
     let mut home = Home { jobs: Jobs::new(node(HOME)), now: Instant::ZERO, at: AT };
     let leadership = Leadership { term: Term(1), controller: node(CONTROLLER) };
     home.handle(Input::Controller(Some(leadership)));
     let start = StartOptions { retries, ..StartOptions::default() };
-    let task = Some(TaskSpec { contact_limit, ..TaskSpec::default() }.into());
+    let task = Some(task.into());
     let spec = JobSpec { array, start, task, detached: true, origin: Some(node(HOME)), ..spec() };
     let asked = requests(&home.handle(Input::Submit(Box::new(spec), Vec::new())));
     (home, asked)
@@ -88,6 +93,39 @@ fn batches_become_as_large_as_their_elements_are_short() {
     home.end_batch(first[0], &[0], 10);
     home.start_batch(first[1]);
     assert_eq!(sizes(&home).into_iter().max(), Some(100));
+}
+
+/// The sizes of the batches in which an array with a project runs on eight GPUs.
+fn batches_in_project(elements: u32, copy_ms: u64, element_ms: u64) -> Vec<u32> {
+    let files = Some(JobFiles { manifest: FileHash([1; 32]), folder: Default::default() });
+    let (mut home, mut waiting) = array_of(elements, 0, TaskSpec { files, ..TaskSpec::default() });
+    let mut sizes = Vec::new();
+    while !waiting.is_empty() {
+        let running: Vec<_> = waiting.drain(..waiting.len().min(8)).collect();
+        running.iter().for_each(|batch| waiting.extend(requests(&home.start_batch(*batch))));
+        let began = home.now;
+        for batch in running {
+            let count = home.elements(batch).1;
+            let took = element_ms * u64::from(count);
+            home.now = home.now.max(began + Duration::from_millis(took));
+            let ended = home.end_batch(batch, &vec![0; count as usize], copy_ms + took);
+            waiting.extend(requests(&ended));
+            sizes.push(count);
+        }
+    }
+    assert_eq!(home.progress().succeeded, elements);
+    sizes
+}
+
+#[test]
+fn short_elements_share_batches_however_long_the_copy_of_their_project_takes() {
+    for copy_ms in [50, 3_000] {
+        let sizes = batches_in_project(3_000, copy_ms, 2);
+        assert!(sizes.len() <= 26, "{sizes:?}");
+        let sizes = batches_in_project(500, copy_ms, 2);
+        assert!(sizes.len() <= 50, "{sizes:?}");
+    }
+    assert_eq!(batches_in_project(1_100, 50, 2_000), [1; 1_100]);
 }
 
 #[test]
