@@ -1,5 +1,6 @@
-"""Measures the way of a result to the next step, an array, edits, and an idle node."""
+"""Measures the way of a result to the next step, an array, `cancel`, edits, and an idle node."""
 
+import os
 import shutil
 import statistics
 import subprocess
@@ -13,6 +14,7 @@ from mesh import LAPTOP, Mesh
 
 ROUNDS = 3
 ELEMENTS = 3000
+CANCELLED = 2000
 WRITE = "mkdir -p work; head -c 1000000000 /dev/urandom >work/big; sync work/big; date +%s.%N"
 MANY_FILES = "for d in $(seq 1000); do mkdir $d; (cd $d; seq 1000 | xargs touch); done"
 # Prints how long ago the time in each new version of a file was taken.
@@ -47,6 +49,8 @@ def step(mesh):
     gpuvine(mesh, folder, "wait", first, second)
     ended, began = (float(gpuvine(mesh, "/", "logs", "--stdout", it)) for it in (first, second))
     copied = timed(mesh.start(["cp", "work/big", "copy"], folder).output)
+    # Otherwise the disk would write only some of the copies.
+    os.sync()
     shutil.rmtree(folder)
     return began - ended, copied
 
@@ -58,6 +62,23 @@ def array(mesh):
     elements = timed(lambda: gpuvine(mesh, folder, "wait", "-q", gpuvine(mesh, folder, *submit)))
     bare = f"seq {ELEMENTS} | xargs -P8 -n1 true"
     return elements, timed(lambda: subprocess.run(bare, shell=True, check=True))
+
+
+def cancel(mesh):
+    """`cancel` of held jobs by their ids; `jobs`, which only lists them."""
+    submit = mesh.command("laptop", "submit", "-q", "--hold", "--no-upload")
+    each = ["sh", "-c", f'seq {CANCELLED} | xargs -P8 -n1 "$@" -- true', "sh", *submit]
+    ids = mesh.start(each).output().split()
+    listed = timed(lambda: gpuvine(mesh, "/", "jobs"))
+    return timed(lambda: gpuvine(mesh, "/", "cancel", *ids)), listed
+
+
+def written(mesh):
+    """Flushes all files, and returns the MiB that the disk of the mesh has written since the boot."""
+    os.sync()
+    device = mesh.root.stat().st_dev
+    counts = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+    return int(counts.read_text().split()[6]) / 2048 if counts.exists() else float("nan")
 
 
 def idle(mesh):
@@ -97,17 +118,19 @@ def edits(mesh):
 
 
 def main(names):
-    with Mesh.temporary(prints_logs=False) as mesh:
+    with Mesh.temporary(os.environ.get("TMPDIR", "/var/tmp"), prints_logs=False) as mesh:
         mesh.add("alpha", "--gpus", "sim:8xA100-80G")
         mesh.add("laptop", *LAPTOP)
         if "idle" in names:
             idle(mesh)
         if "edits" in names:
             edits(mesh)
-        for work in [it for it in (array, step) if it.__name__ in names]:
+        for work in [it for it in (array, step, cancel) if it.__name__ in names]:
+            before = written(mesh)
             own, baseline = zip(*(work(mesh) for _ in range(ROUNDS)))
             rounds = ", ".join(f"{it:.2f}" for it in own)
             print(f"{work.__name__}: {rounds} s; baseline {statistics.median(baseline):.2f} s")
+            print(f"  written in each round: {(written(mesh) - before) / ROUNDS:.0f} MiB")
 
 
-main(sys.argv[1:] or ["array", "step"])
+main(sys.argv[1:] or ["array", "step", "cancel"])

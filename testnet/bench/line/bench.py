@@ -20,6 +20,7 @@ import time
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+PARENT = os.environ.get("TMPDIR", "/var/tmp")
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
 
 
@@ -40,7 +41,7 @@ class TwoHosts(contextlib.ExitStack):
     def connect(self, line):
         self.root = Path(
             self.enter_context(
-                tempfile.TemporaryDirectory(dir="/var/tmp", ignore_cleanup_errors=True)
+                tempfile.TemporaryDirectory(dir=PARENT, ignore_cleanup_errors=True)
             )
         )
         self.root.chmod(0o755)
@@ -138,10 +139,10 @@ class TwoHosts(contextlib.ExitStack):
 
 def create(folder, scale):
     """Files that no earlier round has sent."""
-    shutil.copytree(HERE.parents[1] / "src", folder / "tree")
+    shutil.copytree(HERE.parents[2] / "src", folder / "tree")
     for file in (folder / "tree").rglob("*.rs"):
         file.write_text(f"{file.read_text()}// {folder.name}\n")
-    words = (HERE.parents[1] / "docs/slurm.md").read_text().split()
+    words = (HERE.parents[2] / "docs/slurm.md").read_text().split()
     phrases = [" ".join(words[at : at + 4]) for at in range(len(words))]
     texts = (" ".join(random.choices(phrases, k=5)) for _ in range(100_000))
     rows = ({"id": number, "score": random.random(), "text": it} for number, it in enumerate(texts))

@@ -53,6 +53,9 @@ pub(super) struct Arguments {
     /// For `data`: the bytes of each.
     #[arg(long, default_value_t = 4_000, value_name = "N")]
     file_bytes: usize,
+    /// For `project` and `result`: the size in GiB. A project has 20,000 files for each.
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    gib: usize,
     /// For `queue` and `failover`: the number of jobs that wait.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     jobs: usize,
@@ -157,9 +160,9 @@ pub(super) async fn measure(
             Work::Short => bench.short().await?,
             Work::Unchanged => bench.unchanged().await?,
             Work::Array => bench.array().await?,
-            Work::Project => transfers::project(&bench).await?,
+            Work::Project => transfers::project(&bench, arguments.gib).await?,
             Work::Data => transfers::data(&bench, *files, arguments.file_bytes).await?,
-            Work::Result => transfers::result(&bench).await?,
+            Work::Result => transfers::result(&bench, arguments.gib).await?,
             Work::Busy => transfers::busy(&bench).await?,
             _ => transfers::spread(&bench).await?,
         });

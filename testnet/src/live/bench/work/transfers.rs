@@ -17,46 +17,80 @@ const RSYNC: &str = r#"rsync -a --delete -e "$SSH" ./ "127.0.0.1:$PWD.copy/""#;
 const WORK_SECS: u32 = 10;
 const JOBS: u32 = 10;
 
-/// Times two commands. Each begins with an idle disk, and they take turns in being the first.
-async fn both(round: u64, commands: [Command; 2], times: &mut [Vec<f64>; 2]) -> Result<()> {
-    let mut both: Vec<_> = commands.into_iter().zip(times).collect();
-    both.rotate_left(round as usize % 2);
-    for (command, times) in both {
-        tokio::task::spawn_blocking(rustix::fs::sync).await?;
-        times.push(time(command).await?);
-    }
-    Ok(())
+/// The rounds of one transfer: those of gpuvine, and those of the baseline.
+#[derive(Default)]
+struct Rounds {
+    times: [Vec<f64>; 2],
+    /// The MiB that the disk has written in all of them.
+    written: [f64; 2],
+    /// The most KiB of memory that `gpuvine run` has had.
+    most_kib: f64,
 }
 
-pub(super) async fn project(bench: &Bench<'_>) -> Result<Vec<Figure>> {
-    let mut times = Default::default();
-    for round in 0..bench.rounds {
-        let project = bench.create(&format!("project-{round}"), 20_000, (1 << 30) / 20_000).await?;
-        let run = bench.run(&project, &["--upload-max=1TB", "--", "true"]);
-        both(round, [run, bench.shell(&project, RSYNC)], &mut times).await?;
+impl Rounds {
+    /// Times two commands. Each begins with an idle disk, and they take turns in being the first.
+    async fn add(&mut self, bench: &Bench<'_>, run: &Command, baseline: Command) -> Result<()> {
+        let (root, peak) = (bench.mesh.root(), bench.mesh.root().join("peak"));
+        let mut both = [(0, with_peak(run, &peak)), (1, baseline)];
+        both.rotate_left(self.times[0].len() % 2);
+        for (side, command) in both {
+            let before = written_mib(root).await;
+            self.times[side].push(time(command).await?);
+            self.written[side] += written_mib(root).await.zip(before).map_or(0.0, |it| it.0 - it.1);
+        }
+        self.most_kib = self.most_kib.max(std::fs::read_to_string(peak)?.trim().parse()?);
+        Ok(())
     }
-    compared("a new project", "rsync", times)
+
+    fn figures(self, bench: &Bench<'_>, what: &str, other: &str) -> Result<Vec<Figure>> {
+        let mut figures = compared(what, other, self.times)?;
+        let mut add =
+            |name: &str, mib| figures.push(Figure::new(format!("{what}: {name}"), mib, "MiB"));
+        for (who, mib) in ["gpuvine", other].into_iter().zip(self.written).filter(|it| it.1 > 0.0) {
+            add(&format!("written by {who}"), mib / bench.rounds as f64);
+        }
+        add("most memory of gpuvine run", self.most_kib / 1024.0);
+        let daemons = bench.mesh.nodes.iter().map(|node| most_kib(node.pid()));
+        let daemons = daemons.collect::<Result<Vec<_>>>()?.into_iter().fold(0.0, f64::max);
+        add("most memory of a daemon", daemons / 1024.0);
+        Ok(figures)
+    }
+}
+
+/// Flushes all files, and returns what the disk of a folder has written since the boot. `None` if
+/// its file system has no single disk, as btrfs and tmpfs.
+async fn written_mib(folder: &Path) -> Option<f64> {
+    tokio::task::spawn_blocking(rustix::fs::sync).await.ok()?;
+    let device = rustix::fs::stat(folder).ok()?.st_dev;
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let counts = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    let sectors: f64 = counts.split_whitespace().nth(6)?.parse().ok()?;
+    Some(sectors / 2048.0)
+}
+
+pub(super) async fn project(bench: &Bench<'_>, gib: usize) -> Result<Vec<Figure>> {
+    let mut rounds = Rounds::default();
+    for round in 0..bench.rounds {
+        let name = format!("project-{round}");
+        let project = bench.create(&name, gib * 20_000, (1 << 30) / 20_000).await?;
+        let run = bench.run(&project, &["--upload-max=1TB", "--", "true"]);
+        rounds.add(bench, &run, bench.shell(&project, RSYNC)).await?;
+    }
+    rounds.figures(bench, "a new project", "rsync")
 }
 
 pub(super) async fn data(bench: &Bench<'_>, files: usize, size: usize) -> Result<Vec<Figure>> {
-    let (mut first, mut second) = (Default::default(), Default::default());
-    let mut most_mib = 0.0_f64;
+    let (mut first, mut second) = (Rounds::default(), Rounds::default());
     for round in 0..bench.rounds {
         let name = format!("set-{round}");
         let set = bench.create(&name, files, size).await?;
-        for times in [&mut first, &mut second] {
-            let run = bench.run(bench.mesh.root(), &["--no-upload", "--data", &name, "--", "true"]);
-            let peak = bench.mesh.root().join("peak");
-            both(round, [with_peak(&run, &peak), bench.shell(&set, RSYNC)], times).await?;
-            most_mib = most_mib.max(std::fs::read_to_string(peak)?.trim().parse::<f64>()? / 1024.0);
+        let run = bench.run(bench.mesh.root(), &["--no-upload", "--data", &name, "--", "true"]);
+        for rounds in [&mut first, &mut second] {
+            rounds.add(bench, &run, bench.shell(&set, RSYNC)).await?;
         }
     }
-    let daemons = bench.mesh.nodes.iter().map(|node| most_kib(node.pid()));
-    let daemons = daemons.collect::<Result<Vec<_>>>()?.into_iter().fold(0.0, f64::max);
-    let mut figures = compared(&format!("data with {files} files"), "rsync", first)?;
-    figures.extend(compared("the same again", "rsync", second)?);
-    figures.push(Figure::new("most memory of gpuvine run", most_mib, "MiB"));
-    figures.push(Figure::new("most memory of a daemon", daemons / 1024.0, "MiB"));
+    let mut figures = first.figures(bench, &format!("data with {files} files"), "rsync")?;
+    figures.extend(compared("the same again", "rsync", second.times)?);
     Ok(figures)
 }
 
@@ -77,19 +111,19 @@ fn most_kib(pid: Option<u32>) -> Result<f64> {
     Ok(value.with_context(|| format!("{path} has no VmHWM"))?.parse()?)
 }
 
-pub(super) async fn result(bench: &Bench<'_>) -> Result<Vec<Figure>> {
-    let mut times = Default::default();
+pub(super) async fn result(bench: &Bench<'_>, gib: usize) -> Result<Vec<Figure>> {
+    let mut rounds = Rounds::default();
     for round in 0..bench.rounds {
         let project = bench.create(&format!("project-{round}"), 1, 1).await?;
-        let make = "head -c 1G /dev/urandom";
+        let make = format!("head -c {gib}G /dev/urandom");
         let run = bench.run(&project, &["--out=new", "--", "sh", "-c", &format!("{make} > new")]);
         let by_hand = format!(
             r#"$SSH 127.0.0.1 "{make} > $PWD.new"
             rsync -e "$SSH" "127.0.0.1:$PWD.new" ../copy-{round}"#
         );
-        both(round, [run, bench.shell(&project, &by_hand)], &mut times).await?;
+        rounds.add(bench, &run, bench.shell(&project, &by_hand)).await?;
     }
-    compared("a result of 1 GiB", "ssh and rsync", times)
+    rounds.figures(bench, &format!("a result of {gib} GiB"), "ssh and rsync")
 }
 
 /// The jobs are attached, so the node gets their data only when it needs it.
