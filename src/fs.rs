@@ -6,3 +6,4 @@ pub(crate) mod logs;
 pub(crate) mod permits;
 pub(crate) mod space;
 pub(crate) mod stamp;
+pub(crate) mod writeback;

@@ -443,11 +443,13 @@ fn nothing_is_left_to_be_done() {
 }
 
 /// The files that may contain unsafe code, and why.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 11] = [
     // Limits of a child are set between `fork` and `exec`.
     "src/slurm/limits.rs",
     // No crate has a safe function for the leases of `fcntl`.
     "src/content/whole/lease.rs",
+    // Nor for `sync_file_range`.
+    "src/fs/writeback.rs",
     // CUDA and NCCL are loaded at run time, and only a few of their functions are needed.
     "src/gpu/cuda.rs",
     // `nvml-wrapper` has no safe function for these calls.

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use super::exit::{Exit, Failure};
 use super::output::Printer;
-use crate::api::client::{Client, ClientError, keep_one_of_each};
+use crate::api::client::{CANCELLED_MAX, Cancellation, Client, ClientError, keep_one_of_each};
 use crate::api::{Code, JobReason, JobStatus, JobView, messages};
 use crate::client::progress::{Notice, Progress as _};
 use crate::client::user;
+use crate::model::id::JobId;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  gpuvine cancel 3f9k\n  gpuvine cancel --all")]
@@ -29,19 +30,15 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, client: &Client, printer: &Printer) -> Result<Exit, Failure> {
-    let request = async |job: &str| {
-        let what = || format!("waiting for the nodes that store job {job}");
-        Notice::new(printer, false).during(what, cancel(client, job, args.now)).await
-    };
     if !args.all {
-        return change(&args.jobs, printer, request).await;
+        return report(cancel_each(client, &args.jobs, args.now, printer).await, printer);
     }
     let (jobs, missing) = own_jobs(client, printer).await?;
     if jobs.is_empty() {
         printer.value(&jobs, |_| "found no waiting or running job of yours".into())?;
     } else if args.yes || confirm(&jobs, printer)? {
         let ids: Vec<String> = jobs.into_iter().map(|job| job.id).collect();
-        change(&ids, printer, request).await?;
+        report(cancel_each(client, &ids, args.now, printer).await, printer)?;
     } else {
         printer.message("no job was cancelled");
         return Ok(Exit::Failed);
@@ -90,6 +87,50 @@ fn confirm(jobs: &[JobView], printer: &Printer) -> Result<bool, Failure> {
     Ok(printer.confirm(&format!("cancel {what}?"))?)
 }
 
+/// Cancels jobs in their order, with as few requests as possible.
+async fn cancel_each(
+    client: &Client,
+    jobs: &[String],
+    now: bool,
+    printer: &Printer,
+) -> Vec<Result<JobView, ClientError>> {
+    let mut results = Vec::new();
+    while let Some(rest @ [first, ..]) = jobs.get(results.len()..) {
+        let what = || format!("waiting for the nodes that store job {first}");
+        results.extend(
+            Notice::new(printer, false).during(what, cancel_first(client, rest, now)).await,
+        );
+    }
+    results
+}
+
+/// Cancels the first of these jobs, and as many of the next ones as the same request can.
+async fn cancel_first(
+    client: &Client,
+    jobs: &[String],
+    now: bool,
+) -> Vec<Result<JobView, ClientError>> {
+    // A name or the start of an id may mean a job of another node.
+    let ids = jobs.iter().take(CANCELLED_MAX).take_while(|job| job.parse::<JobId>().is_ok());
+    let ids: Vec<String> = ids.cloned().collect();
+    // An earlier daemon does not know this request.
+    let answers = match ids.len() {
+        0 | 1 => Vec::new(),
+        _ => client.cancel_many(ids, now).await.unwrap_or_default(),
+    };
+    let mut results = Vec::new();
+    let count = answers.len().max(1);
+    let mut answers = answers.into_iter();
+    for job in jobs.iter().take(count) {
+        results.push(match answers.next() {
+            Some(Cancellation::Job(view)) if view.state != JobStatus::Lost => Ok(view),
+            Some(Cancellation::Error(error)) if !error.is(Code::NoSuchJob) => Err(error.into()),
+            _ => cancel(client, job, now).await,
+        });
+    }
+    results
+}
+
 /// Cancels a job at its home, or else ends its tasks where the user may.
 pub(super) async fn cancel(client: &Client, job: &str, now: bool) -> Result<JobView, ClientError> {
     match client.at_home(job, async |home, job| home.cancel(job, now).await).await {
@@ -111,10 +152,19 @@ pub(super) async fn change(
     printer: &Printer,
     request: impl AsyncFn(&str) -> Result<JobView, ClientError>,
 ) -> Result<Exit, Failure> {
-    let (mut views, mut failed) = (Vec::new(), None);
+    let mut results = Vec::new();
     // Continue after an error: the other jobs must still be changed.
     for job in jobs {
-        match request(job).await {
+        results.push(request(job).await);
+    }
+    report(results, printer)
+}
+
+/// Prints the states of changed jobs, and why others were not changed.
+fn report(results: Vec<Result<JobView, ClientError>>, printer: &Printer) -> Result<Exit, Failure> {
+    let (mut views, mut failed) = (Vec::new(), None);
+    for result in results {
+        match result {
             Ok(view) => views.push(view),
             Err(error) => {
                 let failure = Failure::from(error);

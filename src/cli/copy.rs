@@ -19,9 +19,10 @@ use crate::client::progress::Notice;
 use crate::client::progress::size;
 use crate::client::task_files::{TaskFiles, files_of, not_copied, received};
 use crate::clock;
-use crate::content::{Destination, Selection, Source, literal};
+use crate::content::{Destination, Selection, Source};
 use crate::fs::lane::Lane;
 use crate::model::results::Wanted;
+use crate::model::results::literal;
 use crate::model::text::{escape_glob, printable};
 
 #[derive(Debug, clap::Args)]

@@ -166,7 +166,11 @@ pub(super) async fn run(
     job.options.detach |= attaches;
     let hint = job.is_for_slurm.then(|| rejection_hint(&job.options));
     let sender = Sender { client, progress: printer, quiet };
-    let draft = sender.draft(job).await?;
+    // A rerun holds a lock until its job is accepted, and a terminal takes keys before the start.
+    let is_rerun = job.submission.as_ref().is_some_and(|it| it.repeats.is_some());
+    let again = (!is_rerun && !job.options.tty).then(|| Box::new(job.clone()));
+    let mut draft = sender.draft(job).await?;
+    draft.is_repeatable = again.is_some();
     if view.explain {
         return explain::print(&sender.explain(draft).await?, printer);
     }
@@ -198,7 +202,7 @@ pub(super) async fn run(
     let Followers { files, ports, edits } = followers;
     let attached =
         Attached { files, ports, edits, quiet, has_labels: view.label, rejection_hint: hint };
-    attached.run(ready, globals, client, printer).await
+    attached.run(ready, again, globals, client, printer).await
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::project::data::Data;
-use crate::content::literal;
+use crate::model::results::literal;
 use crate::model::text::escape_glob;
 
 #[derive(Debug, Default)]

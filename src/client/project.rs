@@ -2,7 +2,7 @@
 
 mod cache;
 pub(super) mod data;
-mod direct_data;
+pub(crate) mod direct;
 pub(super) mod editable;
 mod git;
 mod hashes;

@@ -14,6 +14,7 @@ use super::job::{Job, JobOptions};
 use super::links::Links;
 use super::pipeline::{self, OtherJobs, Planner};
 use super::progress::{Notice, Progress, when_ready};
+use super::project::direct::Startup;
 use super::project::upload::Upload;
 use super::project::{self, Project, data, hub, image, packages, revision};
 use super::service_data::{left_data, present_version};
@@ -59,9 +60,11 @@ pub(crate) struct Draft {
     is_named: bool,
     is_fresh: bool,
     submission: Option<Box<Submission>>,
+    /// Whether the caller can submit the job again if a file changes before its start.
+    pub(crate) is_repeatable: bool,
 }
 
-/// A job whose files the daemon has.
+/// A job whose files nodes can get.
 pub(crate) struct Ready {
     pub(crate) submit: Submit,
     /// What the user gets back, unless the job is detached: then its request says that.
@@ -72,6 +75,8 @@ pub(crate) struct Ready {
     pub(crate) held: Vec<std::fs::File>,
     /// To be saved when the job has an id.
     pub(crate) submission: Option<Box<Submission>>,
+    /// Set if this process sends files of which the daemon has no copy yet.
+    pub(crate) startup: Option<Startup>,
 }
 
 impl Sender<'_> {
@@ -148,6 +153,7 @@ impl Sender<'_> {
             packages,
             is_plain,
             submission,
+            is_repeatable: false,
         })
     }
 
@@ -197,9 +203,18 @@ impl Sender<'_> {
                 self.progress.message(&format!("this version starts without earlier data: {told}"));
             }
         }
-        let find = spawn::blocking(move || (find_links(&named, &others), named, others));
-        let found = self.notice().during(|| "looking for links in the data".into(), find).await;
-        let (links, named, others) = found.map_err(std::io::Error::other)?;
+        let has_project = named.project.is_some();
+        let find = move || (find_links(&named, &others), named, others);
+        let what = || "looking for links in the data".into();
+        // A thread would take longer than a job without files needs for this.
+        let (links, named, others) = match has_project {
+            true => self
+                .notice()
+                .during(what, spawn::blocking(find))
+                .await
+                .map_err(std::io::Error::other)?,
+            false => find(),
+        };
         let start = StartFiles::of(named, options, others, &links)?;
         start.warnings(&links).for_each(|warning| self.progress.message(&printable(&warning)));
         Ok(start)
@@ -306,9 +321,11 @@ impl Sender<'_> {
             command: &command,
             start: &start,
             results: None,
-            sends_directly: false,
+            may_lend: false,
+            startup: None,
         };
-        let sent = upload.send_all(&mut submit).await?;
+        let startup = (draft.is_repeatable && needs_files_once(&submit)).then(Startup::default);
+        let sent = Upload { startup: startup.as_ref(), ..upload }.send_all(&mut submit).await?;
         self.note_code(submission.as_deref_mut(), &sent, &command);
         if let Some((results, earlier)) = results.as_mut().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);
@@ -357,7 +374,14 @@ impl Sender<'_> {
         if !self.quiet {
             self.progress.save_notes();
         }
-        Ok(Ready { submit, results, repository, held, submission })
+        Ok(Ready {
+            submit,
+            results,
+            repository,
+            held,
+            submission,
+            startup: startup.filter(Startup::is_used),
+        })
     }
 
     /// Submits a detached job. It is an error if its home rejects it at once.
@@ -402,6 +426,13 @@ impl Sender<'_> {
         }
         Ok(job)
     }
+}
+
+/// Whether a job may start at once, and only once on one node.
+fn needs_files_once(submit: &Submit) -> bool {
+    let waits = submit.held || submit.begin.is_some() || !submit.after.is_empty();
+    let may_restart = submit.retries.is_some() || submit.contact_limit.is_some();
+    !submit.detached && submit.nodes.is_none_or(|nodes| nodes == 1) && !waits && !may_restart
 }
 
 /// Names the results in a submission. Returns them unless the daemon will get them.

@@ -46,11 +46,7 @@ impl Checksums {
     /// Takes the hashes of all that an ended task has written.
     pub(crate) fn seal(folder: WorkFolder) -> io::Result<()> {
         let checksums = Self::of(&folder);
-        let source = Source {
-            owner: folder.owner.map(|(user, _)| user),
-            unchanged: folder.copies.map(|copies| (copies, Vec::new())),
-            ..Source::new(folder.top)
-        };
+        let source = Source::changes_in(folder);
         let everything = Selection::everything();
         let mut found = source.find(&everything).map_err(io::Error::other)?;
         if found.bytes > 0 && found.bytes <= SEALED_MAX {

@@ -16,7 +16,6 @@ use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
-pub(super) use self::read::WhileWanted;
 pub(crate) use self::read::is_unfinished;
 use super::private_folders::PrivateFolders;
 use super::selection::{Selection, bad_name};
@@ -27,7 +26,7 @@ use crate::model::files::{
     ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
 use crate::model::folder::resolve;
-use crate::runtime::{Copies, DEPTH_MAX, GIT, Replaced, modified};
+use crate::runtime::{Copies, DEPTH_MAX, GIT, Replaced, WorkFolder, modified};
 
 /// Most files and folders that are looked at.
 const SEEN_MAX: usize = 1_000_000;
@@ -106,6 +105,15 @@ impl Source {
     /// All files of a folder in which nothing is being written.
     pub(crate) const fn new(top: Top) -> Self {
         Self { top, owner: None, follows: false, unchanged: None, writers: Writers::None }
+    }
+
+    /// What a task has created or changed in its folder.
+    pub(crate) fn changes_in(folder: WorkFolder) -> Self {
+        Self {
+            owner: folder.owner.map(|(user, _)| user),
+            unchanged: folder.copies.map(|copies| (copies, Vec::new())),
+            ..Self::new(folder.top)
+        }
     }
 
     /// Finds the files that are meant. Blocks.

@@ -14,6 +14,7 @@ use rustix::fs::{AtFlags, CWD, statat, utimensat};
 use tokio::sync::oneshot;
 
 use super::carried::without_orphans;
+use super::hash_start;
 use super::inherit::Inherited;
 use super::map_parallel;
 use super::store::{Folders, Store};
@@ -257,9 +258,8 @@ impl Folders {
             (Kind::File { size, .. }, Some(copied)) if !is_taken(copied) => {
                 let mut options = File::options();
                 let new = options.write(true).create_new(true).mode(copied.1).open(&at)?;
-                let direct = || owner.inherited.open(copied.0);
-                let is_whole = match direct().zip(direct()) {
-                    Some(opened) => copy_result(opened, &new)? == (copied.0, *size),
+                let is_whole = match owner.inherited.open(copied.0) {
+                    Some(result) => copy_result(&result, &new)? == (copied.0, *size),
                     None => self.copy_content((copied.0, *size), &new, buffer)?,
                 };
                 if !is_whole {
@@ -313,12 +313,12 @@ impl Folders {
     }
 }
 
-/// Copies a large file of an ended task, which was opened twice. Returns its hash and size. The
-/// kernel copies or clones it while another thread takes the hash.
-fn copy_result((mut copied, hashed): (File, File), mut to: &File) -> io::Result<(FileHash, u64)> {
+/// Copies a large file of an ended task, and returns its hash and size. The kernel copies or clones
+/// it while other threads take the hash.
+fn copy_result(mut from: &File, mut to: &File) -> io::Result<(FileHash, u64)> {
     std::thread::scope(|scope| {
-        let hashing = scope.spawn(|| super::hash_file(hashed));
-        let size = io::copy(&mut copied, &mut to)?;
+        let hashing = scope.spawn(move || hash_start(from, from.metadata()?.len(), |_| true));
+        let size = io::copy(&mut from, &mut to)?;
         let (content, _) = hashing.join().map_err(|_| io::Error::other("cannot read it"))??;
         Ok((content, size))
     })

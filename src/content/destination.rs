@@ -30,9 +30,8 @@ use serde_bytes::ByteBuf;
 use self::aliases::Aliases;
 pub(crate) use self::guard::{Guard, Kept};
 use self::own::Own;
-use super::collect::WhileWanted;
 use super::fetch::{FetchError, manifest, receive_all, tell_end, while_wanted};
-use super::hash_file;
+use super::hash_start;
 use super::incoming::{Incoming, Target};
 use super::private_folders::PrivateFolders;
 use super::selection::Selection;
@@ -242,7 +241,7 @@ impl Destination {
                 is_file
                     && u64::try_from(about.st_size) == Ok(*size)
                     && openat(folder, name, flags, Mode::empty())
-                        .is_ok_and(|file| self.hash(file.into()).is_ok_and(|it| it == *hash))
+                        .is_ok_and(|file| self.hash(&file.into()).is_ok_and(|it| it == *hash))
             }
             Kind::Link(to) => readlinkat(folder, name, Vec::new())
                 .is_ok_and(|found| found.as_bytes() == to.as_slice()),
@@ -251,9 +250,9 @@ impl Destination {
     }
 
     /// The hash of a file, which may be one of a task and have any size.
-    fn hash(&self, file: File) -> io::Result<FileHash> {
+    fn hash(&self, file: &File) -> io::Result<FileHash> {
         let go_on = |_| self.wanted.as_ref().is_none_or(|it| it.strong_count() > 0);
-        Ok(hash_file(WhileWanted { file, read: 0, go_on })?.0)
+        Ok(hash_start(file, file.metadata()?.len(), go_on)?.0)
     }
 
     /// Refuses to replace what `cp` would write into: devices, pipes, and files behind links.

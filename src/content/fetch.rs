@@ -63,12 +63,14 @@ pub(crate) enum FetchError {
 #[derive(Debug)]
 pub(crate) struct Fetch {
     store: Store,
-    hash: FileHash,
+    pub(crate) hash: FileHash,
     manifest: Option<(Arc<[u8]>, Arc<Manifest>)>,
     incoming: Option<Incoming<Folders>>,
     /// Bytes that have not arrived yet.
     left: watch::Sender<u64>,
     is_durable: bool,
+    /// Whether somebody will wait until the files are on the disk.
+    pub(crate) awaits_flush: bool,
     /// Whether to ask only for the changed parts of large files. That tells the other end about
     /// their earlier versions, so it must be their sender. On one machine it saves no time.
     pub(crate) wants_changes: bool,
@@ -86,6 +88,7 @@ impl Fetch {
             incoming: None,
             left,
             is_durable: false,
+            awaits_flush: false,
             wants_changes: false,
             room: |_, missing| missing,
         }
@@ -95,6 +98,7 @@ impl Fetch {
     /// power.
     pub(crate) fn durable(mut self) -> Self {
         self.is_durable = true;
+        self.awaits_flush = true;
         self
     }
 
@@ -153,7 +157,8 @@ impl Fetch {
                 Ok(incoming)
             };
             let _stays = self.store.removing.read().await;
-            let incoming = self.store.disk.run(prepare).await?;
+            let mut incoming = self.store.disk.run(prepare).await?;
+            incoming.awaits_flush = self.awaits_flush;
             self.store.keep_contents(&incoming.manifest);
             self.incoming = Some(incoming);
         }

@@ -5,8 +5,12 @@ use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::sync::Arc;
 
+use crate::fs::writeback;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::transfer::ToSource;
+
+/// The disk begins to write a content that will be flushed whenever so many bytes have arrived.
+const WRITTEN_BACK: u64 = 8 * 1024 * 1024;
 
 /// Where contents are written. All methods block.
 pub(super) trait Target: Send + 'static {
@@ -47,6 +51,8 @@ pub(super) struct Incoming<T: Target> {
     current: Option<Partial<T::New>>,
     /// Bytes that have not arrived.
     pub(super) left: u64,
+    /// Whether somebody will wait until the contents are on the disk.
+    pub(super) awaits_flush: bool,
 }
 
 /// A content of which only the beginning has arrived.
@@ -73,7 +79,8 @@ pub(super) enum WriteError {
 impl<T: Target> Incoming<T> {
     pub(super) fn new(mut target: T, manifest: Arc<Manifest>) -> io::Result<Self> {
         let missing = VecDeque::from(target.missing(&manifest)?);
-        let mut incoming = Self { target, manifest, missing, current: None, left: 0 };
+        let mut incoming =
+            Self { target, manifest, missing, current: None, left: 0, awaits_flush: false };
         let sizes = incoming.missing.iter().map(|index| incoming.content(*index).1);
         incoming.left = sizes.fold(0, u64::saturating_add);
         let hasher = blake3::Hasher::new();
@@ -118,6 +125,7 @@ impl<T: Target> Incoming<T> {
             missing: [index].into(),
             current: None,
             left,
+            awaits_flush: false,
         };
         if this.resume(0, &hasher).is_none() {
             let (file, new) = this.target.create(entry)?;
@@ -178,6 +186,9 @@ impl<T: Target> Incoming<T> {
             }
             current.hasher.update(part);
             current.written += part.len() as u64;
+            if self.awaits_flush && current.written % WRITTEN_BACK < part.len() as u64 {
+                writeback::begin(&current.file);
+            }
             self.left -= part.len() as u64;
             bytes = &bytes[part.len()..];
             if current.written < size {

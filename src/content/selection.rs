@@ -7,6 +7,7 @@ use globset::{GlobBuilder, GlobMatcher};
 
 use crate::model::files::{Kind, Manifest, is_in_or_at, split};
 use crate::model::folder::PATTERNS_MAX;
+use crate::model::results::literal;
 use crate::model::text::{printable, printable_bytes};
 
 /// What SQLite adds to the name of a database for the files that belong to it. A database with the
@@ -143,12 +144,6 @@ pub(crate) fn side_files(database: &str) -> String {
 /// The number of names in a path.
 fn depth(path: &[u8]) -> usize {
     path.split(|byte| *byte == b'/').count()
-}
-
-/// The part of a pattern before the first name with a wildcard.
-pub(crate) fn literal(pattern: &str) -> &str {
-    let Some(wildcard) = pattern.find(['*', '?', '[', '{', '\\']) else { return pattern };
-    pattern[..wildcard].rsplit_once('/').map_or("", |(folder, _)| folder)
 }
 
 /// Why a file may not get this name on another machine, if so.

@@ -41,7 +41,7 @@ pub(crate) fn opener(open: impl Fn(&Entry) -> io::Result<File> + Send + Sync + '
 
 impl Opened {
     /// The content without its first bytes.
-    pub(super) fn after(self, skip: u64) -> io::Result<Box<dyn Read + Send>> {
+    pub(crate) fn after(self, skip: u64) -> io::Result<Box<dyn Read + Send>> {
         match self {
             Self::File(file) if skip == 0 => Ok(Box::new(file)),
             Self::File(mut file) => file.seek(SeekFrom::Start(skip)).map(|_| Box::new(file) as _),
@@ -161,7 +161,7 @@ impl Serve {
         self.send_counting(contents, ends, &AtomicU64::new(0)).await
     }
 
-    /// The same, and sets `count` to the bytes that were sent so far.
+    /// The same, and adds the bytes to `count` while they are sent.
     pub(crate) async fn send_counting(
         &self,
         Contents { entries, bytes, skip, known }: Contents,
@@ -185,7 +185,7 @@ impl Serve {
             }
             let empty = writer.take_buffer();
             writer.put_data(None, sent, full);
-            count.store(sent, Ordering::Relaxed);
+            count.fetch_add(bytes - outgoing.left - sent, Ordering::Relaxed);
             sent = bytes - outgoing.left;
             // While these are sent, the next ones are read.
             ((), (outgoing, full, filled)) =

@@ -24,6 +24,7 @@ mod stages;
 pub(super) mod starting;
 pub(super) mod team;
 mod transfer;
+pub(super) mod writeback;
 
 use std::sync::Arc;
 

@@ -142,7 +142,7 @@ impl Files {
             early: EarlyData::default(),
             inputs: Arc::default(),
             lack: watch::Sender::default(),
-            lenders: DirectSenders::default(),
+            lenders: DirectSenders::new(),
             folders: FolderLanes {
                 files: Lane::new(FOLDER_THREADS),
                 collecting: Lane::new(FOLDER_THREADS),
@@ -256,7 +256,7 @@ impl Files {
         loop {
             match store.manifest(hash).await {
                 Ok(Some(bytes)) => return store.decode(hash, bytes).await.map_err(failed),
-                Ok(None) if home == self.me && !self.lenders.has(hash) => {
+                Ok(None) if home == self.me && self.lenders.wait_for(hash).await.is_none() => {
                     let why = "its files are not here any more: submit it again";
                     return Err(refuse(why, false));
                 }
@@ -266,6 +266,7 @@ impl Files {
             let mut fetch = Fetch::new(store.clone(), hash);
             if matches!(first, ToSource::DataForTask(..)) {
                 fetch.room = |manifest, missing| missing.saturating_add(packed_bytes(manifest));
+                fetch.awaits_flush = true;
             }
             let tell = tell_progress(fetch.left(), home_name, starting);
             tokio::select! {
@@ -289,13 +290,15 @@ impl Files {
         first: &ToSource,
         home: NodeId,
     ) -> Result<(), FetchError> {
-        if let ToSource::DataForTask(task, data) = *first {
-            if let Some(lender) = self.lenders.find(data).filter(|_| home == self.me) {
-                return fetch.run(&mut lender.take().await?).await;
-            }
-            if self.fetch_from_peers(fetch, (task, data), home).await {
-                return Ok(());
-            }
+        if let Some(lender) = self.lenders.find(fetch.hash).filter(|_| home == self.me) {
+            let fetched = async { fetch.run(&mut lender.take().await?).await }.await;
+            // The user closes the stream as soon as the store has a copy.
+            return self.store.manifest(fetch.hash).await?.map_or(fetched, |_| Ok(()));
+        }
+        if let ToSource::DataForTask(task, data) = *first
+            && self.fetch_from_peers(fetch, (task, data), home).await
+        {
+            return Ok(());
         }
         let left = fetch.left();
         fetch.wants_changes = true;

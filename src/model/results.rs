@@ -25,6 +25,13 @@ pub fn pause_after(tries: u32, taken: Duration) -> Duration {
     GET_AGAIN.wait(tries).max((taken * SHARE).min(PAUSE_MAX))
 }
 
+/// The part of a pattern before the first name with a wildcard.
+#[cfg(feature = "daemon")]
+pub(crate) fn literal(pattern: &str) -> &str {
+    let Some(wildcard) = pattern.find(['*', '?', '[', '{', '\\']) else { return pattern };
+    pattern[..wildcard].rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
 /// Which files of a task a client wants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Wanted {

@@ -185,3 +185,28 @@ async fn a_job_is_cancelled_while_another_node_becomes_its_home() {
     test.ends().await;
     test.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+async fn many_jobs_are_cancelled_in_their_order_also_around_names_and_unknown_ids() {
+    let mesh = mesh(&[("home", "none")]).await;
+    let home = &mesh.nodes[0];
+    let submit = async |options: &[&str]| {
+        let line = [&["submit", "-q", "-G0", "--no-upload"], options, &["--", "true"]].concat();
+        home.output(&line).await.unwrap().trim().to_owned()
+    };
+    // Each job would be rejected if the one after it in this list were cancelled first.
+    let mut ids = vec![submit(&["--hold"]).await];
+    for number in 1..8 {
+        let id = submit(&["--after", &ids[0], "--name", &format!("step-{number}")]).await;
+        ids.insert(0, id);
+    }
+    let mut line: Vec<&str> = ids.iter().map(String::as_str).collect();
+    line[5] = "step-2";
+    line.insert(2, "000000000000");
+    let output = gpuvine(home, &[&["cancel"], &line[..]].concat(), b"").await;
+    let expected: Vec<_> = ids.iter().map(|id| format!("{id} cancelled\n")).collect();
+    assert_eq!(text(&output.stdout), expected.concat());
+    assert!(text(&output.stderr).contains("no job `000000000000`"), "{output:?}");
+    assert_ne!(code(&output), 0);
+    mesh.stop().await.unwrap();
+}

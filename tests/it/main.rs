@@ -27,6 +27,7 @@ mod cuda;
 mod data;
 mod dead_disk;
 mod detached;
+mod direct;
 mod disk;
 mod doctor;
 mod drain;

@@ -2,12 +2,44 @@
 
 use bytes::Bytes;
 use hyper::Method;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{Attached, Client, ClientError, escape, lost};
-use crate::api::JobView;
+use crate::api::{ApiError, JobView};
 use crate::model::change::JobChange;
 
+/// Most jobs that one request cancels. A link to another node takes their messages at once.
+pub(crate) const CANCELLED_MAX: usize = 128;
+
+/// The jobs to cancel.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct JobIds {
+    /// Their ids, at most 128.
+    pub(crate) jobs: Vec<String>,
+}
+
+/// What has become of one of those jobs.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Cancellation {
+    /// The job after its cancellation.
+    Job(JobView),
+    /// The cancellation is not stored.
+    Error(ApiError),
+}
+
 impl Client {
+    /// Cancels jobs of this node in their order. The answer ends before the first other job.
+    pub(crate) async fn cancel_many(
+        &self,
+        jobs: Vec<String>,
+        now: bool,
+    ) -> Result<Vec<Cancellation>, ClientError> {
+        let body = serde_json::to_vec(&JobIds { jobs }).map_err(lost)?;
+        self.exchange(Method::POST, &format!("/v1/cancellations?now={now}"), body.into()).await
+    }
+
     /// Changes the time limit, the priority or the name of a job that has not ended.
     ///
     /// # Errors

@@ -4,22 +4,25 @@ use tokio::time::timeout;
 
 use super::output_files::OutputFiles;
 use super::session::Session;
+use crate::api::Code;
 use crate::api::client::Client;
 use crate::cli::args::Globals;
 use crate::cli::exit::{Exit, Failure};
 use crate::cli::forward::Ports;
 use crate::cli::output::Printer;
 use crate::cli::sync::Following;
+use crate::client::job::Job;
 use crate::client::job::output::OutputOptions;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::project::revision;
 use crate::client::results::Arriving;
 use crate::client::results::unnamed::tell_left_files;
-use crate::client::submit::Ready;
+use crate::client::submit::{Ready, Sender};
 use crate::model::compat::task::TaskOptions;
 use crate::signals::Signals;
 
 /// What a user wants who watches a job.
+#[derive(Clone)]
 pub(super) struct Attached {
     pub(super) files: OutputOptions,
     pub(super) ports: Vec<Ports>,
@@ -30,10 +33,37 @@ pub(super) struct Attached {
 }
 
 impl Attached {
-    /// Submits the job, and follows it to its end.
+    /// Submits the job, and follows it to its end. If one of its files changes on the way to its
+    /// node, `again` is submitted in its place.
     pub(super) async fn run(
         self,
-        Ready { mut submit, results, repository, held, submission }: Ready,
+        ready: Ready,
+        again: Option<Box<Job>>,
+        globals: &Globals,
+        client: &Client,
+        printer: &Printer,
+    ) -> Result<Exit, Failure> {
+        let startup = ready.startup.clone();
+        let exit = self.clone().run_once(ready, globals, client, printer).await;
+        // The daemon refuses the job if the file has changed before the submission.
+        let has_never_run = |it: &Failure| it.error.is(Code::NotSent) || it.error.is(Code::NoFiles);
+        let again = again.filter(|_| exit.as_ref().is_err_and(has_never_run));
+        let Some((job, why)) = again.zip(startup.and_then(|it| it.failure())) else { return exit };
+        printer.message(&format!("{why}; submitting the job again, with the present files"));
+        let sender = Sender { client, progress: printer, quiet: self.quiet };
+        let send = async { sender.send_files(sender.draft(*job).await?).await };
+        // Since the first session, signals do not end this process by themselves.
+        let mut signals = Signals::new()?;
+        let ready = tokio::select! {
+            ready = Box::pin(send) => ready?,
+            signal = signals.next() => return Ok(Exit::after_signal(signal)),
+        };
+        self.run_once(ready, globals, client, printer).await
+    }
+
+    async fn run_once(
+        self,
+        Ready { mut submit, results, repository, held, submission, startup }: Ready,
         globals: &Globals,
         client: &Client,
         printer: &Printer,
@@ -50,6 +80,7 @@ impl Attached {
         session.ranks.lines.has_labels = has_labels;
         session.rejection_hint = rejection_hint;
         session.submission = submission;
+        session.startup = startup;
         let results = results.map(Arriving::new).transpose()?;
         let pipeline = *submit.details.pipeline.clone().unwrap_or_default();
         let results = results.map(|own| Returning { own, pipeline, held: held.into() });

@@ -33,6 +33,10 @@ impl Interrupts {
         self.has_ctrl_c
     }
 
+    pub(super) fn has_any(&self) -> bool {
+        self.count > 0
+    }
+
     /// Only a second Ctrl-C means SIGKILL: a closing terminal sends SIGHUP more than once, and
     /// service managers repeat SIGTERM.
     pub(super) fn on(&mut self, signal: u8, now: Instant) -> Request {

@@ -4,6 +4,7 @@ mod news;
 mod ranks;
 mod reconnect;
 mod results;
+mod startup;
 
 use std::io::{ErrorKind, IsTerminal as _};
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use tokio::sync::watch;
 
 use self::ranks::next_frame;
 use self::results::receive;
-use super::input::{Input, send, stdin};
+use super::input::{Input, send};
 use super::interrupts::{Interrupts, Request};
 use super::output_files::OutputFiles;
 use super::printing::{Printing, Target};
@@ -34,6 +35,7 @@ use crate::client::history::Submission;
 use crate::client::pipeline::arrival::Returning;
 use crate::client::progress::Notice;
 use crate::client::progress::when_ready;
+use crate::client::project::direct::Startup;
 use crate::clock;
 use crate::core::jobs::input::Limits;
 use crate::model::stream::Output;
@@ -75,6 +77,8 @@ pub(in crate::cli) struct Session<'a> {
     pub(super) rejection_hint: Option<String>,
     /// Saved as soon as the id of the job is known.
     pub(super) submission: Option<Box<Submission>>,
+    /// Set if this process sends files directly to the node.
+    pub(super) startup: Option<Startup>,
     has_printed_all: bool,
     interrupts: Interrupts,
     shown_reason: Option<String>,
@@ -129,6 +133,7 @@ impl<'a> Session<'a> {
             incomplete: false,
             rejection_hint: None,
             submission: None,
+            startup: None,
             has_printed_all: false,
             interrupts: Interrupts::default(),
             shown_reason: None,
@@ -169,7 +174,7 @@ impl<'a> Session<'a> {
         };
         let input = match submit.terminal {
             true => Some(UserInput::new(true)?.framed()),
-            false => submit.stdin.then(stdin),
+            false => submit.stdin.then(|| self.stdin()),
         };
         let input = Input::new(INPUT, input);
         let Some(results) = results else { return self.follow(stream, input).await };
@@ -265,6 +270,7 @@ impl<'a> Session<'a> {
                         }
                         (Err(error), _) => return Err(error.into()),
                         (Ok(true), Some(job)) => {
+                            self.check_startup(job)?;
                             self.finish_ranks().await?;
                             self.has_printed_all = true;
                             return Ok(End::Done(self.on_ended(job)));
@@ -403,6 +409,7 @@ impl<'a> Session<'a> {
     }
 
     fn on_job(&mut self, job: JobView) {
+        self.follow_startup(&job);
         if job.state == JobStatus::Running {
             self.running.send_replace(Some(job.clone()));
             self.tell_place(&job);

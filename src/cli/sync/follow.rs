@@ -15,6 +15,7 @@ use crate::client::edits::{Source, Synced, Syncer};
 use crate::client::job::JobOptions;
 
 /// The project of a new job that follows edits.
+#[derive(Clone)]
 pub(in crate::cli) struct Following {
     pub(super) source: Source,
 }

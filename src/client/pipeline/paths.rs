@@ -13,11 +13,12 @@ use crate::client::project::Project;
 use crate::client::project::packages::read;
 use crate::client::results::DATABASES;
 use crate::client::start_files::Wish;
+use crate::content::Selection;
 use crate::content::sqlite::is_database;
-use crate::content::{Selection, literal};
 use crate::model::files::Manifest;
 use crate::model::folder::resolve;
 use crate::model::pipeline::SharedPath;
+use crate::model::results::literal;
 use crate::model::text::{escape_glob, printable};
 
 /// The paths of `--out-shared`. Adds them to `--out`, whose rules they follow on this machine.

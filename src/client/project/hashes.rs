@@ -10,7 +10,7 @@ use super::cache::Cache;
 use super::scan::{Found, Scan, What, unless_gone};
 use crate::client::Error;
 use crate::clock;
-use crate::content::{has_writer, hash, hash_file, map_parallel};
+use crate::content::{has_writer, hash, hash_start, map_parallel};
 use crate::fs::stamp::Stamp;
 use crate::model::files::{Entry, FileHash, Kind, Manifest};
 
@@ -129,7 +129,8 @@ fn content(root: &Path, found: &Found, known: &Known) -> Result<Option<Content>,
     let mut version = stamp.is_settled(clock::wall()).then_some(version);
     let path = root.join(std::ffi::OsStr::from_bytes(&found.path));
     let file = File::open(&path).inspect(|file| _ = version.take_if(|_| has_writer(file)));
-    let read = unless_gone(&path, file.and_then(hash_file))?;
+    let read = file.and_then(|file| hash_start(&file, file.metadata()?.len(), |_| true));
+    let read = unless_gone(&path, read)?;
     Ok(read.map(|(hash, size)| Content { hash, size, version, was_read: true }))
 }
 

@@ -1,34 +1,31 @@
 //! Sends the project of a new job to the daemon, and tells the user what was sent.
 
 mod data;
+mod offer;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use data_encoding::BASE64;
 
-use super::direct_data::send_directly;
+use self::offer::Way;
+use super::direct::Startup;
 use super::{Chosen, LINK_TO, LeftOut, Project, Scan, Sources, is_summary, scan, unread};
-use crate::api::client::{Client, ClientError};
+use crate::api::client::Client;
 use crate::api::{ApiError, Code, SubmitFiles};
 use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::progress::{Progress, size};
 use crate::client::start_files::StartFiles;
-use crate::clock;
-use crate::content::{self, Open, PrivateFolders, Request, Serve, hash, opener, rate_and_rest};
+use crate::content::{Open, PrivateFolders, Serve, hash, opener};
 use crate::fs::lane::Lane;
 use crate::model::files::{Entry, FileHash, Manifest};
 use crate::model::text::printable;
-use crate::model::time::Duration;
 use crate::spawn;
-use crate::wire::stream::{StreamError, split};
 
 /// How often a transfer starts again because a file has changed or the connection was lost.
 pub(in crate::client) const TRIES: usize = 5;
@@ -38,10 +35,6 @@ const LARGEST: usize = 5;
 
 /// How many of the paths that are left out are named.
 const NAMED: usize = 3;
-
-/// When the user first hears how far a transfer is, and the longest time between two such lines.
-const TELL_FIRST: Duration = Duration::from_secs(1);
-const TELL_MAX: Duration = Duration::from_secs(30);
 
 /// How the files get to the daemon.
 #[derive(Clone, Copy)]
@@ -56,8 +49,10 @@ pub(in crate::client) struct Upload<'a> {
     pub(in crate::client) start: &'a StartFiles,
     /// The earlier results that a scan has found.
     pub(in crate::client) results: Option<&'a Chosen>,
-    /// Whether the daemon may do without a copy, see `direct_data.rs`.
-    pub(in crate::client) sends_directly: bool,
+    /// Whether the daemon may do without a copy of large files until the job has ended.
+    pub(in crate::client) may_lend: bool,
+    /// Set if the files may go directly to a node that starts the job at once.
+    pub(in crate::client) startup: Option<&'a Startup>,
 }
 
 /// What a job has of its project.
@@ -71,10 +66,8 @@ pub(in crate::client) struct Sent {
 
 /// How a transfer has ended.
 pub(in crate::client) enum End {
-    /// The daemon has all files; these entries were sent.
-    Done(Vec<u32>),
-    /// Nodes will get the files from this process.
-    Lent,
+    /// Nodes can get all files.
+    Done(Way),
     /// These entries have more bytes than allowed.
     TooMuch(Vec<u32>),
     /// The project has changed, or the connection was lost.
@@ -96,7 +89,7 @@ impl Upload<'_> {
             let mut upload = Upload { results: Some(&results), ..self };
             project.check_start(&left_out)?;
             if found.is_empty() && places.is_empty() && earlier.is_none() {
-                self.tell(project, &Manifest::default(), &[], &left_out);
+                self.tell(project, &Manifest::default(), &Way::Copied(Vec::new()), &left_out);
                 return Ok(Sent::default());
             }
             if self.progress.can_ask() {
@@ -111,8 +104,8 @@ impl Upload<'_> {
             }
             let (hash, manifest, end) = upload.send_files(&project.root, found).await?;
             match end {
-                End::Done(sent) => {
-                    upload.tell(project, &manifest, &sent, &left_out);
+                End::Done(way) => {
+                    upload.tell(project, &manifest, &way, &left_out);
                     warning.inspect(|warning| self.progress.message(warning));
                     let folder = BASE64.encode(project.folder.as_os_str().as_bytes());
                     let files = Some(SubmitFiles { manifest: hash.to_string(), folder });
@@ -123,8 +116,6 @@ impl Upload<'_> {
                     self.max = u64::MAX;
                 }
                 End::Again(error) => why = error,
-                // A project is not offered for that.
-                End::Lent => {}
             }
         }
         Err(why.into())
@@ -155,7 +146,7 @@ impl Upload<'_> {
         let (folder, private) = (root.to_owned(), found.private_folders.clone());
         let (sources, manifest) = self.reading(root, move || Sources::read(folder, found)).await?;
         let open = opener(move |entry| std::fs::File::open(sources.find(&entry.path)));
-        self.send_contents(manifest, &private, open).await
+        self.send_contents(root, manifest, &private, open).await
     }
 
     /// Does work that reads the files in a folder.
@@ -173,6 +164,7 @@ impl Upload<'_> {
     /// Sends what the daemon lacks of the contents of a manifest, once.
     async fn send_contents(
         &self,
+        root: &Path,
         manifest: Manifest,
         private: &PrivateFolders,
         open: Open,
@@ -181,69 +173,8 @@ impl Upload<'_> {
         let bytes: Arc<[u8]> = private.encode(&manifest).into();
         let hash = hash(&bytes);
         let serve = Serve { bytes, manifest: Arc::new(manifest), open, disk: Lane::new(1) };
-        let serve = Arc::new(serve);
-        let end = self.offer(&serve, hash).await?;
-        Ok((hash, Arc::clone(&serve.manifest), end))
-    }
-
-    /// Tells the user from time to time how far a transfer of so many bytes is. Never returns.
-    async fn tell_progress(&self, all: u64, sent: &AtomicU64) -> Infallible {
-        let (start, mut pause) = (clock::now(), TELL_FIRST);
-        loop {
-            clock::sleep_until((!self.quiet).then(|| clock::now() + pause)).await;
-            let sent = sent.load(Ordering::Relaxed);
-            let rest = rate_and_rest(sent, all.saturating_sub(sent), clock::now().since(start));
-            self.progress.message(&format!("sending {}: {} done{rest}", size(all), size(sent)));
-            pause = TELL_MAX.min(pause * 4);
-        }
-    }
-
-    /// Offers the files to the daemon, and sends those that it asks for.
-    async fn offer(&self, serve: &Arc<Serve>, hash: FileHash) -> Result<End, Error> {
-        let offer = async |client: &Client| match self.sends_directly {
-            true => client.lend(hash, serve.manifest.bytes()).await,
-            false => client.files(hash).await,
-        };
-        let stream = self.client.until_answered(offer).await.map_err(explain)?;
-        let mut ends = split(content::stream(stream));
-        let mut sent = Vec::new();
-        let lost = |error: StreamError| End::Again(not_sent(&error.to_string()));
-        loop {
-            let mut notice = Notice::new(self.progress, self.quiet);
-            let what = || "the daemon is checking the files that it has".to_owned();
-            match notice.during(what, serve.next(&mut ends)).await {
-                Ok(Request::Contents(contents)) => {
-                    sent.clone_from(&contents.entries);
-                    let counted = self.counted(&serve.manifest, &sent);
-                    if counted.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
-                        return Ok(End::TooMuch(sent));
-                    }
-                    let (bytes, count) = (contents.bytes, AtomicU64::new(0));
-                    let sent = tokio::select! {
-                        sent = serve.send_counting(contents, &mut ends, &count) => sent,
-                        never = self.tell_progress(bytes, &count) => match never {},
-                    };
-                    match sent {
-                        Ok(Ok(())) => {}
-                        Ok(Err(unreadable)) => {
-                            return Ok(End::Again(changed(&unreadable.to_string())));
-                        }
-                        Err(error) => return Ok(lost(error)),
-                    }
-                }
-                Ok(Request::Changed(index)) => {
-                    let path = serve.manifest.shown(index);
-                    return Ok(End::Again(changed(&format!("`{path}` has changed meanwhile"))));
-                }
-                Ok(Request::Borrowed) => {
-                    send_directly(self.client, hash, serve, ends);
-                    return Ok(End::Lent);
-                }
-                Ok(Request::Done) => return Ok(End::Done(sent)),
-                Ok(Request::Failed(why)) => return Err(Code::NotSent.error(why).into()),
-                Err(error) => return Ok(lost(error)),
-            }
-        }
+        let manifest = Arc::clone(&serve.manifest);
+        Ok((hash, manifest, self.offer(root, serve, hash).await?))
     }
 
     /// Asks whether to send these files, which have so many bytes.
@@ -286,9 +217,9 @@ impl Upload<'_> {
     }
 
     /// Tells the user how many files and bytes were sent, and what not.
-    fn tell(&self, project: &Project, manifest: &Manifest, sent: &[u32], left_out: &[LeftOut]) {
+    fn tell(&self, project: &Project, manifest: &Manifest, way: &Way, left_out: &[LeftOut]) {
         if !self.quiet {
-            let receipt = receipt(manifest, Some(sent), left_out, |path| self.counts(path).into());
+            let receipt = receipt(manifest, way, left_out, |path| self.counts(path).into());
             receipt.inspect(|receipt| receipt.tell("", self.progress));
             self.warn(&project.root, left_out);
         }
@@ -314,10 +245,10 @@ impl Receipt {
 }
 
 /// What was sent, and what was left out. `None` if there was nothing. `files_in` says how many of
-/// the user's files an entry stands for. Without `sent`, they are lent.
+/// the user's files an entry stands for.
 pub(in crate::client) fn receipt(
     manifest: &Manifest,
-    sent: Option<&[u32]>,
+    way: &Way,
     left_out: &[LeftOut],
     files_in: impl Fn(&[u8]) -> usize,
 ) -> Option<Receipt> {
@@ -326,11 +257,13 @@ pub(in crate::client) fn receipt(
         Some((files_in(&entry.path), size)).filter(|(files, _)| *files > 0)
     };
     let all: usize = manifest.entries.iter().filter_map(counted).map(|it| it.0).sum();
-    let is_lent = sent.is_none();
-    let sent = sent
-        .into_iter()
-        .flatten()
-        .filter_map(|index| counted(manifest.entries.get(*index as usize)?));
+    let is_lent = matches!(way, Way::Lent);
+    let (verb, sent) = match way {
+        Way::Copied(new) => ("sent", &new[..]),
+        Way::Direct(new) => ("sending", &new[..]),
+        Way::Lent => ("sending", &[][..]),
+    };
+    let sent = sent.iter().filter_map(|index| counted(manifest.entries.get(*index as usize)?));
     let (sent, bytes) = sent.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     let files = if sent == 1 { "file" } else { "files" };
     let told = match (sent, all - sent) {
@@ -341,8 +274,8 @@ pub(in crate::client) fn receipt(
         (0, 0) => "no files to send".to_owned(),
         (0, 1) => "nothing to send: 1 file is unchanged".to_owned(),
         (0, unchanged) => format!("nothing to send: {unchanged} files are unchanged"),
-        (_, 0) => format!("sent {sent} {files}, {}", size(bytes)),
-        (_, unchanged) => format!("sent {sent} {files}, {} ({unchanged} unchanged)", size(bytes)),
+        (_, 0) => format!("{verb} {sent} {files}, {}", size(bytes)),
+        (_, unchanged) => format!("{verb} {sent} {files}, {} ({unchanged} unchanged)", size(bytes)),
     };
     let (left, is_all) = LeftOut::measure(left_out);
     let paths: BTreeSet<_> = left.iter().map(|(_, it)| &it.path).collect();
@@ -403,16 +336,6 @@ fn largest(files: &[(&[u8], u64)]) -> String {
     named.collect::<Vec<_>>().join(", ")
 }
 
-fn explain(error: ClientError) -> Error {
-    match error {
-        ClientError::Api(error) if error.is(Code::NoSuchPath) => {
-            let told = Code::OldDaemon.error("the daemon is too old to take the files of jobs");
-            told.hint("restart it after an update, or use --no-upload").into()
-        }
-        error => error.into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -427,7 +350,8 @@ mod tests {
         let receipt = |sent: &[u32]| {
             let found = scan(root, &[], None).unwrap();
             let left_out = found.left_out.clone();
-            receipt(&hashed(root, found).unwrap(), Some(sent), &left_out, |_| 1).map(|it| it.text)
+            receipt(&hashed(root, found).unwrap(), &Way::Copied(sent.into()), &left_out, |_| 1)
+                .map(|it| it.text)
         };
         assert_eq!(receipt(&[]), None);
         std::os::unix::fs::symlink("/mnt/x", root.join("x")).unwrap();

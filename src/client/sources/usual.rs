@@ -13,7 +13,8 @@ use crate::client::job::{JobOptions, Merge as _};
 use crate::client::progress::Progress;
 use crate::client::project::Project;
 use crate::config;
-use crate::content::{Selection, literal};
+use crate::content::Selection;
+use crate::model::results::literal;
 use crate::model::text::printable;
 
 const OWN: &str = "gpuvine.toml";

@@ -1,16 +1,17 @@
 //! Reads the files that were found, and serves those that are whole.
 
 use std::fs::File;
-use std::io::{self, Read, Seek as _};
+use std::io::{self, Seek as _};
 use std::sync::Arc;
 
-use rustix::fs::{Stat, fstat};
+use rustix::fs::fstat;
 
 use super::{CollectError, Collected, Source};
+use crate::content::hash;
+use crate::content::hashing::{hash_finished, hash_start};
 use crate::content::serve::Serve;
 use crate::content::sqlite::{Database, database_of, is_database};
 use crate::content::whole::{UNFLUSHED_SECS, Version, Watch, Writers, is_active};
-use crate::content::{hash, hash_file};
 use crate::fs::below::{open_below, open_file_below};
 use crate::fs::lane::Lane;
 use crate::fs::logs::{is_log, is_record};
@@ -143,7 +144,7 @@ impl Source {
                 copy => copy,
             };
             let copy = copy.ok_or_else(|| io::Error::other(BEING_WRITTEN))?;
-            let (hash, size) = hash_start(&copy, &fstat(&copy)?, go_on)?;
+            let (hash, size) = hash_start(&copy, copy.metadata()?.len(), go_on)?;
             let modified = modified(&about);
             return Ok(Taken { hash, size, modified, is_growing: false, kept: Some(copy) });
         }
@@ -157,9 +158,13 @@ impl Source {
                 return Err(io::Error::other(BEING_WRITTEN));
             }
             Version::Copied(copy) => file = copy,
-            Version::Closed | Version::AsItIs | Version::Growing => file.rewind()?,
+            Version::Closed | Version::AsItIs | Version::Growing => {}
         }
-        let (hash, size) = hash_start(&file, &about, go_on)?;
+        let (hash, size) = match self.writers {
+            Writers::None => hash_finished(&file, go_on)?,
+            // The file may grow all the time.
+            _ => hash_start(&file, about.st_size.cast_unsigned(), go_on)?,
+        };
         if may_change && Stamp::from(&fstat(&file)?) != Stamp::from(&about) {
             if is_backup || !is_record(path) {
                 return Err(io::Error::other(BEING_WRITTEN));
@@ -242,35 +247,6 @@ impl Collected {
             growing: self.growing.clone(),
         };
         manifest.check().map(|()| manifest)
-    }
-}
-
-/// The hash and the length of a file as it was: it may grow all the time.
-fn hash_start(
-    file: &File,
-    about: &Stat,
-    go_on: impl FnMut(u64) -> bool,
-) -> io::Result<(FileHash, u64)> {
-    let file = file.take(about.st_size.cast_unsigned());
-    hash_file(WhileWanted { file, read: 0, go_on })
-}
-
-/// Reads a file until nobody waits for it any more.
-pub(in crate::content) struct WhileWanted<F, G> {
-    pub(in crate::content) file: F,
-    pub(in crate::content) read: u64,
-    pub(in crate::content) go_on: G,
-}
-
-impl<F: Read, G: FnMut(u64) -> bool> Read for WhileWanted<F, G> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !(self.go_on)(self.read) {
-            // `Interrupted` would be tried again.
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        let len = self.file.read(buffer)?;
-        self.read += len as u64;
-        Ok(len)
     }
 }
 

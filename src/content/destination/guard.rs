@@ -92,7 +92,7 @@ impl Destination {
         if known.is_empty() {
             return false;
         }
-        let content = hashed.unwrap_or_else(|| self.hash(open()?).ok());
+        let content = hashed.unwrap_or_else(|| self.hash(&open()?).ok());
         self.state.lock().hashed.insert(here.to_vec(), (Stamp::from(found), content));
         content.is_some_and(|content| known.contains(&content))
     }

@@ -1,30 +1,39 @@
-//! Large data that stays in its user's folder. While `gpuvine run` is attached to its job, it sends
-//! such data itself, and this daemon only passes that on.
+//! Large projects and data that stay in their user's folder. While `gpuvine run` is attached to its
+//! job, it sends such files itself, and this daemon only passes them on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
 
+use crate::clock;
 use crate::model::files::FileHash;
 use crate::model::stream::Frame;
-use crate::model::time::Duration;
+use crate::model::time::{Duration, Instant};
 use crate::model::transfer::{ToFetcher, ToSource};
 use crate::wire::stream::{Ends, StreamError};
 
 /// How long a node waits for a stream to the user. It then asks again.
 const FREE_WITHIN: Duration = Duration::from_secs(10);
 
-/// The data that users lend. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DirectSenders(Arc<Mutex<BTreeMap<FileHash, Weak<DirectSender>>>>);
+/// How long users may need to offer their files again after a restart of this daemon.
+const BACK_WITHIN: Duration = Duration::from_secs(3);
 
-/// The streams over which one data set can be got. It lasts while one of them is open.
+/// The files that users lend. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct DirectSenders {
+    all: Arc<Mutex<BTreeMap<FileHash, Weak<DirectSender>>>>,
+    /// Changes whenever a user offers a stream.
+    offers: watch::Sender<()>,
+    started: Instant,
+}
+
+/// The streams over which one manifest can be got. It lasts while one of them is open.
 #[derive(Default)]
-pub(super) struct DirectSender {
+pub(crate) struct DirectSender {
     /// How to ask for each idle stream. The newest one is used first: an older one may be that of a
     /// command that was suspended.
     idle: Mutex<Vec<oneshot::Sender<oneshot::Sender<Ends>>>>,
@@ -38,18 +47,32 @@ impl std::fmt::Debug for DirectSender {
 }
 
 impl DirectSenders {
+    pub(super) fn new() -> Self {
+        Self { all: Arc::default(), offers: watch::Sender::default(), started: clock::now() }
+    }
+
     pub(crate) fn has(&self, data: FileHash) -> bool {
         self.find(data).is_some()
     }
 
     pub(super) fn find(&self, data: FileHash) -> Option<Arc<DirectSender>> {
-        self.0.lock().get(&data)?.upgrade()
+        self.all.lock().get(&data)?.upgrade()
+    }
+
+    /// Like [`Self::find`], but waits for the users of the daemon before this one.
+    pub(crate) async fn wait_for(&self, files: FileHash) -> Option<Arc<DirectSender>> {
+        let mut offers = self.offers.subscribe();
+        tokio::select! {
+            _ = offers.wait_for(|()| self.has(files)) => {}
+            () = clock::sleep_until(Some(self.started + BACK_WITHIN)) => {}
+        }
+        self.find(files)
     }
 
     /// Keeps a stream to a user until a node needs it, or the user is gone.
     pub(crate) async fn keep(&self, data: FileHash, mut ends: Ends) {
         let lender = {
-            let mut all = self.0.lock();
+            let mut all = self.all.lock();
             all.retain(|_, lender| lender.strong_count() > 0);
             all.get(&data).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let lender = Arc::<DirectSender>::default();
@@ -57,6 +80,7 @@ impl DirectSenders {
                 lender
             })
         };
+        self.offers.send_replace(());
         if ends.1.message(&ToSource::Borrowed).await.is_err() {
             return;
         }
@@ -140,7 +164,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_newest_stream_of_a_user_who_is_there_is_used_first() {
-        let (lenders, data) = (DirectSenders::default(), FileHash([1; 32]));
+        let (lenders, data) = (DirectSenders::new(), FileHash([1; 32]));
         let mut users = Vec::new();
         for _ in 0..3 {
             let ((near, far), lenders) = (pipe(), lenders.clone());

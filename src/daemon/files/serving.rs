@@ -67,10 +67,14 @@ impl Files {
             None => None,
         };
         let send = async {
-            match (found, files.and_then(|hash| self.lenders.find(hash))) {
-                (Some(found), _) => self.send(found, ends).await,
-                (None, Some(lender)) => lender.pass_on(ends).await,
-                (None, None) => ends.1.message(&not_here(which)).await.map(|()| false),
+            if let Some(found) = found {
+                self.send(found, ends).await
+            } else if let Some(hash) = files
+                && let Some(lender) = self.lenders.wait_for(hash).await
+            {
+                lender.pass_on(ends).await
+            } else {
+                ends.1.message(&not_here(which)).await.map(|()| false)
             }
         };
         let withdrawn = async {

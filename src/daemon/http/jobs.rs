@@ -1,6 +1,7 @@
 //! Requests about jobs.
 
 pub(super) mod access;
+pub(super) mod cancel;
 pub(super) mod changes;
 pub(super) mod elements;
 pub(super) mod folder;
@@ -24,9 +25,8 @@ use super::submit::accepted::{STORED_WITHIN, accepted};
 use super::submit::draft::{carried, check_results, draft};
 use super::{Api, Parameters, Peer, User, services, stopping};
 use crate::api::{ApiError, Code, JobReason, JobView, SubmitAfter, messages};
-use crate::auth::Deed;
 use crate::core::jobs::{AFTER_MAX, After, Input};
-use crate::core::node::snapshot::{ElementSnapshot, JobSnapshot};
+use crate::core::node::snapshot::JobSnapshot;
 use crate::core::policy::{Action, Realm};
 use crate::daemon::home::attachment::{Attachment, PIECES_MAX, UserInput};
 use crate::daemon::inbox::{CancelOnDrop, Found, Request};
@@ -216,37 +216,6 @@ async fn named(api: &Api, peer: &Peer, name: String) -> Result<Vec<JobId>, ApiEr
     Ok(if unended.is_empty() { latest.into_iter().collect() } else { unended })
 }
 
-/// Cancels a job, or an element of an array.
-pub(super) async fn cancel(
-    State(api): State<Api>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    Path(job): Path<String>,
-    Query(Parameters { now, .. }): Query<Parameters>,
-) -> Result<Json<JobView>, ApiError> {
-    let found = find(&api, &peer, job).await?;
-    if found.job.gang.is_some()
-        && let Some(task) = found.job.element
-    {
-        let message = "a task of a job over several nodes cannot be cancelled alone";
-        let hint = format!("to cancel the job: gpuvine cancel {}", task.array);
-        return Err(Code::NotWhole.error(message).hint(hint));
-    }
-    let change = match found.job.element {
-        Some(ElementSnapshot { array, index, .. }) => Input::CancelElement { array, index, now },
-        None => Input::Cancel { job: found.job.task.job, now },
-    };
-    let changed = change_job(&api, &peer, &found.job, change).await;
-    let job = found.job;
-    if !job.state.is_ended() {
-        let deed = Deed::Cancel { job: views::id(&job), owner: job.owner.clone() };
-        let is_own = move |api: &Api, user: &User| {
-            api.check(user, access(job.task.job, &job.owner, job.realm)).is_ok()
-        };
-        api.record(&peer, deed, is_own).await;
-    }
-    changed.map(|job| Json(views::job(&job)))
-}
-
 /// Holds a waiting job, or the waiting elements of an array.
 pub(super) async fn hold(
     State(api): State<Api>,
@@ -293,9 +262,19 @@ pub(super) async fn change_job(
     job: &JobSnapshot,
     change: Input,
 ) -> Result<JobSnapshot, ApiError> {
-    let id = views::id(job);
     let outlives_restart = matches!(change, Input::Cancel { .. });
     api.inbox.job(change).await;
+    stored_change(api, peer, job, outlives_restart).await
+}
+
+/// The second half of [`change_job`], once the core has been told.
+async fn stored_change(
+    api: &Api,
+    peer: &Peer,
+    job: &JobSnapshot,
+    outlives_restart: bool,
+) -> Result<JobSnapshot, ApiError> {
+    let id = views::id(job);
     if job.detached {
         // An element is a part of its array's record, and has no more news once it has ended.
         let record = job.element.map_or(job.task.job, |element| element.array).to_string();

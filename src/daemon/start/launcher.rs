@@ -9,6 +9,7 @@ use crate::daemon::executor::disk_watch::DiskGuard;
 use crate::daemon::executor::launch::{DIRECTORY_THREADS, Launcher, TaskKeys};
 use crate::daemon::executor::lending::Lender;
 use crate::daemon::executor::local_tasks::Table;
+use crate::daemon::executor::writeback;
 use crate::daemon::files::{Files, report_data};
 use crate::daemon::host::accounts::Accounts;
 use crate::daemon::host::disk;
@@ -83,6 +84,7 @@ pub(super) async fn launcher(
     spawn::task(archive(limits.clone(), &launcher));
     spawn::task(launcher.job_files.clone().keep_room(launcher.files.clone(), limits, wanted));
     spawn::task(launcher.disk_guard.clone().run());
+    spawn::task(writeback::run(launcher.files.clone(), launcher.table.clone()));
     spawn::task(report_data(launcher.files.clone(), inbox.clone()));
     spawn::task(disk::watch(config.paths.dir.clone(), inbox.clone()));
     Ok((Arc::new(launcher), isolation))

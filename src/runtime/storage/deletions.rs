@@ -21,7 +21,8 @@ use crate::clock;
 use crate::fs::below::open_below;
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
-use crate::model::files::{MANIFEST_MAX, split};
+use crate::model::files::{MANIFEST_MAX, is_in_or_at, split};
+use crate::model::results::literal;
 
 /// The deleted paths, in the folder of a task or of a shared path. Several tasks may append to it.
 const CONFIRMED: &str = "confirmed-deletions";
@@ -53,6 +54,14 @@ impl Deletions {
             folders.entry(split(&path).0.to_vec()).or_default().present.push(path);
         }
         Some(Self { record: work.path.join(CONFIRMED), top: work.top.folder, folders })
+    }
+
+    /// Stops watching the folders in which these patterns can match nothing.
+    pub(crate) fn limit_to(&mut self, patterns: &[String]) {
+        let literals = || patterns.iter().map(|pattern| literal(pattern).as_bytes());
+        self.folders.retain(|folder, _| {
+            literals().any(|start| is_in_or_at(folder, start) || is_in_or_at(start, folder))
+        });
     }
 
     /// Finds what the command that has just ended has deleted, and records that after a success.

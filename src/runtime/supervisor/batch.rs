@@ -11,6 +11,7 @@ use super::running::Running;
 use super::{Signals, Supervisor};
 use crate::clock;
 use crate::model::array::{BATCH_TIME, Batch, ElementEnd, LONG_BATCH_MIN};
+use crate::model::compat::task::ResultFiles;
 use crate::model::stream::{LastElement, Offsets};
 use crate::model::task::Outcome;
 use crate::model::time::{Duration, Instant};
@@ -51,8 +52,13 @@ impl Supervisor<'_> {
         let until = clock::now() + BATCH_TIME * if is_long { 4 } else { 1 };
         self.elements.until = Some(until).filter(|_| batch.count > 1);
         let mut deletions = self.shared_deletions();
-        if self.start.command.options().results.is_some() {
-            deletions.extend(Deletions::open(".".into()));
+        if let Some(results) = self.start.command.options().results
+            && let Some(mut own) = Deletions::open(".".into())
+        {
+            if let ResultFiles::Named(wanted) = results {
+                own.limit_to(&wanted.patterns);
+            }
+            deletions.push(own);
         }
         for index in batch.iter() {
             if !self.elements.ended.is_empty() && !self.start_element(index, until) {

@@ -35,7 +35,7 @@ impl Upload<'_> {
         let data_paths = data.iter().filter(|it| !is_file(it)).filter_map(path_outside).collect();
         let file_paths = data.iter().filter(is_file).filter_map(path_outside).collect();
         submit.add_options(&TaskOptions { data_paths, file_paths, ..TaskOptions::default() });
-        submit.data = Self { sends_directly: !submit.detached, ..self }.send_data(data).await?;
+        submit.data = Self { may_lend: !submit.detached, ..self }.send_data(data).await?;
         Ok(sent)
     }
 
@@ -107,8 +107,9 @@ impl Upload<'_> {
             let folder = root.to_owned();
             let mut data = upload.reading(root, move || PackedData::read(&folder)).await?;
             let manifest = std::mem::take(&mut data.manifest);
-            let sent =
-                upload.send_contents(manifest, &PrivateFolders::default(), data.opener()).await?;
+            let sent = upload
+                .send_contents(root, manifest, &PrivateFolders::default(), data.opener())
+                .await?;
             Ok(described(sent, &data.left_out, |path| data.files_in(path)))
         })
         .await
@@ -164,11 +165,10 @@ fn described(
     left_out: &[LeftOut],
     files_in: impl Fn(&[u8]) -> usize,
 ) -> Result<SentFolder, ApiError> {
-    let sent = match &end {
-        End::Done(sent) => Some(sent.as_slice()),
-        End::Lent => None,
-        End::Again(error) => return Err(error.clone()),
+    let way = match end {
+        End::Done(way) => way,
+        End::Again(error) => return Err(error),
         End::TooMuch(_) => return Err(not_sent("they are too large")),
     };
-    Ok((hash, receipt(&manifest, sent, left_out, files_in).filter(|_| manifest.bytes() > 0)))
+    Ok((hash, receipt(&manifest, &way, left_out, files_in).filter(|_| manifest.bytes() > 0)))
 }

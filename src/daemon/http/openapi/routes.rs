@@ -7,8 +7,8 @@ use crate::api::admin::{ActView, Ban, Banned, Invite, Invited, LimitChange, Limi
 use crate::api::admin::{Continued, Lost};
 use crate::api::admin::{ReservationChange, Reservations};
 use crate::api::all_jobs::{AllJobs, AllJobsQuery};
-use crate::api::client::Edited;
 use crate::api::client::in_place::{InPlace, InPlaceNodes};
+use crate::api::client::{Cancellation, Edited, JobIds};
 use crate::api::disk::{Clean, Cleaned, Delivered, DiskQuery, Disks, OutputFollower};
 use crate::api::events::{Events, EventsQuery};
 use crate::api::history::{History, HistoryQuery, Usage, UsageBy, UsageQuery};
@@ -74,6 +74,10 @@ fn jobs() -> Vec<Route> {
         get("/v1/jobs/{job}", "One job").with::<bool>(&["wait"]).gives::<JobView>(),
         get("/v1/jobs/{job}/why", "Why a job is in its state").gives::<Why>(),
         post("/v1/jobs/{job}/cancel", "Cancel a job").with::<bool>(&["now"]).gives::<JobView>(),
+        post("/v1/cancellations", "Cancel several jobs")
+            .with::<bool>(&["now"])
+            .takes::<JobIds>()
+            .lists::<Cancellation>(),
         post("/v1/jobs/{job}/hold", "Hold a waiting job").gives::<JobView>(),
         post("/v1/jobs/{job}/release", "Let a held job start").gives::<JobView>(),
         post("/v1/jobs/{job}/requeue", "Start a running job again").gives::<JobView>(),
@@ -113,7 +117,9 @@ fn streams() -> Vec<Route> {
         post("/v1/services/{owner}/{name}", "Connect to a service"),
         get("/v1/jobs/{job}/elements", "Learn which elements of an array have output"),
         post("/v1/jobs/{job}/folder", "Connect to the folder of a job"),
-        post("/v1/files/{manifest}", "Offer the files of a new job").with::<u64>(&["lend"]),
+        post("/v1/files/{manifest}", "Offer the files of a new job")
+            .with::<u64>(&["lend"])
+            .with::<bool>(&["direct"]),
     ];
     routes.into_iter().map(Route::upgrades).collect()
 }

@@ -20,6 +20,9 @@ const COPIED_MAX: u64 = 1_000_000_000;
 pub(in crate::daemon::http) struct Offered {
     /// Set if the client can send the files later, too: their bytes.
     lend: Option<u64>,
+    /// Whether it wants to do that whatever their size.
+    #[serde(default)]
+    direct: bool,
 }
 
 /// Asks the client for the files of a manifest that are not here, unless it borrows them.
@@ -27,7 +30,7 @@ pub(in crate::daemon::http) async fn receive(
     State(api): State<Api>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Path(manifest): Path<String>,
-    Query(Offered { lend }): Query<Offered>,
+    Query(Offered { lend, direct }): Query<Offered>,
     upgrade: Upgrade,
 ) -> Result<Response, ApiError> {
     api.check(&peer.user, Action::Submit)?;
@@ -36,12 +39,13 @@ pub(in crate::daemon::http) async fn receive(
         let message = format!("cannot read which files are here: {error}");
         Code::NotStored.error(message)
     })?;
-    let borrows = match lend.filter(|_| may_lend(&peer)) {
-        Some(bytes) if bytes > COPIED_MAX || !store.can_keep(bytes).await.unwrap_or(true) => {
-            !matches!(store.manifest(manifest).await, Ok(Some(_)))
-        }
-        _ => false,
+    let is_large = match lend {
+        Some(bytes) => bytes > COPIED_MAX || !store.can_keep(bytes).await.unwrap_or(true),
+        None => false,
     };
+    let borrows = (direct || is_large)
+        && may_lend(&peer)
+        && !matches!(store.manifest(manifest).await, Ok(Some(_)));
     Ok(upgrade.accept(async move |stream| {
         let Some(stream) = stream else { return };
         let mut ends = split(content::stream(stream));
@@ -86,8 +90,8 @@ impl Api {
                 Err(_) => false,
             };
             let lenders = &self.streams.executor.launcher.job_files.lenders;
-            let is_data = command.data.iter().any(|data| data.manifest == manifest);
-            let is_lent = is_data && !detached && may_lend(peer) && lenders.has(manifest);
+            let may_be_lent = !is_here && !detached && may_lend(peer);
+            let is_lent = may_be_lent && lenders.wait_for(manifest).await.is_some();
             if !is_here && !is_lent {
                 let message = format!("the files {manifest} are not here");
                 return Err(Code::NoFiles.error(message).hint("send them again"));

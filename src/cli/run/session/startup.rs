@@ -1,0 +1,62 @@
+//! Gives up a job whose files have changed before its start, so that it can be submitted again.
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::Session;
+use crate::api::{Code, JobReason, JobStatus, JobView};
+use crate::cli::exit::Failure;
+use crate::cli::run::input::stdin;
+use crate::spawn;
+
+impl Session<'_> {
+    /// Standard input. While the job may be given up, the input stays unread for the next one.
+    pub(super) fn stdin(&self) -> mpsc::Receiver<Bytes> {
+        if self.startup.is_none() {
+            return stdin();
+        }
+        let ((send, receive), mut running) = (mpsc::channel(1), self.running());
+        spawn::task(async move {
+            if running.wait_for(Option::is_some).await.is_err() {
+                return;
+            }
+            let mut input = stdin();
+            while let Some(bytes) = input.recv().await
+                && send.send(bytes).await.is_ok()
+            {}
+        });
+        receive
+    }
+
+    /// The daemon has sent a new state of the job.
+    pub(super) fn follow_startup(&self, job: &JobView) {
+        let Some(startup) = self.startup.clone() else { return };
+        if job.state == JobStatus::Running {
+            startup.finish();
+        } else if self.job.is_none() {
+            let (client, id) = (self.client.clone(), job.id.clone());
+            spawn::task(async move {
+                if startup.has_failed().await {
+                    // The stream reports the result.
+                    let _ = client.cancel(&id, false).await;
+                }
+            });
+        }
+    }
+
+    /// Fails with [`Code::NotSent`] if the job has certainly never run, because of a changed file.
+    pub(super) fn check_startup(&self, ended: &JobView) -> Result<(), Failure> {
+        let has_never_run =
+            ended.state == JobStatus::Rejected || ended.cause == Some(JobReason::CancelledEarly);
+        match self.startup.as_ref().and_then(|startup| startup.failure()) {
+            Some(why) if has_never_run && !self.interrupts.has_any() => {
+                Err(Code::NotSent.error(why).into())
+            }
+            Some(why) => {
+                self.message(&why);
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Sends a large project or data set to the nodes that ask for it, straight from the user's folder,
+//! for as long as this command runs. So this machine writes no copy.
+//!
+//! A job must start with its files as they were at the submission, although its user continues to
+//! work. So the code is kept in memory, and the daemon takes a copy after all if the job does not
+//! start soon. If another file changes before that, the job is given up and submitted again.
+
+mod history;
+mod snapshot;
+mod startup;
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+
+pub(super) use self::history::History;
+pub(super) use self::snapshot::Snapshot;
+pub(crate) use self::startup::Startup;
+use crate::api::client::{Client, Delivery};
+use crate::clock;
+use crate::content::{self, Request, Serve};
+use crate::model::files::FileHash;
+use crate::model::time::Duration;
+use crate::spawn;
+use crate::warnings::warn;
+use crate::wire::stream::{Ends, StreamError, split};
+
+/// If the daemon lacks fewer bytes, it gets a copy. That takes only a moment.
+pub(super) const DIRECT_MIN: u64 = 64_000_000;
+
+/// How many nodes can get the files at the same time.
+const STREAMS: usize = 4;
+
+/// Time before a stream is opened again. The daemon may be restarting.
+const OPEN_AGAIN: Duration = Duration::from_millis(200);
+
+/// The files of one manifest that this process sends.
+pub(super) struct DirectFiles {
+    pub(super) client: Client,
+    pub(super) hash: FileHash,
+    pub(super) serve: Serve,
+    pub(super) delivery: Delivery,
+    pub(super) startup: Startup,
+}
+
+impl DirectFiles {
+    /// Begins to answer the daemon's requests. The daemon has agreed on the `first` stream.
+    pub(super) fn send(self, first: Ends) {
+        let is_direct = self.delivery == Delivery::Direct;
+        if is_direct {
+            self.startup.begin();
+        }
+        spawn::task(async move {
+            let mut streams = vec![self.keep_open(self.delivery, Some(first))];
+            streams.resize_with(STREAMS, || self.keep_open(self.delivery, None));
+            let is_copied = async {
+                self.startup.is_overdue().await && self.keep_open(Delivery::Copy, None).await
+            };
+            // A node whose stream is dropped asks again, and gets the rest from the daemon's copy.
+            tokio::select! {
+                _ = join_all(streams) => {}
+                true = is_copied, if is_direct => {}
+                true = self.startup.has_failed() => {}
+            }
+        });
+    }
+
+    /// Opens one stream after the other, until the daemon takes a copy. Returns whether it has one.
+    async fn keep_open(&self, delivery: Delivery, mut first: Option<Ends>) -> bool {
+        loop {
+            let mut is_borrowed = first.is_some();
+            let answered = async {
+                let mut ends = match first.take() {
+                    Some(ends) => ends,
+                    None => split(content::stream(
+                        self.client.offer_files(self.hash, delivery).await.ok()?,
+                    )),
+                };
+                self.answer(&mut ends, &mut is_borrowed).await.ok()
+            };
+            match answered.await {
+                Some(is_done) if !is_borrowed => return is_done,
+                Some(_) => {}
+                None => clock::sleep_until(Some(clock::now() + OPEN_AGAIN)).await,
+            }
+        }
+    }
+
+    /// Answers the requests on one stream, and returns whether the other end has all files then.
+    /// `is_borrowed` is set if that end is a node.
+    async fn answer(&self, ends: &mut Ends, is_borrowed: &mut bool) -> Result<bool, StreamError> {
+        let Self { serve, startup, .. } = self;
+        let why = loop {
+            match serve.next(ends).await? {
+                Request::Borrowed => *is_borrowed = true,
+                Request::Contents(contents) => {
+                    let count =
+                        if *is_borrowed { Arc::clone(&startup.sent) } else { Arc::default() };
+                    if let Err(error) = serve.send_counting(contents, ends, &count).await? {
+                        break error.to_string();
+                    }
+                }
+                Request::Changed(index) => {
+                    break format!("`{}` has changed meanwhile", serve.manifest.shown(index));
+                }
+                Request::Failed(_) if *is_borrowed => return Ok(false),
+                Request::Failed(why) => break why,
+                Request::Done => return Ok(true),
+            }
+        };
+        if self.delivery == Delivery::Direct {
+            startup.fail(why);
+        } else {
+            let told = format!("the data is not as it was when the job was submitted ({why})");
+            warn(&format!("{told}: press Ctrl-C, and run it again"));
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,127 @@
+//! Large projects and data go from the user's folder to the node, without a copy on the way.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::{Child, ChildStderr};
+
+use crate::files::{files_in, project, run};
+use crate::live::mesh::{Mesh, Node};
+use crate::support::{Fifo, code, mesh, text};
+
+const BYTES: u64 = 65_000_000;
+
+async fn large_project() -> (Mesh, PathBuf) {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G"), ("laptop", "none")]).await;
+    let root = project(&mesh, "project", &[("train.py", "first\n"), ("set/weights", "")]);
+    File::create(root.join("set/weights")).unwrap().set_len(BYTES).unwrap();
+    (mesh, root)
+}
+
+/// Lets a job hold the only GPU, until it is cancelled by the name `other`.
+async fn occupy(mesh: &Mesh) {
+    let started = Fifo::new(mesh.root().join("started"));
+    let script = format!("echo > {}; exec sleep 1000", started.path.display());
+    let line = ["submit", "-G1", "-Jother", "--no-upload", "--", "sh", "-c", &script];
+    mesh.nodes[0].output(&line).await.unwrap();
+    started.written().await;
+}
+
+/// Starts a job that reads the project, and returns when the command says that it sends directly.
+async fn begin(laptop: &Node, root: &Path, options: &[&str]) -> (Child, BufReader<ChildStderr>) {
+    let script = ["--", "sh", "-c", "cat train.py; wc -c < set/weights; cat"];
+    let mut run = laptop.gpuvine(&[&["run", "-G1"], options, &script].concat());
+    run.current_dir(root).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut job = run.spawn().unwrap();
+    let mut stderr = BufReader::new(job.stderr.take().unwrap());
+    read_until(&mut stderr, if options.is_empty() { "sending 2 files" } else { "sending 1 file" })
+        .await;
+    (job, stderr)
+}
+
+async fn read_until(stderr: &mut BufReader<ChildStderr>, words: &str) {
+    let mut told = String::new();
+    while !told.contains(words) {
+        assert_ne!(stderr.read_line(&mut told).await.unwrap(), 0, "{told}");
+    }
+}
+
+async fn assert_has_submitted_files(job: Child) {
+    assert_eq!(text(&job.wait_with_output().await.unwrap().stdout), format!("first\n{BYTES}\n"));
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn an_edit_during_the_transfer_reaches_only_the_next_job() {
+    let (mesh, root) = large_project().await;
+    let laptop = &mesh.nodes[1];
+    let refused = run(laptop, &root, &["--upload-max=1MB", "--", "true"]).await;
+    assert!(text(&refused.stderr).contains("more than the limit"), "{refused:?}");
+    let (job, _stderr) = begin(laptop, &root, &[]).await;
+    fs::write(root.join("train.py"), "second\n").unwrap();
+    assert_has_submitted_files(job).await;
+    // Only the edit counts as new, also for the node of the user.
+    for (node, told) in [("alpha", " 1 file, 7 B (1 unchanged)"), ("laptop", "")] {
+        let line = ["--node", node, "--upload-max=1MB", "--", "cat", "train.py"];
+        let next = run(laptop, &root, &line).await;
+        assert_eq!((code(&next), text(&next.stdout)), (0, "second\n".into()), "{next:?}");
+        assert!(text(&next.stderr).contains(told), "{next:?}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn the_daemon_takes_a_copy_for_a_job_that_has_to_wait() {
+    for (options, manifests) in [(&[][..], 1), (&["--data", "set"], 2)] {
+        let (mesh, root) = large_project().await;
+        let [alpha, laptop] = &mesh.nodes[..] else { panic!() };
+        occupy(&mesh).await;
+        let (job, _stderr) = begin(laptop, &root, options).await;
+        while files_in(&laptop.dir.join("files/manifests")).len() < manifests {
+            laptop.output(&["status"]).await.unwrap();
+        }
+        fs::remove_file(root.join("set/weights")).unwrap();
+        alpha.output(&["cancel", "other"]).await.unwrap();
+        assert_has_submitted_files(job).await;
+        mesh.stop().await.unwrap();
+    }
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_transfer_outlives_a_restart_of_the_daemon() {
+    let (mut mesh, root) = large_project().await;
+    let (job, _stderr) = begin(&mesh.nodes[1], &root, &[]).await;
+    while files_in(&mesh.nodes[0].dir.join("files/contents")).is_empty() {
+        mesh.nodes[0].client().status().await.unwrap();
+    }
+    mesh.nodes[1].kill().await.unwrap();
+    mesh.nodes[1].start(None).await.unwrap();
+    assert_has_submitted_files(job).await;
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_job_whose_large_file_changes_on_the_way_runs_once_with_all_its_input() {
+    for (options, has_to_wait) in [(&[][..], false), (&["--data", "set"], false), (&[], true)] {
+        let (mesh, root) = large_project().await;
+        let [alpha, laptop] = &mesh.nodes[..] else { panic!() };
+        if has_to_wait {
+            occupy(&mesh).await;
+        }
+        let (mut job, mut stderr) = begin(laptop, &root, options).await;
+        fs::write(root.join("set/weights"), "short").unwrap();
+        job.stdin.take().unwrap().write_all(b"input").await.unwrap();
+        read_until(&mut stderr, "submitting the job again").await;
+        if has_to_wait {
+            alpha.output(&["cancel", "other"]).await.unwrap();
+        }
+        let output = job.wait_with_output().await.unwrap();
+        assert_eq!((code(&output), text(&output.stdout)), (0, "first\n5\ninput".into()));
+        mesh.stop().await.unwrap();
+    }
+}
