@@ -11,6 +11,7 @@ mod carried;
 mod checked;
 mod checksums;
 mod chunks;
+mod clones;
 mod collect;
 mod copy;
 mod destination;

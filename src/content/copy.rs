@@ -14,6 +14,7 @@ use rustix::fs::{AtFlags, CWD, statat, utimensat};
 use tokio::sync::oneshot;
 
 use super::carried::without_orphans;
+use super::clones::clone;
 use super::hash_start;
 use super::inherit::Inherited;
 use super::map_parallel;
@@ -30,10 +31,6 @@ use crate::runtime::{
 
 /// Bytes that are read at once.
 const PIECE: usize = 256 * 1024;
-
-/// Files of at least this size share their disk space with the stored content, where the file
-/// system can do that.
-const CLONE_MIN: u64 = 1024 * 1024;
 
 /// Longest tick of Linux's clock for files.
 const TICK_MAX_MS: u32 = 10;
@@ -217,12 +214,13 @@ impl Folders {
                 fs::create_dir(&at)?;
             }
         }
+        let clone_min = self.clone_min(manifest.bytes());
         let made = map_parallel(&manifest.entries, |Copier { buffer, folder }, _, entry| {
             buffer.resize(PIECE, 0);
             let parent = split(&entry.path).0;
             let is_old = taken.contains(parent);
             if !is_old {
-                self.copy_entry(entry, to, (owner, spare), buffer)?;
+                self.copy_entry(entry, to, (owner, spare), clone_min, buffer)?;
             }
             let (_, open) = match folder {
                 Some(known) if known.0 == parent => known,
@@ -237,7 +235,7 @@ impl Folders {
             }
             // A spare copy was damaged.
             fs::remove_file(to.join(OsStr::from_bytes(&entry.path)))?;
-            self.copy_entry(entry, to, (owner, None), buffer)?;
+            self.copy_entry(entry, to, (owner, None), clone_min, buffer)?;
             Ok::<_, CopyError>(finish_entry(entry, open, now, false)?)
         })?;
         set_folder_times(manifest, to)?;
@@ -249,6 +247,7 @@ impl Folders {
         Entry { path, kind, .. }: &Entry,
         to: &Path,
         (owner, spare): (&CopyOwner, Option<&SpareSet>),
+        clone_min: u64,
         buffer: &mut [u8],
     ) -> Result<(), CopyError> {
         let at = to.join(OsStr::from_bytes(path));
@@ -260,7 +259,7 @@ impl Folders {
                 let new = options.write(true).create_new(true).mode(copied.1).open(&at)?;
                 let is_whole = match owner.inherited.open(copied.0) {
                     Some(result) => copy_result(&result, &new)? == (copied.0, *size),
-                    None => self.copy_content((copied.0, *size), &new, buffer)?,
+                    None => self.copy_content(copied.0, &new, *size >= clone_min, buffer)?,
                 };
                 if !is_whole {
                     let is_inherited = owner.inherited.changes.find(path).is_some();
@@ -280,9 +279,9 @@ impl Folders {
     /// Copies a content. Returns false if it is missing or damaged; it is missing then.
     fn copy_content(
         &self,
-        (content, size): (FileHash, u64),
-
+        content: FileHash,
         mut to: &File,
+        may_clone: bool,
         buffer: &mut [u8],
     ) -> io::Result<bool> {
         let path = self.content(content);
@@ -291,7 +290,7 @@ impl Folders {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             file => file?,
         };
-        let is_cloned = size >= CLONE_MIN && clone(&from, to);
+        let is_cloned = may_clone && clone(&from, to);
         let mut hasher = blake3::Hasher::new();
         loop {
             let len = match from.read(buffer) {
@@ -421,15 +420,4 @@ pub(crate) struct CopyOwner {
 fn give(path: &Path, owner: &CopyOwner) -> io::Result<()> {
     let account = owner.account.as_ref();
     account.map_or(Ok(()), |account| lchown(path, Some(account.uid), Some(account.gid)))
-}
-
-/// Lets a new file share the disk space of another one, if the file system can do that.
-#[cfg(target_os = "linux")]
-fn clone(from: &File, to: &File) -> bool {
-    rustix::fs::ioctl_ficlone(to, from).is_ok()
-}
-
-#[cfg(not(target_os = "linux"))]
-fn clone(_: &File, _: &File) -> bool {
-    false
 }

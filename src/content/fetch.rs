@@ -158,7 +158,7 @@ impl Fetch {
             };
             let _stays = self.store.removing.read().await;
             let mut incoming = self.store.disk.run(prepare).await?;
-            incoming.awaits_flush = self.awaits_flush;
+            incoming.awaits_flush = self.awaits_flush || self.store.folders.can_clone;
             self.store.keep_contents(&incoming.manifest);
             self.incoming = Some(incoming);
         }

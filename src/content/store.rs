@@ -109,6 +109,7 @@ pub(super) struct Folders {
     pub(super) checked: Checked,
     /// When this daemon opened the store, by the clock of its file system.
     pub(super) opened: FileTime,
+    pub(super) can_clone: bool,
 }
 
 /// Most bytes of a store on this disk, if its settings say `max`.
@@ -136,18 +137,20 @@ impl Store {
         }
         // On a full disk, every content counts as stored by an earlier daemon.
         let opened = file_time(&File::open(root.join("new"))?.into()).unwrap_or((i64::MAX, 0));
+        let folders = Folders {
+            opened,
+            can_clone: false,
+            checked: Checked::default(),
+            root: root.into(),
+            next: Arc::default(),
+            sender: None,
+            recent: Recent::default(),
+            unsaved: Arc::default(),
+            // They were not counted yet.
+            size: Arc::new(AtomicU64::new(u64::MAX / 2)),
+        };
         Ok(Self {
-            folders: Folders {
-                opened,
-                checked: Checked::default(),
-                root: root.into(),
-                next: Arc::default(),
-                sender: None,
-                recent: Recent::default(),
-                unsaved: Arc::default(),
-                // They were not counted yet.
-                size: Arc::new(AtomicU64::new(u64::MAX / 2)),
-            },
+            folders: Folders { can_clone: folders.try_cloning(), ..folders },
             disk: Lane::new(THREADS),
             saving: Lane::new(SAVING_THREADS),
             fresh: watch::Sender::default(),
@@ -340,8 +343,9 @@ impl Target for Folders {
         }
     }
 
-    fn keep(&mut self, entry: &Entry, _: File, new: PathBuf) -> io::Result<()> {
+    fn keep(&mut self, entry: &Entry, file: File, new: PathBuf) -> io::Result<()> {
         let Some((content, size)) = entry.kind.content() else { return Ok(()) };
+        self.prepare_clone(&file, size);
         self.size.fetch_add(size, Ordering::Relaxed);
         let path = self.content(content);
         match fs::rename(&new, &path) {

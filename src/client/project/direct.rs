@@ -26,13 +26,20 @@ use crate::warnings::warn;
 use crate::wire::stream::{Ends, StreamError, split};
 
 /// If the daemon lacks fewer bytes, it gets a copy. That takes only a moment.
-pub(super) const DIRECT_MIN: u64 = 64_000_000;
+const DIRECT_MIN: u64 = 64_000_000;
 
 /// How many nodes can get the files at the same time.
 const STREAMS: usize = 4;
 
 /// Time before a stream is opened again. The daemon may be restarting.
 const OPEN_AGAIN: Duration = Duration::from_millis(200);
+
+/// Whether so many bytes are too many for a copy. For `tests/e2e/lab`, a debug build sends all
+/// files directly if `always-direct` is beside the program.
+pub(super) fn is_large(bytes: u64) -> bool {
+    let is_forced = |program: std::path::PathBuf| program.with_file_name("always-direct").exists();
+    bytes >= DIRECT_MIN || cfg!(debug_assertions) && std::env::current_exe().is_ok_and(is_forced)
+}
 
 /// The files of one manifest that this process sends.
 pub(super) struct DirectFiles {

@@ -54,6 +54,8 @@ def main(root):
     days = sum(int(step.target) for step in steps if step.command == "days")
     is_crowded = any(COMMANDS[step.command].is_crowded for step in steps)
     lab = Lab(root, SERVERS if SERVERS[1] in plan else SERVERS[:1], days, is_crowded)
+    if SERVERS[1] in plan:
+        lab.machines.program.with_name("always-direct").touch()
     try:
         for step in steps:
             lab.step_number += 1

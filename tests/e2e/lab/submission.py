@@ -9,7 +9,7 @@ from machines import soon
 # Each of these sentences says that the job may not see the places that it names, or any place.
 WARNINGS = ("starts without", "will not see", "gets its own copy")
 # The line about the upload of a project. It is not printed again while nothing changes.
-RECEIPT = re.compile(r"^gpuvine: (sent \d|no files to send|nothing to send)", re.MULTILINE)
+RECEIPT = re.compile(r"^gpuvine: (sen(t|ding) \d|no files to send|nothing to send)", re.MULTILINE)
 
 
 def new_job(lab, step):

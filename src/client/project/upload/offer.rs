@@ -10,7 +10,7 @@ use crate::api::Code;
 use crate::api::client::{Client, ClientError, Delivery};
 use crate::client::Error;
 use crate::client::progress::{Notice, size};
-use crate::client::project::direct::{DIRECT_MIN, DirectFiles, History, Snapshot};
+use crate::client::project::direct::{DirectFiles, History, Snapshot, is_large};
 use crate::clock;
 use crate::content::{self, Contents, Request, Serve, rate_and_rest};
 use crate::model::files::FileHash;
@@ -49,7 +49,7 @@ impl Upload<'_> {
                     }
                     // A daemon that cannot pass the files on asks for them a second time.
                     if delivery != Delivery::Direct
-                        && contents.bytes >= DIRECT_MIN
+                        && is_large(contents.bytes)
                         && self.prepare_direct(&mut serve).await
                     {
                         delivery = Delivery::Direct;
