@@ -40,9 +40,7 @@ class TwoHosts(contextlib.ExitStack):
 
     def connect(self, line):
         self.root = Path(
-            self.enter_context(
-                tempfile.TemporaryDirectory(dir=PARENT, ignore_cleanup_errors=True)
-            )
+            self.enter_context(tempfile.TemporaryDirectory(dir=PARENT, ignore_cleanup_errors=True))
         )
         self.root.chmod(0o755)
         for kind in ("CACHE", "CONFIG", "STATE"):
@@ -108,12 +106,19 @@ class TwoHosts(contextlib.ExitStack):
         devices = json.loads(call(f"{self.laptop} ip -j -s link show eth0"))
         return sum(devices[0]["stats64"][way]["bytes"] for way in ("rx", "tx"))
 
-    def time(self, line, folder):
-        """Seconds, and megabytes on the line."""
+    def written(self):
+        """Flushes all files, and returns the megabytes that the disk has written since the boot."""
         os.sync()
+        device = self.root.stat().st_dev
+        counts = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+        return int(counts.read_text().split()[6]) * 512 / 1e6 if counts.exists() else float("nan")
+
+    def time(self, line, folder):
+        """Seconds, and megabytes on the line and to the disk."""
+        written = self.written()
         before, began = self.traffic(), time.monotonic()
         call(line, cwd=folder)
-        return time.monotonic() - began, (self.traffic() - before) / 1e6
+        return time.monotonic() - began, (self.traffic() - before) / 1e6, self.written() - written
 
     def echo(self, cat, upload, folder):
         """The median seconds until a key is back during an upload."""
@@ -126,6 +131,7 @@ class TwoHosts(contextlib.ExitStack):
             return time.monotonic() - began
 
         press()
+        written = self.written()
         before, upload = self.traffic(), self.start(upload, cwd=folder)
         while upload.poll() is None:
             times.append(press())
@@ -134,7 +140,11 @@ class TwoHosts(contextlib.ExitStack):
         assert upload.returncode == 0
         # By time, because the quick keys before and after the transfer are more.
         weighted = random.choices(times, times, k=1001)
-        return statistics.median(weighted), (self.traffic() - before) / 1e6
+        return (
+            statistics.median(weighted),
+            (self.traffic() - before) / 1e6,
+            self.written() - written,
+        )
 
 
 def create(folder, scale):
@@ -198,9 +208,10 @@ def main():
                 figures.setdefault(work, []).append(own + theirs)
     print("| work | gpuvine | rsync, ssh | ratio |\n| --- | --- | --- | --- |")
     for work, rounds in figures.items():
-        secs, size, their_secs, their_size = map(statistics.median, zip(*rounds, strict=True))
-        both = f"{secs:.3f} s, {size:.2f} MB | {their_secs:.3f} s, {their_size:.2f} MB"
-        print(f"| {work} | {both} | {secs / their_secs:.2f} |")
+        medians = [statistics.median(values) for values in zip(*rounds, strict=True)]
+        own, theirs = medians[:3], medians[3:]
+        cell = "{:.3f} s, {:.2f} MB sent, {:.0f} MB written".format
+        print(f"| {work} | {cell(*own)} | {cell(*theirs)} | {own[0] / theirs[0]:.2f} |")
 
 
 if __name__ == "__main__":
