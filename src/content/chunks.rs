@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fastcdc::v2020::{ChunkData, StreamCDC};
 
@@ -66,6 +67,7 @@ impl Serve {
         (index, skip, mut left): (u32, u64, u64),
         known: &HashSet<u64>,
         writer: &mut Writer,
+        count: &AtomicU64,
     ) -> Result<Result<(), Unreadable>, StreamError> {
         let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
         let begin = move || {
@@ -91,6 +93,7 @@ impl Serve {
                 }
             };
             (rest, left) = (Ok(others), left - chunk.length as u64);
+            count.fetch_add(chunk.length as u64, Ordering::Relaxed);
             match known.contains(&name) {
                 true => writer.message(&ToFetcher::Known(name)).await?,
                 false => send_bytes(&chunk.data, writer).await?,

@@ -171,7 +171,7 @@ impl Serve {
         if let [index] = entries[..]
             && !known.is_empty()
         {
-            return self.send_changes((index, skip, bytes), &known, writer).await;
+            return self.send_changes((index, skip, bytes), &known, writer, count).await;
         }
         writer.message(&ToFetcher::Sending(bytes)).await?;
         let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
