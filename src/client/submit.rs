@@ -326,6 +326,7 @@ impl Sender<'_> {
         };
         let startup = (draft.is_repeatable && needs_files_once(&submit)).then(Startup::default);
         let sent = Upload { startup: startup.as_ref(), ..upload }.send_all(&mut submit).await?;
+        let startup = startup.filter(Startup::is_used);
         self.note_code(submission.as_deref_mut(), &sent, &command);
         if let Some((results, earlier)) = results.as_mut().zip(start.earlier()) {
             let chosen = project.map(|_| &sent.results);
@@ -374,14 +375,7 @@ impl Sender<'_> {
         if !self.quiet {
             self.progress.save_notes();
         }
-        Ok(Ready {
-            submit,
-            results,
-            repository,
-            held,
-            submission,
-            startup: startup.filter(Startup::is_used),
-        })
+        Ok(Ready { submit, results, repository, held, submission, startup })
     }
 
     /// Submits a detached job. It is an error if its home rejects it at once.

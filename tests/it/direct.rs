@@ -1,6 +1,7 @@
 //! Large projects and data go from the user's folder to the node, without a copy on the way.
 
 use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -36,8 +37,7 @@ async fn begin(laptop: &Node, root: &Path, options: &[&str]) -> (Child, BufReade
     run.current_dir(root).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut job = run.spawn().unwrap();
     let mut stderr = BufReader::new(job.stderr.take().unwrap());
-    read_until(&mut stderr, if options.is_empty() { "sending 2 files" } else { "sending 1 file" })
-        .await;
+    read_until(&mut stderr, ": sending ").await;
     (job, stderr)
 }
 
@@ -124,4 +124,18 @@ async fn a_job_whose_large_file_changes_on_the_way_runs_once_with_all_its_input(
         assert_eq!((code(&output), text(&output.stdout)), (0, "first\n5\ninput".into()));
         mesh.stop().await.unwrap();
     }
+}
+
+/// The node closes the stream at the changed file, while the command is still sending the next.
+#[deadline::test]
+#[ignore = "slow"]
+async fn a_change_in_place_in_the_middle_of_the_transfer_is_noticed() {
+    let (mesh, root) = large_project().await;
+    File::create(root.join("set/weights-2")).unwrap().set_len(BYTES + 1).unwrap();
+    let (job, mut stderr) = begin(&mesh.nodes[1], &root, &[]).await;
+    let weights = File::options().write(true).open(root.join("set/weights")).unwrap();
+    weights.write_all_at(b"x", BYTES - 1).unwrap();
+    read_until(&mut stderr, "`set/weights` has changed meanwhile; submitting the job again").await;
+    assert_has_submitted_files(job).await;
+    mesh.stop().await.unwrap();
 }

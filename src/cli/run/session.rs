@@ -270,7 +270,7 @@ impl<'a> Session<'a> {
                         }
                         (Err(error), _) => return Err(error.into()),
                         (Ok(true), Some(job)) => {
-                            self.check_startup(job)?;
+                            self.check_startup(job).await?;
                             self.finish_ranks().await?;
                             self.has_printed_all = true;
                             return Ok(End::Done(self.on_ended(job)));

@@ -12,6 +12,7 @@ mod startup;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use tokio::time::timeout;
 
 pub(super) use self::history::History;
 pub(super) use self::snapshot::Snapshot;
@@ -97,14 +98,20 @@ impl DirectFiles {
     /// `is_borrowed` is set if that end is a node.
     async fn answer(&self, ends: &mut Ends, is_borrowed: &mut bool) -> Result<bool, StreamError> {
         let Self { serve, startup, .. } = self;
+        let mut request = serve.next(ends).await?;
         let why = loop {
-            match serve.next(ends).await? {
+            match request {
                 Request::Borrowed => *is_borrowed = true,
                 Request::Contents(contents) => {
                     let count =
                         if *is_borrowed { Arc::clone(&startup.sent) } else { Arc::default() };
-                    if let Err(error) = serve.send_counting(contents, ends, &count).await? {
-                        break error.to_string();
+                    match serve.send_counting(contents, ends, &count).await {
+                        Ok(Ok(())) => {}
+                        Ok(Err(unreadable)) => break unreadable.to_string(),
+                        Err(lost) => {
+                            request = self.reason_for_closing(ends).await.ok_or(lost)?;
+                            continue;
+                        }
                     }
                 }
                 Request::Changed(index) => {
@@ -114,6 +121,7 @@ impl DirectFiles {
                 Request::Failed(why) => break why,
                 Request::Done => return Ok(true),
             }
+            request = serve.next(ends).await?;
         };
         if self.delivery == Delivery::Direct {
             startup.fail(why);
@@ -122,5 +130,11 @@ impl DirectFiles {
             warn(&format!("{told}: press Ctrl-C, and run it again"));
         }
         Ok(false)
+    }
+
+    /// The other end does not wait for the remaining files after a fault, but says what it was.
+    async fn reason_for_closing(&self, ends: &mut Ends) -> Option<Request> {
+        let last = timeout(OPEN_AGAIN, self.serve.next(ends)).await.ok()?.ok()?;
+        matches!(last, Request::Changed(_) | Request::Failed(_)).then_some(last)
     }
 }

@@ -2,12 +2,17 @@
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::Session;
 use crate::api::{Code, JobReason, JobStatus, JobView};
 use crate::cli::exit::Failure;
 use crate::cli::run::input::stdin;
+use crate::model::time::Duration;
 use crate::spawn;
+
+/// A node names a changed file on another stream, which its refusal of the job may overtake.
+const REPORTED_WITHIN: Duration = Duration::from_secs(1);
 
 impl Session<'_> {
     /// Standard input. While the job may be given up, the input stays unread for the next one.
@@ -45,10 +50,14 @@ impl Session<'_> {
     }
 
     /// Fails with [`Code::NotSent`] if the job has certainly never run, because of a changed file.
-    pub(super) fn check_startup(&self, ended: &JobView) -> Result<(), Failure> {
+    pub(super) async fn check_startup(&self, ended: &JobView) -> Result<(), Failure> {
+        let Some(startup) = &self.startup else { return Ok(()) };
+        if ended.state == JobStatus::Rejected {
+            let _ = timeout(REPORTED_WITHIN, startup.has_failed()).await;
+        }
         let has_never_run =
             ended.state == JobStatus::Rejected || ended.cause == Some(JobReason::CancelledEarly);
-        match self.startup.as_ref().and_then(|startup| startup.failure()) {
+        match startup.failure() {
             Some(why) if has_never_run && !self.interrupts.has_any() => {
                 Err(Code::NotSent.error(why).into())
             }
