@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import psutil
+from line.disk import written
 from mesh import LAPTOP, Mesh
 
 ROUNDS = 3
@@ -34,34 +35,43 @@ def timed(work):
     return time.monotonic() - began
 
 
+def measured(mesh, work):
+    """The seconds that the work takes, and the bytes that it writes to the disk."""
+    before = written(mesh.root)
+    return timed(work), written(mesh.root) - before
+
+
 def gpuvine(mesh, folder, *arguments):
     return mesh.gpuvine(*arguments, folder=folder).output().strip()
 
 
 def step(mesh):
-    """From the end of a step that has written 1 GB to the start of the next; `cp` of that file."""
+    """From the end of a step that has written 1 GB to the start of the next; `cp` of that file.
+    The written bytes are those of both steps and of the download, with the result itself."""
     folder = Path(tempfile.mkdtemp(dir=mesh.root))
     (folder / "write.sh").write_text(WRITE)
     first = gpuvine(mesh, folder, "submit", "--hold", "--out", "work", "sh", "write.sh")
     read = "date +%s.%N; test $(wc -c <work/big) = 1000000000"
     second = gpuvine(mesh, folder, "submit", "--after", first, "sh", "-c", read)
+    before = written(mesh.root)
     gpuvine(mesh, folder, "release", first)
     gpuvine(mesh, folder, "wait", first, second)
+    size = written(mesh.root) - before
     ended, began = (float(gpuvine(mesh, "/", "logs", "--stdout", it)) for it in (first, second))
     copied = timed(mesh.start(["cp", "work/big", "copy"], folder).output)
-    # Otherwise the disk would write only some of the copies.
-    os.sync()
     shutil.rmtree(folder)
-    return began - ended, copied
+    return began - ended, size, copied
 
 
 def array(mesh):
     """An array of `true` with the files of this repository; as many bare processes, 8 at once."""
     folder = Path(__file__).parents[2]
     submit = ["submit", f"--array=1-{ELEMENTS}", "true"]
-    elements = timed(lambda: gpuvine(mesh, folder, "wait", "-q", gpuvine(mesh, folder, *submit)))
+    own = measured(
+        mesh, lambda: gpuvine(mesh, folder, "wait", "-q", gpuvine(mesh, folder, *submit))
+    )
     bare = f"seq {ELEMENTS} | xargs -P8 -n1 true"
-    return elements, timed(lambda: subprocess.run(bare, shell=True, check=True))
+    return *own, timed(lambda: subprocess.run(bare, shell=True, check=True))
 
 
 def cancel(mesh):
@@ -70,15 +80,7 @@ def cancel(mesh):
     each = ["sh", "-c", f'seq {CANCELLED} | xargs -P8 -n1 "$@" -- true', "sh", *submit]
     ids = mesh.start(each).output().split()
     listed = timed(lambda: gpuvine(mesh, "/", "jobs"))
-    return timed(lambda: gpuvine(mesh, "/", "cancel", *ids)), listed
-
-
-def written(mesh):
-    """Flushes all files, and returns the MiB that the disk of the mesh has written since the boot."""
-    os.sync()
-    device = mesh.root.stat().st_dev
-    counts = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-    return int(counts.read_text().split()[6]) / 2048 if counts.exists() else float("nan")
+    return *measured(mesh, lambda: gpuvine(mesh, "/", "cancel", *ids)), listed
 
 
 def idle(mesh):
@@ -126,11 +128,10 @@ def main(names):
         if "edits" in names:
             edits(mesh)
         for work in [it for it in (array, step, cancel) if it.__name__ in names]:
-            before = written(mesh)
-            own, baseline = zip(*(work(mesh) for _ in range(ROUNDS)))
+            own, sizes, baseline = zip(*(work(mesh) for _ in range(ROUNDS)))
             rounds = ", ".join(f"{it:.2f}" for it in own)
             print(f"{work.__name__}: {rounds} s; baseline {statistics.median(baseline):.2f} s")
-            print(f"  written in each round: {(written(mesh) - before) / ROUNDS:.0f} MiB")
+            print(f"  written in each round: {statistics.mean(sizes) / 2**20:.1f} MiB")
 
 
 main(sys.argv[1:] or ["array", "step", "cancel"])

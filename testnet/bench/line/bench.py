@@ -19,6 +19,8 @@ import tempfile
 import time
 from pathlib import Path
 
+import disk
+
 HERE = Path(__file__).resolve().parent
 PARENT = os.environ.get("TMPDIR", "/var/tmp")
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
@@ -106,19 +108,16 @@ class TwoHosts(contextlib.ExitStack):
         devices = json.loads(call(f"{self.laptop} ip -j -s link show eth0"))
         return sum(devices[0]["stats64"][way]["bytes"] for way in ("rx", "tx"))
 
-    def written(self):
-        """Flushes all files, and returns the megabytes that the disk has written since the boot."""
-        os.sync()
-        device = self.root.stat().st_dev
-        counts = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
-        return int(counts.read_text().split()[6]) * 512 / 1e6 if counts.exists() else float("nan")
-
     def time(self, line, folder):
         """Seconds, and megabytes on the line and to the disk."""
-        written = self.written()
+        written = disk.written(self.root)
         before, began = self.traffic(), time.monotonic()
         call(line, cwd=folder)
-        return time.monotonic() - began, (self.traffic() - before) / 1e6, self.written() - written
+        return (
+            time.monotonic() - began,
+            (self.traffic() - before) / 1e6,
+            (disk.written(self.root) - written) / 1e6,
+        )
 
     def echo(self, cat, upload, folder):
         """The median seconds until a key is back during an upload."""
@@ -131,7 +130,7 @@ class TwoHosts(contextlib.ExitStack):
             return time.monotonic() - began
 
         press()
-        written = self.written()
+        written = disk.written(self.root)
         before, upload = self.traffic(), self.start(upload, cwd=folder)
         while upload.poll() is None:
             times.append(press())
@@ -143,7 +142,7 @@ class TwoHosts(contextlib.ExitStack):
         return (
             statistics.median(weighted),
             (self.traffic() - before) / 1e6,
-            self.written() - written,
+            (disk.written(self.root) - written) / 1e6,
         )
 
 
