@@ -4,6 +4,7 @@ pub(crate) mod below;
 pub(crate) mod lane;
 pub(crate) mod logs;
 pub(crate) mod permits;
+pub(crate) mod read_ahead;
 pub(crate) mod space;
 pub(crate) mod stamp;
 pub(crate) mod writeback;

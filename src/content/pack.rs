@@ -18,6 +18,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use crate::fs::read_ahead;
 use crate::model::cbor;
 use crate::model::files::{Entry, Manifest, is_path, stays_inside};
 use crate::model::text::printable_bytes;
@@ -118,7 +119,13 @@ impl Index {
 
     /// The whole pack, with the files of this folder.
     pub(crate) fn pack(&self, root: &Path) -> io::Result<impl Read + Send + use<>> {
-        let files = Files { root: root.into(), rest: self.items()?.into_iter(), current: None };
+        let root = root.to_path_buf();
+        let files = self.items()?.into_iter().filter_map(move |item| {
+            Some(open(&item.at(&root), item.size()?).map_err(|error| {
+                io::Error::new(error.kind(), format!("{}: {error}", printable_bytes(&item.0)))
+            }))
+        });
+        let files = Files { rest: read_ahead::open_early(files), current: None };
         Ok(Cursor::new(Arc::clone(&self.0)).chain(files))
     }
 }
@@ -127,24 +134,23 @@ fn invalid(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
+/// Opens a file of a pack, which must still have this size.
+fn open(path: &Path, size: u64) -> io::Result<Take<File>> {
+    let file = File::open(path)?;
+    if file.metadata()?.len() != size {
+        return Err(invalid("its size has changed".into()));
+    }
+    read_ahead::begin(&file);
+    Ok(file.take(size))
+}
+
 /// Reads the files of a pack one after the other.
-struct Files {
-    root: PathBuf,
-    rest: std::vec::IntoIter<Item>,
+struct Files<I> {
+    rest: I,
     current: Option<Take<File>>,
 }
 
-impl Files {
-    fn open(&self, item: &Item, size: u64) -> io::Result<File> {
-        let file = File::open(item.at(&self.root))?;
-        match file.metadata()?.len() == size {
-            true => Ok(file),
-            false => Err(invalid("its size has changed".into())),
-        }
-    }
-}
-
-impl Read for Files {
+impl<I: Iterator<Item = io::Result<Take<File>>>> Read for Files<I> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(file) = self.current.as_mut().filter(|file| file.limit() > 0) {
@@ -153,12 +159,8 @@ impl Read for Files {
                     length => Ok(length),
                 };
             }
-            let Some(item) = self.rest.next() else { return Ok(0) };
-            let Some(size) = item.size() else { continue };
-            let file = self.open(&item, size).map_err(|error| {
-                io::Error::new(error.kind(), format!("{}: {error}", printable_bytes(&item.0)))
-            })?;
-            self.current = Some(file.take(size));
+            let Some(file) = self.rest.next() else { return Ok(0) };
+            self.current = Some(file?);
         }
     }
 }

@@ -8,6 +8,10 @@ use parking_lot::Mutex;
 /// Most threads for one call.
 const THREADS_MAX: usize = 8;
 
+/// So many items get a thread even if no core is free. The kernel's cache seldom has all their
+/// files, so threads wait for the disk.
+const ITEMS_PER_THREAD: usize = 8_192;
+
 /// Items that a thread takes at once. Starting a thread takes as long as some small files.
 const PART: usize = 64;
 
@@ -46,7 +50,10 @@ fn map_parts<T: Sync, S: Default, R: Send, E: Send>(
     };
     let threads = match items.len() / part {
         0 | 1 => 1,
-        parts => available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX).min(parts)),
+        parts => {
+            let cores = available_parallelism().map_or(1, usize::from);
+            cores.max(items.len() / ITEMS_PER_THREAD).min(THREADS_MAX).min(parts)
+        }
     };
     scope(|scope| {
         let others: Vec<_> = (1..threads).map(|_| scope.spawn(run)).collect();

@@ -1,7 +1,7 @@
 //! The end of a transfer that has files: sends a manifest and the contents that the other end asks
 //! for.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom};
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::timeout;
 
 use crate::fs::lane::Lane;
+use crate::fs::read_ahead;
 use crate::model::files::{Entry, Manifest};
 use crate::model::stream::ProtocolError;
 use crate::model::time::Duration;
@@ -174,9 +175,9 @@ impl Serve {
             return self.send_changes((index, skip, bytes), &known, writer, count).await;
         }
         writer.message(&ToFetcher::Sending(bytes)).await?;
-        let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
-        let (entries, left) = (entries.into(), bytes);
-        let outgoing = Outgoing { manifest, open, entries, skip, file: None, left };
+        let rest = Box::new(read_ahead::open_early(self.open_each(entries, skip)));
+        let outgoing =
+            Outgoing { manifest: Arc::clone(&self.manifest), rest, file: None, left: bytes };
         let (mut outgoing, mut full, mut filled) = self.read(outgoing, Vec::new()).await?;
         let mut sent = 0;
         while !full.is_empty() {
@@ -193,6 +194,27 @@ impl Serve {
         }
         flush(writer).await?;
         Ok(Ok(()))
+    }
+
+    /// Opens the contents of these entries, the first one without `skip` bytes. `next` blocks.
+    fn open_each(
+        &self,
+        entries: Vec<u32>,
+        mut skip: u64,
+    ) -> impl Iterator<Item = Result<Reading, Unreadable>> + use<> {
+        let (manifest, open) = (Arc::clone(&self.manifest), Arc::clone(&self.open));
+        entries.into_iter().map(move |index| {
+            let skip = std::mem::take(&mut skip);
+            let entry = manifest.entries.get(index as usize);
+            let opened = entry.map_or_else(|| Err(io::ErrorKind::NotFound.into()), &*open);
+            if let Ok(Opened::File(file)) = &opened {
+                read_ahead::begin(file);
+            }
+            let file = opened.and_then(|opened| opened.after(skip));
+            let file = file.map_err(|error| Unreadable::new(&manifest, index, error))?;
+            let size = manifest.content(index).map_or(0, |(_, size)| size);
+            Ok(Reading { file, left: size.saturating_sub(skip), index })
+        })
     }
 
     /// Reads the next bytes into a buffer, with room for the heads of their frames.
@@ -248,16 +270,20 @@ impl Unreadable {
     }
 }
 
+/// The open content of an entry.
+struct Reading {
+    file: Box<dyn Read + Send>,
+    /// How many more of its bytes are wanted.
+    left: u64,
+    index: u32,
+}
+
 /// Reads contents one after the other, as if they were one file.
 struct Outgoing {
     manifest: Arc<Manifest>,
-    open: Open,
-    /// Those that were not opened yet.
-    entries: VecDeque<u32>,
-    /// Bytes to skip in the next one.
-    skip: u64,
-    /// The file that is being read, and how many bytes of it are wanted.
-    file: Option<(Box<dyn Read + Send>, u64, u32)>,
+    /// The contents after `file`.
+    rest: Box<dyn Iterator<Item = Result<Reading, Unreadable>> + Send>,
+    file: Option<Reading>,
     /// Bytes of all that were not read yet.
     left: u64,
 }
@@ -277,39 +303,23 @@ impl Outgoing {
     /// Fills the whole buffer.
     fn fill(&mut self, mut buffer: &mut [u8]) -> Result<(), Unreadable> {
         while !buffer.is_empty() {
-            let (file, left, index) = match &mut self.file {
-                Some((_, 0, _)) | None => {
-                    self.open_next()?;
-                    continue;
-                }
-                Some(file) => (&mut file.0, &mut file.1, file.2),
+            let Some(Reading { file, left, index }) = self.file.as_mut().filter(|it| it.left > 0)
+            else {
+                // The caller asks for no more bytes than there are.
+                let ended = || {
+                    Unreadable::new(&self.manifest, u32::MAX, io::ErrorKind::UnexpectedEof.into())
+                };
+                self.file = Some(self.rest.next().ok_or_else(ended)??);
+                continue;
             };
             let len = usize::try_from(*left).map_or(buffer.len(), |left| left.min(buffer.len()));
             let (now, rest) = buffer.split_at_mut(len);
             if let Err(error) = file.read_exact(now) {
-                return Err(self.unreadable(index, error));
+                return Err(Unreadable::new(&self.manifest, *index, error));
             }
             *left -= len as u64;
             buffer = rest;
         }
         Ok(())
-    }
-
-    fn open_next(&mut self) -> Result<(), Unreadable> {
-        // The caller asks for no more bytes than there are.
-        let index = self.entries.pop_front().unwrap_or(u32::MAX);
-        let skip = std::mem::take(&mut self.skip);
-        let Some(entry) = self.manifest.entries.get(index as usize) else {
-            return Err(self.unreadable(index, io::ErrorKind::UnexpectedEof.into()));
-        };
-        let size = entry.kind.content().map_or(0, |(_, size)| size);
-        let file = (self.open)(entry).and_then(|opened| opened.after(skip));
-        let file = file.map_err(|error| self.unreadable(index, error))?;
-        self.file = Some((file, size.saturating_sub(skip), index));
-        Ok(())
-    }
-
-    fn unreadable(&self, index: u32, error: io::Error) -> Unreadable {
-        Unreadable::new(&self.manifest, index, error)
     }
 }
