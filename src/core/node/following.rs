@@ -72,7 +72,9 @@ impl Node {
     /// only after some seconds, and its user may close the laptop at once.
     fn tell_end_to_homes(&mut self, ended: JobId, turn: &mut Turn<'_>) {
         let waits = |record: &JobRecord| record.spec.start.after.iter().any(|it| it.job == ended);
-        let followed = self.replicas.followed();
+        // The job's own home knows of the end, and is usually the home of all others, too.
+        let own_home = self.jobs.find(ended).and_then(|record| Some(record.copy_of?.node));
+        let followed = self.replicas.followed().filter(|(_, home)| Some(*home) != own_home);
         let waiting = followed.filter(|(job, _)| self.jobs.find(*job).is_some_and(waits));
         for home in waiting.map(|(_, home)| home).collect::<BTreeSet<NodeId>>() {
             self.answer_end(home, ended, turn);
