@@ -119,7 +119,7 @@ impl Planner<'_> {
         sent: &Manifest,
     ) -> Result<Vec<File>, Error> {
         let Upload { client, progress, quiet, command, start, .. } = self.upload;
-        self.tell_shared_data()?;
+        self.tell_stale_data()?;
         let mut found = Vec::new();
         if let Some(results) = results {
             found.extend(paths::databases(results, sent, (self.project, command)));
@@ -185,11 +185,19 @@ impl Planner<'_> {
         Ok(self.others.held)
     }
 
-    /// Warns of data whose latest files may be in a shared path on a node.
-    fn tell_shared_data(&self) -> Result<(), Error> {
+    /// Warns of data whose latest files may be on a node: in a shared path, or among the files
+    /// of an earlier job without `--out`.
+    fn tell_stale_data(&self) -> Result<(), Error> {
         let (registry, places) = (&self.others.registry, self.upload.start.places());
         if places.is_empty() {
             return Ok(());
+        }
+        if let Some(job) = self.others.stages.unnamed(&self.others.after).next() {
+            let data = printable(&messages::list(places.iter().map(|it| it.display().to_string())));
+            self.upload.progress.message(&format!(
+                "if job {job} writes into {data}, this job will not see that; in that case, omit \
+                 --data"
+            ));
         }
         for Record { shared, .. } in registry.all()? {
             let is_meant =

@@ -45,6 +45,8 @@ async fn files_that_a_job_will_lack_are_named_before_the_start() {
     let desk = Desk::new(&[(".gitignore", "work/\n"), ("pg/x", "1")]).await;
     let shared = "gpuvine submit -H --out-shared pg true; gpuvine submit -H --data pg true";
     has(&desk.run(shared).await, "--data sends pg/ as it is here, but your jobs share it on");
+    let after = "gpuvine submit -HJ first true; gpuvine submit --after first --data pg true";
+    has(&desk.run(after).await, "writes into pg, this job will not see that");
     let write = "-- sh -c 'mkdir -p work/env; touch work/x work/env/pyvenv.cfg'";
     desk.run(&format!("gpuvine run -J a --out work {write}")).await;
     has(&desk.run("gpuvine run --after a cat work/x").await, "work/env/ (virtual environment)");
