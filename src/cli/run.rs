@@ -168,9 +168,10 @@ pub(super) async fn run(
     let sender = Sender { client, progress: printer, quiet };
     // A rerun holds a lock until its job is accepted, and a terminal takes keys before the start.
     let is_rerun = job.submission.as_ref().is_some_and(|it| it.repeats.is_some());
-    let again = (!is_rerun && !job.options.tty).then(|| Box::new(job.clone()));
+    let is_repeatable = !(is_rerun || job.options.tty || job.options.detach);
+    let again = is_repeatable.then(|| Box::new(job.clone()));
     let mut draft = sender.draft(job).await?;
-    draft.is_repeatable = again.is_some();
+    draft.is_repeatable = is_repeatable;
     if view.explain {
         return explain::print(&sender.explain(draft).await?, printer);
     }
