@@ -260,6 +260,7 @@ impl Bench<'_> {
             || [self.run(root, &["-G0", "--no-upload", "--", "true"]), ssh(&["127.0.0.1", "true"])];
         let mut figures = compared("a short job", "SSH", self.in_turn(100, both).await?)?;
         let mut times = [Vec::new(), Vec::new()];
+        let before = transfers::written_mib(root).await;
         for _ in 0..self.rounds {
             for (side, times) in times.iter_mut().enumerate() {
                 let commands = (0..BURST.0).filter_map(|_| both().into_iter().nth(side));
@@ -269,11 +270,12 @@ impl Bench<'_> {
                 times.push(watch.ms());
             }
         }
-        figures.extend(compared(
-            &format!("{} jobs, {} in flight", BURST.0, BURST.1),
-            "SSH",
-            times,
-        )?);
+        let what = format!("{} jobs, {} in flight", BURST.0, BURST.1);
+        figures.extend(compared(&what, "SSH", times)?);
+        if let Some((after, before)) = transfers::written_mib(root).await.zip(before) {
+            let mib = (after - before) / self.rounds as f64;
+            figures.push(Figure::new(format!("{what}: written"), mib, "MiB"));
+        }
         time(ssh(&["-O", "exit", "127.0.0.1"])).await?;
         Ok(figures)
     }

@@ -25,18 +25,23 @@ struct Rounds {
     written: [f64; 2],
     /// The most KiB of memory that `gpuvine run` has had.
     most_kib: f64,
+    /// Whether the files of the baseline are removed at once, so that a smaller disk is enough.
+    removes_copies: bool,
 }
 
 impl Rounds {
     /// Times two commands. Each begins with an idle disk, and they take turns in being the first.
     async fn add(&mut self, bench: &Bench<'_>, run: &Command, baseline: Command) -> Result<()> {
         let (root, peak) = (bench.mesh.root(), bench.mesh.root().join("peak"));
-        let mut both = [(0, with_peak(run, &peak)), (1, baseline)];
+        let mut both = [(1, baseline), (0, with_peak(run, &peak))];
         both.rotate_left(self.times[0].len() % 2);
         for (side, command) in both {
             let before = written_mib(root).await;
             self.times[side].push(time(command).await?);
             self.written[side] += written_mib(root).await.zip(before).map_or(0.0, |it| it.0 - it.1);
+            if self.removes_copies {
+                time(bench.shell(root, "rm -rf project-*.copy project-*.new")).await?;
+            }
         }
         self.most_kib = self.most_kib.max(std::fs::read_to_string(peak)?.trim().parse()?);
         Ok(())
@@ -59,7 +64,7 @@ impl Rounds {
 
 /// Flushes all files, and returns what the disk of a folder has written since the boot. `None` if
 /// its file system has no single disk, as btrfs and tmpfs.
-async fn written_mib(folder: &Path) -> Option<f64> {
+pub(super) async fn written_mib(folder: &Path) -> Option<f64> {
     tokio::task::spawn_blocking(rustix::fs::sync).await.ok()?;
     let device = rustix::fs::stat(folder).ok()?.st_dev;
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -69,7 +74,7 @@ async fn written_mib(folder: &Path) -> Option<f64> {
 }
 
 pub(super) async fn project(bench: &Bench<'_>, gib: usize) -> Result<Vec<Figure>> {
-    let mut rounds = Rounds::default();
+    let mut rounds = Rounds { removes_copies: true, ..Rounds::default() };
     for round in 0..bench.rounds {
         let name = format!("project-{round}");
         let project = bench.create(&name, gib * 20_000, (1 << 30) / 20_000).await?;
@@ -112,14 +117,14 @@ fn most_kib(pid: Option<u32>) -> Result<f64> {
 }
 
 pub(super) async fn result(bench: &Bench<'_>, gib: usize) -> Result<Vec<Figure>> {
-    let mut rounds = Rounds::default();
+    let mut rounds = Rounds { removes_copies: true, ..Rounds::default() };
     for round in 0..bench.rounds {
         let project = bench.create(&format!("project-{round}"), 1, 1).await?;
         let make = format!("head -c {gib}G /dev/urandom");
         let run = bench.run(&project, &["--out=new", "--", "sh", "-c", &format!("{make} > new")]);
         let by_hand = format!(
             r#"$SSH 127.0.0.1 "{make} > $PWD.new"
-            rsync -e "$SSH" "127.0.0.1:$PWD.new" ../copy-{round}"#
+            rsync -e "$SSH" "127.0.0.1:$PWD.new" "$PWD.copy""#
         );
         rounds.add(bench, &run, bench.shell(&project, &by_hand)).await?;
     }
