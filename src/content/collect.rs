@@ -214,8 +214,12 @@ impl Source {
         Ok(())
     }
 
+    /// Whether the task was given this path, and not as a folder that an earlier attempt has made.
     fn was_given(&self, path: &[u8]) -> bool {
-        self.unchanged.as_ref().is_some_and(|(copies, above)| copies.has(&join(above, path)))
+        self.unchanged.as_ref().is_some_and(|(copies, above)| {
+            let path = ByteBuf::from(join(above, path));
+            copies.has(&path) && !copies.made_before.contains(&path)
+        })
     }
 
     /// What is sent for a link: if a pattern names it, the file that it leads to.

@@ -175,7 +175,10 @@ impl Folders {
             .filter(|it| matches!(it.kind, Kind::Link(_)))
             .map(first)
             .collect();
-        if carried.is_some() {
+        if let Some(carried) = carried {
+            let is_new = |it: &&Entry| it.kind == Kind::Folder && !manifest.has_folder(&it.path);
+            copies.made_before =
+                carried.entries.iter().filter(is_new).map(|it| it.path.clone()).collect();
             copies.replaced_before.extend(manifest.changed_since(all).map(|it| first(it.1)));
         }
         copies.spare = owner

@@ -140,6 +140,9 @@ pub(crate) struct Copies {
     /// The paths that earlier attempts have deleted.
     #[serde(default)]
     pub(crate) removed_before: Vec<ByteBuf>,
+    /// The folders that earlier attempts have made. They are results, even if they are empty.
+    #[serde(default)]
+    pub(crate) made_before: BTreeSet<ByteBuf>,
     /// Copies are not flushed, so after another boot a missing one may not have been deleted.
     #[serde(default)]
     boot: String,
@@ -253,7 +256,11 @@ impl Copies {
             }
         };
         let mut removed: Vec<ByteBuf> = self.removed_before.clone();
-        removed.retain(|path| !self.has(path) && is_gone(path, Given::Carried));
+        removed.retain(|path| match self.index(path).and_then(|index| self.given.get(index)) {
+            // An earlier attempt has put a folder in the place of a file, or the opposite.
+            Some(given) => !is_gone(path, *given),
+            None => !self.has(path) && is_gone(path, Given::Carried),
+        });
         if self.is_flushed || self.boot == clock::boot() {
             let given = self.entries.iter().zip(&self.given).enumerate();
             let gone = given.filter(|(index, ((path, _), given))| {
@@ -310,6 +317,8 @@ impl Copies {
                         && count(&folder).is_ok_and(|count| count == inside.len());
                     if !is_whole {
                         self.clear(&folder, &inside, spare);
+                    }
+                    if !is_whole && !self.made_before.contains(path) {
                         let _ = unlinkat(above, name, AtFlags::REMOVEDIR);
                     }
                     is_whole

@@ -176,3 +176,20 @@ async fn a_link_that_its_user_has_changed_stays() {
     assert_eq!(desk.run("readlink best best.job-*").await, "3\n2\n");
     desk.mesh.stop().await.unwrap();
 }
+
+#[deadline::test]
+#[ignore = "slow"]
+async fn folders_of_an_earlier_attempt_reach_the_next_job_and_the_user() {
+    let script = "if [ $GPUVINE_ATTEMPT = 1 ]; then
+            rm -r work/a work/b; mkdir -p work/a work/new/empty; touch work/a/x work/b
+        fi
+        test $GPUVINE_ATTEMPT = 3";
+    let desk = Desk::new(&[("job.sh", script), ("work/a", "1"), ("work/b/y", "2")]).await;
+    let submit = "gpuvine submit -J a --retries 2 --out work sh job.sh
+        gpuvine submit -J b --after a -- ls work/a/x work/new/empty
+        gpuvine wait a b";
+    desk.run(submit).await;
+    let found = desk.run("find work | LC_ALL=C xargs ls -dp | xargs").await;
+    assert_eq!(found, "work/ work/a/ work/a/x work/b work/new/ work/new/empty/\n");
+    desk.mesh.stop().await.unwrap();
+}
