@@ -72,11 +72,14 @@ def close(lab, step):
 
 @command("restart", None, types=())
 def restart(lab, step):
-    """No job may fail because of this."""
+    """Only an attached job that still waits at this daemon may fail because of this."""
     if lab.machines.is_on(step.target):
         ending = signal.SIGTERM if "TERM" in step.words else signal.SIGKILL
         lab.say(f"the daemon of {step.target} gets {ending.name}, and starts again")
         lab.counts["restarts"] += 1
+        for job in lab.jobs.values():
+            if job.is_attached and job.machine == step.target:
+                job.may_fail |= not lab.witnesses.events("started", job.name)
         lab.machines.restart(step.target, ending)
 
 
