@@ -3,6 +3,9 @@
 
 def may_be_rejected(lab, job):
     """Whether something that the job needs has failed, is gone or differs from the local files."""
+    cleaned = {place for it in lab.jobs_of(job.user) if it.is_given_up for place in it.shared}
+    if any(f"has removed the shared {place}" in str(job.reason) for place in cleaned & job.named):
+        return True
     diverged_by = {cause for _, cause in lab.references[job.user].diverged.values()}
     is_spoiled = (it.is_given_up or it in diverged_by for it in [job, *job.awaited])
     return any(is_spoiled) or any(it.state != "succeeded" for it in job.awaited)
