@@ -315,7 +315,6 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one line for each command")]
 fn dispatch(
     cli: Cli,
     matches: &ArgMatches,

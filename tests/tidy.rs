@@ -402,20 +402,29 @@ fn every_file_says_what_it_is_for() {
     });
 }
 
+/// The first line that is beyond the limit of its file. Blank lines do not count.
+fn line_beyond_limit(source: &Source) -> Vec<usize> {
+    let (counted, limit) = if source.path == "src/main.rs" || source.path == "src/lib.rs" {
+        (usize::MAX, 100)
+    } else if source.is_test() {
+        (usize::MAX, 800)
+    } else {
+        (source.logic(), 500)
+    };
+
+    let lines = (1..).zip(source.text.lines()).take(counted);
+    let filled = lines.filter(|(_, line)| !line.trim().is_empty());
+    filled.skip(limit).take(1).map(|(number, _)| number).collect()
+}
+
 #[test]
 fn files_are_small() {
     enforce(
         "files have at most 500 lines without tests; test files 800, main.rs and lib.rs 100",
-        |source| {
-            let top = source.path == "src/main.rs" || source.path == "src/lib.rs";
-            let (lines, most) = match (top, source.is_test()) {
-                (true, _) => (source.text.lines().count(), 100),
-                (_, true) => (source.text.lines().count(), 800),
-                _ => (source.logic(), 500),
-            };
-            if lines > most { vec![lines] } else { Vec::new() }
-        },
+        line_beyond_limit,
     );
+    assert!(line_beyond_limit(&Source::new("src/x.rs", &"step();\n\n".repeat(500))).is_empty());
+    assert_eq!(line_beyond_limit(&Source::new("src/x.rs", &"step();\n".repeat(501))), [501]);
 }
 
 #[test]

@@ -110,7 +110,6 @@ pub fn run(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     result
 }
 
-#[expect(clippy::too_many_lines, reason = "one line for each part of the daemon")]
 async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     let mut member = member_after_another(&config).await?;
     let me = member.key.id();
