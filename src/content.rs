@@ -44,7 +44,7 @@ use bytesize::ByteSize;
 
 pub(crate) use self::carried::Latest;
 pub(crate) use self::checksums::Checksums;
-pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source, is_link, is_unfinished};
+pub(crate) use self::collect::{CollectError, LEFT_OUT_MAX, Source};
 pub(crate) use self::copy::{CopyError, CopyOwner, with_results};
 pub(crate) use self::destination::{Destination, Guard, Kept, Receipt};
 pub(crate) use self::fetch::{Fetch, FetchError, ask, found, in_time, while_wanted};

@@ -21,12 +21,9 @@ pub(crate) use self::amd::Amd;
 pub(crate) use self::cuda::{CudaError, NOT_READY as FABRIC_NOT_READY};
 pub(crate) use self::mask::Mask;
 pub(crate) use self::nvml::driver::overruns_process_lists;
-pub(crate) use self::nvml::{Host, Nvml, UPDATED};
-pub(crate) use self::probe::{Findings, NO_ANSWER, Order, PROBE, Probe, UserIds, probe_main};
+pub(crate) use self::nvml::{Host, Nvml};
+pub(crate) use self::probe::{Findings, Order, PROBE, Probe, UserIds, probe_main};
 pub(crate) use self::simulated::Simulated;
-
-/// Why a GPU is broken that the daemon may not open.
-pub(crate) const DENIED: &str = "no permission to use it";
 
 /// The pipe of NVIDIA's Multi-Process Service, if it runs.
 pub(crate) const MPS: &str = "/tmp/nvidia-mps/control";

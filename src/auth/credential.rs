@@ -7,6 +7,7 @@ use super::roles::Roles;
 use super::token::{Token, TokenError};
 use crate::core::mesh::duplicate::Presence;
 use crate::model::cbor;
+use crate::model::compat::reasons::PeerRefusal;
 use crate::model::id::{MeshId, NodeId};
 use crate::model::signed::{Signable, Signed};
 use crate::model::time::WallTime;
@@ -112,7 +113,7 @@ pub enum AuthError {
     #[error("the node that admitted it is not allowed to admit others")]
     EndorserRole,
     /// An admin has expelled it.
-    #[error("it was expelled from the mesh: it can join only as a new node, with a new ticket")]
+    #[error("{}", PeerRefusal::EXPELLED)]
     Expelled,
     /// The endorsement is for another token, node or mesh.
     #[error("its endorsement is for another ticket")]

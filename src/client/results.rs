@@ -17,8 +17,9 @@ use crate::client::Error;
 use crate::client::progress::Notice;
 use crate::client::task_files::{LeftOut, TaskFiles, not_copied, received};
 use crate::content::sqlite::is_database;
-use crate::content::{Destination, Guard, Kept, Receipt, Selection, is_link};
+use crate::content::{Destination, Guard, Kept, Receipt, Selection};
 use crate::fs::lane::Lane;
+use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
 use crate::model::id::split_element;
 use crate::model::results::Wanted;
@@ -159,7 +160,10 @@ impl Arriving {
         let missing = |(has_some, left_out): &(bool, LeftOut)| {
             let mut deleted = BTreeSet::new();
             // The user must not end up with neither the old checkpoint nor the new one.
-            if !has_some || !is_early && left_out.iter().any(|(_, why)| !is_link(why)) {
+            if !has_some
+                || !is_early
+                    && left_out.iter().any(|(_, why)| Omission::parse(why) != Omission::Link)
+            {
                 return deleted;
             }
             // Without new results, the node may have lost them, or the job may have failed after
@@ -296,5 +300,5 @@ fn suffix(job: &JobView) -> String {
 /// own files elsewhere.
 pub(crate) fn is_complete(left_out: &LeftOut, wanted: &Wanted) -> bool {
     let is_named = |path: &[u8]| wanted.patterns.iter().any(|it| it.as_bytes() == path);
-    left_out.iter().all(|(path, why)| is_link(why) && !is_named(path))
+    left_out.iter().all(|(path, why)| Omission::parse(why) == Omission::Link && !is_named(path))
 }

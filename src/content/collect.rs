@@ -16,12 +16,12 @@ use rustix::fs::{AtFlags, Dir, FileType, Stat, fstat, readlinkat, statat};
 use rustix::io::Errno;
 use serde_bytes::ByteBuf;
 
-pub(crate) use self::read::is_unfinished;
 use super::private_folders::PrivateFolders;
 use super::selection::{Selection, bad_name};
 use super::whole::{Writers, is_new_checkpoint};
 use crate::fs::below::{Top, open_below, open_file_below};
 use crate::fs::stamp::UNFINISHED;
+use crate::model::compat::reasons::Omission;
 use crate::model::files::{
     ENTRIES_MAX, Entry, FileHash, Kind, MANIFEST_MAX, ManifestError, is_in_or_at, join, split,
 };
@@ -233,7 +233,7 @@ impl Source {
         let to = self
             .top
             .portable_link(path, to)
-            .ok_or_else(|| io::Error::other("a link that leads out of the directory"))?;
+            .ok_or_else(|| io::Error::other(Omission::LINK_LEADS_OUT))?;
         let file = resolve(split(path).0, &to).unwrap_or_default();
         let is_named = selection.names(path);
         let is_other = self.follows && !selection.has(&file) && bad_name(&file).is_none();
@@ -242,10 +242,7 @@ impl Source {
         }
         let about = match open_file_below(&self.top.folder, &file, self.owner) {
             Ok((_, about)) => about,
-            Err(_) if is_named => {
-                let why = "a link, and not to a file: name what it leads to";
-                return Err(io::Error::other(why));
-            }
+            Err(_) if is_named => return Err(io::Error::other(Omission::LINK_TO_NO_FILE)),
             Err(_) => return Ok(Kind::Link(to.into())),
         };
         aliases.insert(path.to_vec(), file);
@@ -294,7 +291,11 @@ impl Collected {
             self.files.retain(|inside, _| !is_in_or_at(inside, path));
         }
         // The user must hear of a missing file, however many links there are.
-        let list = if is_link(why) { &mut self.links } else { &mut self.left_out };
+        let list = if Omission::parse(why) == Omission::Link {
+            &mut self.links
+        } else {
+            &mut self.left_out
+        };
         if list.len() < LEFT_OUT_MAX {
             list.push((path.to_vec().into(), why.to_owned()));
         }
@@ -306,19 +307,18 @@ impl Collected {
     }
 }
 
-/// Whether this is the reason for which a link is left out. Nodes of all versions word it so.
-pub(crate) fn is_link(why: &str) -> bool {
-    why.starts_with("a link")
-}
-
 /// Whether to keep a file that a manifest lacks, if these were left out: it may be one of them, or
 /// its successor may be, as `step-900` is that of `step-800`.
 pub(super) fn may_be_needed(path: &[u8], left_out: &[(ByteBuf, String)]) -> bool {
     let is_like = |(other, why): &(ByteBuf, String)| {
-        is_in_or_at(path, other) || !is_link(why) && is_in_or_at(&letters(path), &letters(other))
+        is_in_or_at(path, other)
+            || Omission::parse(why) != Omission::Link
+                && is_in_or_at(&letters(path), &letters(other))
     };
     // Links are named last.
-    let has_more = left_out.get(LEFT_OUT_MAX - 1).is_some_and(|(_, why)| !is_link(why));
+    let has_more = left_out
+        .get(LEFT_OUT_MAX - 1)
+        .is_some_and(|(_, why)| Omission::parse(why) != Omission::Link);
     has_more || left_out.iter().any(is_like)
 }
 

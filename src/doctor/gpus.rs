@@ -7,10 +7,10 @@ use super::{Finding, Machine, output};
 use crate::config::Config;
 use crate::daemon::{inventory, probe};
 use crate::gpu::{
-    CudaError, DENIED, Device, FABRIC_NOT_READY, Findings, Mask, NO_ANSWER, Query, Reading,
-    UPDATED, overruns_process_lists,
+    CudaError, Device, FABRIC_NOT_READY, Findings, Mask, Query, Reading, overruns_process_lists,
 };
 use crate::model::card::is_amd;
+use crate::model::compat::reasons::Fault;
 use crate::model::id::NodeId;
 use crate::model::report::GpuHealth;
 use crate::model::time::Duration;
@@ -65,7 +65,7 @@ fn driver(reading: &Reading, machine: &Machine) -> Vec<Finding> {
             of_daemon.filter(|it| it.uuid == gpu.uuid.0).filter_map(|it| it.why.as_ref());
         let why = match &gpu.health {
             GpuHealth::Broken(why) => why,
-            _ => of_daemon.into_iter().find(|why| why.contains("XID"))?,
+            _ => of_daemon.into_iter().find(|why| Fault::Xid.is_in(why))?,
         };
         let finding = Finding::problem("driver", format!("GPU {}: {why}", gpu.index));
         Some(repair(why, gpu.index, machine).into_iter().fold(finding, Finding::fix))
@@ -84,16 +84,16 @@ fn driver(reading: &Reading, machine: &Machine) -> Vec<Finding> {
 
 /// The commands for a GPU that is broken for this reason.
 fn repair(why: &str, index: u32, machine: &Machine) -> Vec<String> {
-    match why {
-        DENIED => vec![open_devices()],
-        _ if why.starts_with("needs a reset") => {
-            while_drained(&format!("sudo nvidia-smi -i {index} --gpu-reset"), machine)
-        }
-        _ if why.contains("compute mode") => vec![format!("sudo nvidia-smi -i {index} -c DEFAULT")],
-        _ if why.starts_with("MIG") => {
-            while_drained(&format!("sudo nvidia-smi -i {index} -mig 0"), machine)
-        }
-        _ => vec!["sudo reboot".into()],
+    if Fault::GpuDenied.is_in(why) {
+        vec![open_devices()]
+    } else if Fault::NeedsReset.is_in(why) {
+        while_drained(&format!("sudo nvidia-smi -i {index} --gpu-reset"), machine)
+    } else if Fault::ComputeModeProhibited.is_in(why) {
+        vec![format!("sudo nvidia-smi -i {index} -c DEFAULT")]
+    } else if Fault::MigWithoutSlices.is_in(why) {
+        while_drained(&format!("sudo nvidia-smi -i {index} -mig 0"), machine)
+    } else {
+        vec!["sudo reboot".into()]
     }
 }
 
@@ -117,25 +117,29 @@ fn open_devices() -> String {
 fn no_gpus(note: Option<&str>, machine: &Machine) -> Finding {
     let Some(note) = note else { return Finding::ok("driver", "this node offers no GPUs") };
     let problem = Finding::problem("driver", note);
-    match note {
-        UPDATED => {
-            let reload = while_drained(&format!("{RELOAD}    # or: sudo reboot"), machine);
-            reload.into_iter().fold(problem, Finding::fix)
-        }
-        _ if note.starts_with("no NVIDIA driver") && !has_nvidia_card() => {
-            Finding::ok("driver", "this machine has no GPU of NVIDIA; it can submit jobs")
-        }
-        _ if note.starts_with("no NVIDIA driver") => {
-            problem.fix("sudo ubuntu-drivers install    # Debian: sudo apt install nvidia-driver")
-        }
-        _ if note.ends_with("is not loaded") => {
-            let module = if note.contains("NVIDIA") { "nvidia" } else { "amdgpu" };
-            problem.fix(format!("sudo modprobe {module}    # if it fails, see `sudo dmesg | tail`"))
-        }
-        _ if note.starts_with("no permission") => problem.fix(open_devices()),
-        _ if note.contains("CUDA_VISIBLE_DEVICES") => problem.fix(set_mask(None, machine)),
-        _ => problem.fix("nvidia-smi; sudo dmesg | grep NVRM"),
+
+    if Fault::DriverUpdated.is_in(note) {
+        let reload = while_drained(&format!("{RELOAD}    # or: sudo reboot"), machine);
+        reload.into_iter().fold(problem, Finding::fix)
+    } else if Fault::DriverMissing.is_in(note) && !has_nvidia_card() {
+        Finding::ok("driver", "this machine has no GPU of NVIDIA; it can submit jobs")
+    } else if Fault::DriverMissing.is_in(note) {
+        problem.fix("sudo ubuntu-drivers install    # Debian: sudo apt install nvidia-driver")
+    } else if Fault::DriverNotLoaded.is_in(note) {
+        problem.fix(load_module("nvidia"))
+    } else if Fault::DriverDenied.is_in(note) {
+        problem.fix(open_devices())
+    } else if Fault::MaskHidesAll.is_in(note) {
+        problem.fix(set_mask(None, machine))
+    } else if Fault::AmdDriverNotLoaded.is_in(note) {
+        problem.fix(load_module("amdgpu"))
+    } else {
+        problem.fix("nvidia-smi; sudo dmesg | grep NVRM")
     }
+}
+
+fn load_module(name: &str) -> String {
+    format!("sudo modprobe {name}    # if it fails, see `sudo dmesg | tail`")
 }
 
 /// Whether the PCI bus has a display controller of NVIDIA, with or without a driver.
@@ -154,10 +158,9 @@ fn cuda(findings: &Findings, gpus: &[&Device], machine: &Machine) -> Finding {
     let problem = |error: &CudaError| {
         Finding::problem("CUDA", format!("it does not start as {user}: {error}"))
     };
-    let daemon_says = |what: &str| {
-        let gpus = machine.daemon.iter().flat_map(|daemon| &daemon.gpus);
-        gpus.filter_map(|gpu| gpu.why.as_ref()).any(|why| why.contains(what))
-    };
+    let gpus_of_daemon = machine.daemon.iter().flat_map(|daemon| &daemon.gpus);
+    let daemon_has_timed_out =
+        gpus_of_daemon.filter_map(|gpu| gpu.why.as_ref()).any(|why| Fault::CudaTimeout.is_in(why));
     match (&findings.cuda, findings.driver.as_deref().unwrap_or_default()) {
         (Ok(seen), known) => {
             let is_divided = gpus.iter().any(|gpu| gpu.parent.is_some());
@@ -171,11 +174,13 @@ fn cuda(findings: &Findings, gpus: &[&Device], machine: &Machine) -> Finding {
             }
         }
         // The daemon waits longer.
-        (Err(error), _) if error.why == NO_ANSWER && !daemon_says(NO_ANSWER) => Finding::warning(
-            "CUDA",
-            format!("it takes more than {} s to start", CUDA_WITHIN.as_secs()),
-        )
-        .fix("sudo nvidia-smi -pm 1    # keeps the driver loaded between programs"),
+        (Err(error), _) if Fault::CudaTimeout.is_in(&error.why) && !daemon_has_timed_out => {
+            Finding::warning(
+                "CUDA",
+                format!("it takes more than {} s to start", CUDA_WITHIN.as_secs()),
+            )
+            .fix("sudo nvidia-smi -pm 1    # keeps the driver loaded between programs")
+        }
         (Err(error @ CudaError { code: Some(FABRIC_NOT_READY), .. }), _) => {
             let version = gpus.iter().find_map(|gpu| gpu.details.driver_version.as_deref());
             let branch = version.and_then(|it| it.split('.').next()).unwrap_or("VERSION");

@@ -11,6 +11,7 @@ use crate::config::machine::is_on_nfs;
 use crate::config::systemd;
 use crate::daemon::explain_isolation;
 use crate::fs::space::Space;
+use crate::model::compat::reasons::Fault;
 use crate::model::compat::sentences::Sentence;
 use crate::runtime::environment::PATH;
 use crate::runtime::{ControlGroups, SupervisorPool, UV_MIN, find_program};
@@ -85,7 +86,7 @@ pub(super) fn namespaces(machine: &Machine) -> Vec<Finding> {
     };
     let why = if note.is_some() { part(Sentence::NotIsolated) } else { try_namespaces().err() };
     let Some(why) = why else {
-        let shared = part(Sentence::UsersShare).map(|why| match why.contains("nft is missing") {
+        let shared = part(Sentence::UsersShare).map(|why| match Fault::NftMissing.is_in(&why) {
             true => Finding::warning("users", why)
                 .fix(format!("sudo apt install nftables && {} start --restart", machine.gpuvine())),
             false => Finding::warning("users", why),
@@ -96,7 +97,7 @@ pub(super) fn namespaces(machine: &Machine) -> Vec<Finding> {
             .chain(containers_of_root(machine))
             .collect();
     };
-    let finding = match why.contains("AppArmor") {
+    let finding = match Fault::AppArmor.is_in(&why) {
         true => Finding::problem("AppArmor", why).fix(add_apparmor_profile()),
         false if geteuid().is_root() || Path::new("/.dockerenv").exists() => Finding::warning("namespaces", why)
             .fix("docker run --cap-add SYS_ADMIN --security-opt apparmor=unconfined ...    # in a container"),

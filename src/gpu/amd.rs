@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use super::mask::HIDES_ALL;
 use super::{Device, Mask, Process, Reading};
+use crate::model::compat::reasons::Fault;
 use crate::model::id::GpuUuid;
 use crate::model::report::GpuHealth;
 use crate::model::stream::GpuDetails;
@@ -60,7 +61,7 @@ impl Amd {
         let is_empty = gpus.is_empty();
         let gpus: Vec<Device> = gpus.into_iter().filter(|gpu| self.mask.offers(gpu)).collect();
         let note = match (is_empty, gpus.is_empty()) {
-            (true, _) if nodes.is_empty() => Some("the kernel's driver amdgpu is not loaded"),
+            (true, _) if nodes.is_empty() => Some(Fault::AmdDriverNotLoaded.text()),
             (true, _) => Some("the kernel's driver amdgpu reports no GPUs"),
             (_, true) => Some(HIDES_ALL),
             _ => None,

@@ -1,6 +1,7 @@
 //! The daemon's own `CUDA_VISIBLE_DEVICES`, which says what GPUs it offers.
 
 use super::Device;
+use crate::model::compat::reasons::Fault;
 use crate::model::id::GpuUuid;
 
 /// The GPUs that the daemon may offer: indices, and UUIDs or their beginnings. All without a mask.
@@ -49,4 +50,4 @@ impl Mask {
 }
 
 /// Why a node with GPUs offers none.
-pub(super) const HIDES_ALL: &str = "the daemon's CUDA_VISIBLE_DEVICES hides all GPUs";
+pub(super) const HIDES_ALL: &str = Fault::MaskHidesAll.text();

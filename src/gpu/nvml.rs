@@ -24,6 +24,7 @@ use self::driver::{Answers, Driver, GpuAnswers, no_driver};
 use super::checker::Checker;
 use super::mask::HIDES_ALL;
 use super::{Device, MPS, Mask, Probe, Process, Query, Reading};
+use crate::model::compat::reasons::Fault;
 use crate::model::id::GpuUuid;
 use crate::model::report::GpuHealth;
 
@@ -31,9 +32,6 @@ use crate::model::report::GpuHealth;
 /// NVIDIA's catalog of XID errors. Others are faults of a program, or are repaired.
 const NEEDS_RESET: [u64; 15] =
     [46, 48, 62, 64, 79, 95, 110, 119, 120, 136, 140, 143, 155, 156, 158];
-
-/// Why no new program can use the GPUs after an update.
-pub(crate) const UPDATED: &str = "the NVIDIA driver was updated: reload it or restart the machine";
 
 /// What a read has to know of the machine.
 #[derive(Clone, Copy, Debug)]
@@ -180,8 +178,11 @@ impl Nvml {
         });
         for device in seen {
             let why = match self.sick.get(device.card()) {
-                Some((79, true)) => "lost: it has fallen off the bus (XID 79)".to_owned(),
-                Some((xid, false)) => format!("needs a reset after error XID {xid}"),
+                Some((79, true)) => Fault::GpuLost
+                    .with(format!("it has fallen off the bus ({})", Fault::Xid.with(79))),
+                Some((xid, false)) => {
+                    Fault::NeedsReset.with(format!(" after error {}", Fault::Xid.with(xid)))
+                }
                 _ => continue,
             };
             (device.health, device.has_fault) = (GpuHealth::Broken(why), true);
@@ -197,9 +198,9 @@ const fn is_fault(error: &NvmlError) -> bool {
 /// Why a GPU does not work.
 fn reason(error: &NvmlError) -> String {
     match error {
-        NvmlError::GpuLost => "lost: it no longer responds to its driver".to_owned(),
-        NvmlError::ResetRequired => "needs a reset".to_owned(),
-        NvmlError::NoPermission => super::DENIED.to_owned(),
+        NvmlError::GpuLost => Fault::GpuLost.with("it no longer responds to its driver"),
+        NvmlError::ResetRequired => Fault::NeedsReset.text().to_owned(),
+        NvmlError::NoPermission => Fault::GpuDenied.text().to_owned(),
         NvmlError::Unknown => "its driver answers with an unknown error (999)".to_owned(),
         other => other.to_string(),
     }
@@ -212,8 +213,8 @@ fn devices(index: u32, mut answers: GpuAnswers, host: Host) -> Vec<Device> {
     };
     let gpu = device(index, nameless(index), answers, host);
     if slices.is_empty() {
-        let why = "MIG is enabled, but there are no slices: create some, or disable MIG";
-        return vec![Device { health: GpuHealth::Broken(why.into()), ..gpu }];
+        let why = Fault::MigWithoutSlices.with(": create some, or disable MIG");
+        return vec![Device { health: GpuHealth::Broken(why), ..gpu }];
     }
     let slice = |(number, answers)| {
         let name = GpuUuid(format!("MIG-{}{index}-{number}", GpuUuid::NAMELESS));
@@ -293,10 +294,9 @@ fn health(index: u32, answers: &GpuAnswers) -> (GpuHealth, bool) {
         (Err(error @ NvmlError::Unknown), ..) => reason(error),
         // `nvmlDeviceGpuRecoveryAction_t`. With some of them, running programs still work.
         (_, 2, _) => "needs a restart of its machine, says its driver".to_owned(),
-        (_, 1 | 3 | 4, _) => "needs a reset, says its driver".to_owned(),
-        (.., Some(ComputeMode::Prohibited)) => format!(
-            "its compute mode allows no programs: run `sudo nvidia-smi -i {index} -c DEFAULT` there"
-        ),
+        (_, 1 | 3 | 4, _) => Fault::NeedsReset.with(", says its driver"),
+        (.., Some(ComputeMode::Prohibited)) => Fault::ComputeModeProhibited
+            .with(format!(": run `sudo nvidia-smi -i {index} -c DEFAULT` there")),
         _ => return (GpuHealth::Usable, false),
     };
     (GpuHealth::Broken(why), false)

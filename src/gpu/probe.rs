@@ -18,13 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::cuda::{self, Cuda, CudaError};
 use super::nvml::driver::{uuids_at, working_gpus};
 use crate::clock;
+use crate::model::compat::reasons::Fault;
 use crate::model::time::{Duration, Instant};
 
 /// First argument that makes this program a probe. The second is an [`Order`] in JSON.
 pub(crate) const PROBE: &str = "__probe";
-
-/// The error of a probe that has taken too long.
-pub(crate) const NO_ANSWER: &str = "no answer in time";
 
 /// What a probe does.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -123,7 +121,7 @@ impl Probe {
 
     fn run_with(&self, gpu: Option<&str>, until: Instant) -> io::Result<Findings> {
         if self.is_stuck.load(Ordering::Relaxed) || clock::now() >= until {
-            return Ok(Findings::failed(NO_ANSWER.into()));
+            return Ok(Findings::failed(Fault::CudaTimeout.text().into()));
         }
         let mut command = Command::new(&self.program);
         command.arg0("gpuvine").arg(PROBE).arg(serde_json::to_string(&self.order)?).env_clear();
@@ -148,7 +146,7 @@ impl Probe {
         is_stuck.store(received.is_err(), Ordering::Relaxed);
         let findings = match received {
             Ok(findings) => findings.unwrap_or_else(|| Findings::failed("it crashes".into())),
-            Err(_) => Findings::failed(NO_ANSWER.into()),
+            Err(_) => Findings::failed(Fault::CudaTimeout.text().into()),
         };
         // A process that hangs in the driver may never end.
         let reaper = std::thread::Builder::new().spawn(move || {

@@ -8,6 +8,7 @@ pub(crate) mod features;
 pub(crate) mod folder_id;
 pub(crate) mod loan;
 pub(crate) mod messages;
+pub(crate) mod reasons;
 pub(crate) mod sentences;
 pub(crate) mod task;
 pub(crate) mod terms;

@@ -5,6 +5,7 @@ use crate::core::executor::gpu_watch::Condition;
 use crate::core::node::snapshot::{GpuStatus, NodeSnapshot};
 use crate::core::scheduler::placement::is_later_spelling;
 use crate::model::card::{card_memory, is_amd};
+use crate::model::compat::reasons::Fault;
 use crate::model::report::{Gpu, GpuHealth, GpuProcess, Report};
 use crate::model::request::{Best, Need};
 
@@ -21,7 +22,7 @@ pub fn excess(used: u64, share: u64) -> String {
 /// For example `GPU 3 of beta was lost: it has fallen off the bus (XID 79)`.
 pub fn lost_gpu(node: &str, gpu: &Condition) -> String {
     let why = gpu.fault.as_deref().unwrap_or("may not be opened any more");
-    let why = why.strip_prefix("lost: ").map_or_else(|| format!("it {why}"), str::to_owned);
+    let why = Fault::GpuLost.details_in(why).map_or_else(|| format!("it {why}"), str::to_owned);
     format!("GPU {} of {node} was lost: {why}", gpu.index)
 }
 

@@ -7,7 +7,8 @@ use crate::api::{Code, JobView};
 use crate::cli::exit::Failure;
 use crate::client::pipeline::registry::Registry;
 use crate::client::task_files::{LeftOut, TaskFiles};
-use crate::content::{Destination, is_unfinished};
+use crate::content::Destination;
+use crate::model::compat::reasons::Omission;
 use crate::model::pipeline::SharedPath;
 use crate::model::results::Wanted;
 use crate::model::text::{printable, printable_bytes};
@@ -48,7 +49,9 @@ pub(super) async fn get(
     let mut busy = String::new();
     for _ in 0..TRIES {
         let (has_some, left_out) = files.get(&wanted, to).await?;
-        if let Some((path, _)) = left_out.iter().find(|(_, why)| is_unfinished(why)) {
+        if let Some((path, _)) =
+            left_out.iter().find(|(_, why)| Omission::parse(why) == Omission::BeingWritten)
+        {
             busy = printable_bytes(path);
             continue;
         }

@@ -17,7 +17,7 @@ use crate::client::progress::{Notice, Progress, TRY_AGAIN};
 use crate::client::results::{Arriving, Phase, Received};
 use crate::client::task_files::TaskFiles;
 use crate::clock;
-use crate::content::is_unfinished;
+use crate::model::compat::reasons::Omission;
 use crate::model::pipeline::Pipeline;
 use crate::model::results::pause_after;
 use crate::model::text::printable;
@@ -148,7 +148,9 @@ impl Homecoming<'_> {
         };
         let arriving = self.registry.arriving(record)?;
         let (has_some, mut left_out) = Box::pin(arriving.fetch_from(&files, &phase, None)).await?;
-        let open = left_out.extract_if(.., |(_, why)| is_early && is_unfinished(why)).count();
+        let open = left_out
+            .extract_if(.., |(_, why)| is_early && Omission::parse(why) == Omission::BeingWritten)
+            .count();
         let mut received = arriving.report((has_some, left_out), &phase, None);
         received.receipt.open = open;
         if !is_early {

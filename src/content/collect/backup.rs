@@ -5,11 +5,11 @@
 
 use serde_bytes::ByteBuf;
 
-use super::read::BEING_WRITTEN;
-use super::{CollectError, Collected, Source, is_unfinished};
+use super::{CollectError, Collected, Source};
 use crate::content::selection::Selection;
 use crate::content::sqlite::{Database, database_of};
 use crate::fs::logs::is_log;
+use crate::model::compat::reasons::Omission;
 use crate::model::files::{Kind, Manifest};
 
 impl Source {
@@ -31,7 +31,11 @@ impl Source {
                 || found.growing.contains(path)
                 || Database::open(&self.top.folder, database, self.owner).is_some()
         };
-        let open = found.left_out.iter().filter(|(_, why)| is_unfinished(why)).map(|it| &it.0);
+        let open = found
+            .left_out
+            .iter()
+            .filter(|(_, why)| Omission::parse(why) == Omission::BeingWritten)
+            .map(|it| &it.0);
         let changed = before.iter().chain(&after).filter(|(path, entry)| {
             entry.kind != Kind::Folder
                 && before.get(*path) != after.get(*path)
@@ -42,7 +46,7 @@ impl Source {
             return Ok(Manifest { growing: Vec::new(), ..manifest });
         };
         *found = Collected::default();
-        found.leave_out(&path, BEING_WRITTEN);
+        found.leave_out(&path, Omission::BEING_WRITTEN);
         Ok(Manifest::default())
     }
 }

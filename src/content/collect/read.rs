@@ -17,12 +17,10 @@ use crate::fs::lane::Lane;
 use crate::fs::logs::{is_log, is_record};
 use crate::fs::stamp::Stamp;
 use crate::model::cbor;
+use crate::model::compat::reasons::Omission;
 use crate::model::files::MANIFEST_MAX;
 use crate::model::files::{Entry, FileHash, Kind, Manifest, ManifestError, is_in_or_at, split};
 use crate::runtime::modified;
-
-/// Why a file of a running task is left out.
-pub(super) const BEING_WRITTEN: &str = "the job is writing it";
 
 /// Why a file of a lost task is left out.
 const DOUBTFUL: &str = "it may be incomplete, because the job was lost soon after it was written; \
@@ -77,7 +75,7 @@ impl Source {
         for folder in std::mem::take(&mut found.checkpoints) {
             if self.is_being_filled(&folder, found, &failed) {
                 failed.retain(|(path, _)| !is_in_or_at(path, &folder));
-                found.leave_out(&folder, BEING_WRITTEN);
+                found.leave_out(&folder, Omission::BEING_WRITTEN);
             }
         }
         for (path, why) in failed {
@@ -143,7 +141,7 @@ impl Source {
                 None if is_backup => database.locked_snapshot()?,
                 copy => copy,
             };
-            let copy = copy.ok_or_else(|| io::Error::other(BEING_WRITTEN))?;
+            let copy = copy.ok_or_else(|| io::Error::other(Omission::BEING_WRITTEN))?;
             let (hash, size) = hash_start(&copy, copy.metadata()?.len(), go_on)?;
             let modified = modified(&about);
             return Ok(Taken { hash, size, modified, is_growing: false, kept: Some(copy) });
@@ -152,10 +150,10 @@ impl Source {
         let may_change = matches!(version, Version::Closed);
         let is_copy = matches!(version, Version::Copied(_));
         match version {
-            Version::Open => return Err(io::Error::other(BEING_WRITTEN)),
+            Version::Open => return Err(io::Error::other(Omission::BEING_WRITTEN)),
             // The service may be writing this file anew.
             Version::Growing if is_backup && watch.is_appended(&about) != Some(true) => {
-                return Err(io::Error::other(BEING_WRITTEN));
+                return Err(io::Error::other(Omission::BEING_WRITTEN));
             }
             Version::Copied(copy) => file = copy,
             Version::Closed | Version::AsItIs | Version::Growing => {}
@@ -167,7 +165,7 @@ impl Source {
         };
         if may_change && Stamp::from(&fstat(&file)?) != Stamp::from(&about) {
             if is_backup || !is_record(path) {
-                return Err(io::Error::other(BEING_WRITTEN));
+                return Err(io::Error::other(Omission::BEING_WRITTEN));
             }
             is_growing = true;
         }
@@ -195,7 +193,9 @@ impl Source {
         }
         let now = open_below(&self.top.folder, folder).and_then(|open| Ok(fstat(open)?));
         now.ok().map(|now| modified(&now)) != found.folders.get(folder).copied()
-            || failed.iter().any(|(path, why)| is_inside(path) && why == BEING_WRITTEN)
+            || failed.iter().any(|(path, why)| {
+                is_inside(path) && Omission::parse(why) == Omission::BeingWritten
+            })
     }
 
     /// Serves the files of a manifest, as long as they are not changed.
@@ -248,9 +248,4 @@ impl Collected {
         };
         manifest.check().map(|()| manifest)
     }
-}
-
-/// Whether this is the reason for which a file is left out until it is whole.
-pub(crate) fn is_unfinished(why: &str) -> bool {
-    why == BEING_WRITTEN
 }

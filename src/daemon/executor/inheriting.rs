@@ -8,13 +8,14 @@ use tokio::time::timeout;
 
 use super::starting::Starting;
 use super::{Caller, Executor};
-use crate::content::{self, Clash, FetchError, Merge, found, is_link, is_unfinished};
+use crate::content::{self, Clash, FetchError, Merge, found};
 use crate::core::node::Input;
 use crate::core::node::snapshot::Snapshot;
 use crate::core::policy::Rights;
 use crate::core::policy::files::speaks_for;
 use crate::daemon::files::{Inputs, ToStage, Wanted};
 use crate::daemon::inbox::Request;
+use crate::model::compat::reasons::Omission;
 use crate::model::compat::sentences::Sentence;
 use crate::model::files::{Entry, Kind, Manifest, is_in_or_at};
 use crate::model::grant::Refusal;
@@ -299,10 +300,13 @@ impl<'a> Inheriting<'a> {
         let asked = ToStage::Results(self.plan.clone(), ran.task);
         let mut ends = self.executor.ask_stage(ran.node, &asked).await?;
         let (manifest, left_out) = found(&mut ends.0).await?;
-        for (path, why) in left_out.iter().filter(|(_, why)| !is_link(why)) {
+        for (path, why) in left_out.iter().filter(|(_, why)| Omission::parse(why) != Omission::Link)
+        {
             let told = format!("{} of {}: {why}", printable_bytes(path), name_of(stage));
             // In a shared folder, the writer may be a job that runs for weeks.
-            if is_unfinished(why) && stage.shared.as_ref().is_none_or(|it| !it.is_folder) {
+            if Omission::parse(why) == Omission::BeingWritten
+                && stage.shared.as_ref().is_none_or(|it| !it.is_folder)
+            {
                 return Err(FetchError::Unreadable(told));
             }
             self.notices.push(format!("starting without {told}"));

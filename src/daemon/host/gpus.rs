@@ -30,8 +30,9 @@ use crate::core::executor::gpu_watch::Condition;
 use crate::core::executor::ledger;
 use crate::core::node::Input;
 use crate::daemon::inbox::{Inbox, Request};
-use crate::gpu::{DENIED, Device, Inventory, Query, Reading};
+use crate::gpu::{Device, Inventory, Query, Reading};
 use crate::model::card::is_amd;
+use crate::model::compat::reasons::Fault;
 use crate::model::id::GpuUuid;
 use crate::model::report::{GPUS_MAX, Gpu, GpuHealth};
 use crate::model::stream::GpuFigures;
@@ -252,7 +253,7 @@ impl Gpus {
         let Latest { conditions, facts, .. } = self.check().await;
         gpus.iter().find_map(|uuid| {
             let mut gpu = conditions.get(uuid)?.clone();
-            let without_cuda = facts.without_cuda.get(uuid).map(|why| format!("lost: {why}"));
+            let without_cuda = facts.without_cuda.get(uuid).map(|why| Fault::GpuLost.with(why));
             gpu.fault = gpu.fault.or(without_cuda);
             Some(gpu).filter(|gpu| gpu.fault.is_some() || gpu.is_denied)
         })
@@ -376,7 +377,7 @@ impl Seen {
         }
         for (uuid, gpu) in &*before {
             if self.conditions.len() < GPUS_MAX && !self.conditions.contains_key(uuid) {
-                let fault = Some("lost: its driver no longer reports it".to_owned());
+                let fault = Some(Fault::GpuLost.with("its driver no longer reports it"));
                 self.conditions.insert(uuid.clone(), Condition { fault, ..gpu.clone() });
             }
         }
@@ -436,7 +437,8 @@ fn see(reading: Reading, ignored: &Ignored) -> Seen {
             GpuHealth::Broken(why) if device.has_fault => Some(why.clone()),
             _ => None,
         };
-        let is_denied = matches!(&device.health, GpuHealth::Broken(why) if why == DENIED);
+        let is_denied =
+            matches!(&device.health, GpuHealth::Broken(why) if Fault::GpuDenied.is_in(why));
         let condition = Condition { index, utilization: device.utilization, fault, is_denied };
         seen.conditions.insert(uuid.clone(), condition);
         let pids = processes.iter().filter_map(|process| process.pid);

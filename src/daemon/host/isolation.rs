@@ -11,6 +11,7 @@ use super::accounts::Accounts;
 use crate::config::Config;
 use crate::config::Extra;
 use crate::config::machine::is_wsl;
+use crate::model::compat::reasons::Fault;
 use crate::model::compat::sentences::Sentence;
 use crate::model::enforced::Enforced;
 use crate::model::id::MeshId;
@@ -113,7 +114,7 @@ async fn enter_namespaces(
 pub(crate) fn explain(error: &std::io::Error) -> String {
     let setting = std::fs::read_to_string("/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
     match !rustix::process::geteuid().is_root() && setting.is_ok_and(|it| it.trim() == "1") {
-        true => format!("AppArmor forbids namespaces without root: {error}"),
+        true => Fault::AppArmor.with(format!(" without root: {error}")),
         false => error.to_string(),
     }
 }

@@ -8,7 +8,7 @@ use libp2p::Multiaddr;
 
 use crate::api::messages;
 use crate::api::messages::EXPELLED_HERE;
-use crate::auth::AuthError;
+use crate::model::compat::reasons::PeerRefusal;
 use crate::model::id::{MeshId, NodeId};
 use crate::net::Limit;
 
@@ -85,8 +85,7 @@ impl Diagnostics {
         if let Some(Joining { mesh, .. }) = self.joining.as_ref().filter(is_inviter) {
             return Err(format!("not admitted to mesh {mesh}: {address}: {why}"));
         }
-        // What comes before that says who refused whom.
-        self.is_expelled |= why.ends_with(&AuthError::Expelled.to_string());
+        self.is_expelled |= PeerRefusal::parse(why) == PeerRefusal::Expelled;
         self.refused(peer, address, why);
         Ok(())
     }
@@ -189,7 +188,7 @@ mod tests {
     fn a_refusal_is_forgotten_when_the_peer_is_admitted() {
         let mut diagnostics = Diagnostics::new(Vec::new(), None);
         let at = address("/ip4/10.0.0.1/tcp/1");
-        let why = format!("refused by the other side: {}", AuthError::Expelled);
+        let why = format!("refused by the other side: {}", crate::auth::AuthError::Expelled);
         diagnostics.refused_by(Some(node(2)), &at, &why).unwrap();
         assert!(diagnostics.is_expelled());
         diagnostics.refused(Some(node(3)), &at, "its ticket expired");

@@ -15,11 +15,11 @@ use nvml_wrapper::{
     Device as Handle, Nvml as Library, cuda_driver_version_major, cuda_driver_version_minor,
 };
 
-use super::UPDATED;
 use super::files::{of_gpu, of_slice};
 use super::raw::{Xids, old_memory_info};
 use super::topology::Topology;
 use crate::gpu::Process;
+use crate::model::compat::reasons::Fault;
 use crate::model::filter::Capability;
 use crate::model::stream::GpuDetails;
 
@@ -297,11 +297,11 @@ pub(super) fn no_driver(error: &NvmlError, is_own_library: bool) -> String {
             format!("cannot load nvml_library of config.toml: {error}")
         }
         NvmlError::LibloadingError(_) | NvmlError::LibraryNotFound => {
-            "no NVIDIA driver is installed".to_owned()
+            Fault::DriverMissing.text().to_owned()
         }
-        NvmlError::DriverNotLoaded => "the NVIDIA driver is not loaded".to_owned(),
-        NvmlError::NoPermission => "no permission to use the NVIDIA driver".to_owned(),
-        NvmlError::LibRmVersionMismatch => UPDATED.to_owned(),
+        NvmlError::DriverNotLoaded => Fault::DriverNotLoaded.text().to_owned(),
+        NvmlError::NoPermission => Fault::DriverDenied.text().to_owned(),
+        NvmlError::LibRmVersionMismatch => Fault::DriverUpdated.text().to_owned(),
         other => format!("the NVIDIA driver failed: {other}"),
     }
 }

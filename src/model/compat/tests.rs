@@ -7,6 +7,7 @@ use serde_bytes::ByteBuf;
 
 use super::features::{Feature, Release};
 use super::folder_id::FolderId;
+use super::reasons::{Fault, Omission, PeerRefusal};
 use super::sentences::{Drain, Sentence};
 use super::task::{Encoded, ResultFiles, Steps, TaskOptions, from_fields};
 use super::terms::Terms;
@@ -202,4 +203,56 @@ fn versions_are_compared_by_their_numbers() {
         assert_eq!(report.supports(Feature::Services), has_services, "{version}");
     }
     assert!(Release::of(env!("CARGO_PKG_VERSION")) > Release::V0_2);
+}
+
+#[test]
+fn omissions_are_written_and_read_as_released() {
+    for (written, released, omission) in [
+        (Omission::BEING_WRITTEN, "the job is writing it", Omission::BeingWritten),
+        (Omission::LINK_LEADS_OUT, "a link that leads out of the directory", Omission::Link),
+        (
+            Omission::LINK_TO_NO_FILE,
+            "a link, and not to a file: name what it leads to",
+            Omission::Link,
+        ),
+    ] {
+        assert_eq!(written, released);
+        assert_eq!(Omission::parse(released), omission);
+    }
+    assert_eq!(Omission::parse("not a file"), Omission::Other);
+}
+
+#[test]
+fn an_expulsion_is_written_and_read_as_released() {
+    let released =
+        "it was expelled from the mesh: it can join only as a new node, with a new ticket";
+    assert_eq!(PeerRefusal::EXPELLED, released);
+    assert_eq!(PeerRefusal::parse(&format!("refused: {released}")), PeerRefusal::Expelled);
+    assert_eq!(PeerRefusal::parse("its ticket has expired"), PeerRefusal::Other);
+}
+
+#[test]
+fn each_released_message_names_only_its_own_fault() {
+    let released = [
+        (Fault::AmdDriverNotLoaded, "the kernel's driver amdgpu is not loaded"),
+        (Fault::AppArmor, "AppArmor forbids namespaces without root: Permission denied"),
+        (Fault::ComputeModeProhibited, "its compute mode allows no programs: run `sudo nvidia-smi"),
+        (Fault::CudaTimeout, "no answer in time"),
+        (Fault::DriverDenied, "no permission to use the NVIDIA driver"),
+        (Fault::DriverMissing, "no NVIDIA driver is installed"),
+        (Fault::DriverNotLoaded, "the NVIDIA driver is not loaded"),
+        (Fault::DriverUpdated, "the NVIDIA driver was updated: reload it or restart the machine"),
+        (Fault::GpuDenied, "no permission to use it"),
+        (Fault::GpuLost, "lost: it no longer responds to its driver"),
+        (Fault::MaskHidesAll, "the daemon's CUDA_VISIBLE_DEVICES hides all GPUs"),
+        (Fault::MigWithoutSlices, "MIG is enabled, but there are no slices: create some"),
+        (Fault::NeedsReset, "needs a reset, says its driver"),
+        (Fault::NftMissing, "nft is missing: install nftables"),
+        (Fault::Xid, "it has fallen off the bus (XID 79)"),
+    ];
+    for (expected, message) in released {
+        for (fault, _) in released {
+            assert_eq!(fault.is_in(message), fault == expected, "{fault:?} in `{message}`");
+        }
+    }
 }

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::daemon::host::accounts::IDS;
 use crate::model::backoff::Backoff;
+use crate::model::compat::reasons::Fault;
 use crate::model::text::{printable, shorten};
 use crate::model::time::Duration;
 use crate::runtime::environment::PATH;
@@ -98,7 +99,7 @@ async fn install(needed: &PipeReader) -> io::Result<Child> {
     let mut nft = command("nft");
     nft.arg("--interactive").stdin(commands).stdout(said.try_clone()?).stderr(said);
     let mut child = nft.spawn().map_err(|error| match error.kind() {
-        ErrorKind::NotFound => io::Error::other("nft is missing: install nftables"),
+        ErrorKind::NotFound => io::Error::other(Fault::NftMissing.with(": install nftables")),
         _ => error,
     })?;
     // It has an end of the pipe, which would hide the end of `nft`.
