@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-use crate::support::{call, gpuvine, on_all_nodes, program, skipped, text};
+use crate::support::{call, gpuvine, node_program, on_all_nodes, program, skipped, text};
 
 const SERVE: &str = include_str!("apart/serve.py");
 const REACH: &str = include_str!("apart/reach.py");
@@ -114,7 +114,8 @@ async fn a_task_reaches_neither_the_files_nor_the_ports_of_another_user() {
     let [mut of_ada, mut of_bob] = [ada, bob].map(|it| Talk::start(it, &["python3", "-c", REACH]));
     // Landlock separates abstract sockets from its version 6 on, which this system call returns.
     let ask = "import ctypes; print(ctypes.CDLL(None).syscall(444, None, 0, 1))";
-    let landlock = call(Command::new("python3").args(["-c", ask]), b"").await.unwrap();
+    let landlock =
+        call(Command::from(node_program("python3")).args(["-c", ask]), b"").await.unwrap();
     let is_separated = text(&landlock.stdout).trim().parse::<i32>().unwrap() >= 6;
     assert_eq!(notes.contains("abstract Unix sockets"), !is_separated, "{notes}");
     let anybody = if is_separated { "" } else { " abstract" };
@@ -122,7 +123,7 @@ async fn a_task_reaches_neither_the_files_nor_the_ports_of_another_user() {
     let ports = "127.0.0.1 ::1 0.0.0.0 mapped";
     assert_eq!(of_ada.ask(&places).await, format!("got: home shared {ports}{anybody}"));
     // Programs of the machine are not affected.
-    let mut outside = Command::new("python3");
+    let mut outside = Command::from(node_program("python3"));
     let outside = call(outside.args(["-c", REACH]), places.as_bytes()).await.unwrap();
     assert!(text(&outside.stdout).ends_with(&format!("{ports} abstract\n")), "{outside:?}");
     // A command that joins the job has all that the job has.

@@ -14,7 +14,9 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use crate::isolation::each_kind;
 use crate::ssh::{Client, is_missing};
 use crate::support::host::with_devices;
-use crate::support::{Fifo, all_free, call, code, gpuvine, mesh, on_all_nodes, program};
+use crate::support::{
+    Fifo, all_free, call, code, gpuvine, mesh, node_program, on_all_nodes, program,
+};
 use crate::support::{skipped, text};
 
 /// Creates an image in the current folder, with busybox and the programs that the arguments name.
@@ -82,8 +84,8 @@ fn project(mesh: &Mesh) -> Option<PathBuf> {
     }
     let root = mesh.root().join("project");
     fs::create_dir(&root).unwrap();
-    let mut python = std::process::Command::new("/usr/bin/env");
-    assert!(python.args(["python3", "-c", IMAGE]).current_dir(&root).status().unwrap().success());
+    let mut python = node_program("python3");
+    assert!(python.args(["-c", IMAGE]).current_dir(&root).status().unwrap().success());
     Some(root)
 }
 
@@ -253,8 +255,8 @@ async fn a_program_behind_a_shell_keeps_its_container_while_it_saves() {
 async fn an_image_that_only_the_user_has_is_sent() {
     let mesh = mesh(&[("far", "none"), ("laptop", "none")]).await;
     let Some(root) = project(&mesh) else { return };
-    let mut python = std::process::Command::new("/usr/bin/env");
-    let layout = python.args(["python3", "-c", LAYOUT]).current_dir(&root).status();
+    let mut python = node_program("python3");
+    let layout = python.args(["-c", LAYOUT]).current_dir(&root).status();
     assert!(layout.unwrap().success());
     fs::rename(root.join("layout"), mesh.root().join("layout")).unwrap();
     fs::remove_file(root.join("image.tar")).unwrap();

@@ -38,7 +38,9 @@ async fn two_nodes_start_together_and_know_each_other() {
     }
     let nodes = ranks.each_mut().map(|it| it.remove("node").unwrap());
     assert!(nodes[0].starts_with("0/0/0/") && nodes[1].starts_with("1/1/1/"), "{nodes:?}");
-    assert_ne!(nodes[0].rsplit_once('/'), nodes[1].rsplit_once('/'));
+    let mut names = nodes.each_ref().map(|line| line.rsplit_once('/').unwrap().1);
+    names.sort_unstable();
+    assert_eq!(names, ["alpha", "beta"]);
     assert_eq!(ranks[0], ranks[1]);
     assert_eq!(ranks[0]["NNODES"], "2");
     assert_eq!(ranks[0]["127.0.0.1 slots"], "2");

@@ -16,7 +16,7 @@ use std::process::Stdio;
 use crate::live::mesh::{Mesh, Node, View};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::{Fifo, call, code, gpuvine, mesh, on_all_nodes, skipped, text};
+use crate::support::{Fifo, call, code, gpuvine, mesh, node_program, on_all_nodes, skipped, text};
 
 /// Creates a wheel in the current folder. It has one module, `tiny`.
 const WHEEL: &str = r#"
@@ -40,8 +40,8 @@ fn project(mesh: &Mesh, files: &[(&str, &str)]) -> Option<PathBuf> {
     }
     let root = mesh.root().join("project");
     fs::create_dir(&root).unwrap();
-    let mut python = std::process::Command::new("/usr/bin/env");
-    assert!(python.args(["python3", "-c", WHEEL]).current_dir(&root).status().unwrap().success());
+    let mut python = node_program("python3");
+    assert!(python.args(["-c", WHEEL]).current_dir(&root).status().unwrap().success());
     for (path, text) in files {
         let path = root.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -81,7 +81,7 @@ async fn a_job_has_the_packages_of_its_project() {
     ];
     let Some(root) = project(&mesh, &files) else { return };
     fs::create_dir(root.join(".git")).unwrap();
-    let mut lock = std::process::Command::new("uv");
+    let mut lock = node_program("uv");
     let lock = lock.args(["lock", "--offline"]).current_dir(root.join("locked")).output().unwrap();
     assert!(lock.status.success(), "{}", text(&lock.stderr));
 

@@ -165,9 +165,19 @@ pub(crate) fn submit(name: &str, command: &[&str]) -> Submit {
     }
 }
 
+/// The directories in which tasks of all users find programs.
+pub(crate) const NODE_PATH: &str = "/usr/local/bin:/usr/bin";
+
 /// Whether tasks of all users can run a program.
 pub(crate) fn on_all_nodes(program: &str) -> bool {
-    ["/usr/local/bin", "/usr/bin"].iter().any(|folder| Path::new(folder).join(program).exists())
+    std::env::split_paths(NODE_PATH).any(|folder| folder.join(program).exists())
+}
+
+/// A command for the program that [`on_all_nodes`] has found, whatever the test's own `PATH` is.
+pub(crate) fn node_program(program: &str) -> std::process::Command {
+    let mut command = std::process::Command::new(program);
+    command.env("PATH", NODE_PATH);
+    command
 }
 
 /// Whether the test runs as root. If not, `what` is reported as skipped.

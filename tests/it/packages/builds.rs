@@ -6,7 +6,7 @@ use std::path::Path;
 use super::index::Lab;
 use super::{WHEEL, run};
 use crate::isolation::each_kind;
-use crate::support::{code, gpuvine, text};
+use crate::support::{code, gpuvine, node_program, text};
 
 const BACKEND: &str = include_str!("backend.py");
 
@@ -21,13 +21,13 @@ const WORD: &str = "import tiny; print(tiny.word)";
 fn build_wheel(folder: &Path, word: &str) {
     fs::create_dir_all(folder).unwrap();
     let code = WHEEL.replace("from sys import prefix", &format!("word = '{word}'"));
-    let mut python = std::process::Command::new("python3");
+    let mut python = node_program("python3");
     assert!(python.args(["-c", &code]).current_dir(folder).status().unwrap().success());
 }
 
 fn uv(folder: &Path, arguments: &[&str]) {
-    let mut uv = std::process::Command::new("uv");
-    uv.args(arguments).args(["--offline", "--no-cache"]).env("PATH", "/usr/local/bin:/usr/bin");
+    let mut uv = node_program("uv");
+    uv.args(arguments).args(["--offline", "--no-cache"]);
     let output = uv.current_dir(folder).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::run;
-use crate::support::{on_all_nodes, program, skipped};
+use crate::support::{node_program, on_all_nodes, program, skipped};
 
 /// One node, and what `make_index.py` creates at `url`.
 pub(super) struct Lab {
@@ -29,8 +29,8 @@ impl Lab {
         let mesh = Mesh::start(&program(), &[("alpha", "none")]).await.unwrap();
         let root = mesh.root().join("index");
         fs::create_dir(&root).unwrap();
-        let mut make = std::process::Command::new("python3");
-        make.args(["-c", include_str!("make_index.py")]).env("PATH", "/usr/local/bin:/usr/bin");
+        let mut make = node_program("python3");
+        make.args(["-c", include_str!("make_index.py")]);
         assert!(make.current_dir(&root).status().unwrap().success());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

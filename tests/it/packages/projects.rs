@@ -1,6 +1,7 @@
 //! The ways in which projects declare and use their environments.
 
 use super::index::Lab;
+use crate::support::node_program;
 
 const VERSION: &str = "import tiny; print(tiny.version)";
 
@@ -82,7 +83,7 @@ async fn a_lock_works_with_a_mirror_and_with_extras_in_an_array() {
     let project = "[project]\nname = 'x'\nversion = '1'\nrequires-python = '>=3.8'\n\
         dependencies = ['tiny<2']\noptional-dependencies.more = ['extra']";
     let root = lab.project("locked", &[("pyproject.toml", project)]);
-    let mut lock = tokio::process::Command::new("uv");
+    let mut lock = tokio::process::Command::from(node_program("uv"));
     lock.args(["lock", "-qn", "--default-index", &format!("{}/a", lab.url)]).current_dir(&root);
     assert!(lock.status().await.unwrap().success());
     let array = ["--array", "0-1", "uv", "run", "--extra", "more", "python", "-c", "import extra"];
