@@ -28,6 +28,7 @@ mod jobs;
 mod leave;
 mod lend;
 mod limits;
+mod logging;
 mod logs;
 mod lost;
 mod ls;
@@ -308,6 +309,13 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
+
+    if !matches!(cli.command, Command::Up(_)) {
+        logging::start_for_command(
+            matches.subcommand_name().unwrap_or_default(),
+            cli.globals.color,
+        );
+    }
     let printer = Printer::new(&cli.globals);
     match dispatch(cli, &matches, &arguments, &printer) {
         Ok(exit) => exit.code(),

@@ -37,6 +37,7 @@ use self::journal::Journal;
 use self::queue::{Done, Group, Receiver, Sender, queue};
 use self::rows::Key;
 use crate::auth::{Credential, Expulsion, TicketId, Used};
+use crate::best_effort;
 use crate::clock;
 use crate::core::jobs::JobRecord;
 use crate::core::jobs::register::Register;
@@ -201,7 +202,7 @@ fn open_original(folder: &Path) -> Result<(Database, Loaded), StoreError> {
     notes.dedup();
     if !notes.is_empty() {
         // The disk may be full.
-        let _ = std::fs::write(path, notes.join("\n"));
+        best_effort::write(path, notes.join("\n"));
     }
     let fail = |source| StoreError::File { path: folder.to_owned(), source };
     match location::original(folder).map_err(fail)? {
@@ -221,7 +222,7 @@ impl Store {
         let fail = |source| StoreError::File { path: folder.to_owned(), source };
         // On a full disk, this makes room for the first commits.
         let reserve = folder.join("reserve");
-        let _ = std::fs::remove_file(&reserve);
+        best_effort::remove_file(&reserve);
         let (mut database, mut loaded) = open_original(folder)?;
         let mut counters = Counters::open(folder)?;
         // One more than the larger of the two stored values.
@@ -248,10 +249,10 @@ impl Store {
         let journal = Journal::begin(folder, loaded.incarnation).map_err(fail)?;
         counters.save()?;
         if loaded.credential.is_some() {
-            let _ = std::fs::remove_file(folder.join(NOTES));
+            best_effort::remove_file(folder.join(NOTES));
         }
         // For the next start, if there is room.
-        let _ = std::fs::write(reserve, vec![0; RESERVE]);
+        best_effort::write(reserve, vec![0; RESERVE]);
         let (requests, receiver) = queue();
         let thread = std::thread::Builder::new()
             .name("journal".into())

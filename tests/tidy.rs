@@ -107,7 +107,7 @@ const IMPORTS: [(&str, &[&str]); 23] = [
 ];
 
 /// What all parts may import, except the core and the model.
-const FOR_ALL: [&str; 2] = ["spawn", "warnings"];
+const FOR_ALL: [&str; 3] = ["best_effort", "spawn", "warnings"];
 
 /// Whether a path is a module or an item in it.
 fn is_within(path: &str, module: &str) -> bool {

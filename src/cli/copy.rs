@@ -15,6 +15,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use crate::api::Code;
 use crate::api::client::Client;
+use crate::best_effort;
 use crate::client::progress::Notice;
 use crate::client::progress::size;
 use crate::client::task_files::{TaskFiles, files_of, not_copied, received};
@@ -197,7 +198,7 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        best_effort::remove_dir_all(&self.0);
     }
 }
 

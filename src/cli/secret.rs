@@ -16,6 +16,7 @@ use super::exit::{Exit, Failure};
 use super::output::Printer;
 use super::terminal::RawMode;
 use crate::api::Code;
+use crate::best_effort;
 use crate::client::job::notify;
 use crate::model::saved_text::decoded;
 use crate::model::secret::is_ours;
@@ -178,7 +179,9 @@ fn store(folder: &Path, name: &str, value: &[u8]) -> Result<(), Failure> {
         fs::rename(&new, folder.join(name))?;
         File::open(folder)?.sync_all()
     };
-    write().inspect_err(|_| _ = fs::remove_file(&new)).map_err(|error| cannot_use(folder, &error))
+    write()
+        .inspect_err(|_| best_effort::remove_file(&new))
+        .map_err(|error| cannot_use(folder, &error))
 }
 
 fn cannot_use(path: &Path, error: &io::Error) -> Failure {

@@ -29,8 +29,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
+use super::args::Color;
 use super::args::{Color, Globals};
 use super::exit::{Exit, Failure};
+use super::logging;
 use super::output::Printer;
 use super::wait;
 use crate::api::Code;
@@ -71,6 +73,8 @@ pub(super) fn main(arguments: &[OsString]) -> Option<ExitCode> {
     let program = Path::new(program).file_name()?;
     let (name, example) =
         SLURM_COMMANDS.into_iter().zip(EXAMPLES).find(|(name, _)| program == *name)?;
+    logging::start_for_command(name, Color::Auto);
+
     let done = match words.first().and_then(|word| word.to_str()) {
         Some("--version" | "-V") => print(&[format!("slurm {VERSION}")]),
         Some("--help" | "--usage") => {

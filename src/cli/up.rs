@@ -1,15 +1,11 @@
 //! `gpuvine up`
 
-mod journal;
-mod log;
-
-use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::IsTerminal as _;
 use std::sync::mpsc::sync_channel;
 
-use self::log::{Flush, LogWriter};
-use super::args::{self, Color, Globals};
+use super::args::{self, Globals};
 use super::exit::{Exit, Failure};
+use super::logging;
 use super::output::Printer;
 use super::ticket::Join;
 use crate::api::maintenance::Checked;
@@ -55,7 +51,7 @@ const UNTIL_CLOSED: &str = "; it leaves the mesh when you close this terminal: `
 const ERROR_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: Args, globals: &Globals, printer: &Printer) -> Result<Exit, Failure> {
-    let log = log_to_stderr(globals.verbose, globals.color)?;
+    let log = logging::start_for_daemon(globals.verbose, globals.color)?;
     let ended = serve(args, globals, *printer);
     drop(log);
     let Err(failure) = ended else { return ended };
@@ -134,34 +130,4 @@ fn end_with_input() {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         signal_hook::low_level::raise(signal_hook::consts::SIGKILL)
     });
-}
-
-/// Logs to standard error. `GPUVINE_LOG` sets the filter and overrides `-v`.
-fn log_to_stderr(verbose: u8, color: Color) -> Result<Flush, Failure> {
-    use tracing_subscriber::EnvFilter;
-    let default = match verbose {
-        0 => "gpuvine=info,warn",
-        1 => "gpuvine=debug,info",
-        _ => "gpuvine=trace,debug",
-    };
-    let filter = EnvFilter::try_from_env("GPUVINE_LOG").unwrap_or_else(|_| default.into());
-    let (writer, flush) = LogWriter::start(rustix::stdio::stderr())?;
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(move || writer.clone())
-        .with_ansi(color.on(&std::io::stderr()));
-    // Fails if a test runs several daemons in one process.
-    let _ = match journal::reads_stderr() {
-        true => log.event_format(journal::Format).try_init(),
-        false => log.try_init(),
-    };
-    // The default hook writes to standard error and could block.
-    std::panic::set_hook(Box::new(|panic| {
-        let trace = Backtrace::capture();
-        match trace.status() {
-            BacktraceStatus::Captured => tracing::error!("{panic}\n{trace}"),
-            _ => tracing::error!("{panic}"),
-        }
-    }));
-    Ok(flush)
 }

@@ -21,6 +21,7 @@ use serde_bytes::ByteBuf;
 
 use super::progress::Progress;
 use crate::api::{JobView, SubmitAfter};
+use crate::best_effort;
 use crate::clock;
 use crate::content::hash;
 use crate::model::array::Indexes;
@@ -135,14 +136,17 @@ impl Submission {
     pub(crate) fn save(mut self, job: &JobView, progress: &dyn Progress) {
         self.name.clone_from(&job.name);
         self.time_limit_secs = job.details.time_limit_secs.or(self.time_limit_secs);
-        if let (Err(error), Some(old)) = (self.write(&job.id), &self.repeats) {
+        let written = self.write(&job.id);
+        if let (Err(error), Some(old)) = (&written, &self.repeats) {
             progress.message(&format!(
                 "cannot note in {} that job {old} was repeated, so no jobs follow it: {error}",
                 folder().display()
             ));
         }
+        best_effort::log("save the submission in", &folder(), written);
+
         // The next submission tries again.
-        let _ = prune(&folder(), KEPT_MAX);
+        best_effort::log("prune", &folder(), prune(&folder(), KEPT_MAX));
         drop(self.lock);
     }
 

@@ -19,6 +19,7 @@ use super::hash_start;
 use super::inherit::Inherited;
 use super::map_parallel;
 use super::store::{Folders, Store};
+use crate::best_effort;
 use crate::clock;
 use crate::fs::space::Space;
 use crate::fs::stamp::SECOND;
@@ -88,7 +89,7 @@ impl Store {
         let copy = move || {
             let folder = folders.root.join("ready").join(task);
             // Left by an earlier attempt to copy.
-            let _ = fs::remove_dir_all(&folder);
+            best_effort::remove_dir_all(&folder);
             let earlier = carried.as_ref().map(|(_, manifest)| &**manifest);
             let copied = folders.copy(&manifest, earlier, &folder, &owner).and_then(|copies| {
                 private.restrict(&folder)?;
@@ -99,7 +100,7 @@ impl Store {
                 folders.remove_manifest(damaged)?;
             }
             if copied.is_err() || asked.is_closed() {
-                let _ = fs::remove_dir_all(&folder);
+                best_effort::remove_dir_all(&folder);
             }
             Ok(copied.map(|copies| Project { folder, copies, start, seen_at: Default::default() }))
         };
@@ -113,7 +114,7 @@ impl Store {
         let folder = self.folders.root.join("ready").join(task);
         let remove = move || {
             // If this fails, the next start of the daemon removes it.
-            let _ = fs::remove_dir_all(folder);
+            best_effort::remove_dir_all(folder);
             Ok(())
         };
         let _ = self.disk.run(remove).await;

@@ -36,6 +36,7 @@ use super::incoming::{Incoming, Target};
 use super::private_folders::PrivateFolders;
 use super::selection::Selection;
 use super::whole::Interrupted;
+use crate::best_effort;
 use crate::fs::lane::Lane;
 use crate::fs::space::Space;
 use crate::fs::stamp::{Stamp, new_name, timestamps};
@@ -292,6 +293,10 @@ impl Destination {
         }
         set_time(folder, new, entry);
         renameat(folder, new, folder, name.as_slice())?;
+        tracing::debug!(
+            path = ?String::from_utf8_lossy(&join(split(path).0, &name)),
+            "wrote a downloaded file: no local edit is at this path"
+        );
         self.note_inode(folder, path);
         self.note(folder, &name, path, &entry.kind)
     }
@@ -404,7 +409,7 @@ impl Target for Destination {
     }
 
     fn discard(&mut self, (folder, new, _): Self::New) {
-        let _ = unlinkat(&folder, new.as_slice(), AtFlags::empty());
+        best_effort::unlink(&folder, new.as_slice());
     }
 }
 

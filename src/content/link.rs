@@ -18,6 +18,7 @@ use rustix::fs::{AtFlags, CWD, utimensat};
 use super::copy::{CopyError, set_folder_times};
 use super::pack::is_pack;
 use super::store::{Folders, Store};
+use crate::best_effort;
 use crate::fs::stamp::SECOND;
 use crate::fs::stamp::Stamp;
 use crate::fs::stamp::timestamps;
@@ -50,7 +51,7 @@ impl Store {
             let mut linked = match folders.link(&manifest, new.as_ref(), &to) {
                 Ok(unpacked) => Ok(folders.note_data(&to, &manifest, unpacked)?),
                 Err(error) => {
-                    let _ = remove_folder(new.as_ref());
+                    best_effort::remove_with(new.as_ref(), remove_folder);
                     Err(error)
                 }
             };

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::begun;
 use super::chunks::LARGE;
+use crate::best_effort;
 use crate::model::cbor;
 use crate::model::files::{ENTRIES_MAX, Entry, FileHash, Manifest};
 
@@ -217,7 +218,7 @@ impl Sender {
             let skip = sent.manifests.len().saturating_sub(SAVED_MAX);
             sent.manifests.iter().skip(skip).copied().collect()
         };
-        let _ = fs::remove_file(self.arrived_path());
+        best_effort::remove_file(self.arrived_path());
         // If this is not complete after a crash, the files are sent again.
         fs::write(&self.path, cbor::encode(&latest))
     }

@@ -34,6 +34,7 @@ use super::incoming::Target;
 use super::recent::Recent;
 use super::sender::{Sender, Senders};
 use super::serve::{Serve, opener};
+use crate::best_effort;
 use crate::clock;
 use crate::fs::lane::Lane;
 use crate::fs::permits::Permits;
@@ -362,7 +363,7 @@ impl Target for Folders {
 
     fn discard(&mut self, new: PathBuf) {
         // If this fails, the next start of the daemon removes it.
-        let _ = fs::remove_file(new);
+        best_effort::remove_file(new);
     }
 }
 

@@ -49,6 +49,7 @@ use super::watch::job_feed::ChangedJobs;
 use super::watch::metrics;
 use super::watch::usage_copies;
 use super::{http, setup};
+use crate::best_effort;
 use crate::clock;
 use crate::config::Config;
 use crate::config::systemd;
@@ -185,7 +186,7 @@ async fn serve(config: Config, ready: impl FnOnce(Ready)) -> Result<()> {
     ready(Ready { node: me.to_string(), name, mesh: member.mesh.to_string(), socket, admitted });
     spawn::task(async { spawn::blocking(systemd::keep_disks_mounted).await });
     let end = wait_for_end(&launcher, driver, server, signals).await;
-    let _ = std::fs::remove_file(&config.paths.socket);
+    best_effort::remove_file(&config.paths.socket);
     // Released last: the next daemon creates its socket as soon as it can lock the database.
     drop(member.store);
     end

@@ -26,6 +26,7 @@ use self::keeper::Plan;
 pub(crate) use self::keeper::{KEEPER, keeper_main};
 use crate::api::maintenance::{Checked, PROGRAM_MAX, ProgramView};
 use crate::api::{ApiError, Code};
+use crate::best_effort;
 use crate::config::{Config, Paths};
 use crate::content::hash_file;
 use crate::fs::lane::Lane;
@@ -82,7 +83,7 @@ impl Upgrades {
         let installed = crate::runtime::installed_program()?;
         let staged = installed.with_file_name(format!(".gpuvine-{}.new", node.short()));
         if !config.is_trial {
-            let _ = fs::remove_file(&staged);
+            best_effort::remove_file(&staged);
             reap_inherited_children();
         }
         Ok(Arc::new(Self {
@@ -128,7 +129,7 @@ impl Upgrades {
         let staged = self.staged.clone();
         let written = self.disk.run(move || {
             if offset == 0 {
-                let _ = fs::remove_file(&staged);
+                best_effort::remove_file(&staged);
             }
             let mut options = File::options();
             let file = options.write(true).create_new(offset == 0).mode(0o700).open(&staged)?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use super::{Finding, Machine, block_on, output};
+use crate::best_effort;
 use crate::config::machine::is_on_nfs;
 use crate::config::systemd;
 use crate::daemon::explain_isolation;
@@ -149,7 +150,7 @@ fn try_namespaces() -> Result<(), String> {
         supervisors.isolate(vec![folder.clone()]).await
     };
     let tried = block_on(tried).unwrap_or(Ok(()));
-    let _ = fs::remove_dir_all(&folder);
+    best_effort::remove_dir_all(&folder);
     tried.map_err(|error| format!("tasks would not be isolated: {}", explain_isolation(&error)))
 }
 

@@ -14,6 +14,7 @@ use rand::rngs::SysRng;
 
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
+use crate::best_effort;
 
 const PREFIX: &str = "gv-";
 
@@ -92,7 +93,7 @@ impl Keys {
         let mut file = File::create_new(&path)?;
         let text = format!("{}\n{}\n", digest(&key, opened), opened.join("\n"));
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        written.inspect_err(|_| drop(fs::remove_file(&path)))?;
+        written.inspect_err(|_| best_effort::remove_file(&path))?;
         File::open(&self.0)?.sync_all().map(|()| key)
     }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::api::services::ServiceView;
 use crate::api::{ApiError, Code};
+use crate::best_effort;
 use crate::model::text::{printable, shorten};
 use crate::warnings;
 
@@ -79,7 +80,7 @@ impl Owners {
             file.sync_all()?;
             fs::rename(&new, folder.join(file_name(name)))
         };
-        write().inspect_err(|_| drop(fs::remove_file(&new)))
+        write().inspect_err(|_| best_effort::remove_file(&new))
     }
 
     fn record(&self, name: &str) -> Option<Record> {

@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use crate::best_effort;
+
 /// Replaces the contents of a file. Returns when the new contents are on disk.
 ///
 /// The old contents stay in a second file, which is overwritten the next time. Without it, a daemon
@@ -22,7 +24,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
         // The file did not exist yet, or the file system does not support this.
         fs::rename(&new, path)?;
         // Reserves space for the next time, if possible.
-        let _ = fs::write(&new, bytes);
+        best_effort::write(&new, bytes);
     }
     // The rename is on disk only after the folder was flushed.
     match path.parent() {
@@ -45,7 +47,7 @@ pub(crate) fn replace_edited(path: &Path, bytes: &[u8]) -> io::Result<()> {
         file.sync_all()?;
         fs::rename(&new, &path)
     });
-    written.inspect_err(|_| drop(fs::remove_file(&new)))?;
+    written.inspect_err(|_| best_effort::remove_file(&new))?;
     path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
 }
 

@@ -15,6 +15,7 @@ use super::log::{Damage, Log, NAMES, open_private};
 use super::rows::{Index, Key, commits, put};
 use super::scrub::Scrub;
 use super::{Loaded, PEERS_MAX, StoreError, StoreWrite, upgrade};
+use crate::best_effort;
 use crate::clock;
 use crate::model::id::{Incarnation, JobId, NodeId, SpecHash, Term};
 use crate::model::replica::Holders;
@@ -167,7 +168,7 @@ impl Database {
         fs::create_dir(&aside)?;
         NAMES.iter().try_for_each(|it| fs::hard_link(self.folder.join(it), aside.join(it)))?;
         Log::create(&self.folder, commits(index.rows(log)))
-            .inspect_err(|_| _ = fs::remove_dir_all(&aside))?;
+            .inspect_err(|_| best_effort::remove_dir_all(&aside))?;
         loaded.notes.push(format!(
             "both files of the database were damaged near byte {place} and moved to {}; {} jobs \
              could be read: check that none is missing",

@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
+use crate::best_effort;
+
 /// The files in the folder of a log.
 pub(super) const NAMES: [&str; 2] = ["log", "log.copy"];
 
@@ -65,7 +67,7 @@ impl Log {
     /// Opens a log. [`Self::recover`] must follow before anything is appended.
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         // Left by a daemon that was killed.
-        let _ = fs::remove_file(folder.join(NEW));
+        best_effort::remove_file(folder.join(NEW));
         let files = [open_private(&folder.join(NAMES[0]))?, open_private(&folder.join(NAMES[1]))?];
         let end_file = open_private(&folder.join(END))?;
         let mut log = Self { folder: folder.into(), files, end_file, marker: None, end: 0 };
@@ -220,7 +222,7 @@ impl Log {
             File::open(folder)?.sync_all()?;
             fs::rename(&new, folder.join(NAMES[0]))
         };
-        write().inspect_err(|_| _ = fs::remove_file(&new))
+        write().inspect_err(|_| best_effort::remove_file(&new))
     }
 }
 

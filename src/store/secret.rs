@@ -12,6 +12,7 @@ use data_encoding::BASE64;
 use zeroize::Zeroizing;
 
 use super::StoreError;
+use crate::best_effort;
 
 const HEAD: &str = "gpuvine-secret-1 ";
 
@@ -75,7 +76,7 @@ pub fn create(path: &Path, secret: &Secret) -> Result<(), StoreError> {
     let fail = |source| StoreError::File { path: path.to_owned(), source };
     let new = path.with_extension("new");
     // Left over from a crash.
-    let _ = fs::remove_file(&new);
+    best_effort::remove_file(&new);
     let text = Zeroizing::new(format!("{HEAD}{}\n", BASE64.encode(&secret[..])));
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
@@ -85,7 +86,7 @@ pub fn create(path: &Path, secret: &Secret) -> Result<(), StoreError> {
     write().map_err(fail)?;
     // Unlike a rename, a link never replaces an existing file.
     let linked = fs::hard_link(&new, path);
-    let _ = fs::remove_file(&new);
+    best_effort::remove_file(&new);
     match linked {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(StoreError::Unusable(format!("{} already exists", path.display())));

@@ -92,7 +92,11 @@ impl Client {
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(body))
             .map_err(lost)?;
+
+        tracing::debug!(method = %request.method(), path = request.uri().path(), "asking the daemon");
         let response = connection.send_request(request).await.map_err(lost)?;
+        tracing::debug!(status = response.status().as_u16(), "the daemon has answered");
+
         if response.status().is_success() || response.status().is_informational() {
             return Ok(response);
         }

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use nix::unistd::{Group, Uid, User};
 
 use super::reader::Reader;
+use crate::best_effort;
 use crate::cli::autostart::call;
 use crate::cli::exit::Failure;
 use crate::cli::leave;
@@ -96,7 +97,7 @@ pub(super) async fn take_over(
 /// replaced by what it leads to, so that the user cannot change root's settings later.
 async fn copy(from: &Path, reader: Reader, to: &Path, printer: &Printer) -> Result<(), Failure> {
     let new = to.with_added_extension("new");
-    let _ = fs::remove_dir_all(&new);
+    best_effort::remove_dir_all(&new);
     new.parent().map(fs::create_dir_all).transpose()?;
     fs::DirBuilder::new().mode(0o700).create(&new)?;
     let (source, target) = (from.to_owned(), new.clone());
@@ -105,7 +106,7 @@ async fn copy(from: &Path, reader: Reader, to: &Path, printer: &Printer) -> Resu
     if let Err(failure) =
         Notice::new(printer, false).during(what, copy).await.map_err(std::io::Error::from)?
     {
-        let _ = fs::remove_dir_all(&new);
+        best_effort::remove_dir_all(&new);
         return Err(
             failure.hint("the node is stopped and unchanged: `gpuvine start` starts it again")
         );
@@ -122,7 +123,7 @@ async fn copy(from: &Path, reader: Reader, to: &Path, printer: &Printer) -> Resu
             .message("allow_upgrade is off, as it would give all admins root: see --allow-upgrade");
     }
     rustix::fs::sync();
-    let _ = fs::remove_dir_all(to);
+    best_effort::remove_dir_all(to);
     Ok(fs::rename(&new, to)?)
 }
 

@@ -7,6 +7,7 @@ use std::{env, fs, io};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
+use crate::best_effort;
 use crate::model::time::Duration;
 
 /// A folder whose entries can be made again.
@@ -67,7 +68,9 @@ impl Cache {
                 && pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
             if is_given_up || rank >= newest && age > kept_for {
                 // Errors are ignored: another run may be removing the same entry.
-                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+                best_effort::remove_with(&path, |path| {
+                    fs::remove_file(path).or_else(|_| fs::remove_dir_all(path))
+                });
             }
         }
         Ok(())

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::data::Data;
+use crate::best_effort;
 use crate::client::Error;
 use crate::client::job::JobOptions;
 use crate::client::progress::{Notice, Progress};
@@ -123,7 +124,7 @@ fn export(named: &str, may_send: bool) -> Result<Source, Error> {
             false => Err(io::Error::other(said.lines().last().unwrap_or("no reason is given"))),
         };
         if let Err(error) = exported {
-            let _ = fs::remove_dir_all(new);
+            best_effort::remove_dir_all(new);
             return Err(cannot(&error));
         }
         // Another command may have exported it meanwhile.

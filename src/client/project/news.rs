@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use super::cache::Cache;
+use crate::best_effort;
 use crate::content::hash;
 
 /// The facts of the last submission and of this one. Only their hashes are kept, because a fact may
@@ -44,7 +45,7 @@ impl News {
             && Cache::News.create_and_prune(folder).is_ok()
         {
             let lines: Vec<&str> = self.current.iter().map(String::as_str).collect();
-            let _ = fs::write(file, lines.join("\n"));
+            best_effort::write(file, lines.join("\n"));
         }
     }
 }

@@ -258,7 +258,9 @@ impl<'a> Search<'a> {
             return Ok(());
         }
         let mut rules = Rc::clone(&folder.rules);
-        match self.decide(folder, &path, &at, kind) {
+        let decision = self.decide(folder, &path, &at, kind);
+        tracing::trace!(path = ?at, ?decision, "applied the ignore rules");
+        match decision {
             None => return Ok(()),
             Some(Decision::LeaveOut(why)) if has_data => {
                 self.folders.push(Folder { at, path: Vec::new(), rules, left_out: Some(why) });
@@ -339,6 +341,7 @@ impl<'a> Search<'a> {
         if !is_wanted {
             return Some(decision);
         }
+        tracing::debug!(path = ?at, "included despite an ignore rule: it is an earlier result");
         self.scan.ignored.insert(path.to_vec());
         self.scan.excluded.extend(is_excluded.then(|| path.to_vec()));
         Some(Decision::SendTracked)
@@ -369,6 +372,7 @@ impl<'a> Search<'a> {
     fn leave_out(&mut self, path: &[u8], at: PathBuf, kind: FileType, why: String) {
         let end = if kind.is_dir() { "/" } else { "" };
         let path = format!("{}{end}", String::from_utf8_lossy(path));
+        tracing::debug!(path, reason = why, "left out of the upload");
         self.scan.left_out.push(LeftOut { path, at, why });
     }
 }

@@ -150,6 +150,7 @@ impl Destination {
             if self.has(folder, &free, &entry.kind) {
                 return None;
             }
+            tracing::debug!(path = ?String::from_utf8_lossy(path), reason = ?why, "kept the local file");
             free = [name, b".", suffix.as_bytes()].concat();
             match number {
                 1 => _ = self.state.lock().kept.insert(path.to_vec(), why),

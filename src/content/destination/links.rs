@@ -5,6 +5,7 @@ use std::io;
 use rustix::fs::{AtFlags, symlinkat, unlinkat};
 
 use super::{Destination, explain, set_time};
+use crate::best_effort;
 use crate::model::files::{Entry, Kind, Manifest, split, stays_inside};
 use crate::model::folder::resolve;
 
@@ -49,7 +50,7 @@ impl Destination {
                 symlinkat(to.as_slice(), &folder, new.as_slice())?;
                 let placed = self.place(&folder, &new, &path, entry);
                 if placed.is_err() {
-                    let _ = unlinkat(&folder, new.as_slice(), AtFlags::empty());
+                    best_effort::unlink(&folder, new.as_slice());
                 }
                 placed
             };

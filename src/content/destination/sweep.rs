@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, statat, unlinkat};
 
 use super::{Destination, State, exists};
+use crate::best_effort;
 use crate::clock;
 use crate::content::{begun, hash};
 use crate::fs::stamp::UNFINISHED;
@@ -81,7 +82,7 @@ impl Destination {
     pub(super) fn leave(&self, folder: &OwnedFd, path: &[u8], name: &[u8]) {
         match name.starts_with(BEGUN[0]) {
             true => _ = self.state.lock().begun.insert(join(path, name)),
-            false => _ = unlinkat(folder, name, AtFlags::empty()),
+            false => best_effort::unlink(folder, name),
         }
     }
 
@@ -92,7 +93,7 @@ impl Destination {
             let (above, name) = split(path);
             let Ok(folder) = self.folder(above, false) else { return false };
             if let Some(_locked) = self.lock_begun(&folder, name, Duration::ZERO) {
-                let _ = unlinkat(&folder, name, AtFlags::empty());
+                best_effort::unlink(&folder, name);
             }
             exists(&folder, name)
         });
@@ -117,7 +118,7 @@ impl Destination {
                 && statat(folder, name, AtFlags::SYMLINK_NOFOLLOW)
                     .is_ok_and(|it| clock::wall().secs().cast_signed() - it.st_ctime > kept_secs);
             if is_abandoned || self.guard.is_some() && name.starts_with(&own) {
-                let _ = unlinkat(folder, entry.file_name(), AtFlags::empty());
+                best_effort::unlink(folder, entry.file_name().to_bytes());
             } else if is_begun {
                 state.unclaimed.insert(join(path, name));
             }

@@ -199,7 +199,9 @@ impl<'a> Editor<'a> {
                 refused: self.copies.edits.conflicts.get(path).copied(),
                 present: found.map_or(Present::Nothing, |it| self.present(path, &it, entry)),
             };
-            edits.push(Edit { path, entry, found, decision: facts.decide() });
+            let decision = facts.decide();
+            tracing::debug!(path = ?String::from_utf8_lossy(path), ?decision, ?facts, "received an edit");
+            edits.push(Edit { path, entry, found, decision });
         }
         Ok(edits)
     }

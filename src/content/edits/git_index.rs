@@ -13,6 +13,7 @@ use std::os::unix::fs::fchown;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
 use serde_bytes::Bytes;
 
+use crate::best_effort;
 use crate::fs::below::{open_below, open_file_below};
 use crate::model::files::{ancestors, join};
 use crate::runtime::{Copies, GIT, Placed, WorkFolder};
@@ -56,7 +57,7 @@ fn rewrite(task: &WorkFolder, repository: &[u8], placed: &Placed) -> io::Result<
     let Some(index) = HASHES.into_iter().find_map(|hash| unmarked(&index, hash, is_edited)) else {
         return Ok(());
     };
-    let _ = unlinkat(&folder, NEW_INDEX, AtFlags::empty());
+    best_effort::unlink(&folder, NEW_INDEX);
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let mut new = File::from(openat(&folder, NEW_INDEX, flags, Mode::from_raw_mode(0o644))?);
     if let Some((user, group)) = task.owner {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
+use crate::best_effort;
 use crate::content::copy::copied_as;
 use crate::content::hash;
 use crate::content::incoming::Target;
@@ -44,7 +45,7 @@ impl Staging {
             let name = entry.file_name().to_string_lossy().into_owned();
             // A daemon was killed during a transfer.
             if name.starts_with(STAGING) && !name.starts_with(&own) {
-                let _ = fs::remove_dir_all(entry.path());
+                best_effort::remove_dir_all(entry.path());
             }
         }
         let folder = task.path.join(format!("{own}{:x}", rand::random::<u64>()));
@@ -93,7 +94,7 @@ fn choose(
 impl Drop for Staging {
     fn drop(&mut self) {
         // What cannot be removed goes with the folder of the task.
-        let _ = fs::remove_dir_all(&self.folder);
+        best_effort::remove_dir_all(&self.folder);
     }
 }
 

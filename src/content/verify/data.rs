@@ -11,6 +11,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::best_effort;
 use crate::clock;
 use crate::content::checked::{Check, LISTS};
 use crate::content::pack::{Index, is_pack};
@@ -80,7 +81,7 @@ impl Folders {
 
     fn set_aside(&self, data: &DataFolder) -> io::Result<()> {
         self.checked.0.lock().remove(&data.path);
-        let _ = fs::remove_file(self.list_path(data));
+        best_effort::remove_file(self.list_path(data));
         fs::rename(&data.path, data.path.with_extension(format!("damaged-{}", clock::wall().0)))
     }
 
@@ -168,7 +169,9 @@ impl Folders {
             let folder = data.path.with_file_name(list.file_name()).with_extension("");
             if !folder.exists() {
                 self.checked.0.lock().remove(&folder);
-                let _ = fs::remove_file(list.path()).or_else(|_| fs::remove_dir_all(list.path()));
+                best_effort::remove_with(&list.path(), |path| {
+                    fs::remove_file(path).or_else(|_| fs::remove_dir_all(path))
+                });
             }
         }
         let list = cbor::encode(manifest);

@@ -5,6 +5,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use crate::best_effort;
 use crate::config::machine::is_on_nfs;
 use crate::core::node::Input;
 use crate::daemon::inbox::Inbox;
@@ -59,7 +60,7 @@ fn look(folder: &Path) -> std::io::Result<Space> {
     // Less than makes a full disk count as free again.
     let bytes = (space.reserve() / 2).min(SPARE_MAX);
     if space.free < bytes {
-        let _ = std::fs::remove_file(spare);
+        best_effort::remove_file(spare);
     } else if !space.is_full(true)
         && let Ok(file) = File::create_new(spare)
     {

@@ -11,6 +11,7 @@ use rustix::process::geteuid;
 use tokio::net::{UnixListener, UnixSocket, UnixStream};
 use tokio::sync::mpsc;
 
+use crate::best_effort;
 use crate::config::{Config, Paths};
 use crate::model::time::Duration;
 use crate::runtime::environment::TASK_SOCKET;
@@ -62,7 +63,7 @@ pub(in crate::daemon) async fn listen_for_tasks(folder: PathBuf) -> Option<UnixL
     let listen = move || {
         fs::create_dir_all(&folder)?;
         let short = ShortPath::new(&folder, TASK_SOCKET)?;
-        let _ = fs::remove_file(&short.path);
+        best_effort::remove_file(&short.path);
         let listener = bind(&short.path)?;
         if geteuid().is_root() {
             fs::set_permissions(&short.path, Permissions::from_mode(0o666))?;

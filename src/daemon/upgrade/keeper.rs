@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::{FAILURE, Health};
 use crate::api::GpuStatus;
 use crate::api::client::Client;
+use crate::best_effort;
 use crate::config::machine::is_on_nfs;
 use crate::model::time::Duration;
 use crate::runtime::running_program;
@@ -53,7 +54,7 @@ pub(crate) fn keeper_main(arguments: &[OsString]) -> ExitCode {
         Ok(()) => plan.installed,
         Err(why) => {
             let _ = writeln!(io::stderr(), "gpuvine: going back to the program from before: {why}");
-            let _ = fs::write(plan.dir.join(FAILURE), why.to_string());
+            best_effort::write(plan.dir.join(FAILURE), why.to_string());
             plan.previous().unwrap_or(plan.installed)
         }
     };
@@ -133,7 +134,7 @@ impl Plan {
             return Ok(self.installed.clone());
         }
         let copy = self.dir.join("gpuvine.previous");
-        let _ = fs::remove_file(&copy);
+        best_effort::remove_file(&copy);
         fs::copy(own, &copy).map(|_| copy)
     }
 }

@@ -18,6 +18,7 @@ use rustix::fs::{Access, CWD, Mode, OFlags, access, mkdirat, openat};
 use rustix::fs::{AtFlags, unlinkat};
 use rustix::io::Errno;
 
+use crate::best_effort;
 use crate::model::enforced::Enforced;
 use crate::model::machine_need::MachineNeed;
 
@@ -121,7 +122,7 @@ fn parent(Hierarchy { mount, own, controller }: &Hierarchy) -> Option<Parent> {
         made(&folder)?;
         if *controller == Controller::Cpu {
             // All tasks that ask for CPUs are in it. Each other process has a share of 1,024.
-            let _ = fs::write(folder.join("cpu.shares"), (1_024 * cpus.min(256)).to_string());
+            best_effort::write(folder.join("cpu.shares"), (1_024 * cpus.min(256)).to_string());
         }
         return Some(Parent { folder, is_v1: true, controllers: vec![*controller] });
     }
@@ -148,7 +149,7 @@ fn parent(Hierarchy { mount, own, controller }: &Hierarchy) -> Option<Parent> {
     let controllers: Vec<Controller> = controllers.map(|(controller, _)| controller).collect();
     if controllers.contains(&Controller::Cpu) {
         // All tasks are in it. With the usual weight of 100, one busy login would get half.
-        let _ = fs::write(folder.join("cpu.weight"), (100 * cpus.min(100)).to_string());
+        best_effort::write(folder.join("cpu.weight"), (100 * cpus.min(100)).to_string());
     }
     (!controllers.is_empty()).then_some(Parent { folder, is_v1: false, controllers })
 }

@@ -11,6 +11,7 @@ use std::process::Command;
 
 use rustix::fs::{Access, OFlags, access};
 
+use crate::best_effort;
 use crate::fs::space::Space;
 
 /// Looks for a program as `execvp` does. Without this, the standard library copies the supervisor
@@ -94,7 +95,7 @@ pub(crate) fn show_own_program(program: &Path, tasks: &Path) -> io::Result<()> {
     let readable = || fs::Permissions::from_mode(0o755);
     fs::create_dir_all(&folder)?;
     fs::set_permissions(&folder, readable())?;
-    let _ = fs::remove_file(&new);
+    best_effort::remove_file(&new);
     let found = fs::metadata(program)?;
     let is_readable = found.mode() & 0o005 == 0o005;
     if !is_readable || fs::hard_link(program, &new).is_err() {
@@ -106,7 +107,7 @@ pub(crate) fn show_own_program(program: &Path, tasks: &Path) -> io::Result<()> {
     }
     fs::rename(&new, &file)?;
     // Both are left if they are the same file.
-    let _ = fs::remove_file(&new);
+    best_effort::remove_file(&new);
     Ok(())
 }
 

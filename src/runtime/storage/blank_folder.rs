@@ -10,6 +10,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::task_folders::{make, remove};
 use super::task_state::prepare_files;
+use crate::best_effort;
 
 /// The folder for the next task. All methods block on the disk, but never on each other.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl BlankFolder {
     /// Makes the blank folder, unless it is ready. If that fails, the next task makes its own.
     pub(crate) fn prepare(&self) {
         if let Some(mut is_ready) = self.is_ready.try_lock().filter(|is_ready| !**is_ready) {
-            let _ = remove(&self.path);
+            best_effort::remove_with(&self.path, remove);
             *is_ready = make(&self.path).and_then(|()| prepare_files(&self.path)).is_ok();
         }
     }

@@ -32,6 +32,7 @@ use self::survey::Survey;
 use super::spare_copies::{Collecting, Spare};
 use super::task_folders::{START, WORK, remove};
 use super::task_state::{open_read, save};
+use crate::best_effort;
 use crate::clock;
 use crate::fs::below::{Top, open_below};
 use crate::fs::stamp::{SECOND, Stamp, is_folder};
@@ -327,7 +328,7 @@ impl Copies {
                 // Another name of the file may be a result. An edit may have put the file into a
                 // folder of the task's own, which is not cleared.
                 _ if found.st_nlink > 1 || self.is_edit_in_new_folder(path) => {
-                    let _ = unlinkat(above, name, AtFlags::empty());
+                    best_effort::unlink(above, name);
                     false
                 }
                 _ => true,
@@ -451,7 +452,7 @@ pub(super) fn remove_below(folder: &OwnedFd, name: &[u8]) {
     if unlinkat(folder, name, AtFlags::empty()).is_err_and(|error| error != Errno::NOENT) {
         // Not by its own path, in which a task may have put a link meanwhile.
         let folder = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
-        let _ = remove(&folder.join(OsStr::from_bytes(name)));
+        best_effort::remove_with(&folder.join(OsStr::from_bytes(name)), remove);
     }
 }
 

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use parking_lot::Mutex;
 
 use super::task_state::{load, save};
+use crate::best_effort;
 use crate::clock;
 use crate::model::id::{JobId, NodeId};
 use crate::model::time::{Duration, Instant};
@@ -82,7 +83,7 @@ impl Needs {
             self.lists.lock().extract_if(.., |_, list| list.has_expired(now)).collect();
         for (home, _) in old {
             // If the file stays, its list holds once more after the next start.
-            let _ = fs::remove_file(self.folder.join(home.to_string()));
+            best_effort::remove_file(self.folder.join(home.to_string()));
         }
     }
 }

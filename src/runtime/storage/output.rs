@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use self::sums::{SegmentReader, SegmentWriter};
 use self::times::Times;
 use super::task_state::{open_new, open_prepared};
+use crate::best_effort;
 use crate::model::stream::{Offsets, Output};
 
 /// Number of segments in the cap. The first half of them is kept.
@@ -43,8 +44,8 @@ fn segment(first: &Path, start: u64) -> PathBuf {
 
 fn remove_segment(first: &Path, start: u64) {
     let segment = segment(first, start);
-    let _ = fs::remove_file(&segment);
-    let _ = fs::remove_file(sums::path(&segment));
+    best_effort::remove_file(&segment);
+    best_effort::remove_file(sums::path(&segment));
 }
 
 /// The first offsets of all segments, in ascending order.

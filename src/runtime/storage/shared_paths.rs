@@ -23,6 +23,7 @@ use super::task_files::TaskFiles;
 use super::task_folders::{WORK, remove};
 use super::task_state::{load, make_dir, save};
 use super::work_folder::WorkFolder;
+use crate::best_effort;
 use crate::clock;
 use crate::fs::below::open_below;
 use crate::model::files::split;
@@ -68,7 +69,7 @@ impl TaskFiles {
                     .and_then(|it| unused_for(&it, clock::wall()))
                     .is_ok_and(|age| age > NOTED_FOR)
                 {
-                    let _ = fs::remove_file(old);
+                    best_effort::remove_file(old);
                 }
             }
             fs::write(notes.join(id.to_string()), "")

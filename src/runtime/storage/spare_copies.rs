@@ -21,6 +21,7 @@ use serde_bytes::ByteBuf;
 
 use super::task_folders::remove;
 use super::task_state::make_dir;
+use crate::best_effort;
 use crate::clock;
 use crate::model::files::FileHash;
 use crate::model::time::Duration;
@@ -89,7 +90,7 @@ impl Drop for SpareSet {
     /// The rest may be a whole other project. It is removed when a task has ended, so that this one
     /// does not wait.
     fn drop(&mut self) {
-        let _ = fs::rename(&self.0, self.0.with_extension(REST));
+        best_effort::rename(&self.0, self.0.with_extension(REST));
     }
 }
 
@@ -144,7 +145,7 @@ impl<'a> Collecting<'a> {
         for (place, (left, set)) in sets(&self.folder).into_iter().enumerate() {
             if place >= SETS_MAX || Duration::from_nanos(now.saturating_sub(left)) > UNTAKEN_MAX {
                 // Fails if a task has just claimed it.
-                let _ = fs::rename(&set, set.with_extension(REST));
+                best_effort::rename(&set, set.with_extension(REST));
             }
         }
         let found = fs::read_dir(&self.folder)?.flatten().map(|entry| entry.path());

@@ -15,6 +15,7 @@ use super::output::{Chunk, order};
 use super::task_folders::{WORK, remove};
 use super::task_outputs::TaskOutputs;
 use super::task_state::{ABOUT, About, HOME, make_dir, save};
+use crate::best_effort;
 use crate::clock;
 use crate::fs::lane::Lane;
 use crate::spawn;
@@ -128,7 +129,7 @@ impl TaskFiles {
                 .map_or(Ok(()), |project| project.move_into(&folder))
                 .and_then(|()| save(&folder.join(ABOUT), &about));
             if made.is_err() || asked.is_closed() {
-                let _ = remove(&folder);
+                best_effort::remove_with(&folder, remove);
             }
             made
         };

@@ -19,6 +19,7 @@ use rustix::process::geteuid;
 use super::task_state::{
     ABOUT, BEGUN, OUTCOME, RESERVE, SOCKET, SPARE, make_dir, open_read, task_of,
 };
+use crate::best_effort;
 use crate::model::stream::{Offsets, Output};
 use crate::model::task::TaskId;
 
@@ -54,7 +55,7 @@ pub(crate) fn tasks(root: &Path) -> Vec<TaskId> {
 pub(crate) fn make(folder: &Path) -> io::Result<()> {
     make_dir(folder)?;
     let made = [WORK, TEMPORARY].into_iter().try_for_each(|name| make_dir(&folder.join(name)));
-    made.inspect_err(|_| _ = remove(folder))
+    made.inspect_err(|_| best_effort::remove_with(folder, remove))
 }
 
 /// The outputs of a task, if they are small and complete and the task left no other files.
@@ -127,7 +128,7 @@ pub(crate) fn remove_dead_links(links: &Path, root: &Path) {
         let is_dead = |to: PathBuf| to.starts_with(root) && !to.exists();
         if is_ours() && fs::read_link(entry.path()).is_ok_and(is_dead) {
             // Another user may have made it.
-            let _ = fs::remove_file(entry.path());
+            best_effort::remove_file(entry.path());
         }
     }
 }

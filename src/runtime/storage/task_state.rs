@@ -32,6 +32,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use crate::best_effort;
 use crate::model::cbor;
 use crate::model::id::Attempt;
 use crate::model::stream::{Offsets, Output};
@@ -159,7 +160,7 @@ pub(crate) fn save(path: &Path, value: &impl Serialize) -> io::Result<()> {
         Ok((true, file)) => file,
         _ => {
             // A task may have put something else there.
-            let _ = fs::remove_file(&new);
+            best_effort::remove_file(&new);
             open_new(&new)?
         }
     };

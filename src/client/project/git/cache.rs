@@ -12,6 +12,7 @@ use std::{fs, io};
 use super::GitError;
 use super::folders::{GitFolders, named_in, read_small};
 use super::summary::{self, Sent};
+use crate::best_effort;
 use crate::client::project::cache::Cache;
 use crate::fs::stamp::Stamp;
 use crate::model::files::{Kind, Manifest};
@@ -42,7 +43,7 @@ pub(super) fn summary_in(cache: &Path, sent: &Sent<'_>) -> Result<Option<PathBuf
         let new = entry.with_extension(unique_name());
         let made = make(&new, &folders, sent).and_then(|()| Ok(publish(&new, &entry)?));
         // Left over after a failure, or if another run was faster.
-        let _ = fs::remove_dir_all(&new);
+        best_effort::remove_dir_all(&new);
         made?;
     }
     Ok(Some(entry.join(SUMMARY)))
@@ -71,7 +72,7 @@ fn make(new: &Path, folders: &GitFolders, sent: &Sent<'_>) -> Result<(), GitErro
 
 fn publish(new: &Path, entry: &Path) -> io::Result<()> {
     if entry.exists() && !is_whole(entry) {
-        let _ = fs::remove_dir_all(entry);
+        best_effort::remove_dir_all(entry);
     }
     fs::rename(new, entry).or_else(|error| if is_whole(entry) { Ok(()) } else { Err(error) })
 }

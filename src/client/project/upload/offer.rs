@@ -47,6 +47,11 @@ impl Upload<'_> {
                     if counted.iter().map(|(_, bytes)| bytes).sum::<u64>() > self.max {
                         return Ok(End::TooMuch(new));
                     }
+                    for index in &new {
+                        let manifest = &serve.manifest;
+                        tracing::debug!(path = %manifest.shown(*index), "sending: the content is new");
+                    }
+
                     // A daemon that cannot pass the files on asks for them a second time.
                     if delivery != Delivery::Direct
                         && is_large(contents.bytes)

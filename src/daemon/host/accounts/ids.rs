@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Gid, Group, Uid, User};
 use rustix::fs::{Access, AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, access, utimensat};
 
+use crate::best_effort;
 use crate::clock;
 use crate::model::id::MeshId;
 
@@ -116,7 +117,7 @@ fn make_room(claims: &Path, most: usize, now: u64) -> io::Result<()> {
         let used = claim.metadata().map_or(now, |found| found.mtime().unsigned_abs());
         if now.saturating_sub(used) > UNUSED_SECS {
             // Another daemon may have removed it.
-            let _ = fs::remove_file(claim.path());
+            best_effort::remove_file(claim.path());
         }
     }
     match is_full()? {

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::best_effort;
 use crate::model::id::NodeId;
 use crate::model::time::WallTime;
 
@@ -218,7 +219,7 @@ impl Folder {
             }
         }
         if let Some(until) = removed_until {
-            let _ = fs::write(self.marker(series), until.to_string());
+            best_effort::write(self.marker(series), until.to_string());
         }
     }
 

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
 use super::{COPIES, Copies, GIT, Given, load_if_there, modified};
+use crate::best_effort;
 use crate::fs::stamp::{FileTime, Stamp};
 use crate::model::cbor;
 use crate::model::edits::Version;
@@ -74,7 +75,7 @@ impl Copies {
         self.edits.tag = rand::random();
         let new = folder.join(COPIES).with_extension("edited");
         // A crash may have left one.
-        let _ = fs::remove_file(&new);
+        best_effort::remove_file(&new);
         let mut file = open_new(&new)?;
         file.write_all(&cbor::encode(&*self))?;
         file.sync_data()?;

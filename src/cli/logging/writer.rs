@@ -41,7 +41,7 @@ struct Queue {
 
 /// On drop, waits until the buffer is written, at most [`FLUSH_MAX`].
 #[derive(Debug)]
-pub(super) struct Flush(LogWriter);
+pub(in crate::cli) struct Flush(LogWriter);
 
 impl LogWriter {
     /// Starts the thread that writes.
