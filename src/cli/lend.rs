@@ -33,7 +33,7 @@ pub(crate) struct Args {
     /// At all times
     #[arg(long, conflicts_with_all = ["hours", "idle"])]
     always: bool,
-    /// The longest time that jobs of others get to save their work [default: 1m]
+    /// The longest time that jobs of others get to save their work [default: their --grace]
     #[arg(long, value_parser = secs, value_name = "TIME", conflicts_with_all = ["status", "unset"])]
     max_grace: Option<u32>,
     /// The owner of the workstation [default: the user of its ticket, or your account]

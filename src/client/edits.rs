@@ -15,7 +15,6 @@ use super::Error;
 use super::job::JobOptions;
 use super::project::editable::{Editable, Memory, path_of};
 use super::project::{NO_PROJECT, Project};
-use super::submit::UPLOAD_MAX;
 use super::task_files::TaskFiles;
 use crate::api::client::{Client, Edited};
 use crate::api::{Code, JobView, NodeView};
@@ -44,7 +43,7 @@ impl Source {
     /// The project that a job with these options would get.
     pub(crate) fn find(options: &JobOptions) -> Result<Self, Error> {
         let project = Project::locate(options)?.ok_or_else(|| Error::usage(NO_PROJECT))?;
-        let bytes_max = options.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64());
+        let bytes_max = options.unconfirmed_bytes_max();
         Ok(Self { root: project.root, is_chosen: options.project.is_some(), bytes_max })
     }
 }

@@ -209,6 +209,9 @@ pub(crate) struct JobOptions {
     /// 5GB]
     #[arg(long, value_name = "SIZE")]
     pub(crate) upload_max: Option<ByteSize>,
+    // The value of `upload-max` in the options of the project.
+    #[arg(skip)]
+    pub(crate) upload_max_of_project: Option<ByteSize>,
     /// Install the Python packages of this file on the node: uv.lock, requirements.txt,
     /// pyproject.toml, poetry.lock, environment.yml, pixi.toml, or a script with inline metadata;
     /// `none` uses the node's own Python [default: detected in the project]
@@ -258,11 +261,24 @@ merge_fields!(JobOptions:
     preemptible grace
     name chdir project no_upload data out out_shared named_by_project variables_of_project
     is_explained piped_script
-    fresh upload_max deps refresh image shm_size env files
+    fresh upload_max upload_max_of_project deps refresh image shm_size env files
     notifications detach tty service pass_key only_in_slurm; command
 );
 
+/// The default of `--upload-max` for the project.
+const UPLOAD_MAX: u64 = 200_000_000;
+
 impl JobOptions {
+    /// How many bytes are transferred without a question. The project may come from somebody else,
+    /// so the project can lower this limit, but only the user can raise it.
+    pub(crate) fn unconfirmed_bytes_max(&self) -> u64 {
+        match (self.upload_max, self.upload_max_of_project) {
+            (Some(typed), _) => typed.as_u64(),
+            (None, Some(of_project)) => of_project.as_u64().min(UPLOAD_MAX),
+            (None, None) => UPLOAD_MAX,
+        }
+    }
+
     /// Whether the job gets a copy of the project, if there is one.
     pub(crate) const fn sends_project(&self) -> bool {
         !self.no_upload && self.chdir.is_none()

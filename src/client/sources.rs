@@ -41,7 +41,16 @@ pub(crate) fn complete(
     quiet: bool,
 ) -> Result<Job, Error> {
     let around = Project::locate(&typed)?;
-    let mut of_project = around.as_ref().map(Usual::find).transpose()?.unwrap_or_default();
+    let mut of_project = match around.as_ref().map(Usual::find).transpose() {
+        Ok(found) => found.unwrap_or_default(),
+        // A mistake in a project must not stop a job that does not use the project.
+        Err(error) if !typed.sends_project() => {
+            let mistake = error.error.message;
+            progress.message(&format!("ignored the options of the project: {mistake}"));
+            Usual::default()
+        }
+        Err(error) => return Err(error),
+    };
     let project = around.filter(|_| typed.sends_project());
     of_project.tell(progress, quiet);
     of_project.give_way(&typed, progress, quiet);

@@ -119,7 +119,7 @@ impl StartFiles {
             claims.extend(specific.map(|pattern| Claim { pattern: pattern.clone(), source }));
         }
         check(&claims, links)?;
-        let max = options.upload_max.map(|max| max.as_u64());
+        let max = options.upload_max.or(options.upload_max_of_project).map(|max| max.as_u64());
         let results = named.results.as_ref();
         let earlier =
             results.and_then(|it| Earlier::new(&it.wanted.patterns, folder, options.fresh, max));

@@ -33,9 +33,6 @@ use crate::runtime::os::open_files;
 use crate::slurm::limits::own_umask;
 use crate::spawn;
 
-/// The default of `--upload-max` for the project.
-pub(super) const UPLOAD_MAX: u64 = 200_000_000;
-
 /// The daemon and the user of a submission.
 #[derive(Clone, Copy)]
 pub(crate) struct Sender<'a> {
@@ -117,7 +114,7 @@ impl Sender<'_> {
             true => error,
             false => error.hint("the job gets the results of the jobs in --after without --data"),
         })?;
-        data.extend(of_hub);
+        data.extend(of_hub.folders);
         let own_image = image::find(options, self.notice(), self.progress).await?;
         let pulled = options.image.as_ref().filter(|_| own_image.is_none());
         let registry_login = Box::pin(self.registry_login(pulled, options)).await?;
@@ -133,7 +130,12 @@ impl Sender<'_> {
         let mut submission = job.submission.take();
         let mut submit = job.request()?;
         let open_files = open_files::of_user();
-        submit.add_options(&TaskOptions { open_files, registry_login, ..TaskOptions::default() });
+        submit.add_options(&TaskOptions {
+            hub_models: of_hub.models,
+            open_files,
+            registry_login,
+            ..TaskOptions::default()
+        });
         recording::continue_array(submission.as_deref(), &mut submit);
         let after = find_awaited(&mut submit, self.client).await?;
         submission.iter_mut().for_each(|it| recording::note_options(it, &options, &submit));
@@ -143,7 +145,7 @@ impl Sender<'_> {
         let named = Named { project, data, results, shared };
         Ok(Draft {
             start: Box::pin(self.start_files(named, &options, others.as_ref(), service)).await?,
-            upload_max: options.upload_max.map_or(UPLOAD_MAX, |max| max.as_u64()),
+            upload_max: options.unconfirmed_bytes_max(),
             is_named: options.name.is_some(),
             is_fresh: options.fresh,
             command: options.command,

@@ -9,8 +9,11 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Variables that lead to installed packages.
-const OF_PACKAGES: [&str; 13] = [
+use crate::model::data::HUB_OFFLINE;
+
+/// Variables that the preparation of a task changes. Most of them lead to installed packages.
+const PREPARED: [&str; 14] = [
+    HUB_OFFLINE,
     "PATH",
     "CONDA_DEFAULT_ENV",
     "CONDA_ENVS_PATH",
@@ -54,7 +57,7 @@ impl CommandLocation {
         }
         let command = command.to_string_lossy();
         let mut variables = environ(&in_terminal(&command).unwrap_or_else(|| command.to_string()));
-        variables.retain(|(name, _)| OF_PACKAGES.iter().any(|it| name == it));
+        variables.retain(|(name, _)| PREPARED.iter().any(|it| name == it));
         Some(Self::Here(variables))
     }
 
@@ -74,6 +77,10 @@ impl CommandLocation {
         match self {
             Self::Here(variables) => {
                 let mut command = Command::new(program);
+                // The list is empty if the variables of the task's command cannot be read.
+                if !variables.is_empty() {
+                    command.env_remove(HUB_OFFLINE);
+                }
                 command.envs(variables.iter().cloned());
                 command
             }

@@ -22,6 +22,20 @@ pub(crate) const ON_NODE: &str = "node:";
 #[cfg(feature = "daemon")]
 pub(crate) const HUB: &str = ".gpuvine-hub";
 
+/// The variable that keeps the libraries of Hugging Face from asking the Hub.
+pub(crate) const HUB_OFFLINE: &str = "HF_HUB_OFFLINE";
+
+/// A model of Hugging Face that a job has got as data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HubModel {
+    /// `ORG/NAME`
+    pub(crate) name: String,
+    /// The file that the node asks the Hub about.
+    pub(crate) file: String,
+    /// The commit whose files the job has.
+    pub(crate) commit: String,
+}
+
 /// A folder that a job only reads, as part of its [`TaskSpec`](super::task::TaskSpec).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JobData {

@@ -7,6 +7,7 @@
 mod beginning;
 pub(crate) mod cdi;
 mod cuda;
+mod hub;
 mod image;
 mod packages;
 mod places;
@@ -30,6 +31,7 @@ use super::environment::Variable;
 use super::os::programs::{not_started, own_program};
 use super::protocol::{Start, node_failure};
 use super::storage::task_folders::WORK;
+use crate::model::data::HUB_OFFLINE;
 use crate::model::grant::Refusal;
 use crate::model::task::Unprepared;
 use crate::model::text::printable;
@@ -41,6 +43,9 @@ pub const PREPARE: &str = "__prepare";
 
 /// The argument before a description of a container.
 const IMAGE: &str = "--image";
+
+/// The argument before the list of the job's `hf://` models, if it has such a list.
+const HUB_MODELS: &str = "--hub-models";
 
 /// The argument that stands for the installer in a job without a list of packages.
 const NO_LIST: &str = "--no-list";
@@ -202,10 +207,15 @@ fn node() -> String {
 /// What to start in the place of the task's command, and how to hear of that. `None` if nothing has
 /// to be prepared. Runs as the task's user.
 pub(super) fn command(start: &Start) -> Result<Option<(Command, Beginning)>, Refusal> {
+    let hub_models = start.command.options().hub_models;
+
     // The folder in which something is installed.
     let cache = match start.cache.as_ref().filter(|_| start.command.needs_installation()) {
         Some(cache) => Path::new(os(cache)).to_owned(),
-        None if start.command.terminal || python::may_be_used(&start.command.args) => {
+        None if start.command.terminal
+            || !hub_models.is_empty()
+            || python::may_be_used(&start.command.args) =>
+        {
             Path::new(os(&start.folder)).join(WORK)
         }
         None => return Ok(None),
@@ -213,6 +223,9 @@ pub(super) fn command(start: &Start) -> Result<Option<(Command, Beginning)>, Ref
     let mut beginning = Beginning::new().map_err(node_failure)?;
     let mut command = own_program(PREPARE).map_err(node_failure)?;
     command.arg(beginning.argument()).arg(cache);
+    if !hub_models.is_empty() {
+        command.arg(HUB_MODELS).arg(serde_json::to_string(&hub_models).map_err(node_failure)?);
+    }
     match (&start.command.image, &start.command.packages) {
         (Some(image), _) => {
             let container = Container::new(start, image, &mut beginning)?;
@@ -237,8 +250,15 @@ fn value<'a>(env: &'a [Variable], name: &str) -> Option<&'a OsStr> {
 /// Prepares a task, and runs its command in the place of this process. The arguments are those of
 /// [`command`].
 pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
-    let [pipe, cache, tool, what, line @ ..] = arguments else { return ExitCode::from(FAILED) };
+    let [pipe, cache, rest @ ..] = arguments else { return ExitCode::from(FAILED) };
     let Ok(pipe) = beginning::take(pipe) else { return ExitCode::from(FAILED) };
+    // The Hub is asked first, because a container may have no curl.
+    let (goes_online, rest) = match rest {
+        [flag, models, rest @ ..] if flag == HUB_MODELS => (hub::may_go_online(models), rest),
+        _ => (false, rest),
+    };
+    let [tool, what, line @ ..] = rest else { return ExitCode::from(FAILED) };
+
     let cache = Path::new(cache);
     let in_place = |(command, place)| (command, Some(place));
     let prepared = match tool.to_str() {
@@ -251,6 +271,9 @@ pub fn prepare_main(arguments: &[OsString]) -> ExitCode {
     match prepared {
         Ok((mut command, _place)) => {
             command.envs(kernel_cache().filter(|_| tool != IMAGE));
+            if goes_online {
+                command.env_remove(HUB_OFFLINE);
+            }
             if install_options().venv.is_some() && std::env::var_os("UV_VENV_CLEAR").is_none() {
                 // A script that creates its environment must not fail at the one that stands in.
                 command.env("UV_VENV_CLEAR", "1");

@@ -215,13 +215,52 @@ async fn a_script_overrides_the_project_and_one_source_cannot_contradict_itself(
         ("", "--gpu-model h100 job.sh", "--gpus=h100:2"),
         ("gpus = 'a100:2'\ngpu-model = 'h100'", "true", "contradict each other"),
         ("share = true\nexclusive = true", "true", "--share cannot be used with --exclusive"),
-        ("upload-max = '1TB'", "true", "line 1: a project cannot set `upload-max`"),
     ] {
         std::fs::write(folder.join("gpuvine.toml"), options).unwrap();
         let mut command = mesh.nodes[0].gpuvine(&["run", "--explain"]);
         command.args(typed.split(' ')).current_dir(&folder);
         let told = text(&call(&mut command, b"").await.unwrap().stderr);
         assert!(told.contains(expected), "{options} and {typed}: {told}");
+    }
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_project_sets_upload_max_but_only_its_user_confirms_a_large_upload() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let alpha = &mesh.nodes[0];
+    let folder = project(&mesh, "project", &[("gpuvine.toml", "upload-max = '1TB'")]);
+    assert_eq!(run(alpha, &folder, &["run", "ls"]).await.0, "gpuvine.toml\n");
+
+    for (limit, bytes, refusal) in [
+        ("1TB", 201_000_000, "201.0 MB is more than the limit of 200.0 MB"),
+        ("1kB", 5_000, "5.0 kB is more than the limit of 1.0 kB"),
+    ] {
+        std::fs::write(folder.join("gpuvine.toml"), format!("upload-max = '{limit}'")).unwrap();
+        std::fs::File::create(folder.join("large")).unwrap().set_len(bytes).unwrap();
+        let output = call(alpha.gpuvine(&["run", "ls"]).current_dir(&folder), b"").await.unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(text(&output.stderr).contains(refusal), "{output:?}");
+    }
+
+    let (listed, _) = run(alpha, &folder, &["run", "--upload-max=1MB", "ls"]).await;
+    assert_eq!(listed, "gpuvine.toml\nlarge\n");
+    mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_mistake_in_a_project_does_not_stop_a_job_that_does_not_use_the_project() {
+    let mesh = mesh(&[("alpha", "sim:1xA100-80G")]).await;
+    let folder = project(&mesh, "project", &[("gpuvine.toml", "port = 80")]);
+    for option in ["--no-upload", "--chdir=/"] {
+        let (printed, message) =
+            run(&mesh.nodes[0], &folder, &["run", "-q", option, "echo", "ran"]).await;
+        assert_eq!(printed, "ran\n");
+        assert_eq!(
+            message,
+            "gpuvine: ignored the options of the project: gpuvine.toml line 1: a project cannot \
+             set `port`; if you want that, use the command line or --file\n"
+        );
     }
     mesh.stop().await.unwrap();
 }

@@ -49,6 +49,7 @@ mod lab;
 mod lan;
 mod laptops;
 mod limits;
+mod logging;
 mod logs;
 mod manual;
 mod metrics;

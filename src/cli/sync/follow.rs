@@ -1,6 +1,7 @@
 //! Keeps sending edits to a job, whatever happens to the job or to the connection.
 
 use std::convert::Infallible;
+use std::io::IsTerminal as _;
 
 use tokio::time::timeout;
 
@@ -26,7 +27,9 @@ impl Following {
         options: &JobOptions,
         asked: Option<bool>,
     ) -> Result<Option<Self>, Failure> {
-        if !asked.unwrap_or(options.tty) {
+        // A script may change the project for its next job while this job runs.
+        let is_interactive = options.tty && std::io::stdin().is_terminal();
+        if !asked.unwrap_or(is_interactive) {
             return Ok(None);
         }
         let source = match (options.array.is_some(), options.sends_project()) {

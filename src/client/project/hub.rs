@@ -21,14 +21,10 @@ use crate::client::Error;
 use crate::client::job::JobOptions;
 use crate::client::progress::{Notice, Progress, size};
 use crate::fs::space::Space;
-use crate::model::data::DATA_MAX;
+use crate::model::data::{DATA_MAX, HUB_OFFLINE, HubModel};
 use crate::model::pipeline::overlap;
 use crate::model::text::printable;
 
-/// Bytes that a project may have downloaded without a question, unless `--upload-max` is given.
-const UNASKED_MAX: u64 = 200_000_000;
-
-const OFFLINE: &str = "HF_HUB_OFFLINE";
 const DATASETS_CACHE: &str = "HF_DATASETS_CACHE";
 
 /// A repository whose files are known, and may not be downloaded yet.
@@ -38,6 +34,34 @@ struct Listed {
     fetch: Fetch,
 }
 
+impl Listed {
+    /// `None` for a data set.
+    fn as_model(&self) -> Option<HubModel> {
+        if self.snapshot.is_data_set {
+            return None;
+        }
+
+        // The card and the licence of a gated model need no token, but its weights do.
+        let snapshot = &self.snapshot;
+        let largest = snapshot.files.iter().max_by_key(|file| {
+            snapshot.folder.join(file).metadata().map_or(0, |metadata| metadata.len())
+        });
+        Some(HubModel {
+            name: self.repository.name.clone(),
+            file: largest?.clone(),
+            commit: snapshot.folder.file_name()?.to_string_lossy().into_owned(),
+        })
+    }
+}
+
+/// What a job gets for its `hf://` addresses.
+#[derive(Default)]
+pub(in crate::client) struct HubData {
+    pub(in crate::client) folders: Vec<Data>,
+    /// See [`TaskOptions::hub_models`](crate::model::compat::task::TaskOptions::hub_models).
+    pub(in crate::client) models: Vec<HubModel>,
+}
+
 /// Takes these addresses out of a job's options, gets their files, and sets the variables with
 /// which the job finds them.
 pub(in crate::client) async fn take(
@@ -45,10 +69,10 @@ pub(in crate::client) async fn take(
     project: Option<&Project>,
     progress: &dyn Progress,
     quiet: bool,
-) -> Result<Vec<Data>, Error> {
+) -> Result<HubData, Error> {
     let repositories = address::take(options)?;
     if repositories.is_empty() {
-        return Ok(Vec::new());
+        return Ok(HubData::default());
     }
     let other_data = data::find(&options.data, project)?;
     let Some(spare) = DATA_MAX.checked_sub(other_data.len() + repositories.len()) else {
@@ -64,8 +88,11 @@ pub(in crate::client) async fn take(
             }
         }
     } else {
+        for listed in &all {
+            confirm_quantizations(listed, progress)?;
+        }
         check_room(&all)?;
-        confirm(&all, options.upload_max.map_or(UNASKED_MAX, |max| max.as_u64()), progress)?;
+        confirm(&all, options.unconfirmed_bytes_max(), progress)?;
         for Listed { repository, snapshot, fetch } in &mut all {
             if snapshot.missing_bytes > 0 && !quiet {
                 let (named, bytes) = (repository.named(), size(snapshot.missing_bytes));
@@ -75,13 +102,11 @@ pub(in crate::client) async fn take(
         }
     }
     separate_datasets_cache(&all, &mut options.env);
-    if set_offline(&all, &mut options.env) && !quiet {
-        progress.news(&format!(
-            "the job loads only what --data names; to let it reach the Hub, add -e {OFFLINE}=0"
-        ));
-    }
+    let models = set_offline(&all, &mut options.env, progress, quiet);
+
     let taken = other_data.into_iter().map(|data| data.at).collect();
-    as_data(&all, Places { project, taken, spare }, progress)
+    let folders = as_data(&all, Places { project, taken, spare }, progress)?;
+    Ok(HubData { folders, models })
 }
 
 /// Asks the Hub about all repositories, so that a mistake in the last one costs no download.
@@ -147,6 +172,25 @@ fn confirm(all: &[Listed], max: u64, progress: &dyn Progress) -> Result<(), Erro
     Err(Error::usage(told).hint(format!("if you want that, add --data {}", named.join(" --data "))))
 }
 
+/// Users seldom want all GGUF models of a repository. A user at a terminal is asked before the
+/// download, and a script gets all models.
+fn confirm_quantizations(listed: &Listed, progress: &dyn Progress) -> Result<(), Error> {
+    let Listed { repository, snapshot, .. } = listed;
+    let choices = &snapshot.quantizations;
+    let Some(example) = choices.keys().next() else { return Ok(()) };
+    let fact = format!("{} has {} models in GGUF files", repository.named(), choices.len());
+
+    if snapshot.missing_bytes == 0 || !progress.can_ask() {
+        let example = repository.address_of(example);
+        progress.message(&format!("{fact}, and the job gets all; for one, write {example}"));
+        return Ok(());
+    }
+    if progress.confirm(&format!("{fact}; download all {}?", size(snapshot.missing_bytes)))? {
+        return Ok(());
+    }
+    Err(fetch::refusal(repository, "name one of its models", choices))
+}
+
 /// The value that `-e` gives a variable.
 fn value_of(name: &str, variables: &[OsString]) -> Option<OsString> {
     variables.iter().rev().find_map(|it| match it.as_bytes().strip_prefix(name.as_bytes())? {
@@ -157,13 +201,32 @@ fn value_of(name: &str, variables: &[OsString]) -> Option<OsString> {
 }
 
 /// Keeps the job's libraries from asking the Hub, unless the user has decided that. They would need
-/// a network, a token for a private model, and would download a later revision. Returns whether it
-/// has set the variable.
-fn set_offline(all: &[Listed], variables: &mut Vec<OsString>) -> bool {
-    let is_needed = all.iter().any(|it| !it.snapshot.is_data_set || it.snapshot.revision != MAIN);
-    let sets = is_needed && value_of(OFFLINE, variables).is_none();
-    variables.extend(sets.then(|| format!("{OFFLINE}=1").into()));
-    sets
+/// a network, a token for a private model, and would download a later revision.
+///
+/// Only the node knows whether any of that applies when the job starts. Returns the models that the
+/// node has to check before it removes the variable, or no models if the job must stay offline.
+fn set_offline(
+    all: &[Listed],
+    variables: &mut Vec<OsString>,
+    progress: &dyn Progress,
+    quiet: bool,
+) -> Vec<HubModel> {
+    let pinned = all.iter().find(|listed| listed.snapshot.revision != MAIN);
+    let models: Vec<HubModel> = all.iter().filter_map(Listed::as_model).collect();
+    if value_of(HUB_OFFLINE, variables).is_some() || pinned.is_none() && models.is_empty() {
+        return Vec::new();
+    }
+    variables.push(format!("{HUB_OFFLINE}=1").into());
+
+    let Some(pinned) = pinned else { return models };
+    if !quiet {
+        progress.news(&format!(
+            "{} names a revision, so the job loads only what --data names; to let it reach the \
+             Hub, add -e {HUB_OFFLINE}=0",
+            pinned.repository.named()
+        ));
+    }
+    Vec::new()
 }
 
 /// Gives each revision of the data sets its own cache for `load_dataset`. That function does not

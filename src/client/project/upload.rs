@@ -190,7 +190,9 @@ impl Upload<'_> {
             size(self.max)
         ));
         let told = told.hint("leave out what the command does not need: add it to .gpuvineignore");
-        Err(told.hint("or send it with --upload-max, for example --upload-max 10GB"))
+        Err(told.hint(
+            "or send it with --upload-max on the command line, for example --upload-max 10GB",
+        ))
     }
 
     /// Tells the user that the command names a file that was not sent.

@@ -23,9 +23,8 @@ const PYPROJECT: &str = "pyproject.toml";
 /// Most bytes of such a file.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Keys of job files that reach beyond the project, would end a question to the user, or are about
-/// one submission.
-const REFUSED: [&str; 17] = [
+/// Keys of job files that reach beyond the project, or are about one submission.
+const REFUSED: [&str; 16] = [
     "chdir",
     "command",
     "detach",
@@ -42,7 +41,6 @@ const REFUSED: [&str; 17] = [
     "quiet",
     "service",
     "tty",
-    "upload-max",
 ];
 
 /// Files in which projects usually keep secrets.
@@ -100,6 +98,7 @@ impl Usual {
             usual.preemptible = false;
             usual.grace.take_if(|_| !typed.preemptible);
         }
+        usual.upload_max_of_project = usual.upload_max.take();
         let image = usual.image.clone().filter(|_| typed.image.is_none());
         usual.named_by_project =
             usual.data.iter().map(|it| it.display().to_string()).chain(image).collect();

@@ -17,7 +17,7 @@ use crate::daemon::host::gpus::Gpus;
 use crate::daemon::inbox::{Inbox, Request};
 use crate::model::cbor;
 use crate::model::report::Loan;
-use crate::model::terms::GRACE_SECS;
+use crate::model::terms::GRACE_SECS_MAX;
 use crate::model::time::{Duration, Instant, WallTime};
 use crate::spawn;
 use crate::store::atomic_file;
@@ -43,7 +43,7 @@ pub(crate) struct Lending {
 impl Lending {
     /// The longest time that jobs of others get to save their work, while the owner waits.
     pub(crate) fn max_grace_secs(&self) -> u32 {
-        self.max_grace_secs.unwrap_or(GRACE_SECS)
+        self.max_grace_secs.unwrap_or(GRACE_SECS_MAX)
     }
 }
 

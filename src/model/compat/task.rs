@@ -14,6 +14,7 @@ use super::variables::{
 };
 use crate::model::array::Indexes;
 use crate::model::cbor;
+use crate::model::data::HubModel;
 use crate::model::image::RegistryLogin;
 use crate::model::pipeline::Plan;
 use crate::model::results::Wanted;
@@ -48,6 +49,10 @@ pub(crate) struct TaskOptions {
     /// of the data that has the file.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) file_paths: BTreeMap<String, String>,
+    /// Set if gpuvine, and not the user, has set `HF_HUB_OFFLINE`. The node removes that variable
+    /// if the Hub would give the task the same commits of these models.
+    #[serde(skip_serializing_if = "cbor::is_default")]
+    pub(crate) hub_models: Vec<HubModel>,
     /// The user's limit on open files, if it is higher than usual.
     #[serde(skip_serializing_if = "cbor::is_default")]
     pub(crate) open_files: Option<u64>,

@@ -121,12 +121,22 @@ def test_gated_and_private_models_load_without_the_token_and_after_a_new_commit(
     hub.requests.clear()
     user.mesh.gpuvine("release", job).output()
     assert user.mesh.gpuvine("logs", "--follow", "--stdout", job).output() == 2 * LOADED
-    assert hub.requests == []
+    # Only the node has asked, and has stopped at the first refusal.
+    assert len(hub.requests) == 1
 
     # Of the new commit, the cache lacks only one file.
     submitted = user.start("submit", options)
     submitted.output()
     assert "hf://gated/bert: downloading 3 B" in submitted.stderr
+
+
+@pytest.mark.quick
+def test_a_job_with_one_model_loads_another_from_the_hub(hub, user, model):
+    names = ["public/sent", "public/other"]
+    for name in names:
+        hub.push(f"models/{name}", model)
+    assert user.run("--data hf://public/sent", LOAD_MODELS.format(names=names)) == 2 * LOADED
+    assert hub.downloads.count("model.safetensors") == 2
 
 
 @pytest.mark.quick
@@ -162,7 +172,7 @@ def test_load_dataset_returns_the_revision_that_the_job_names(hub, user):
 def test_one_file_of_a_gguf_repository_is_fetched_and_sent(hub, user):
     names = ["chat-Q2_K.gguf", "chat-Q4_K_M.gguf", "chat-Q8_0.gguf", "chat-f16.gguf"]
     hub.push("models/gated/chat", {name: name.encode() for name in names})
-    told = user.refused("--data hf://gated/chat")
+    told = user.refused("--data hf://gated/chat/other.gguf")
     assert all(f"--data hf://gated/chat/{name} (" in told for name in names)
     assert hub.downloads == []
     code = """

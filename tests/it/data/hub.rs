@@ -6,11 +6,13 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::files::{files_in, project};
 use crate::live::mesh::{Mesh, PATIENCE};
-use crate::support::{call, code, mesh, skipped, text};
+use crate::support::{call, code, mesh, on_all_nodes, skipped, text};
 
 /// The files on the Hub. A `+` in a revision stands for a slash.
 const HUB: [(&str, &str); 21] = [
@@ -45,6 +47,31 @@ struct User {
     mesh: Mesh,
     home: PathBuf,
     project: PathBuf,
+    /// The address at which jobs find the Hub.
+    endpoint: String,
+    _server: AbortOnDropHandle<()>,
+}
+
+/// The commit that the stand-in for the client gives to `main`.
+const MAIN_COMMIT: &str = "b28b7af69320201d1cf206ebf28373980add1451";
+
+/// Answers the node's question about a file. The start of the path selects a state of the Hub.
+async fn answer_as_hub(listener: TcpListener) {
+    while let Ok((mut stream, _)) = listener.accept().await {
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(stream.read_u8().await.unwrap());
+        }
+
+        let request = text(&request);
+        let answer = match request.split('/').nth(1).unwrap() {
+            "down" => continue,
+            "newer" => "200 OK\r\nX-Repo-Commit: 1234".to_owned(),
+            "private" if !request.contains("Bearer key\r\n") => "401 Unauthorized".to_owned(),
+            _ => format!("200 OK\r\nX-Repo-Commit: {MAIN_COMMIT}"),
+        };
+        stream.write_all(format!("HTTP/1.1 {answer}\r\n\r\n").as_bytes()).await.unwrap();
+    }
 }
 
 impl User {
@@ -66,11 +93,16 @@ impl User {
         fs::create_dir_all(&site).unwrap();
         fs::write(site.join("huggingface_hub.py"), include_str!("huggingface_hub.py")).unwrap();
         let project = project(&mesh, "ada/project", &[("main.py", "")]);
-        Some(Self { mesh, home, project })
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let server = AbortOnDropHandle::new(tokio::spawn(answer_as_hub(listener)));
+        Some(Self { mesh, home, project, endpoint, _server: server })
     }
 
     fn command(&self, options: &str, script: &str) -> tokio::process::Command {
-        let mut command = self.mesh.nodes[0].gpuvine(&["run", "-G0"]);
+        let mut command = self.mesh.nodes[0].gpuvine(&["run", "-G0", "-eno_proxy=127.0.0.1"]);
+        command.arg(format!("-eHF_ENDPOINT={}", self.endpoint));
         command.args(options.split_whitespace()).args(["--", "sh", "-c", script]);
         command.env("HOME", &self.home).env("PATH", self.home.join("bin"));
         command.env_remove("HF_HUB_OFFLINE").current_dir(&self.project);
@@ -107,16 +139,45 @@ fn has(told: &str, part: &str) {
 }
 
 #[deadline::test]
-async fn a_job_has_one_format_of_a_model_and_does_not_ask_the_hub() {
+async fn a_job_is_offline_only_if_the_hub_would_not_give_it_the_same_model() {
+    if !on_all_nodes("curl") {
+        return skipped("a test of hf://: it needs curl in /usr/local/bin or /usr/bin");
+    }
     let Some(user) = User::new().await else { return };
-    let script = format!("echo $HF_HUB_OFFLINE; ls; {CACHED}");
-    let (printed, told) = user.run("--data hf://org/text", &script).await;
-    assert_eq!(printed, "1\nmain.py\n./config.json ./model.safetensors");
+    let script = "echo ${HF_HUB_OFFLINE-online}; mkdir $HF_HUB_CACHE/models--other";
+
+    for (options, expected) in [
+        ("org/text", "online"),
+        ("private/text -eHF_TOKEN=key", "online"),
+        ("org/text -eHF_HUB_OFFLINE=1", "1"),
+        ("org/text@v1", "1"),
+        ("org/text@v1 -eHF_HUB_OFFLINE=0", "0"),
+    ] {
+        let (printed, _) = user.run(&format!("--data hf://{options}"), script).await;
+        assert_eq!(printed, expected, "{options}");
+    }
+
+    for (model, state, reason) in [
+        ("private/text", "", "the Hub wants an HF_TOKEN with access to this model"),
+        ("org/text", "newer", "the Hub has a newer commit"),
+        ("org/text", "down", "alpha does not reach the Hub"),
+    ] {
+        let options = format!("--data hf://{model} -eHF_ENDPOINT={}/{state}", user.endpoint);
+        let (printed, messages) = user.run(&options, script).await;
+        assert_eq!(printed, "1", "{options}");
+        let consequence =
+            "so the job loads only what --data names; -e HF_HUB_OFFLINE=0 overrides that";
+        has(&messages, &format!("gpuvine: hf://{model}: {reason}, {consequence}\n"));
+    }
+    user.mesh.stop().await.unwrap();
+}
+
+#[deadline::test]
+async fn a_job_has_one_format_of_a_model() {
+    let Some(user) = User::new().await else { return };
+    let (printed, told) = user.run("--data hf://org/text", &format!("ls; {CACHED}")).await;
+    assert_eq!(printed, "main.py\n./config.json ./model.safetensors");
     has(&told, "hf://org/text: downloading 11 B");
-    has(&told, "to let it reach the Hub, add -e HF_HUB_OFFLINE=0");
-    let online = "--data hf://org/text -e HF_HUB_OFFLINE=0";
-    let (printed, told) = user.run(online, "echo $HF_HUB_OFFLINE").await;
-    assert!(printed == "0" && !told.contains("reach the Hub"), "{printed} {told}");
     let mut offline = user.command("--data hf://org/text", CACHED);
     let output = call(offline.env("HF_HUB_OFFLINE", "1"), b"").await.unwrap();
     assert_eq!(text(&output.stdout), "./config.json ./model.safetensors\n", "{output:?}");
@@ -125,13 +186,12 @@ async fn a_job_has_one_format_of_a_model_and_does_not_ask_the_hub() {
 }
 
 #[deadline::test]
-async fn a_job_gets_only_the_gguf_files_that_it_names() {
+async fn a_job_gets_the_gguf_files_that_it_names_or_else_all() {
     let Some(user) = User::new().await else { return };
-    let told = user.refused("--data hf://org/gguf").await;
-    has(&told, "it has 3 models in GGUF files; name one");
+    let told = user.refused("--data hf://org/gguf/q3.gguf").await;
+    has(&told, "it has no file `q3.gguf`");
     has(&told, "--data hf://org/gguf/q4.gguf (4 B)");
     has(&told, "--data hf://org/gguf/q8/q8-00001-of-00002.gguf (5 B)");
-    has(&user.refused("--data hf://org/gguf/q3.gguf").await, "it has no file `q3.gguf`");
     assert!(!user.has_downloaded());
     let script = format!("cat org/gguf/q4.gguf; echo; {CACHED}");
     let (printed, told) = user.run("--data hf://org/gguf/q4.gguf", &script).await;
@@ -140,6 +200,13 @@ async fn a_job_gets_only_the_gguf_files_that_it_names() {
     // The user's cache has q4.gguf by now.
     let (printed, _) = user.run("--data hf://org/gguf/q8/q8-00001-of-00002.gguf", CACHED).await;
     assert_eq!(printed, "./q8/q8-00001-of-00002.gguf ./q8/q8-00002-of-00002.gguf");
+
+    let (printed, told) = user.run("--data hf://org/gguf", &format!("{CACHED} cat")).await;
+    assert_eq!(printed, "abouteyesfourfiveeight");
+    has(
+        &told,
+        "has 3 models in GGUF files, and the job gets all; for one, write hf://org/gguf/q4.gguf",
+    );
     user.mesh.stop().await.unwrap();
 }
 

@@ -144,6 +144,10 @@ async fn an_admin_and_an_owner_cap_the_grace() {
     team.starts(ADA, "early", &format!("--preemptible --grace 30m {IGNORES_TERM}")).await;
     let told = team.run(ALPHA, "lend").await;
     assert_eq!(told.contains("~/.ssh"), !rustix::process::geteuid().is_root(), "{told}");
+    let uncapped = team.run(ADA, "run --preemptible --grace 30m true").await;
+    assert!(!uncapped.contains("capped"), "{uncapped}");
+
+    team.run(ALPHA, "lend --max-grace 1m").await;
     team.starts(ADA, "late", &format!("--preemptible --grace 30m {IGNORES_TERM}")).await;
     team.shows(ADA, "logs late", "only 1m to save its work").await;
     team.shows(ADA, "logs early", "ready").await;

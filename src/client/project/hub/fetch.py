@@ -206,9 +206,7 @@ def select_all(snapshot: Snapshot) -> Selection:
         return Selection("*")
     selection = Selection("*", repeated(list(snapshot.sizes)))
     choices = quantizations({it: size for it, size in snapshot.sizes.items() if selection.has(it)})
-    if len(choices) > 1:
-        if not any(snapshot.paths):
-            raise RefusedError(f"it has {len(choices)} models in GGUF files; name one", choices)
+    if len(choices) > 1 and any(snapshot.paths):
         selection.ignored.extend(map(with_all_parts, choices))
     return selection
 
@@ -237,10 +235,13 @@ def fetch(snapshot: Snapshot) -> None:
         # Their client knows whether a download was interrupted.
         for selection in selections:
             selection.download(snapshot, only_checks=True)
+    models = quantizations({file: snapshot.sizes[file] for file in files})
+    has_choice = snapshot.kind == "model" and len(models) > 1 and not any(snapshot.paths)
     found = {
         "folder": str(snapshot.folder()),
         "revision": snapshot.revision,
         "files": files,
+        "quantizations": models if has_choice else {},
         "missing_bytes": sum(snapshot.sizes[it] for it in files if snapshot.lacks_content(it)),
         "is_data_set": snapshot.kind == "dataset",
         "is_part": any(snapshot.paths),

@@ -30,6 +30,8 @@ pub(super) struct Snapshot {
     pub(super) folder: PathBuf,
     pub(super) revision: String,
     pub(super) files: Vec<String>,
+    /// The GGUF models and their sizes, if there are several and the user has chosen none.
+    pub(super) quantizations: BTreeMap<String, u64>,
     /// How much the cache lacks.
     pub(super) missing_bytes: u64,
     pub(super) is_data_set: bool,
@@ -113,7 +115,11 @@ impl Fetch {
     }
 }
 
-fn refusal(repository: &Repository, why: &str, choices: &BTreeMap<String, u64>) -> Error {
+pub(super) fn refusal(
+    repository: &Repository,
+    why: &str,
+    choices: &BTreeMap<String, u64>,
+) -> Error {
     let mut error = repository.refuse(why);
     for (file, bytes) in choices.iter().take(CHOICES_MAX) {
         error = error.hint(format!("--data {} ({})", repository.address_of(file), size(*bytes)));
