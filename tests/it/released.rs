@@ -6,12 +6,20 @@ mod program_7a481795;
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use gpuvine::api::{GpuView, JobStatus};
 use serde_json::{Value, json};
 
 use crate::live::mesh::{Mesh, Node, View};
-use crate::support::{code, gpuvine, lacks, mesh, program, text};
+use crate::support::{call, code, gpuvine, lacks, mesh, program, text};
+
+async fn unpack(fixture: &str, folder: &Path, options: &[&str]) {
+    let archive = format!("{}/tests/fixtures/{fixture}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let mut tar = tokio::process::Command::new("tar");
+    tar.args(["-xzf", &archive, "-C"]).arg(folder).args(options);
+    assert!(tar.status().await.unwrap().success());
+}
 
 /// Starts a daemon on a state folder that `tests/fixtures/make-state.sh` has packed, and checks the
 /// jobs that had ended.
@@ -20,9 +28,7 @@ async fn opened(commit: &str) -> Mesh {
     let options = ["--gpus", "sim:1xA100-80G", "--keep-for", "100years"];
     let mut node = Node::new(&program(), mesh.root(), "old", &options);
     std::fs::create_dir(&node.dir).unwrap();
-    let archive = format!("{}/tests/fixtures/state-{commit}.tar.gz", env!("CARGO_MANIFEST_DIR"));
-    let mut tar = tokio::process::Command::new("tar");
-    assert!(tar.args(["-xzf", &archive, "-C"]).arg(&node.dir).status().await.unwrap().success());
+    unpack(&format!("state-{commit}"), &node.dir, &[]).await;
     let numbers: String = (1..=10_000).map(|number| format!("{number}\n")).collect();
     // The second start reads what the first one has converted.
     for is_first in [true, false] {
@@ -76,18 +82,45 @@ async fn a_state_folder_of_format_2_opens_whole() {
 
 #[deadline::test]
 async fn a_state_folder_keeps_services_shared_paths_reservations_and_preempted_jobs() {
+    check_all_kinds_of_job("7a481795", "4f0be8ae", "2026-12-31T17:04:42.786Z").await;
+}
+
+#[deadline::test]
+async fn a_state_folder_of_0_3_opens_whole() {
+    check_all_kinds_of_job("17b0b378", "82ac041c", "2027-01-02T15:49:25.123Z").await;
+}
+
+#[deadline::test]
+async fn a_history_of_0_3_repeats_a_failed_element_and_the_job_after_it() {
+    let mut mesh = opened("17b0b378").await;
+    let node = &mesh.nodes[0];
+    // With their stored times, the submissions would expire some day.
+    unpack("history-17b0b378", mesh.root(), &["--touch"]).await;
+
+    let mut rerun = node.gpuvine(&["rerun", "sweep", "-e", "MENDED=yes"]);
+    let output = call(rerun.env("XDG_STATE_HOME", mesh.root()), b"").await.unwrap();
+    assert_eq!(code(&output), 0, "{output:?}");
+
+    assert_eq!(node.output(&["logs", "-f", "summary"]).await.unwrap(), "summed\n");
+    assert_eq!(node.output(&["logs", "sweep.1"]).await.unwrap(), "saved 1\n");
+    assert_eq!(node.client().job("sweep").await.unwrap().array.unwrap().succeeded, 1);
+    mesh.nodes[0].leave().await.unwrap();
+    mesh.stop().await.unwrap();
+}
+
+async fn check_all_kinds_of_job(commit: &str, reservation_id: &str, reserved_from: &str) {
     // The server of the stored service is a Perl script.
     if lacks("perl") {
         return;
     }
-    let mut mesh = opened("7a481795").await;
+    let mut mesh = opened(commit).await;
     let node = &mesh.nodes[0];
     check_service(node).await;
     // Only the shared path has the file that this job prints.
     assert_eq!(release_and_finish(node, "reader").await, "shared\n");
     // The only GPU is still reserved here, and a preemptible job may use it.
     check_preempted_job(node).await;
-    check_reservation(node).await;
+    check_reservation(node, reservation_id, reserved_from).await;
     assert!(node.output(&["ls", "failed"]).await.unwrap().contains("model.pt"));
     check_new_job(node).await;
     mesh.nodes[0].leave().await.unwrap();
@@ -146,13 +179,13 @@ async fn check_preempted_job(node: &Node) {
 }
 
 /// Checks that the reservation of another user keeps `held` waiting until it is removed.
-async fn check_reservation(node: &Node) {
+async fn check_reservation(node: &Node, id: &str, from: &str) {
     let reservation = json!({
-        "id": "4f0be8ae",
+        "id": id,
         "user": "bob",
         "gpus": 1,
         "nodes": "old",
-        "from": "2026-12-31T17:04:42.786Z",
+        "from": from,
         "until": "2200-01-01T00:00:00.000Z",
     });
     assert_eq!(listed(node, "reserve").await, [reservation]);
@@ -163,7 +196,7 @@ async fn check_reservation(node: &Node) {
         (job.state == JobStatus::Waiting && names_reservation).then_some(())
     };
     node.until("the reservation keeps the job waiting", is_kept_out).await.unwrap();
-    node.output(&["reserve", "--remove", "4f0be8ae"]).await.unwrap();
+    node.output(&["reserve", "--remove", id]).await.unwrap();
     assert_eq!(node.output(&["logs", "-f", "held"]).await.unwrap(), "kept\n");
 }
 

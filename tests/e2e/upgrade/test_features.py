@@ -155,6 +155,7 @@ def test_a_job_with_a_directory_gets_the_gpu_that_explain_names(pair):
     assert pair.output(pair.submit("pwd", *gpu, "--chdir", "/usr")) == "/usr\n"
 
 
+@pytest.mark.released_before_0_3
 def test_an_admin_hears_what_an_older_daemon_does_not_enforce(lab):
     lab.updated.add("laptop-admin")
     for node, user in [("laptop-admin", "ops"), (OLD, None), ("laptop", "ada")]:
@@ -170,6 +171,7 @@ def test_an_admin_hears_what_an_older_daemon_does_not_enforce(lab):
     assert f"gpuvine cancel {job}" in told("expel", "laptop")
 
 
+@pytest.mark.released_before_0_3
 def test_edits_reach_a_job_on_a_new_node_and_name_an_old_one(pair):
     script = 'until [ -e "$0/go" ]; do sleep 0.1; done; cat input'
     job = pair.submit(script)
@@ -185,6 +187,7 @@ def test_edits_reach_a_job_on_a_new_node_and_name_an_old_one(pair):
         assert f"edits need gpuvine 0.3, but {OLD} has" in sync.stderr
 
 
+@pytest.mark.released_before_0_3
 def test_a_gpu_name_that_an_old_controller_does_not_know_does_not_hang(pair):
     run = pair.lab.on(NEW, "run", "--no-upload", "--gpus", "H100-SXM", "true")
     code = run.wait()
@@ -192,3 +195,17 @@ def test_a_gpu_name_that_an_old_controller_does_not_know_does_not_hang(pair):
         assert code != 0 and "needs the spelling H100" in run.stderr, run
     else:
         assert code == 0, run
+
+
+@pytest.mark.released_since_0_3
+def test_edits_reach_a_job_on_the_other_version(pair):
+    job = pair.submit('until [ -e "$0/go" ]; do sleep 0.1; done; cat input')
+
+    def is_running():
+        return pair.lab.view(pair.submitter, "show", job)["state"] == "running"
+
+    until("the job runs", is_running, PATIENCE)
+    (pair.project / "input").write_text("edited\n")
+    pair.run("sync", job)
+    (pair.lab.witness / "go").touch()
+    assert pair.output(job) == "edited\n"
